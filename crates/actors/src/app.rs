@@ -18,6 +18,7 @@ use crate::keyed_mutex::KeyedMutex;
 use crate::offer_pacer::OfferPacer;
 use crate::responses::Responses;
 
+/// The dependencies and the process-wide state of the actors.
 pub(crate) struct AppState {
     pub(crate) proposer: Arc<dyn Proposer>,
     pub(crate) view: Arc<dyn StateView>,
@@ -28,6 +29,7 @@ pub(crate) struct AppState {
     pub(crate) responses: Arc<Responses>,
     pub(crate) mint_locks: KeyedMutex,
     pub(crate) offers: OfferPacer,
+    /// This replica and its session, which is new with each start of the process.
     pub(crate) me: Identity,
     /// Set at shutdown: no new mints start, and running ones finish.
     pub(crate) draining: AtomicBool,
@@ -54,16 +56,16 @@ impl AppState {
         }
     }
 
-    /// The journal entry of a credential, or the one that the disk may have lost.
+    /// The journal entry of a credential. If the disk may have lost an entry, returns one that assumes a sent request.
     pub(crate) fn journal_entry(&self, state: &State, id: &CredentialId) -> Option<JournalEntry> {
         recovery::assumed_entry(state, id, self.journal.entry(id), self.me, |ticket| {
             self.journal.is_complete_for(ticket.session) && self.view.started_with(ticket.id)
         })
     }
 
-    /// The facts about a credential. While draining, this replica owns no shards.
+    /// The part of the state from which a credential's state machine decides. While draining, this replica owns no shards.
     pub(crate) fn facts(&self, state: &State, id: &CredentialId) -> Facts {
-        let mut facts = Facts::of(state, id, self.me);
+        let mut facts = Facts::from_state(state, id, self.me);
         if self.is_draining() {
             facts.owned = None;
         }
@@ -73,7 +75,7 @@ impl AppState {
         facts
     }
 
-    /// Whether the next mint of a credential goes after those that somebody needs.
+    /// Whether the next mint only keeps an unused grant from expiring. Such mints have the lowest priority.
     pub(crate) fn is_keep_alive(&self, credential: &Credential) -> bool {
         credential.is_keep_alive() && self.view.state().has(Feature::FairQueues)
     }

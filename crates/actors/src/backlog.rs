@@ -1,5 +1,6 @@
-//! The overdue keep-alives of one shard. Only a few of each connector have an actor, so an import of any size takes
-//! little memory.
+//! The queue of overdue keep-alives in one shard. A keep-alive is a mint that keeps an unused grant from expiring.
+//!
+//! Only a few connections of each connector have an actor at a time, so importing any number of users takes little memory.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,13 +10,15 @@ use evermint_core::time::UnixMs;
 /// Maximum number of overdue keep-alives of a connector that have an actor in one shard.
 const STARTED_MAX: usize = 4;
 
-/// By connector, so that an issuer that is down holds up only its own users.
+/// Has one lane per connector, so that an issuer that is down holds up only its own users.
 #[derive(Default)]
 pub(crate) struct Backlog(BTreeMap<ProviderId, Lane>);
 
 #[derive(Default)]
 struct Lane {
+    /// The connections that have been given an actor.
     started: Vec<CredentialId>,
+    /// The other connections, by due time.
     waiting: BTreeSet<(UnixMs, CredentialId)>,
 }
 
@@ -37,6 +40,7 @@ impl Backlog {
             lane.started.retain(&is_running);
             !lane.started.is_empty() || !lane.waiting.is_empty()
         });
+
         let mut with_room = self
             .0
             .values_mut()

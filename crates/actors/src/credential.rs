@@ -1,4 +1,8 @@
-//! The actor of one credential: runs the timer and the actions of [`Owner`].
+//! The actor of one credential.
+//!
+//! The state machine [`Owner`] makes all decisions. This actor passes it events and the current state, and performs the
+//! actions that it returns: proposals, journal writes, the mint and the timer. Each action runs as a task, and its result
+//! comes back as another event.
 
 use std::sync::Arc;
 
@@ -24,14 +28,15 @@ pub(crate) struct CredentialState {
     id: CredentialId,
     owner: Owner,
     timer: Option<AbortOnDropHandle<()>>,
+    /// Aborts the running mint.
     abort: Option<oneshot::Sender<()>>,
-    turn: Turn,
+    queue_position: QueuePosition,
     /// Proposals and the mint; aborted with the actor. Unlike a `JoinSet`, an empty one needs no memory.
     tasks: Vec<AbortOnDropHandle<()>>,
 }
 
 /// The state of the next mint in its issuer's queue.
-enum Turn {
+enum QueuePosition {
     /// No mint is due.
     None,
     /// The mint waits for the issuer.
@@ -45,7 +50,7 @@ enum Turn {
     Admitted(Admission),
 }
 
-impl Turn {
+impl QueuePosition {
     /// Whether a mint that needs admission has to join the issuer's queue, or to rejoin it with a higher priority.
     fn must_enqueue(&self, facts: &Facts) -> bool {
         match self {
@@ -95,7 +100,7 @@ impl Actor for CredentialActor {
             owner,
             timer: None,
             abort: None,
-            turn: Turn::None,
+            queue_position: QueuePosition::None,
             tasks: Vec::new(),
         }))
     }
@@ -112,27 +117,31 @@ impl Actor for CredentialActor {
 }
 
 impl CredentialState {
+    /// Passes one event to the state machine, and performs the resulting actions.
     fn step(&mut self, myself: &ActorRef<CredentialMsg>, event: Event) {
         self.tasks.retain(|task| !task.is_finished());
-        if let Turn::Waiting { admitted, .. } = &mut self.turn
+        if let QueuePosition::Waiting { admitted, .. } = &mut self.queue_position
             && let Ok(admission) = admitted.try_recv()
         {
-            self.turn = Turn::Admitted(admission);
+            self.queue_position = QueuePosition::Admitted(admission);
         }
 
         let mut facts = self.app.facts(&self.app.view.state(), &self.id);
-        facts.is_admitted = matches!(self.turn, Turn::Admitted(_));
+        facts.is_admitted = matches!(self.queue_position, QueuePosition::Admitted(_));
         facts.max_clock_lead = self.app.view.max_clock_lead();
 
-        let fresh = || TicketId(uuid::Uuid::new_v4().as_u128());
-        for action in self.owner.step(event, self.app.now(), &facts, fresh) {
+        let new_ticket_id = || TicketId(uuid::Uuid::new_v4().as_u128());
+        for action in self
+            .owner
+            .step(event, self.app.now(), &facts, new_ticket_id)
+        {
             self.run(myself, action);
         }
 
         if !self.owner.needs_admission() {
-            self.turn = Turn::None;
-        } else if self.turn.must_enqueue(&facts) {
-            self.turn = self.wait_for_issuer(myself, &facts);
+            self.queue_position = QueuePosition::None;
+        } else if self.queue_position.must_enqueue(&facts) {
+            self.queue_position = self.wait_for_issuer(myself, &facts);
         }
 
         let is_resting = |credential: &Arc<_>| resting::is_resting(credential, self.app.view.now());
@@ -142,9 +151,10 @@ impl CredentialState {
         }
     }
 
-    fn wait_for_issuer(&self, myself: &ActorRef<CredentialMsg>, facts: &Facts) -> Turn {
+    /// Joins the issuer's queue. This happens before the ticket is requested, so that the wait uses none of its time.
+    fn wait_for_issuer(&self, myself: &ActorRef<CredentialMsg>, facts: &Facts) -> QueuePosition {
         let Some(credential) = &facts.credential else {
-            return Turn::None;
+            return QueuePosition::None;
         };
         let (admit, admitted) = oneshot::channel();
         let derivation = facts.derivation(credential, facts.next_borrower());
@@ -165,7 +175,7 @@ impl CredentialState {
             }
         });
 
-        Turn::Waiting {
+        QueuePosition::Waiting {
             admitted,
             is_keep_alive: self.app.is_keep_alive(credential),
             is_attended: mint::is_attended(credential),
@@ -209,7 +219,7 @@ impl CredentialState {
     fn propose(&mut self, command: Command, send_event: impl FnOnce(Event) + Send + 'static) {
         let app = Arc::clone(&self.app);
         let key = self.id.key.clone();
-        let points = points(&command);
+        let points = failpoints(&command);
 
         self.spawn(async move {
             if let Some((before, _)) = points {
@@ -270,9 +280,9 @@ impl CredentialState {
         let app = Arc::clone(&self.app);
         let (abort, aborted) = oneshot::channel();
         self.abort = Some(abort);
-        let admission = match std::mem::replace(&mut self.turn, Turn::None) {
-            Turn::Admitted(admission) => Some(admission),
-            Turn::None | Turn::Waiting { .. } => None,
+        let admission = match std::mem::replace(&mut self.queue_position, QueuePosition::None) {
+            QueuePosition::Admitted(admission) => Some(admission),
+            QueuePosition::None | QueuePosition::Waiting { .. } => None,
         };
 
         self.spawn(async move {
@@ -283,7 +293,7 @@ impl CredentialState {
 }
 
 /// Failpoints before and after the proposals of a mint.
-const fn points(command: &Command) -> Option<(Point, Point)> {
+const fn failpoints(command: &Command) -> Option<(Point, Point)> {
     match command {
         Command::GrantTicket(_) => Some((Point::BeforeTicket, Point::AfterTicket)),
         Command::CommitMint(_) => Some((Point::BeforeCommit, Point::AfterCommit)),

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use evermint_core::credential::Credential;
 use evermint_core::id::{AuthorizationEpoch, CredentialId, Position, ReplicaId, TicketId};
-use evermint_core::mint::{Admission, MintDeadline};
+use evermint_core::mint::{Admission, MintDeadline, TicketNotConfirmed};
 use evermint_core::port::{Clock, StateView};
 use evermint_core::secret::Secret;
 use evermint_protocol::deadline::Deadline;
@@ -43,7 +43,7 @@ impl ClockDeadline {
     }
 
     /// Passes the issuer's admission on to the request.
-    pub(crate) fn admitted(self, admission: Option<Admission>) -> Self {
+    pub(crate) fn with_admission(self, admission: Option<Admission>) -> Self {
         Self {
             admission: Mutex::new(admission),
             ..self
@@ -52,15 +52,13 @@ impl ClockDeadline {
 
     /// Lets the leader confirm the ticket before the request is written. If the hypervisor paused this
     /// machine, no clock here may show it.
-    pub(crate) fn confirmed_by(self, ticket: TicketCheck) -> Self {
+    pub(crate) fn with_ticket_check(self, ticket: TicketCheck) -> Self {
         Self {
             ticket: Some(ticket),
             ..self
         }
     }
-}
 
-impl ClockDeadline {
     /// Stores responses that cannot be read.
     pub(crate) fn with_response_writer(self, response_writer: ResponseWriter) -> Self {
         Self {
@@ -135,7 +133,7 @@ impl MintDeadline for ClockDeadline {
         admission.unwrap_or_else(PoisonError::into_inner).take()
     }
 
-    fn confirm(&self) -> BoxFuture<'static, Result<(), String>> {
+    fn confirm(&self) -> BoxFuture<'static, Result<(), TicketNotConfirmed>> {
         match self.ticket.clone() {
             Some(ticket) => Box::pin(ticket.confirm()),
             None => Box::pin(ready(Ok(()))),
@@ -159,22 +157,23 @@ pub(crate) struct TicketCheck {
 }
 
 impl TicketCheck {
-    async fn confirm(self) -> Result<(), String> {
+    async fn confirm(self) -> Result<(), TicketNotConfirmed> {
         let newest = async {
-            let position = self.view.read_index().await.map_err(|e| e.to_string())?;
-            match self.view.reached(position, CONFIRMATION_MAX).await {
-                true => Ok(self.view.state()),
-                false => Err("this replica is behind the leader".to_owned()),
+            let position = self.view.read_index().await?;
+            if !self.view.reached(position, CONFIRMATION_MAX).await {
+                return Err(TicketNotConfirmed::Behind);
             }
+            Ok(self.view.state())
         };
         let state = match timeout(CONFIRMATION_MAX, newest).await {
             Ok(state) => state?,
-            Err(_) => return Err("no answer in time".to_owned()),
+            Err(_) => return Err(TicketNotConfirmed::Timeout),
         };
+
         let current = state.credentials.get(&self.credential);
         match current.and_then(|c| c.ticket()) {
             Some(ticket) if ticket.id == self.ticket => Ok(()),
-            _ => Err("the ticket is no longer valid".to_owned()),
+            _ => Err(TicketNotConfirmed::Invalid),
         }
     }
 }
@@ -240,13 +239,13 @@ mod tests {
         assert_eq!(check.clone().confirm().await, Ok(()));
 
         cluster.cut_off();
-        let refused = check.clone().confirm().await.unwrap_err();
+        let refused = check.clone().confirm().await.unwrap_err().to_string();
         assert!(refused.contains("no leader"), "{refused}");
 
         cluster.reconnect();
         let ticket = TICKET;
         cluster.apply(Command::ExpireTicket(ExpireTicket { credential, ticket }));
         let refused = check.confirm().await;
-        assert_eq!(refused, Err("the ticket is no longer valid".to_owned()));
+        assert_eq!(refused, Err(TicketNotConfirmed::Invalid));
     }
 }

@@ -1,4 +1,5 @@
-//! The input and the result of a mint for a [derived credential](evermint_core::derived).
+//! The input and the result of a mint for a [derived credential](evermint_core::derived): a narrowed token that has no
+//! material of its own, and is minted with that of its parent.
 
 use std::collections::BTreeMap;
 
@@ -15,24 +16,27 @@ use crate::app::AppState;
 /// The name of the parent's token in the material of a token exchange.
 const SUBJECT_TOKEN: &str = "subject_token";
 
-/// The configuration of the mint, from the parent whose opened material `secrets` is. Adapts these to it.
+/// Builds the configuration of the mint from the parent's. `secrets` is the parent's decrypted material. For a token
+/// exchange, the parent's access token replaces the refresh token in it.
 pub(crate) fn configure(
     app: &AppState,
     derivation: &Derivation,
     secrets: &mut BTreeMap<String, Secret>,
 ) -> Result<RefreshConfig, Failure> {
     let parent = derivation.parent.as_deref();
-    let both = parent
+    let refresh_and_narrowing = parent
         .and_then(|p| p.refresh.as_ref())
         .zip(derivation.child.narrowing());
-    let config = both.and_then(|(refresh, narrowing)| refresh.config.narrowed(narrowing));
+    let config =
+        refresh_and_narrowing.and_then(|(refresh, narrowing)| refresh.config.narrowed(narrowing));
     let cause = "the credential that it narrows has no refresh, or one with another strategy";
     let config = config.ok_or_else(|| failure(FailureClass::ConfigRefused, cause))?;
-    if both.is_some_and(|(_, narrowing)| narrowing.by == NarrowBy::TokenExchange) {
+
+    if refresh_and_narrowing.is_some_and(|(_, narrowing)| narrowing.by == NarrowBy::TokenExchange) {
         let now = app.view.now();
         let live = parent.filter(|p| p.value.iter().all(|value| !value.is_expired(now)));
         let cause = "the credential that it narrows has no live token to exchange";
-        let subject = live.and_then(|parent| token(app, parent));
+        let subject = live.and_then(|parent| current_token(app, parent));
         let subject = subject.ok_or_else(|| failure(FailureClass::Unsent, cause))?;
         secrets.remove(REFRESH_TOKEN);
         secrets.insert(SUBJECT_TOKEN.to_owned(), subject);
@@ -40,25 +44,29 @@ pub(crate) fn configure(
     Ok(config)
 }
 
-/// Compares the result with the parent's token. A result without a usable token is still one if it has new material
-/// for the parent.
-pub(crate) fn review(
+/// Checks that the issuer has narrowed the token.
+///
+/// A mint under the parent's ticket succeeds even if it has not, because its response may contain the parent's new
+/// refresh token. The excess is then recorded, and the token is not served.
+pub(crate) fn check_result(
     app: &AppState,
     derivation: &Derivation,
     mut minted: Minted,
 ) -> Result<Minted, Failure> {
     let parent = derivation.parent.as_deref();
-    let whole = parent.and_then(|parent| token(app, parent));
-    if whole.is_some_and(|whole| whole.expose() == minted.token.expose()) {
+    let parent_token = parent.and_then(|parent| current_token(app, parent));
+    if parent_token.is_some_and(|parent_token| parent_token.expose() == minted.token.expose()) {
         let cause = "the issuer returned the original token instead of a narrowed one";
         minted.excess = Some(cause.to_owned());
     }
+
     if derivation.child.borrows_tickets() {
         return Ok(minted);
     }
     if let Some(cause) = &minted.excess {
         return Err(Failure::of_excess(cause));
     }
+
     let is_exchanged = derivation.child.narrowing().map(|n| n.by) == Some(NarrowBy::TokenExchange);
     let end = parent.and_then(|p| p.value.as_ref()?.expires_at);
     if is_exchanged && minted.lifetime.is_none() {
@@ -66,12 +74,14 @@ pub(crate) fn review(
         let granted_at = derivation.child.ticket().map(|ticket| ticket.granted_at);
         minted.lifetime = end.map(|end| end.since(granted_at.unwrap_or_else(|| app.view.now())));
     }
+
+    // A derived credential stores no material.
     minted.new_material.clear();
     minted.material_lifetimes.clear();
     Ok(minted)
 }
 
-fn token(app: &AppState, credential: &Credential) -> Option<Secret> {
+fn current_token(app: &AppState, credential: &Credential) -> Option<Secret> {
     let key = &credential.id.key;
     let sealed = credential.value.as_ref()?.outputs.get(key)?;
     let context = Context::value(&credential.id, key);

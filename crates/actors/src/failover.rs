@@ -49,7 +49,7 @@ pub(crate) async fn offer_during_outage(app: &AppState, id: &CredentialId) -> In
 
 /// The backlog in which a credential has to wait. There is none while its token can still be replaced in time, or if a
 /// reader or a login is waiting for it.
-fn backlog_of(app: &AppState, credential: &Credential) -> Option<Backlog> {
+fn offer_backlog(app: &AppState, credential: &Credential) -> Option<Backlog> {
     let refresh = credential.refresh.as_ref()?;
     let is_urgent =
         credential.needed_by() > app.view.now() || refresh.is_wanted || refresh.is_logging_in();
@@ -82,7 +82,7 @@ async fn offer(app: &AppState, id: &CredentialId) {
     };
     let cause = outage.await;
 
-    if let Some(backlog) = backlog_of(app, credential) {
+    if let Some(backlog) = offer_backlog(app, credential) {
         app.offers.turn(backlog).await;
 
         // The line can be minutes long, so the issuer may have recovered in the meantime.

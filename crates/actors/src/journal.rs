@@ -27,11 +27,9 @@ use crate::journal_guard::{self, JournalGuard};
 /// First bytes of every file, followed by the version of its format.
 const MAGIC: &[u8; 7] = b"EVMINTJ";
 /// A file with one entry or response.
-pub(crate) const ONE: u8 = b'1';
+pub(crate) const FORMAT_SINGLE: u8 = b'1';
 /// A file with a list of entries.
-const MANY: u8 = b'2';
-/// The problem of a file with a valid checksum and another version.
-const NEWER: &str = "a newer version of Evermint wrote it";
+const FORMAT_LIST: u8 = b'2';
 const SUFFIX: &str = "mint";
 /// The suffix of a damaged file, which stays for the operator.
 const DAMAGED: &str = "damaged";
@@ -56,15 +54,16 @@ pub struct Journal {
     disk: Mutex<()>,
     failed: Notify,
     guard: Option<Mutex<JournalGuard>>,
-    /// The earlier session of which no entry is lost.
-    complete: Option<SessionId>,
+    /// The previous session of this replica, if the guard proves that none of its entries is lost.
+    complete_session: Option<SessionId>,
 }
 
 /// An entry that is not on disk yet.
 #[derive(Debug)]
 struct QueuedWrite {
     entry: JournalEntry,
-    written: oneshot::Sender<Result<(), String>>,
+    /// All entries of one file share its error.
+    written: oneshot::Sender<Result<(), Arc<io::Error>>>,
 }
 
 /// The newest entry of each credential.
@@ -102,6 +101,22 @@ pub enum JournalError {
     Newer(PathBuf),
 }
 
+/// Why the bytes of a file cannot be decoded. In the texts, "it" is the file.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum DecodeError {
+    #[error("it is not a journal entry")]
+    WrongMagic,
+    #[error("it is too short")]
+    Truncated,
+    #[error("its checksum does not match")]
+    ChecksumMismatch,
+    /// The checksum is valid, so the file is not damaged.
+    #[error("a newer version of Evermint wrote it")]
+    NewerVersion,
+    #[error("it cannot be decoded")]
+    InvalidContent,
+}
+
 impl Journal {
     /// Makes an empty journal in `dir`, for a replica that has never run.
     ///
@@ -126,7 +141,7 @@ impl Journal {
         let dir = dir.into();
         let (entries, is_intact) = load(&dir)?;
         let last_session = JournalGuard::last_session(&dir, entries.digest());
-        let complete = if is_intact { last_session } else { None };
+        let complete_session = if is_intact { last_session } else { None };
 
         Ok(Self {
             dir,
@@ -135,7 +150,7 @@ impl Journal {
             disk: Mutex::default(),
             failed: Notify::new(),
             guard: None,
-            complete,
+            complete_session,
         })
     }
 
@@ -159,7 +174,7 @@ impl Journal {
 
     /// Whether no entry that the earlier `session` has written is lost.
     pub(crate) fn is_complete_for(&self, session: SessionId) -> bool {
-        self.complete == Some(session)
+        self.complete_session == Some(session)
     }
 
     /// Records the current set of files in the guard. This blocks on disk IO.
@@ -221,7 +236,7 @@ impl Journal {
     pub(crate) async fn watch(self: Arc<Self>, report: impl Fn(bool)) {
         loop {
             self.failed.notified().await;
-            while self.test().await.is_err() {
+            while self.test_write().await.is_err() {
                 report(false);
                 tokio::time::sleep(TEST_INTERVAL).await;
             }
@@ -229,11 +244,11 @@ impl Journal {
         }
     }
 
-    async fn test(&self) -> io::Result<()> {
+    async fn test_write(&self) -> io::Result<()> {
         let dir = self.dir.clone();
         blocking(move || {
             let path = dir.join("test");
-            store(&path, ONE, &"x".repeat(TEST_BYTES))?;
+            store(&path, FORMAT_SINGLE, &"x".repeat(TEST_BYTES))?;
             fs::remove_file(path)?;
             sync_dir(&dir)
         })
@@ -254,12 +269,12 @@ impl Journal {
 
         let path = self.dir.join(&name);
         let list: Vec<&JournalEntry> = entries.values().chain(&moved).collect();
-        let stored = store(&path, MANY, &list).and_then(|()| sync_dir(&self.dir));
+        let stored = store(&path, FORMAT_LIST, &list).and_then(|()| sync_dir(&self.dir));
 
         let obsolete = match &stored {
             Ok(()) => {
                 let mut known = lock(&self.entries);
-                // Entries may have been removed while they moved.
+                // An entry that was forgotten during the write must not come back.
                 moved.retain(|entry| known.newest.contains_key(&entry.credential));
                 known.add(&name, entries.into_values().chain(moved))
             }
@@ -270,9 +285,10 @@ impl Journal {
         };
         self.update_guard();
 
+        let stored = stored.map_err(Arc::new);
         for written in waiting {
             // The actor may have stopped.
-            let _ = written.send(stored.as_ref().copied().map_err(ToString::to_string));
+            let _ = written.send(stored.clone());
         }
 
         for file in obsolete {
@@ -407,11 +423,11 @@ fn load(dir: &Path) -> Result<(Entries, bool), JournalError> {
         let bytes = fs::read(&path).map_err(unreadable(&path))?;
         let found = match decode_list(&bytes) {
             Ok(found) => found,
-            Err(NEWER) => return Err(JournalError::Newer(path)),
+            Err(DecodeError::NewerVersion) => return Err(JournalError::Newer(path)),
             Err(problem) => {
                 tracing::error!(
                     path = %path.display(),
-                    problem,
+                    problem = problem.to_string(),
                     "a file of the mint journal is damaged; its mints stay in doubt"
                 );
                 fs::rename(&path, path.with_extension(DAMAGED)).map_err(unreadable(&path))?;
@@ -420,7 +436,7 @@ fn load(dir: &Path) -> Result<(Entries, bool), JournalError> {
             }
         };
 
-        if let Some(number) = number(&name) {
+        if let Some(number) = file_number(&name) {
             entries.next = number + 1;
         }
         for obsolete in entries.add(&name, found) {
@@ -451,57 +467,57 @@ fn scan_directory(dir: &Path) -> Result<BTreeSet<String>, JournalError> {
 }
 
 /// The number of a file, if it has one.
-fn number(name: &str) -> Option<u64> {
+fn file_number(name: &str) -> Option<u64> {
     let digits = name.strip_prefix('j')?.split('.').next()?;
     u64::from_str_radix(digits, 16).ok()
 }
 
 /// Replaces a file atomically. It is on disk after a [`sync_dir`] of its directory.
 pub(crate) fn store<T: Serialize>(path: &Path, version: u8, content: &T) -> io::Result<()> {
-    let beside = path.with_extension("tmp");
-    let mut file = File::create(&beside)?;
+    let temporary = path.with_extension("tmp");
+    let mut file = File::create(&temporary)?;
     let written = file
         .write_all(&encode(version, content))
         .and_then(|()| file.sync_all());
-    let renamed = written.and_then(|()| fs::rename(&beside, path));
+    let renamed = written.and_then(|()| fs::rename(&temporary, path));
 
     // On a full disk, each attempt would leave a file.
-    renamed.inspect_err(|_| drop(fs::remove_file(&beside)))
+    renamed.inspect_err(|_| drop(fs::remove_file(&temporary)))
 }
 
 pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
-/// Type and version, checksum, content.
+/// The bytes of a file: [`MAGIC`], the format version, a checksum of the content, and the content.
 fn encode<T: Serialize>(version: u8, content: &T) -> Vec<u8> {
     let body = encoding::encode(content);
     [&MAGIC[..], &[version], &xxh3_64(&body).to_be_bytes(), &body].concat()
 }
 
 /// The entries of a file in either format.
-fn decode_list(bytes: &[u8]) -> Result<Vec<JournalEntry>, &'static str> {
+fn decode_list(bytes: &[u8]) -> Result<Vec<JournalEntry>, DecodeError> {
     match bytes.get(MAGIC.len()) {
-        Some(&ONE) => decode(ONE, bytes).map(|entry| vec![entry]),
-        _ => decode(MANY, bytes),
+        Some(&FORMAT_SINGLE) => decode(FORMAT_SINGLE, bytes).map(|entry| vec![entry]),
+        _ => decode(FORMAT_LIST, bytes),
     }
 }
 
-pub(crate) fn decode<T: DeserializeOwned>(version: u8, bytes: &[u8]) -> Result<T, &'static str> {
-    let rest = bytes
-        .strip_prefix(MAGIC)
-        .ok_or("it is not a journal entry")?;
-    let (found, rest) = rest.split_first().ok_or("it is too short")?;
-    let (sum, body) = rest.split_first_chunk::<8>().ok_or("it is too short")?;
+pub(crate) fn decode<T: DeserializeOwned>(version: u8, bytes: &[u8]) -> Result<T, DecodeError> {
+    let rest = bytes.strip_prefix(MAGIC).ok_or(DecodeError::WrongMagic)?;
+    let (found, rest) = rest.split_first().ok_or(DecodeError::Truncated)?;
+    let (sum, body) = rest
+        .split_first_chunk::<8>()
+        .ok_or(DecodeError::Truncated)?;
 
     if xxh3_64(body).to_be_bytes() != *sum {
-        return Err("its checksum does not match");
+        return Err(DecodeError::ChecksumMismatch);
     }
     if *found != version {
-        return Err(NEWER);
+        return Err(DecodeError::NewerVersion);
     }
 
-    encoding::decode(body).map_err(|_| "it cannot be decoded")
+    encoding::decode(body).map_err(|_| DecodeError::InvalidContent)
 }
 
 #[cfg(test)]
@@ -601,7 +617,7 @@ mod tests {
         let journal = written(dir.path(), &[entry(1, 2)]).await;
         for old in [entry(1, 1), entry(2, 1)] {
             let name = format!("{}-0.mint", old.credential.provider);
-            store(&journal.dir.join(name), ONE, &old).unwrap();
+            store(&journal.dir.join(name), FORMAT_SINGLE, &old).unwrap();
         }
         let again = Journal::open(&journal.dir).unwrap();
         assert_eq!(again.entries(), [entry(1, 2), entry(2, 1)]);

@@ -1,7 +1,10 @@
-//! The guard of the mint journal: a file beside it, with the session that writes it and a digest of the names of its files.
+//! Detects a mint journal that has lost files.
 //!
-//! A journal that lost a file, or was set back, looks like one without that entry. The guard tells them apart. It is not synced
-//! with each mint: a guard that a crash has left behind only makes a complete journal prove less.
+//! A missing entry normally proves that no request was sent. That is wrong if a file was deleted, or if the directory was
+//! restored from an older copy. The guard is a file next to the journal, with the session that writes the journal and a
+//! digest of its file names. At the next start, a missing entry counts as proof only if the digest matches.
+//!
+//! The guard is not synced with each mint. After a crash it can be out of date, which only leaves more mints in doubt.
 
 use std::fs::{self, File};
 use std::io;
@@ -58,6 +61,7 @@ impl JournalGuard {
     }
 }
 
+/// A digest of file names that does not depend on their order.
 pub(crate) fn digest<'a>(names: impl Iterator<Item = &'a String>) -> u64 {
     names.fold(0, |sum, name| sum ^ xxh3_64(name.as_bytes()))
 }

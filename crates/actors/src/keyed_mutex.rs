@@ -30,6 +30,7 @@ impl KeyedMutex {
         if let Some(known) = mutexes.get(credential).and_then(Weak::upgrade) {
             return known;
         }
+
         mutexes.retain(|_, mutex| mutex.strong_count() > 0);
         let fresh = Arc::new(AsyncMutex::new(()));
         mutexes.insert(credential.clone(), Arc::downgrade(&fresh));

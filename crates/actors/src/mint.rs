@@ -104,8 +104,8 @@ pub(crate) fn is_attended(credential: &Credential) -> bool {
     })
 }
 
-/// Leaves out what replicas of an earlier release do not expect in the log.
-pub(crate) fn for_the_log(app: &AppState, mut failure: Failure) -> Failure {
+/// Clears the fields of a failure that replicas of an earlier release do not expect in the log.
+pub(crate) fn without_unsupported_fields(app: &AppState, mut failure: Failure) -> Failure {
     if !app.view.state().has(Feature::FailureKinds) {
         failure.kind = FailureKind::Other;
     }
@@ -129,7 +129,7 @@ pub(crate) async fn run(
 
     async {
         let result = tokio::select! {
-            result = guarded(app, &task, admission) => result,
+            result = mint_catching_panics(app, &task, admission) => result,
             Ok(()) = abort => Err(failure(
                 FailureClass::Unclear,
                 "the mint was aborted because the refresh was reconfigured".to_owned(),
@@ -145,14 +145,14 @@ pub(crate) async fn run(
                 "mint failed"
             ),
         }
-        result.map_err(|failure| for_the_log(app, failure))
+        result.map_err(|failure| without_unsupported_fields(app, failure))
     }
     .instrument(span)
     .await
 }
 
 /// Catches panics of a strategy, so that only its own mint fails.
-async fn guarded(
+async fn mint_catching_panics(
     app: &AppState,
     task: &MintTask,
     admission: Option<Admission>,
@@ -175,18 +175,21 @@ async fn mint(
     task: &MintTask,
     admission: Option<Admission>,
 ) -> Result<SealedMint, Failure> {
-    let task = &with_ticket(app, task).await?;
-    let order = order(app, task, admission)?;
+    let task = &wait_for_ticket(app, task).await?;
+    let order = build_order(app, task, admission)?;
 
     let key = task.credential.id.key.as_str();
     reach(Point::BeforeSend, key);
     let minted = app.minter.mint(order).await;
-    let minted = minted.map_err(|failure| with_time_to_read(app, task, failure))?;
+    let minted = minted.map_err(|failure| delay_retry_for_operator(app, task, failure))?;
     check(Point::AfterAnswer, key).map_err(|e| failure(FailureClass::Unclear, e.to_string()))?;
 
     let tokens = fingerprints(app, &task.credential, &minted);
     let (subject, minted) = match &task.derivation {
-        Some(derivation) => (&derivation.child, derived::review(app, derivation, minted)?),
+        Some(derivation) => (
+            &derivation.child,
+            derived::check_result(app, derivation, minted)?,
+        ),
         None => (&task.credential, minted),
     };
 
@@ -200,11 +203,12 @@ async fn mint(
     Ok(sealed)
 }
 
-/// Waits until the local state has the ticket, which says whether the mint tests an amendment.
+/// Waits until the local state has the ticket, which says whether the mint tests an amendment: a pending change such
+/// as a new client secret.
 ///
-/// A follower can learn of the grant before it applies it. If it sent the stored secret then, its success would
+/// A follower can learn that its ticket was granted before it applies that entry. If it sent the stored secret then, its success would
 /// count for an amendment that the issuer has never seen.
-async fn with_ticket(app: &AppState, task: &MintTask) -> Result<MintTask, Failure> {
+async fn wait_for_ticket(app: &AppState, task: &MintTask) -> Result<MintTask, Failure> {
     let has_ticket = task
         .credential
         .ticket()
@@ -240,7 +244,7 @@ async fn with_ticket(app: &AppState, task: &MintTask) -> Result<MintTask, Failur
 
 /// Delays the retry of a mint whose response is stored: it may contain the new refresh token, and an operator needs
 /// time to read it.
-fn with_time_to_read(app: &AppState, task: &MintTask, mut failure: Failure) -> Failure {
+fn delay_retry_for_operator(app: &AppState, task: &MintTask, mut failure: Failure) -> Failure {
     let stored = app.responses.get(&task.credential.id);
     let has_response = stored.is_some_and(|response| response.ticket == task.ticket);
     let is_retry_risky = task
@@ -414,7 +418,7 @@ fn deleted() -> Failure {
     failure(FailureClass::Unsent, cause.to_owned())
 }
 
-fn order(
+fn build_order(
     app: &AppState,
     task: &MintTask,
     admission: Option<Admission>,
@@ -424,12 +428,12 @@ fn order(
     let (config, secrets) = input(app, credential, task.derivation.as_ref())?;
 
     let deadline = ClockDeadline::new(task.deadline, Arc::clone(&app.clock));
-    let mut deadline = deadline.admitted(admission);
+    let mut deadline = deadline.with_admission(admission);
 
     // This request may use up a refresh token. The leader therefore confirms the ticket before it is sent,
     // and a response that cannot be parsed is saved for the operator.
     if refresh.config.strategy.consumes_material() {
-        deadline = deadline.confirmed_by(TicketCheck {
+        deadline = deadline.with_ticket_check(TicketCheck {
             view: Arc::clone(&app.view),
             credential: credential.id.clone(),
             ticket: task.ticket,

@@ -31,15 +31,15 @@ impl OfferPacer {
     /// Waits until the next credential of `backlog` may be offered. A wait that is cancelled uses no turn.
     pub(crate) async fn turn(&self, backlog: Backlog) {
         let line = self.line(backlog);
-        let mut rested_at = line.lock().await;
+        let mut refilled_at = line.lock().await;
 
         let now = Instant::now();
-        let next = (*rested_at).max(now) + INTERVAL;
+        let next = (*refilled_at).max(now) + INTERVAL;
         let wait = (next - now).saturating_sub(INTERVAL * BURST);
         if !wait.is_zero() {
             sleep(wait).await;
         }
-        *rested_at = next;
+        *refilled_at = next;
     }
 
     fn line(&self, backlog: Backlog) -> Arc<FairMutex<Instant>> {
@@ -48,7 +48,7 @@ impl OfferPacer {
             return Arc::clone(line);
         }
 
-        // Forget the lines in which nobody waits, once they are as good as new.
+        // Forget the lines in which nobody waits, once their burst is fully available again.
         let now = Instant::now();
         lines.retain(|_, line| Arc::get_mut(line).is_none_or(|unused| *unused.get_mut() > now));
 

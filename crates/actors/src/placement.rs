@@ -1,4 +1,4 @@
-//! Starts the actors of shards, and tells them which of their credentials may have changed.
+//! Follows the replicated state, starts the actors of shards, and tells them which of their credentials may have changed.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -41,8 +41,8 @@ pub(crate) enum PlacementMsg {
 pub(crate) struct PlacementState {
     app: Arc<AppState>,
     shards: BTreeMap<ShardId, ActorRef<ShardMsg>>,
-    names: HashMap<ActorId, ShardId>,
-    drained: Vec<oneshot::Sender<()>>,
+    shard_by_actor: HashMap<ActorId, ShardId>,
+    drain_waiters: Vec<oneshot::Sender<()>>,
     /// The lowest [`clock_offset`] since all timers were set.
     timer_offset: i128,
     _feed: AbortOnDropHandle<()>,
@@ -71,19 +71,21 @@ impl Actor for PlacementActor {
                 }
             })
         };
+
         // Process entries that were applied before the subscription.
         myself.cast(PlacementMsg::Changed(Change {
             state: app.view.state(),
             touched: Touched::Everything,
         }))?;
+
         let clock = myself.send_interval(CLOCK_INTERVAL, || PlacementMsg::CheckClock);
         let search = myself.send_interval(SEARCH_INTERVAL, || PlacementMsg::WakeConnections);
         Ok(PlacementState {
             timer_offset: clock_offset(&app),
             app,
             shards: BTreeMap::new(),
-            names: HashMap::new(),
-            drained: Vec::new(),
+            shard_by_actor: HashMap::new(),
+            drain_waiters: Vec::new(),
             _feed: AbortOnDropHandle::new(feed),
             _clock: AbortOnDropHandle::new(clock),
             _search: AbortOnDropHandle::new(search),
@@ -101,7 +103,7 @@ impl Actor for PlacementActor {
             PlacementMsg::CheckClock => state.check_clock(),
             PlacementMsg::WakeConnections => state.wake_connections(&myself).await?,
             PlacementMsg::Drain(done) => {
-                state.drained.push(done);
+                state.drain_waiters.push(done);
                 state.notify_shards();
             }
         }
@@ -115,16 +117,20 @@ impl Actor for PlacementActor {
         event: SupervisionEvent,
         state: &mut PlacementState,
     ) -> Result<(), ActorProcessingErr> {
-        let remove_child = match event {
-            SupervisionEvent::ActorTerminated(child, ..) => state.names.remove(&child.get_id()),
+        let stopped_shard = match event {
+            SupervisionEvent::ActorTerminated(child, ..) => {
+                state.shard_by_actor.remove(&child.get_id())
+            }
             SupervisionEvent::ActorFailed(child, error) => {
-                let shard = state.names.remove(&child.get_id());
+                let shard = state.shard_by_actor.remove(&child.get_id());
                 tracing::error!(?shard, %error, "shard actor failed; restarting it");
                 shard
             }
             SupervisionEvent::ActorStarted(_) | SupervisionEvent::ProcessGroupChanged(_) => None,
         };
-        if let Some(shard) = remove_child {
+
+        // Checking its credentials again restarts the shard's actor if it is still needed.
+        if let Some(shard) = stopped_shard {
             state.shards.remove(&shard);
             if !state.app.is_draining() {
                 let applied = state.app.view.state();
@@ -241,7 +247,7 @@ impl PlacementState {
             let app = Arc::clone(&self.app);
             let (child, _) =
                 ShardActor::spawn_linked(None, ShardActor, app, myself.get_cell()).await?;
-            self.names.insert(child.get_id(), home);
+            self.shard_by_actor.insert(child.get_id(), home);
             self.shards.insert(home, child);
         }
 
@@ -269,9 +275,10 @@ impl PlacementState {
         }
     }
 
+    /// Answers the waiting `Drain` messages once the last shard actor has stopped.
     fn report_drained(&mut self) {
         if self.shards.is_empty() {
-            for done in self.drained.drain(..) {
+            for done in self.drain_waiters.drain(..) {
                 // The receiver may have timed out.
                 let _ = done.send(());
             }

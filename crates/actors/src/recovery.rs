@@ -17,7 +17,7 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::app::AppState;
 
 /// Delay before a failed proposal is repeated.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Maximum number of simultaneous proposals.
 const PROPOSALS_MAX: usize = 32;
@@ -59,6 +59,7 @@ impl Actor for RecoveryActor {
                 }
             })
         };
+
         let everything = Change {
             state: app.view.state(),
             touched: Touched::Everything,
@@ -79,6 +80,7 @@ impl Actor for RecoveryActor {
         state: &mut RecoveryActorState,
     ) -> Result<(), ActorProcessingErr> {
         state.app.responses.prune(&state.app.view.state());
+
         let mut ids: BTreeSet<_> = ids.into_iter().collect();
         ids.append(&mut state.unsettled);
         let settling = ids.into_iter().map(|id| {
@@ -86,11 +88,12 @@ impl Actor for RecoveryActor {
             async move { (!settle(&app, &id).await).then_some(id) }
         });
         let settling = futures::stream::iter(settling).buffer_unordered(PROPOSALS_MAX);
-        let settled: Vec<_> = settling.collect().await;
-        state.unsettled = settled.into_iter().flatten().collect();
+        let failed: Vec<_> = settling.collect().await;
+        state.unsettled = failed.into_iter().flatten().collect();
+
         if !state.unsettled.is_empty() {
             let retry = tokio::spawn(async move {
-                tokio::time::sleep(RETRY).await;
+                tokio::time::sleep(RETRY_DELAY).await;
                 drop(myself.cast(RecoveryMsg::Check(Vec::new())));
             });
             state.retry = Some(AbortOnDropHandle::new(retry));
@@ -124,11 +127,12 @@ fn affected(app: &AppState, change: &Change) -> Vec<CredentialId> {
     }
 }
 
-/// Returns whether all proposals for a credential have an outcome.
+/// Commits or abandons the open ticket of a credential. Returns `false` if a proposal has to be retried.
 async fn settle(app: &AppState, id: &CredentialId) -> bool {
     let state = app.view.state();
     let entry = app.journal_entry(&state, id);
     let Recovery { propose, forget } = recovery::recover_one(&state, id, entry.as_ref(), app.me);
+
     let mut settled = true;
     for command in propose {
         let what = match &command {
@@ -156,6 +160,7 @@ async fn settle(app: &AppState, id: &CredentialId) -> bool {
             }
         }
     }
+
     for ticket in forget {
         if let Err(error) = app.journal.forget(id, ticket).await {
             tracing::warn!(%error, "cannot remove a settled journal entry");

@@ -1,5 +1,7 @@
-//! Responses of issuers that this version cannot read. They may contain the only copy of a new refresh token, so each
-//! one is sealed and on disk before its mint fails, until the credential has a newer value or configuration.
+//! Stores successful responses of issuers that cannot be parsed.
+//!
+//! Such a response may contain the only copy of a new refresh token. It is encrypted and written to disk before its mint
+//! fails, so that an operator can read it. It is kept until the credential has a newer value or configuration.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -12,7 +14,7 @@ use evermint_core::state::State;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::journal::{ONE, blocking, decode, store, sync_dir};
+use crate::journal::{FORMAT_SINGLE, blocking, decode, store, sync_dir};
 
 const SUFFIX: &str = "response";
 
@@ -60,18 +62,20 @@ impl Responses {
     pub fn open(dir: impl Into<PathBuf>) -> io::Result<Self> {
         let dir = dir.into();
         let mut stored = BTreeMap::new();
-        let files = match dir.exists() {
-            true => fs::read_dir(&dir)?.collect::<io::Result<Vec<_>>>()?,
-            false => Vec::new(),
+        let files = if dir.exists() {
+            fs::read_dir(&dir)?.collect::<io::Result<Vec<_>>>()?
+        } else {
+            Vec::new()
         };
+
         for path in files.into_iter().map(|file| file.path()) {
             if path.extension().is_none_or(|e| e != SUFFIX) {
                 continue;
             }
-            match decode::<StoredResponse>(ONE, &fs::read(&path)?) {
+            match decode::<StoredResponse>(FORMAT_SINGLE, &fs::read(&path)?) {
                 Ok(response) => drop(stored.insert(response.credential.clone(), response)),
                 Err(problem) => {
-                    tracing::warn!(path = %path.display(), problem, "cannot read a stored response");
+                    tracing::warn!(path = %path.display(), problem = problem.to_string(), "cannot read a stored response");
                 }
             }
         }
@@ -96,7 +100,7 @@ impl Responses {
         let this = Arc::clone(self);
         blocking(move || {
             fs::create_dir_all(&this.dir)?;
-            store(&this.path(&response.credential), ONE, &response)?;
+            store(&this.path(&response.credential), FORMAT_SINGLE, &response)?;
             sync_dir(&this.dir)?;
             this.dir.parent().map_or(Ok(()), sync_dir)
         })
@@ -106,11 +110,13 @@ impl Responses {
     /// Removes the responses that are no longer needed.
     pub(crate) fn prune(&self, state: &State) {
         let mut stored = self.lock();
-        let over = stored
+        let obsolete = stored
             .values()
             .filter(|response| !response.is_needed(state));
-        let over: Vec<CredentialId> = over.map(|response| response.credential.clone()).collect();
-        for credential in over {
+        let obsolete: Vec<CredentialId> = obsolete
+            .map(|response| response.credential.clone())
+            .collect();
+        for credential in obsolete {
             match fs::remove_file(self.path(&credential)) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
                     tracing::warn!(%error, "cannot remove a stored response");

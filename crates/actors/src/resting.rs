@@ -1,4 +1,7 @@
-//! Connections have an actor only around their mints. Between them, they cost their owner no more than any replica.
+//! Decides when a user's connection needs no actor.
+//!
+//! A connector can have very many connections, most of them idle. Each one gets an actor only around its mints, and is
+//! *resting* in between. The template of a connector holds the shared client, and rests in the same way.
 
 use std::time::Duration;
 
@@ -9,11 +12,13 @@ use evermint_core::time::UnixMs;
 pub(crate) const SEARCH_INTERVAL: Duration = Duration::from_secs(30);
 
 /// A connection gets its actor this long before it is due, so that at least one search finds it in time.
-const SOON: Duration = Duration::from_secs(75);
+const WAKE_BEFORE_DUE: Duration = Duration::from_secs(75);
 
 /// Whether a credential is a template, or a connection without a mint in the near future.
 pub(crate) fn is_resting(credential: &Credential, now: UnixMs) -> bool {
     (credential.is_connection() || credential.is_template())
         && credential.phase == Phase::Idle
-        && credential.due().is_none_or(|(at, _)| now + SOON < at)
+        && credential
+            .due()
+            .is_none_or(|(at, _)| now + WAKE_BEFORE_DUE < at)
 }

@@ -44,8 +44,9 @@ pub(crate) struct RevocationState {
 /// The revocations of one provider or connector. An issuer that hangs holds up no others.
 #[derive(Default)]
 struct Lane {
+    /// The revocations with a running attempt.
     busy: BTreeSet<RevocationId>,
-    /// Those that found no room. They have no timer.
+    /// The revocations that wait because [`ATTEMPTS_MAX`] are running. They have no timer; `unblock` resumes them.
     blocked: BTreeSet<RevocationId>,
 }
 
@@ -70,12 +71,15 @@ impl Actor for RevocationActor {
             let myself = myself.clone();
             tokio::spawn(async move {
                 while let Some(change) = changes.next().await {
-                    if concerns(&change) && myself.cast(RevocationMsg::Check(change)).is_err() {
+                    if affects_revocations(&change)
+                        && myself.cast(RevocationMsg::Check(change)).is_err()
+                    {
                         break;
                     }
                 }
             })
         };
+
         myself.cast(RevocationMsg::Check(Change {
             state: app.view.state(),
             touched: Touched::Everything,
@@ -100,6 +104,7 @@ impl Actor for RevocationActor {
             RevocationMsg::Check(change) => state.check(&myself, &change),
             RevocationMsg::Event(id, event) => state.step(&myself, &id, event),
         }
+
         while let Some(id) = state.unblock() {
             state.step(&myself, &id, RevokerEvent::Changed);
         }
@@ -108,7 +113,7 @@ impl Actor for RevocationActor {
 }
 
 /// Whether a change affects revocations.
-fn concerns(change: &Change) -> bool {
+fn affects_revocations(change: &Change) -> bool {
     change
         .touched
         .any(|key| matches!(key, Key::Revocation(_) | Key::Shard(_)))
@@ -150,7 +155,7 @@ impl RevocationState {
     }
 
     fn facts(&self, id: &RevocationId) -> RevocationFacts {
-        let mut facts = RevocationFacts::of(&self.app.view.state(), id, self.app.me);
+        let mut facts = RevocationFacts::from_state(&self.app.view.state(), id, self.app.me);
         if self.app.is_draining() {
             facts.owned = None;
         }
@@ -173,12 +178,14 @@ impl RevocationState {
         let Some(machine) = self.machines.get_mut(id) else {
             return;
         };
+
         let lane = self.lanes.entry(machine.lane.clone()).or_default();
         lane.busy.remove(id);
         let may_start = lane.busy.len() < ATTEMPTS_MAX;
         let actions = machine
             .revoker
             .step(event, self.app.now(), &facts, may_start);
+
         if machine.revoker.is_busy() {
             lane.busy.insert(id.clone());
         } else if !may_start {
@@ -187,6 +194,7 @@ impl RevocationState {
         if machine.revoker.is_done(&facts) {
             self.machines.remove(id);
         }
+
         for action in actions {
             self.run(myself, id, action);
         }
@@ -199,6 +207,7 @@ impl RevocationState {
             // The actor may have stopped.
             move |event| drop(myself.cast(RevocationMsg::Event(id, event)))
         };
+
         match action {
             RevokerAction::Propose(command) => {
                 self.tasks.spawn(async move {

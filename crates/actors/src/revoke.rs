@@ -1,4 +1,4 @@
-//! Runs one attempt of a revocation: opens its tokens, and calls the issuer.
+//! Runs one attempt of a revocation: decrypts its tokens, and calls the issuer. [`crate::revocation`] schedules the attempts.
 
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
@@ -46,7 +46,7 @@ pub(crate) async fn run(app: &AppState, task: &RevokeTask) -> Result<(), Failure
         "cannot revoke at the issuer"
             ),
     }
-    result.map_err(|failure| mint::for_the_log(app, failure))
+    result.map_err(|failure| mint::without_unsupported_fields(app, failure))
 }
 
 async fn revoke(app: &AppState, task: &RevokeTask) -> Result<(), Failure> {
@@ -79,6 +79,7 @@ fn is_client_refused(result: &Result<(), Failure>) -> bool {
         .is_err_and(|failure| failure.kind == FailureKind::InvalidClient)
 }
 
+/// The changes to the connector that are still being tested, by the log position at which each was requested.
 fn pending_amendments(app: &AppState, task: &RevokeTask, work: &Work) -> Vec<Position> {
     let Some(provider) = work.connector else {
         return Vec::new();
@@ -96,15 +97,19 @@ fn pending_amendments(app: &AppState, task: &RevokeTask, work: &Work) -> Vec<Pos
     queue.map(|amendment| amendment.asked).collect()
 }
 
+/// Sends the revocation with one version of the client's secrets.
+///
+/// Some issuers revoke a grant only through a valid access token. If the stored one may have expired, this mints a new
+/// one first.
 async fn attempt(
     app: &AppState,
     task: &RevokeTask,
     work: &Work,
     amendment: Option<Position>,
 ) -> Result<(), Failure> {
-    let mut order = order(app, task, work, amendment)?;
+    let mut order = build_order(app, task, work, amendment)?;
 
-    // A mint in doubt may have ended the stored access token.
+    // A mint in doubt may have invalidated the stored access token.
     let is_live = work.awaits.is_none()
         && work
             .token_ends_at
@@ -114,11 +119,12 @@ async fn attempt(
         && work.config.revocation.token == Some(TokenKind::Access);
     if !by_access_token || is_live {
         match app.minter.revoke(order.clone()).await {
-            // The token may have ended early. A mint shows whether its grant has, too.
+            // The token may have been invalidated early. A mint shows whether the grant is still valid.
             Err(failure) if by_access_token && failure.class.is_refusal() => {}
             result => return result,
         }
     }
+
     let mint = MintOrder {
         credential: order.credential.clone(),
         ticket: TicketId(uuid::Uuid::new_v4().as_u128()),
@@ -126,19 +132,20 @@ async fn attempt(
         secrets: order.secrets.clone(),
         deadline: Arc::clone(&order.deadline),
     };
-    // After a lost answer, a refusal does not show that the grant has ended.
+    // A refusal proves that the grant is invalid only if no earlier mint can have used up the refresh token.
     let is_unused = is_live || (task.tries == 1 && work.awaits.is_none());
     let minted = match app.minter.mint(mint).await {
         Err(failure) if failure.class == FailureClass::GrantRefused && is_unused => return Ok(()),
         minted => minted?,
     };
-    store(app, &task.revocation.id, &minted).await;
+
+    store_new_tokens(app, &task.revocation.id, &minted).await;
     order.tokens = vec![minted.token];
     app.minter.revoke(order).await
 }
 
-/// Keeps new tokens for the next attempt. This one goes on in any case.
-async fn store(app: &AppState, id: &RevocationId, minted: &Minted) {
+/// Stores newly minted tokens for the next attempt. A failure is only logged, because this attempt can still succeed.
+async fn store_new_tokens(app: &AppState, id: &RevocationId, minted: &Minted) {
     let (credential, keyring) = (&id.credential, app.keyring());
     let sealed = || -> Result<_, Error> {
         let mut new_material = BTreeMap::new();
@@ -155,6 +162,7 @@ async fn store(app: &AppState, id: &RevocationId, minted: &Minted) {
             new_material,
         }))
     };
+
     let error = match sealed() {
         Ok(command) => app
             .proposer
@@ -169,7 +177,7 @@ async fn store(app: &AppState, id: &RevocationId, minted: &Minted) {
     }
 }
 
-fn order(
+fn build_order(
     app: &AppState,
     task: &RevokeTask,
     work: &Work,
@@ -179,11 +187,14 @@ fn order(
     let opened = |what: &str, opened: Result<Secret, Error>| {
         opened.map_err(|e| failure(FailureClass::Unsent, format!("cannot decrypt {what}: {e}")))
     };
+
     let mut secrets = BTreeMap::new();
     for (name, sealed) in &work.material {
         let context = Context::material(credential, name);
         secrets.insert(name.clone(), opened(name, keyring.open(&context, sealed))?);
     }
+
+    // A connection authenticates with the current secrets of its connector's client.
     let state = app.view.state();
     if let Some(provider) = work.connector
         && let Some(template) = state.credentials.get(&CredentialId {
@@ -192,14 +203,15 @@ fn order(
         })
     {
         // A connector without connections can get another client or endpoint.
-        let is_same_place = template.refresh.iter().any(|r| {
+        let has_same_client = template.refresh.iter().any(|r| {
             r.config.has_client_of(&work.config) && r.config.revoke_url == work.config.revoke_url
         });
-        if is_same_place || state.credentials.contains_key(credential) {
+        if has_same_client || state.credentials.contains_key(credential) {
             let amended = amendment.and_then(|asked| template.amended(asked));
             secrets.extend(mint::secrets(app, amended.as_ref().unwrap_or(template))?);
         }
     }
+
     let value = Context::value(credential, &credential.key);
     let tokens = work.tokens.iter();
     let tokens = tokens.map(|sealed| opened("the token", keyring.open(&value, sealed)));

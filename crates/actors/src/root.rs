@@ -83,7 +83,10 @@ impl Tree {
             me: Identity { replica, session },
             draining: AtomicBool::new(false),
         });
+
         let (root, ended) = RootActor::spawn(None, RootActor, Arc::clone(&app)).await?;
+
+        // Report a failing journal, because this replica cannot mint without one.
         let view = Arc::clone(&app.view);
         let watch = Arc::clone(&app.journal).watch(move |works| view.report_journal(works));
         Ok(Self {
@@ -185,6 +188,7 @@ impl Actor for RootActor {
                 return Ok(());
             }
         };
+
         let Some(at) = state
             .supervised
             .iter()
@@ -198,6 +202,7 @@ impl Actor for RootActor {
             error = error.map(|e| e.to_string()),
             "supervised actor exited; restarting it"
         );
+
         state.restarts.spawn(async move {
             tokio::time::sleep(RESTART_DELAY).await;
             drop(myself.cast(RootMsg::Start(child_kind)));

@@ -38,7 +38,7 @@ pub(crate) enum ShardMsg {
 pub(crate) struct ShardState {
     app: Arc<AppState>,
     children: BTreeMap<CredentialId, ActorRef<CredentialMsg>>,
-    names: HashMap<ActorId, CredentialId>,
+    credential_by_actor: HashMap<ActorId, CredentialId>,
     /// Number of failures of each credential's actor.
     failures: BTreeMap<CredentialId, u32>,
     /// Credentials whose actors wait for their restart.
@@ -60,7 +60,7 @@ impl Actor for ShardActor {
         Ok(ShardState {
             app,
             children: BTreeMap::new(),
-            names: HashMap::new(),
+            credential_by_actor: HashMap::new(),
             failures: BTreeMap::new(),
             delayed: BTreeSet::new(),
             restarts: JoinSet::new(),
@@ -133,6 +133,8 @@ impl ShardState {
             drop(child.cast(Event::Changed));
             return Ok(());
         }
+
+        // An overdue keep-alive waits in the backlog, without an actor.
         let state = self.app.view.state();
         if let Some(credential) = state.credentials.get(&id)
             && self.app.is_keep_alive(credential)
@@ -146,6 +148,7 @@ impl ShardState {
         self.start(myself, id).await
     }
 
+    /// Starts actors for the backlog, as far as it has room.
     async fn start_keep_alives(
         &mut self,
         myself: &ActorRef<ShardMsg>,
@@ -181,19 +184,20 @@ impl ShardState {
                         && needs_actor(credential)
                         && !is_resting(credential, self.app.view.now())
             });
+
         if wanted {
             let arguments = (Arc::clone(&self.app), id.clone());
             let cell = myself.get_cell();
             let (child, _) =
                 CredentialActor::spawn_linked(None, CredentialActor, arguments, cell).await?;
-            self.names.insert(child.get_id(), id.clone());
+            self.credential_by_actor.insert(child.get_id(), id.clone());
             self.children.insert(id, child);
         }
         Ok(())
     }
 
     fn remove_child(&mut self, child: ActorId) -> Option<CredentialId> {
-        let id = self.names.remove(&child)?;
+        let id = self.credential_by_actor.remove(&child)?;
         self.children.remove(&id);
         Some(id)
     }
@@ -203,6 +207,7 @@ impl ShardState {
         let delay = (RESTART_MIN * (1 << (*failures).min(6))).min(RESTART_MAX);
         *failures += 1;
         self.delayed.insert(id.clone());
+
         let myself = myself.clone();
         while self.restarts.try_join_next().is_some() {}
         self.restarts.spawn(async move {

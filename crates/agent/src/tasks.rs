@@ -13,7 +13,7 @@ pub(crate) struct Tasks {
 }
 
 impl Tasks {
-    /// A part of these tasks, which can be aborted by itself.
+    /// Creates a subgroup that can be aborted on its own. A shutdown of this group also waits for its tasks.
     pub(crate) fn part(&self) -> Self {
         Self {
             running: self.running.clone(),

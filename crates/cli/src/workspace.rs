@@ -1,4 +1,4 @@
-//! `evermint workspace`
+//! `evermint workspace`: lists the workspaces with the number of their objects.
 
 use anyhow::Result;
 use evermint_proto::v1;

@@ -373,7 +373,7 @@ impl Builder {
             return Err(Error::setting("timing", format!("{name} must not be zero")));
         }
         if let Some(ca) = &self.ca {
-            check_ca(ca).map_err(|e| Error::setting("ca_certificate", e))?;
+            check_ca(ca)?;
         }
         Ok(urls)
     }

@@ -135,12 +135,7 @@ impl Visit {
         link(&self.path, &Vec::from_iter(query))
     }
 
-    /// Formats times of the state.
-    pub(crate) fn clock(&self) -> Page {
-        clock(self.view.now().0)
-    }
-
-    /// Formats dates of the API.
+    /// Formats dates, such as those in the API's responses. Convert cluster time with `State::date` first.
     pub(crate) fn calendar(&self) -> Page {
         clock(self.view.state().date(self.view.now()).0)
     }
@@ -149,7 +144,7 @@ impl Visit {
     pub(crate) fn frame(&self, title: impl Into<String>) -> Frame {
         let sections = Section::ALL.into_iter();
         let sections = sections.filter(|s| s.path != "/audit" || self.may_audit());
-        let current = Section::of(&self.path);
+        let current = Section::for_path(&self.path);
         Frame {
             user: match &self.caller {
                 Caller::Anyone => None,

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::time::UnixMs;
+use crate::time::CalendarMs;
 
 /// Most assertions that are remembered for one client.
 pub const REMEMBERED_MAX: usize = 1_024;
@@ -14,7 +14,7 @@ pub const REMEMBERED_MAX: usize = 1_024;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Assertion {
     /// The date from which it is refused as expired.
-    pub end: UnixMs,
+    pub end: CalendarMs,
     /// A hash of its `jti`, or of all its claims if it has none.
     pub id: u64,
 }
@@ -25,7 +25,7 @@ pub struct UsedAssertions {
     remembered: BTreeSet<Assertion>,
     /// The latest end of those that are forgotten. All that end by then count as used, so neither a full list nor
     /// a wrong clock lets one work twice.
-    forgotten: UnixMs,
+    forgotten: CalendarMs,
 }
 
 impl UsedAssertions {
@@ -35,7 +35,7 @@ impl UsedAssertions {
     }
 
     /// Uses an assertion at the date `now`. Returns whether this is its first use.
-    pub fn insert(&mut self, assertion: Assertion, now: UnixMs) -> bool {
+    pub fn insert(&mut self, assertion: Assertion, now: CalendarMs) -> bool {
         if self.contains(assertion) {
             return false;
         }
@@ -57,21 +57,21 @@ mod tests {
     #[test]
     fn an_assertion_works_once_also_after_it_was_forgotten() {
         let all = (1..=3 * REMEMBERED_MAX as u64).map(|id| Assertion {
-            end: UnixMs(60_000 + id),
+            end: CalendarMs(60_000 + id),
             id,
         });
         let mut used = UsedAssertions::default();
-        assert!(all.clone().all(|new| used.insert(new, UnixMs(0))));
+        assert!(all.clone().all(|new| used.insert(new, CalendarMs(0))));
         assert_eq!(used.remembered.len(), REMEMBERED_MAX);
         assert!(all.clone().all(|old| used.contains(old)));
 
         let later = Assertion {
-            end: UnixMs(900_000),
+            end: CalendarMs(900_000),
             id: 0,
         };
-        assert!(used.insert(later, UnixMs(800_000)));
+        assert!(used.insert(later, CalendarMs(800_000)));
         assert_eq!(used.remembered.len(), 1);
         // The clock was ahead, and is right again.
-        assert!(all.clone().all(|old| !used.insert(old, UnixMs(0))));
+        assert!(all.clone().all(|old| !used.insert(old, CalendarMs(0))));
     }
 }

@@ -1,4 +1,8 @@
-//! How a sandbox or an OAuth client uses a provider: narrowed at the issuer, or under other variable names.
+//! The terms on which a sandbox or an OAuth client uses a provider.
+//!
+//! An [`Attachment`] can rename the provider's variables, restrict the requests that get its tokens, and *narrow* a
+//! credential. Narrowing asks the issuer for a token with fewer permissions, which is stored as a
+//! [derived credential](crate::derived).
 
 use std::collections::BTreeMap;
 
@@ -12,13 +16,14 @@ use crate::strategy::Strategy;
 /// Maximum number of different narrowings of one credential.
 pub const NARROWINGS_MAX: usize = 2_000;
 
-/// Maximum number of narrowed tokens of one credential that wait for another task.
+/// Maximum number of unused narrowed tokens of one credential that are kept for later tasks.
 pub const SPARES_MAX: usize = 256;
 
-/// Why an issuer's refresh tokens are not narrowed.
+/// The cause that is reported if an issuer [shrinks](GrantEffect::Shrinks) grants.
 pub const SHRINKS: &str =
     "this issuer narrows the refresh token too, so the whole grant would lose scopes";
-/// What to do instead.
+
+/// The remedy for [`SHRINKS`].
 pub const SHRINKS_REMEDY: &str = "use `--narrow by=token-exchange` if the issuer supports it, or `--access`, or a provider with a login of its own";
 
 /// The key of the requested scopes, separated by spaces.
@@ -50,16 +55,16 @@ impl Attachment {
     }
 }
 
-/// The use of a derived credential.
+/// A reference from a sandbox or a client to a derived credential.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Narrowed {
     /// In a command, the key of the parent. In the state, the key of the derived credential.
     pub key: CredentialKey,
-    /// What the issuer is asked to take away.
+    /// The restrictions that the issuer is asked for.
     pub narrowing: Narrowing,
 }
 
-/// A request for less than a credential can do, in canonical form: equal narrowings compare equal.
+/// A request for a token with fewer permissions. Its form is canonical, so that equivalent requests compare equal.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Narrowing {
     /// The parent's strategy, for which the profile allows it.
@@ -126,7 +131,7 @@ pub enum GrantEffect {
 /// What narrowed mints have done to one grant.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NarrowedGrant {
-    /// A mint has left out these scopes, and replaced the refresh token. The next whole mint shows whether they are gone.
+    /// A mint has left out these scopes, and replaced the refresh token. The next mint with all scopes shows whether they are lost.
     Unchecked(Vec<String>),
     /// The grant has kept its scopes.
     Intact,
@@ -134,7 +139,7 @@ pub enum NarrowedGrant {
     Shrunk(Vec<String>),
 }
 
-/// What a strategy can ask its issuer to take away.
+/// The request parameters with which a strategy can restrict a token.
 pub fn narrowing_keys(strategy: Strategy) -> &'static [&'static str] {
     match strategy {
         Strategy::GitHubAppInstallation => &["repositories", "repository_ids", "permissions"],

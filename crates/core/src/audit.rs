@@ -19,7 +19,7 @@ use crate::id::{
     CredentialId, CredentialKey, Generation, Name, Position, ReplicaId, TicketId, Workspace,
 };
 use crate::revocation::{End, Target};
-use crate::time::UnixMs;
+use crate::time::CalendarMs;
 
 /// Maximum length in bytes of a text in an [`Origin`] or a denied call.
 pub const TEXT_MAX: usize = 256;
@@ -85,8 +85,8 @@ pub struct AuditRecord {
     pub number: u64,
     /// The position of the command that caused the record.
     pub position: Position,
-    /// The timestamp of the command.
-    pub at: UnixMs,
+    /// The date of the command.
+    pub at: CalendarMs,
     /// The caller; `None` for actions of the cluster itself.
     pub by: Option<Origin>,
     /// The recorded event.
@@ -113,8 +113,8 @@ pub enum AuditEvent {
         replica: ReplicaId,
         /// The reason of the mint.
         reason: Reason,
-        /// The time of the ticket's grant.
-        granted_at: UnixMs,
+        /// The date on which the ticket was granted.
+        granted_at: CalendarMs,
         /// The outcome.
         end: MintEnd,
         /// The number of earlier mints of this credential that failed in the same way and have no record.
@@ -142,20 +142,20 @@ pub enum AuditEvent {
         end: End,
     },
     /// Calls were denied: one record for each caller, method and reason.
-    Refused(RefusedCalls),
+    Refused(RefusedCalls<CalendarMs>),
 }
 
 /// A group of denied calls.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RefusedCalls {
+pub struct RefusedCalls<Time> {
     /// `/package.Service/Method`.
     pub method: String,
     /// The stable reason code.
     pub reason: String,
     /// The number of calls.
     pub count: u64,
-    /// The time of the first call.
-    pub since: UnixMs,
+    /// The time of the first call: cluster time in a command, and a date in the audit trail.
+    pub since: Time,
 }
 
 /// Reads of one token by one OAuth client. It has the names, because the provider may be deleted before the record is
@@ -317,7 +317,7 @@ mod tests {
         AuditRecord {
             number: 7,
             position: Position(40),
-            at: UnixMs(1_000),
+            at: CalendarMs(1_000),
             by: Some(Origin {
                 who: "admin-token:admin".to_owned(),
                 name: String::new(),
@@ -344,7 +344,7 @@ mod tests {
             record().link().digest,
             change(&|r| r.number = 8),
             change(&|r| r.position = Position(41)),
-            change(&|r| r.at = UnixMs(1_001)),
+            change(&|r| r.at = CalendarMs(1_001)),
             change(&|r| r.by = None),
             change(&|r| r.by.as_mut().unwrap().who = "x".to_owned()),
             change(&|r| r.by.as_mut().unwrap().from = "x".to_owned()),

@@ -110,25 +110,34 @@ impl ClusterIssuer {
     }
 }
 
+/// A workspace may not use the cluster's issuer. The text is the remedy.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum IssuerNotAllowed {
+    /// The cluster has no issuer yet.
+    #[error(
+        "an admin can allow it with `evermint cluster identity set --issuer https://HOST --allow-workspace {0}`"
+    )]
+    NoIssuer(Workspace),
+    /// The issuer does not list the workspace.
+    #[error("an admin can allow it with `evermint cluster identity set --allow-workspace {0}`")]
+    NotListed(Workspace),
+}
+
 impl State {
     /// The issuer, if the providers of a workspace may use it.
     ///
     /// # Errors
-    /// The command with which an admin allows it.
-    pub fn issuer_for(&self, workspace: &Workspace) -> Result<&ClusterIssuer, String> {
-        let url = match self.issuer.as_deref() {
-            Some(issuer)
-                if [ALL_WORKSPACES, workspace.as_str()]
-                    .iter()
-                    .any(|w| issuer.workspaces.contains(*w)) =>
-            {
-                return Ok(issuer);
-            }
-            Some(_) => "",
-            None => " --issuer https://HOST",
+    /// If there is no issuer, or if it does not allow the workspace.
+    pub fn issuer_for(&self, workspace: &Workspace) -> Result<&ClusterIssuer, IssuerNotAllowed> {
+        let Some(issuer) = self.issuer.as_deref() else {
+            return Err(IssuerNotAllowed::NoIssuer(workspace.clone()));
         };
-        Err(format!(
-            "an admin can allow it with `evermint cluster identity set{url} --allow-workspace {workspace}`"
-        ))
+
+        let allowed = &issuer.workspaces;
+        if allowed.contains(ALL_WORKSPACES) || allowed.contains(workspace.as_str()) {
+            Ok(issuer)
+        } else {
+            Err(IssuerNotAllowed::NotListed(workspace.clone()))
+        }
     }
 }

@@ -24,7 +24,7 @@ use crate::secret::Sealed;
 use crate::small_map::SmallMap;
 use crate::spent::SpentTokens;
 use crate::strategy::{ReplayPolicy, Strategy};
-use crate::time::UnixMs;
+use crate::time::{CalendarMs, UnixMs};
 use crate::timing::{ADVISORY_MAX_MS, RefreshTiming};
 
 /// One key of a provider. Its value is static without a [`Refresh`], and minted with one.
@@ -148,7 +148,7 @@ pub struct Refresh {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LearnedExpiry {
     /// The time of the expiry.
-    pub at: UnixMs,
+    pub at: CalendarMs,
     /// Whether mints do not extend it. Then somebody has to replace the material before its expiry.
     pub is_fixed: bool,
 }
@@ -190,7 +190,7 @@ pub struct RefreshConfig {
     /// variable. They are stored and removed together with the credential.
     pub outputs: BTreeMap<String, CredentialKey>,
     /// The expiry of material, as far as the operator has configured it.
-    pub material_ends: BTreeMap<String, UnixMs>,
+    pub material_ends: BTreeMap<String, CalendarMs>,
     /// Whether the issuer accepts a refresh token that was already used.
     pub replay: ReplayPolicy,
     /// When tokens are replaced.
@@ -455,7 +455,7 @@ impl Health {
     /// The typed cause.
     pub fn kind(&self) -> FailureKind {
         match self.kind {
-            FailureKind::Other => crate::legacy_causes::of_status(&self.cause),
+            FailureKind::Other => crate::legacy_causes::status_kind(&self.cause),
             kind => kind,
         }
     }

@@ -1,8 +1,10 @@
 //! Derived credentials: narrower tokens from the grant of another credential, their *parent*.
 //!
 //! A derived credential is a [`Credential`] of its parent's provider and shard, with a key such as `GITHUB_TOKEN~17`.
-//! The provider does not list it, and it has no material. If its mints send a refresh token, it has no tickets
-//! either: the parent *lends* its own, so the ticket, the journal entry and the doubt of a grant exist once.
+//! The provider does not list it, and it has no material.
+//!
+//! If its mints send a refresh token, it has no tickets of its own either. The parent *lends* its ticket to such a
+//! *borrower*, so that only one mint at a time uses the refresh token.
 
 use std::sync::Arc;
 
@@ -18,9 +20,9 @@ use crate::time::UnixMs;
 /// The two credentials of a mint for a derived credential.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Derivation {
-    /// Has the configuration and the material; `None` if it was deleted.
+    /// The credential that has the configuration and the material; `None` if it was deleted.
     pub parent: Option<Arc<Credential>>,
-    /// Gets the token.
+    /// The derived credential that gets the token.
     pub child: Arc<Credential>,
 }
 
@@ -31,9 +33,11 @@ impl RefreshConfig {
         if self.strategy != narrowing.strategy {
             return None;
         }
+
         let mut config = self.clone();
         config.narrowing = Some(Box::new(narrowing.clone()));
         config.material_ends.clear();
+
         // An issuer that revokes one token of a grant may revoke the grant (RFC 7009 §2.1).
         if self.strategy.has_lasting_grant() {
             config.revoke_url.clear();
@@ -64,7 +68,7 @@ impl Refresh {
         self.failures == 0 && matches!(self.narrowed.as_deref(), Some(NarrowedGrant::Unchecked(_)))
     }
 
-    /// What is known about the grant that replaces this one.
+    /// What the refresh with the configuration `next` inherits from this one: the knowledge that their issuer shrinks grants.
     pub(crate) fn narrowed_at(&self, next: &RefreshConfig) -> Option<Box<NarrowedGrant>> {
         let is_same_issuer =
             (self.config.strategy, &self.config.token_url) == (next.strategy, &next.token_url);
@@ -91,8 +95,8 @@ impl Credential {
         configs.any(|c| c.narrowing.is_some() && c.strategy.has_lasting_grant())
     }
 
-    /// Whether its next ticket can be for a derived credential. It mints for itself first after a lost answer and
-    /// after a change, because these mints decide what the grant is.
+    /// Whether its next ticket can be for a derived credential. After a lost response or a pending change, the parent mints for
+    /// itself first, because that mint decides which material is valid.
     pub fn can_lend_ticket(&self) -> bool {
         self.refresh.as_ref().is_some_and(|refresh| {
             self.phase == Phase::Idle
@@ -155,7 +159,7 @@ pub fn next_borrower(state: &State, parent: &Credential) -> Option<Arc<Credentia
     first.map(|(_, child)| Arc::clone(child))
 }
 
-/// The parent whose trouble keeps a derived credential from being minted.
+/// The parent of a borrower, if it cannot lend tickets because it is stopped, refused or in doubt.
 pub fn blocking_parent<'a>(state: &'a State, child: &Credential) -> Option<&'a Arc<Credential>> {
     let parent = parent(state, &child.id).filter(|_| child.borrows_tickets())?;
     let refresh = parent.refresh.as_ref()?;
@@ -177,7 +181,7 @@ pub fn granted(
     }
 }
 
-/// The derived credential of a stored use.
+/// The derived credential that a stored attachment or binding refers to.
 pub fn used<'a>(
     state: &'a State,
     provider: ProviderId,
@@ -187,7 +191,7 @@ pub fn used<'a>(
     state.credentials.get(&CredentialId { provider, key })
 }
 
-/// Whether a sandbox or a client uses the derived credential. Takes time for all of them.
+/// Whether a sandbox or a client uses the derived credential. Scans all sandboxes and clients.
 pub fn is_used(state: &State, id: &CredentialId) -> bool {
     let is_it = |a: &Attachment| a.narrowed.as_ref().is_some_and(|n| n.key == id.key);
     let mut sandboxes = state.sandboxes.values();

@@ -1,6 +1,9 @@
 //! A sandbox's environment: its variables, their sources, and the endpoints to which secrets may be sent.
 //!
-//! It depends only on the bundle's inputs and the profiles, so all replicas calculate the same handles. An
+//! A program in a sandbox can get a *placeholder* instead of a secret, which the agent replaces in outgoing requests. The
+//! *handle* in a placeholder identifies a minted value across its mints.
+//!
+//! The environment depends only on the bundle's inputs and the profiles, so all replicas calculate the same handles. An
 //! error in one provider becomes a [`Problem`] and does not affect others.
 
 use std::collections::BTreeMap;
@@ -105,7 +108,7 @@ pub struct Plain {
     pub provider: String,
     /// The name of the variable.
     pub key: String,
-    /// Not secret.
+    /// The value, which is not secret.
     pub value: String,
 }
 
@@ -122,11 +125,11 @@ pub struct Problem {
 
 /// Calculates the environment of the sandbox with these `inputs`.
 pub fn environment(inputs: &Inputs, catalog: &Catalog) -> Environment {
-    let mut gathering = EnvironmentBuilder::default();
+    let mut builder = EnvironmentBuilder::default();
     for attached in &inputs.attached {
-        gathering.provider(inputs, attached, catalog);
+        builder.add_provider(inputs, attached, catalog);
     }
-    gathering.environment
+    builder.environment
 }
 
 /// Whether a variable name is reserved because it looks like a revision or a handle in a placeholder.
@@ -150,7 +153,8 @@ struct EnvironmentBuilder<'a> {
 }
 
 impl<'a> EnvironmentBuilder<'a> {
-    fn provider(&mut self, inputs: &Inputs, attached: &'a AttachedInput, catalog: &Catalog) {
+    /// Adds the variables of one attached provider: first its secrets, then its plain variables.
+    fn add_provider(&mut self, inputs: &Inputs, attached: &'a AttachedInput, catalog: &Catalog) {
         let provider = &attached.provider;
         let profile = catalog.profile_for(&provider.kind, attached.profile.as_deref());
         let routes = inputs.routes.iter().map(|input| &*input.route);
@@ -162,7 +166,7 @@ impl<'a> EnvironmentBuilder<'a> {
                 Some(_) => "its profile has no endpoint for these settings",
                 None => "it has neither a profile nor a base_url, so its endpoint is unknown",
             };
-            self.problem(
+            self.add_problem(
                 provider,
                 "",
                 format!("{cause}; placeholders are not replaced"),
@@ -180,7 +184,7 @@ impl<'a> EnvironmentBuilder<'a> {
                 .names()
                 .into_iter()
                 .map(|key| (key.base(), attached.attachment.variable(key)))
-                .filter(|(_, name)| self.take(provider, name))
+                .filter(|(_, name)| self.reserve_name(provider, name))
                 .map(|(key, name)| {
                     let auth = profile
                         .map(|profile| profile.auth(&key))
@@ -200,12 +204,13 @@ impl<'a> EnvironmentBuilder<'a> {
                 attachment: attached.attachment.clone(),
             });
         }
+
         let plain = profile.map(|profile| profile.environment(&provider.config));
         let credentials = attached.credentials.iter();
         let material = credentials.filter_map(|c| Some(profile?.material_environment(c)));
         for (key, value) in plain.into_iter().flatten().chain(material.flatten()) {
             let key = attached.attachment.variable(&key);
-            if self.take(provider, &key) {
+            if self.reserve_name(provider, &key) {
                 self.environment.plain.push(Plain {
                     provider: provider.name.to_string(),
                     key: key.to_string(),
@@ -216,7 +221,7 @@ impl<'a> EnvironmentBuilder<'a> {
     }
 
     /// Reserves a variable name for `provider`. Returns whether it was free.
-    fn take(&mut self, provider: &'a Provider, key: &CredentialKey) -> bool {
+    fn reserve_name(&mut self, provider: &'a Provider, key: &CredentialKey) -> bool {
         let cause = if is_reserved(key.as_str()) {
             "the name is reserved for placeholders".to_owned()
         } else if let Some(other) = self.taken.get(key) {
@@ -225,11 +230,11 @@ impl<'a> EnvironmentBuilder<'a> {
             self.taken.insert(key.clone(), provider);
             return true;
         };
-        self.problem(provider, key.as_str(), cause);
+        self.add_problem(provider, key.as_str(), cause);
         false
     }
 
-    fn problem(&mut self, provider: &Provider, key: &str, cause: impl Into<String>) {
+    fn add_problem(&mut self, provider: &Provider, key: &str, cause: impl Into<String>) {
         self.environment.problems.push(Problem {
             provider: provider.name.to_string(),
             key: key.to_owned(),
@@ -283,16 +288,21 @@ fn handle(
         (Some(_), connector) => (connector.unwrap_or(credential.id.provider), 0, &[][..]),
         (None, _) => (credential.id.provider, refresh.epoch.0, bindings),
     };
+
+    // Each part has a length prefix, so that different inputs cannot give the same bytes.
     let mut hash = Context::new(&SHA256);
     let mut part = |bytes: &[u8]| {
         hash.update(&(bytes.len() as u64).to_le_bytes());
         hash.update(bytes);
     };
+
     part(b"evermint-credential-handle-v1");
     part(sandbox.to_string().as_bytes());
     part(provider.to_string().as_bytes());
     part(key.as_str().as_bytes());
     part(epoch.to_string().as_bytes());
+
+    // Normalize the endpoints, so that their spelling and order do not change the handle.
     let mut endpoints: Vec<(String, u16, &str)> = bindings
         .iter()
         .map(|binding| {
@@ -311,5 +321,6 @@ fn handle(
         part(&u32::from(port).to_le_bytes());
         part(path.as_bytes());
     }
+
     Some(hex::encode(hash.finish()))
 }

@@ -43,10 +43,10 @@ enum AllowedSender<'a> {
     Member,
 }
 
-fn source(command: &Command) -> AllowedSender<'_> {
-    let is_for_caller = |step| matches!(source(step), AllowedSender::ForCaller);
+fn allowed_sender(command: &Command) -> AllowedSender<'_> {
+    let is_for_caller = |step| matches!(allowed_sender(step), AllowedSender::ForCaller);
     match command {
-        // A plan is no way around the rules for its steps.
+        // A plan must not bypass the rules for the commands that it contains.
         Command::ApplyPlan(plan) if !plan.steps().all(is_for_caller) => AllowedSender::Leader,
         Command::Bootstrap(_)
         | Command::AssignShards(_)
@@ -153,7 +153,7 @@ fn source(command: &Command) -> AllowedSender<'_> {
 impl Command {
     /// Whether only the Raft leader may propose it, from its own observation: never forwarded.
     pub fn is_leader_only(&self) -> bool {
-        matches!(source(self), AllowedSender::Leader)
+        matches!(allowed_sender(self), AllowedSender::Leader)
     }
 }
 
@@ -168,7 +168,7 @@ pub fn admit(
     mut proposal: Proposal,
 ) -> Result<Proposal, NotAdmitted> {
     let command = proposal.command.name();
-    let named = match source(&proposal.command) {
+    let named = match allowed_sender(&proposal.command) {
         AllowedSender::Leader => return Err(NotAdmitted::LeaderOnly(command)),
         AllowedSender::Replica(replica) => Some(replica),
         AllowedSender::TicketHolder(credential, ticket) => holder(state, credential, ticket),
@@ -183,6 +183,8 @@ pub fn admit(
         }
         AllowedSender::Member => None,
     };
+
+    // Every replica that the proposal names must be the sender.
     let origins = match &proposal.command {
         Command::RecordDeniedCalls(c) => c.calls.iter().map(|(by, _)| by).collect(),
         Command::RecordClientReads(c) => c.reads.iter().map(|(by, _)| by).collect(),

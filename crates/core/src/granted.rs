@@ -10,7 +10,7 @@ use crate::provider::limit;
 use crate::shared_grant::GrantToken;
 use crate::time::UnixMs;
 
-/// These ask for a kind of token, and many issuers leave them out of their answer.
+/// Scopes that request a kind of token rather than a permission. Many issuers leave them out of their response.
 const NOT_PERMISSIONS: [&str; 5] = [
     "offline_access",
     "offline.access",
@@ -23,17 +23,17 @@ const NOT_PERMISSIONS: [&str; 5] = [
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Granted {
-    /// From the issuer's newest answer that named any. Before that, those that the login asked for
+    /// The scopes from the issuer's newest response that named any, or else those that the login asked for
     /// ([RFC 6749 §5.1](https://www.rfc-editor.org/rfc/rfc6749#section-5.1)).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub scopes: Option<Scopes>,
-    /// What the link asked for besides the scopes of its connector.
+    /// The scopes that the user's login link asked for in addition to those of its connector.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub added: Option<Scopes>,
-    /// Who has logged in.
+    /// The account that logged in.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub account: Option<Account>,
-    /// The first recent report that an API has refused a token which no mint replaces.
+    /// The time of the first recent report that an API [refused the token](crate::refused_token).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub refused_at: Option<UnixMs>,
     /// Recognizes other holders of the same token. Set from feature level 5 on.
@@ -169,7 +169,7 @@ impl Refresh {
         missing
     }
 
-    /// Stores what a mint has found out. What it does not say stays.
+    /// Stores what a mint has found out about the grant, and keeps the facts that it did not report.
     pub(crate) fn learn_granted(&mut self, said: Option<&Granted>) {
         if let Some(said) = said {
             let known = self.granted.get_or_insert_default();

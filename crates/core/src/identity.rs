@@ -1,4 +1,5 @@
-//! Refreshes without a stored key: they prove the identity of a replica's host, or the cluster's own.
+//! Keyless refreshes. Instead of a stored key, they present the identity of a replica's host or of the cluster itself
+//! (workload identity federation).
 
 use derive_more::Display;
 use serde::{Deserialize, Serialize};
@@ -15,7 +16,7 @@ pub const IDENTITY: &str = "identity";
 /// The public material with the claim `aud` of the cluster's assertions.
 pub const AUDIENCE: &str = "identity_audience";
 
-/// The material in whose place an identity stands.
+/// The names of the material that an identity replaces.
 pub const REPLACED: [&str; 21] = [
     "access_key_id",
     "api_key",
@@ -43,7 +44,7 @@ pub const REPLACED: [&str; 21] = [
 /// The audience that Microsoft Entra requires of federated credentials in its public cloud.
 pub const ENTRA_AUDIENCE: &str = "api://AzureADTokenExchange";
 
-/// What a refresh proves in place of a key.
+/// The identity that a refresh presents instead of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Display)]
 pub enum Identity {
     /// The identity that a cloud gives to the machine or pod of a replica.
@@ -69,7 +70,7 @@ impl Identity {
         Self::named(material.get(IDENTITY)?)
     }
 
-    /// Whether a way of minting can use it.
+    /// Whether the refresh that `spec` describes can use this identity.
     pub fn serves(self, spec: &RefreshSpec) -> bool {
         match spec.strategy {
             Strategy::GoogleExternalAccount => true,
@@ -94,18 +95,19 @@ impl Identity {
     }
 }
 
-/// For whom a refresh uses an identity; shown as the claim `sub`. No request can set it, and names have no colon.
+/// The provider for which a refresh uses an identity. It becomes the claim `sub`, and cannot be forged: no request can set it,
+/// and names cannot contain a colon.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, Display)]
 #[display("workspace:{workspace}:provider:{provider}")]
 pub struct IdentitySubject {
     /// The workspace of the provider.
     pub workspace: Workspace,
-    /// The name of the provider when it began to use the identity. Trusts name it, so it outlasts a rename.
+    /// The name of the provider when it began to use the identity. Trust policies at issuers refer to it, so a rename keeps it.
     pub provider: Name,
 }
 
 impl RefreshConfig {
-    /// What it proves in place of a key.
+    /// The identity that it presents instead of a key, if any.
     pub fn identity(&self) -> Option<Identity> {
         self.subject
             .as_ref()

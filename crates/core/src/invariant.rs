@@ -1,5 +1,7 @@
 //! Invariants of each state and of each step, one function for each. The simulation checks them after every
 //! step, and replicas check them in debug builds.
+//!
+//! Names such as G1 refer to the numbered guarantees in `docs/guarantees.md`.
 
 use std::collections::BTreeSet;
 
@@ -35,15 +37,15 @@ fn violated<T>(promise: &'static str, what: impl Into<String>) -> Result<T, Viol
 /// # Errors
 /// The first violation.
 pub fn check(state: &State) -> Result<(), Violation> {
-    references_lead_somewhere(state)?;
+    references_exist(state)?;
     indices_agree(state)?;
-    names_are_given_once(state)?;
-    revocations_come_to_an_end(state)?;
+    variable_names_are_unique(state)?;
+    revocations_are_bounded(state)?;
     g17_narrowed_users_get_derived_credentials(state)?;
     connections_belong_to_connectors(state)?;
     for credential in state.credentials.values() {
         g1_the_ticket_is_the_newest_attempt(credential)?;
-        values_are_of_their_time(state, credential)?;
+        credential_is_consistent(state, credential)?;
     }
     Ok(())
 }
@@ -71,7 +73,8 @@ pub fn check_step(before: &State, after: &State) -> Result<(), Violation> {
     g6_bundles_never_grow_older(before, after)
 }
 
-fn references_lead_somewhere(state: &State) -> Result<(), Violation> {
+/// Every object that another object refers to exists.
+fn references_exist(state: &State) -> Result<(), Violation> {
     let promise = "references lead somewhere";
     for provider in state.providers.values() {
         if state.credentials_of(provider).count() != provider.credentials.len() {
@@ -81,6 +84,7 @@ fn references_lead_somewhere(state: &State) -> Result<(), Violation> {
             );
         }
     }
+
     for id in state.credentials.keys() {
         let listed = state
             .providers
@@ -90,6 +94,7 @@ fn references_lead_somewhere(state: &State) -> Result<(), Violation> {
             return violated(promise, format!("credential {id} has no provider"));
         }
     }
+
     for sandbox in state.sandboxes.values() {
         if let Some(id) = sandbox
             .providers
@@ -99,6 +104,7 @@ fn references_lead_somewhere(state: &State) -> Result<(), Violation> {
             return violated(promise, format!("sandbox {} uses {id}", sandbox.id));
         }
     }
+
     for client in state.clients.values() {
         let mut bound = client.config.credentials.iter();
         if let Some(binding) = bound.find(|b| !state.providers.contains_key(&b.provider)) {
@@ -106,6 +112,7 @@ fn references_lead_somewhere(state: &State) -> Result<(), Violation> {
             return violated(promise, format!("client {} uses {provider}", client.id));
         }
     }
+
     for route in state.routes.values() {
         if !state.providers.contains_key(&route.provider) {
             return violated(promise, format!("route {} has no provider", route.name));
@@ -114,6 +121,7 @@ fn references_lead_somewhere(state: &State) -> Result<(), Violation> {
     Ok(())
 }
 
+/// The indices in memory equal those that a restart would rebuild from the stored records.
 fn indices_agree(state: &State) -> Result<(), Violation> {
     let rebuilt = State::from_records(state.records());
     match rebuilt {
@@ -124,7 +132,7 @@ fn indices_agree(state: &State) -> Result<(), Violation> {
 }
 
 /// Attempts to revoke are limited, and ended revocations are removed.
-fn revocations_come_to_an_end(state: &State) -> Result<(), Violation> {
+fn revocations_are_bounded(state: &State) -> Result<(), Violation> {
     let promise = "revocations come to an end";
     let mut ended = 0;
     for (id, revocation) in &state.revocations {
@@ -138,6 +146,7 @@ fn revocations_come_to_an_end(state: &State) -> Result<(), Violation> {
             None => ended += 1,
         }
     }
+
     match ended > ENDED_MAX + 2 * UNREVOKED_MAX {
         true => violated(promise, format!("{ended} are remembered")),
         false => Ok(()),
@@ -145,7 +154,7 @@ fn revocations_come_to_an_end(state: &State) -> Result<(), Violation> {
 }
 
 /// Within a provider and within a sandbox, each variable name belongs to one credential.
-fn names_are_given_once(state: &State) -> Result<(), Violation> {
+fn variable_names_are_unique(state: &State) -> Result<(), Violation> {
     let once = |providers: &[ProviderId], sandbox: Option<&Sandbox>, whose: String| {
         let mut seen = BTreeSet::new();
         let known = providers.iter().filter_map(|id| state.providers.get(id));
@@ -160,6 +169,7 @@ fn names_are_given_once(state: &State) -> Result<(), Violation> {
         }
         Ok(())
     };
+
     for id in state.providers.keys() {
         once(&[*id], None, format!("provider {id}"))?;
     }
@@ -180,6 +190,7 @@ fn g1_the_ticket_is_the_newest_attempt(credential: &Credential) -> Result<(), Vi
         Phase::Ticketed(ticket) => ticket,
         Phase::InDoubt(doubt) => &doubt.ticket,
     };
+
     // The tickets of a trial do not end the doubt of the working grant.
     let was_changed = credential.refresh.iter().any(|r| r.changes.is_some());
     let is_resumed =
@@ -190,7 +201,8 @@ fn g1_the_ticket_is_the_newest_attempt(credential: &Credential) -> Result<(), Vi
     Ok(())
 }
 
-fn values_are_of_their_time(state: &State, credential: &Credential) -> Result<(), Violation> {
+/// A credential's position and value are not newer than the state, and it belongs to the shard that its id selects.
+fn credential_is_consistent(state: &State, credential: &Credential) -> Result<(), Violation> {
     let promise = "values are of their time";
     if credential.touched > state.meta.position {
         return violated(promise, format!("{} was touched later", credential.id));
@@ -207,6 +219,7 @@ fn values_are_of_their_time(state: &State, credential: &Credential) -> Result<()
     Ok(())
 }
 
+/// The position increases, and the clock and the counters never decrease.
 fn history_goes_forward(before: &State, after: &State) -> Result<(), Violation> {
     let (was, is) = (&before.meta, &after.meta);
     let forward = was.position < is.position
@@ -231,12 +244,14 @@ fn g1_g3_tickets_are_fenced(was: &Credential, is: &Credential) -> Result<(), Vio
     if is.attempt > was.attempt && matches!(was.phase, Phase::Ticketed(_)) {
         return violated("G1 one ticket", format!("{}: ticket replaced", is.id));
     }
+
     let is_ended = is.refresh.is_none() || is.is_derived() || is.is_connection();
     let revoked = is.value.is_none() && is_ended && was.refresh.is_some();
     let same = is_same_value(was.value.as_ref(), is.value.as_ref());
     if is.generation == was.generation && !same && !revoked {
         return violated("G3 fenced results", format!("{}: value changed", is.id));
     }
+
     let mints = |c: &Credential| {
         let mut refreshes = c.refresh.iter();
         refreshes.any(|r| !r.config.strategy.is_pushed())
@@ -279,6 +294,7 @@ fn g17_narrowed_users_get_derived_credentials(state: &State) -> Result<(), Viola
             );
         }
     }
+
     for sandbox in state.sandboxes.values() {
         for (provider, attachment) in &sandbox.attachments {
             let Some(narrowed) = &attachment.narrowed else {

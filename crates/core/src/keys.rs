@@ -1,4 +1,8 @@
-//! Data keys, and the list of all sealed values in the state.
+//! The keys that encrypt secrets, and the list of all encrypted (*sealed*) values in the state.
+//!
+//! Evermint uses envelope encryption. A *data key* seals each secret, and is itself stored *wrapped* by a key-encryption key
+//! (KEK) that is kept outside the cluster. A rotation adds a data key and then seals every secret again, so it needs
+//! [`sealed`] to find all of them.
 //!
 //! Data keys are never deleted, because journals and backups may contain values that one of them sealed. A
 //! wrapped key has about eighty bytes.
@@ -24,7 +28,7 @@ pub const DATA_KEYS_MAX: usize = 1000;
 /// Maximum number of secrets in one [`Reseal`](crate::command::Command::Reseal).
 pub const RESEAL_MAX: usize = 256;
 
-/// The place of a sealed value. The value cannot be opened for another place.
+/// Where a sealed value is stored. The encryption binds a value to its purpose, so a copy in another record cannot be opened.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Place {
     /// One output of a credential.
@@ -45,7 +49,7 @@ pub enum Place {
     SigningKey(SigningKeyId),
     /// The key of a webhook.
     WebhookKey(WebhookId),
-    /// The key that it had before.
+    /// The previous key of a webhook, which also signs during a grace period.
     FormerWebhookKey(WebhookId),
     /// The private key of the cluster CA.
     #[serde(rename = "Authority")]
@@ -172,20 +176,21 @@ pub fn sealed(state: &State) -> impl Iterator<Item = (Place, &Sealed)> {
         security_records: _,
         routine_records: _,
     } = state;
-    let credentials = credentials.values().flat_map(|c| of_credential(c));
+
+    let credentials = credentials.values().flat_map(|c| sealed_in_credential(c));
     let issuer_keys = issuer.iter().flat_map(|issuer| &issuer.keys);
-    let signing = signing_keys.values().map(|key| of_signing_key(key));
-    let cluster_ca = cluster_ca.iter().flat_map(|a| of_cluster_ca(a));
-    let revocations = revocations.values().flat_map(|r| of_revocation(r));
+    let signing = signing_keys.values().map(|key| sealed_in_signing_key(key));
+    let cluster_ca = cluster_ca.iter().flat_map(|a| sealed_in_cluster_ca(a));
+    let revocations = revocations.values().flat_map(|r| sealed_in_revocation(r));
     credentials
         .chain(signing)
         .chain(issuer_keys.map(|key| (Place::IssuerKey(key.id), &key.private)))
-        .chain(webhooks.all.values().flat_map(|w| of_webhook(w)))
+        .chain(webhooks.all.values().flat_map(|w| sealed_in_webhook(w)))
         .chain(cluster_ca)
         .chain(revocations)
 }
 
-fn of_credential(credential: &Credential) -> impl Iterator<Item = (Place, &Sealed)> {
+fn sealed_in_credential(credential: &Credential) -> impl Iterator<Item = (Place, &Sealed)> {
     let Credential {
         id,
         value,
@@ -199,6 +204,7 @@ fn of_credential(credential: &Credential) -> impl Iterator<Item = (Place, &Seale
         failover: _,
         touched: _,
     } = credential;
+
     let outputs = value.iter().flat_map(|value| {
         let Value {
             outputs,
@@ -210,6 +216,7 @@ fn of_credential(credential: &Credential) -> impl Iterator<Item = (Place, &Seale
         } = value;
         outputs
     });
+
     let material = refresh.iter().flat_map(|refresh| {
         let Refresh {
             material,
@@ -237,6 +244,7 @@ fn of_credential(credential: &Credential) -> impl Iterator<Item = (Place, &Seale
         } = refresh;
         material
     });
+
     let outputs = outputs.map(|(output, sealed)| {
         let (credential, output) = (id.clone(), output.clone());
         (Place::Value { credential, output }, sealed)
@@ -245,12 +253,13 @@ fn of_credential(credential: &Credential) -> impl Iterator<Item = (Place, &Seale
         let (credential, name) = (id.clone(), name.clone());
         (Place::Material { credential, name }, sealed)
     });
+
     let changes = refresh.iter().flat_map(|refresh| &refresh.changes);
-    let changes = changes.flat_map(move |changes| of_changes(id, changes));
+    let changes = changes.flat_map(move |changes| sealed_in_changes(id, changes));
     outputs.chain(material).chain(changes)
 }
 
-fn of_changes<'a>(
+fn sealed_in_changes<'a>(
     id: &'a CredentialId,
     changes: &'a Changes,
 ) -> impl Iterator<Item = (Place, &'a Sealed)> {
@@ -261,6 +270,7 @@ fn of_changes<'a>(
         position: _,
         results: _,
     } = changes;
+
     let amendments = test
         .pending()
         .into_iter()
@@ -277,6 +287,7 @@ fn of_changes<'a>(
                     sealed,
                 )
             });
+
     let tried = test.trial().into_iter().flat_map(|trial| {
         // The refresh of a trial has no changes of its own.
         let Trial {
@@ -286,6 +297,7 @@ fn of_changes<'a>(
         } = trial;
         &refresh.material
     });
+
     let former = legacy_undo.iter().flat_map(|undo| {
         let Undo {
             material,
@@ -297,6 +309,7 @@ fn of_changes<'a>(
         } = undo.as_ref();
         material
     });
+
     let tried = tried.map(move |(name, sealed)| {
         let (credential, name) = (id.clone(), name.clone());
         (Place::TrialMaterial { credential, name }, sealed)
@@ -305,6 +318,7 @@ fn of_changes<'a>(
         let (credential, name) = (id.clone(), name.clone());
         (Place::UndoMaterial { credential, name }, sealed)
     });
+
     let waiting = waiting.iter().flat_map(move |waiting| waiting.sealed(id));
     tried
         .chain(untested)
@@ -315,7 +329,7 @@ fn of_changes<'a>(
         }))
 }
 
-fn of_webhook(webhook: &Webhook) -> impl Iterator<Item = (Place, &Sealed)> {
+fn sealed_in_webhook(webhook: &Webhook) -> impl Iterator<Item = (Place, &Sealed)> {
     let Webhook {
         id,
         key,
@@ -329,12 +343,13 @@ fn of_webhook(webhook: &Webhook) -> impl Iterator<Item = (Place, &Sealed)> {
         deliveries: _,
         set: _,
     } = webhook;
+
     let former = former_key.iter();
     let former = former.map(|(key, _)| (Place::FormerWebhookKey(*id), key));
     std::iter::once((Place::WebhookKey(*id), key)).chain(former)
 }
 
-fn of_signing_key(key: &SigningKey) -> (Place, &Sealed) {
+fn sealed_in_signing_key(key: &SigningKey) -> (Place, &Sealed) {
     let SigningKey {
         id,
         public: _,
@@ -346,13 +361,14 @@ fn of_signing_key(key: &SigningKey) -> (Place, &Sealed) {
     (Place::SigningKey(*id), private)
 }
 
-fn of_cluster_ca(cluster_ca: &ClusterCa) -> impl Iterator<Item = (Place, &Sealed)> {
+fn sealed_in_cluster_ca(cluster_ca: &ClusterCa) -> impl Iterator<Item = (Place, &Sealed)> {
     let ClusterCa {
         key,
         change,
         certificate: _,
         since: _,
     } = cluster_ca;
+
     let next = match change.as_ref().map(|change| &change.step) {
         Some(CaStep::Next {
             key,
@@ -363,7 +379,7 @@ fn of_cluster_ca(cluster_ca: &ClusterCa) -> impl Iterator<Item = (Place, &Sealed
     [(Place::ClusterCa, key)].into_iter().chain(next)
 }
 
-fn of_revocation(revocation: &Revocation) -> impl Iterator<Item = (Place, &Sealed)> {
+fn sealed_in_revocation(revocation: &Revocation) -> impl Iterator<Item = (Place, &Sealed)> {
     let Revocation {
         id,
         stage,
@@ -375,6 +391,7 @@ fn of_revocation(revocation: &Revocation) -> impl Iterator<Item = (Place, &Seale
         user: _,
         resumed: _,
     } = revocation;
+
     let work = match stage {
         Stage::Open(work) => Some(work),
         Stage::Ended(Ended {
@@ -406,6 +423,7 @@ fn of_revocation(revocation: &Revocation) -> impl Iterator<Item = (Place, &Seale
             token: _,
             is_deferred: _,
         } = work.as_ref();
+
         let material = material.iter().map(|(name, sealed)| {
             let (revocation, name) = (id.clone(), name.clone());
             (Place::RevokedMaterial { revocation, name }, sealed)

@@ -16,7 +16,7 @@ pub(crate) const REFUSED_BY_API: &str =
     "an API keeps refusing the token, and the login gave no refresh token";
 
 /// The kind of a status that was stored or sent without one.
-pub fn of_status(cause: &str) -> FailureKind {
+pub fn status_kind(cause: &str) -> FailureKind {
     match cause {
         RESTORED => FailureKind::Restored,
         NO_LOGIN => FailureKind::NoLogin,
@@ -26,7 +26,7 @@ pub fn of_status(cause: &str) -> FailureKind {
 }
 
 /// The kind of a failure in a log entry from below feature level 5.
-pub(crate) fn of_failure(failure: &Failure) -> FailureKind {
+pub(crate) fn failure_kind(failure: &Failure) -> FailureKind {
     if failure.cause.contains("invalid_scope") {
         FailureKind::InvalidScope
     } else {

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::{Position, ReplicaId};
 use crate::state::State;
-use crate::time::UnixMs;
+use crate::time::{CalendarMs, UnixMs};
 use crate::version::Feature;
 
 /// The number of leaders that the state remembers.
@@ -36,7 +36,7 @@ pub struct History {
     /// The position of the newest command.
     pub position: Position,
     /// The date of the newest command.
-    pub changed_at: UnixMs,
+    pub changed_at: CalendarMs,
     lineage: Lineage,
 }
 

@@ -3,7 +3,7 @@
 //! They are stored as one secret, with a prefix for each kind that is no refresh token. Only this module knows the prefixes.
 
 use crate::secret::Secret;
-use crate::time::UnixMs;
+use crate::time::CalendarMs;
 
 /// Followed by the expiry in milliseconds or nothing, a colon, and the token.
 const ACCESS_TOKEN_PREFIX: &str = "access-token?";
@@ -28,7 +28,7 @@ pub struct LoginAccessToken {
     /// The token, as the API takes it.
     pub token: Secret,
     /// `None` if the issuer has named no lifetime.
-    pub expires_at: Option<UnixMs>,
+    pub expires_at: Option<CalendarMs>,
 }
 
 impl LoginMaterial {
@@ -45,7 +45,7 @@ impl LoginMaterial {
         {
             Some((expiry, token)) => Self::AccessToken(LoginAccessToken {
                 token: token.into(),
-                expires_at: expiry.parse().ok().map(UnixMs),
+                expires_at: expiry.parse().ok().map(CalendarMs),
             }),
             None => Self::RefreshToken(stored.clone()),
         }

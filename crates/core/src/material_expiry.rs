@@ -12,7 +12,7 @@ use crate::connector::Usage;
 use crate::credential::{LearnedExpiry, Refresh};
 use crate::mint::SealedMint;
 use crate::spent::REFRESH_TOKEN;
-use crate::time::UnixMs;
+use crate::time::CalendarMs;
 
 const DAY: Duration = Duration::from_secs(86_400);
 
@@ -29,8 +29,8 @@ pub const URGENT: Duration = Duration::from_secs(7 * 86_400);
 /// unknown. The lifetimes start at `sent_at`; `last_mint_at` is the time of the previous committed mint.
 pub(crate) fn learn(
     known: &mut BTreeMap<String, LearnedExpiry>,
-    sent_at: UnixMs,
-    last_mint_at: Option<UnixMs>,
+    sent_at: CalendarMs,
+    last_mint_at: Option<CalendarMs>,
     mint: &SealedMint,
 ) {
     let lifetimes_ms = &mint.material_lifetimes_ms;
@@ -50,7 +50,7 @@ pub(crate) fn learn(
 }
 
 /// The expiry of all material: the issuer's value, or the operator's.
-pub fn expiries(refresh: &Refresh) -> BTreeMap<String, UnixMs> {
+pub fn expiries(refresh: &Refresh) -> BTreeMap<String, CalendarMs> {
     let learned = refresh.learned_expiries.iter();
     let learned = learned.map(|(name, expiry)| (name.clone(), expiry.at));
     let mut expiries = refresh.config.material_ends.clone();
@@ -63,7 +63,7 @@ pub fn expiries(refresh: &Refresh) -> BTreeMap<String, UnixMs> {
 
 /// The expiries that need an action: those that mints do not extend, and for two parallel secrets
 /// (`client_secret` and `client_secret_next`) the later one.
-pub fn deadlines(refresh: &Refresh) -> BTreeMap<String, UnixMs> {
+pub fn deadlines(refresh: &Refresh) -> BTreeMap<String, CalendarMs> {
     let mut deadlines = expiries(refresh);
     let learned = &refresh.learned_expiries;
     deadlines.retain(|name, _| learned.get(name).is_none_or(|expiry| expiry.is_fixed));
@@ -83,8 +83,8 @@ pub fn deadlines(refresh: &Refresh) -> BTreeMap<String, UnixMs> {
 
 /// The warning for the material that expires first, with a remedy. `None` while it is far away.
 pub fn warning(
-    deadlines: &BTreeMap<String, UnixMs>,
-    now: UnixMs,
+    deadlines: &BTreeMap<String, CalendarMs>,
+    now: CalendarMs,
 ) -> Option<(String, &'static str)> {
     let (name, end) = deadlines.iter().min_by_key(|(_, end)| **end)?;
     let left = end.since(now);
@@ -113,7 +113,7 @@ mod tests {
 
     #[test]
     fn the_first_expiry_causes_a_warning_when_it_is_near() {
-        let now = UnixMs(1_000);
+        let now = CalendarMs(1_000);
         let in_days = |days: u64| now + DAY * u32::try_from(days).unwrap();
         for (days, said, todo) in [
             (31, "", ""),

@@ -1,4 +1,5 @@
-//! Three-way merges. Each function repeats the change from `from` to `to` on a third value.
+//! Three-way merges. Each function applies the difference between `from` and `to` to a third value, `own`, and leaves the
+//! rest of `own` as it is.
 
 use std::collections::BTreeMap;
 

@@ -80,7 +80,7 @@ pub trait MintDeadline: Send + Sync {
     ///
     /// # Errors
     /// The reason why nothing may be sent.
-    fn confirm(&self) -> BoxFuture<'static, Result<(), String>> {
+    fn confirm(&self) -> BoxFuture<'static, Result<(), TicketNotConfirmed>> {
         Box::pin(std::future::ready(Ok(())))
     }
     /// The issuer's admission, if it was given before the ticket. Returned once.
@@ -200,6 +200,23 @@ pub struct Probed {
     /// The discarded result of a mint. `None` if there was none, because the strategy consumes its
     /// material or the endpoint cannot be reached.
     pub mint: Option<Result<Minted, Failure>>,
+}
+
+/// Why a ticket was not [confirmed](MintDeadline::confirm).
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum TicketNotConfirmed {
+    /// No leader with a quorum provided a read index.
+    #[error(transparent)]
+    NoReadIndex(#[from] crate::port::ProposeError),
+    /// This replica did not apply the read index in time.
+    #[error("this replica is behind the leader")]
+    Behind,
+    /// The confirmation as a whole took too long.
+    #[error("no answer in time")]
+    Timeout,
+    /// The credential has another ticket, or none.
+    #[error("the ticket is no longer valid")]
+    Invalid,
 }
 
 /// A failed mint. Contains no secret, so it can be stored and shown.

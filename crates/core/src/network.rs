@@ -75,13 +75,13 @@ impl SpecialAddress {
     /// Classifies an address; `None` if it is public. An IPv4 address inside an IPv6 address counts as itself.
     pub fn classify(ip: IpAddr) -> Option<Self> {
         match ip.to_canonical() {
-            IpAddr::V4(ip) => Self::of_v4(ip),
-            IpAddr::V6(ip) => Self::of_v6(ip),
+            IpAddr::V4(ip) => Self::from_v4(ip),
+            IpAddr::V6(ip) => Self::from_v6(ip),
         }
     }
 
     /// Follows the [IANA registry](https://www.iana.org/assignments/iana-ipv4-special-registry).
-    fn of_v4(ip: Ipv4Addr) -> Option<Self> {
+    fn from_v4(ip: Ipv4Addr) -> Option<Self> {
         Some(match ip.octets() {
             // Azure, Alibaba and Oracle.
             [168, 63, 129, 16] | [100, 100, 100, 200] | [192, 0, 0, 192] => Self::Metadata,
@@ -99,9 +99,9 @@ impl SpecialAddress {
     }
 
     /// Follows the [IANA registry](https://www.iana.org/assignments/iana-ipv6-special-registry).
-    fn of_v6(ip: Ipv6Addr) -> Option<Self> {
+    fn from_v6(ip: Ipv6Addr) -> Option<Self> {
         let embedded = |high: u16, low: u16| {
-            Self::of_v4(Ipv4Addr::from_bits(u32::from(high) << 16 | u32::from(low)))
+            Self::from_v4(Ipv4Addr::from_bits(u32::from(high) << 16 | u32::from(low)))
         };
 
         Some(match ip.segments() {

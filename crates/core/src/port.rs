@@ -16,7 +16,7 @@ use crate::profile::login::ConnectionValue;
 use crate::record::Key;
 use crate::secret::Secret;
 use crate::state::State;
-use crate::time::{Clocks, MonoMs, UnixMs};
+use crate::time::{CalendarMs, Clocks, MonoMs, UnixMs};
 
 /// Proposes commands to the replicated log, from any replica.
 #[async_trait]
@@ -131,8 +131,8 @@ pub trait StateView: Send + Sync + 'static {
 
     /// Real time: what the wall clocks of a majority of the replicas show. Unlike the cluster clock, it
     /// can be set back.
-    fn wall(&self) -> UnixMs {
-        self.now()
+    fn wall(&self) -> CalendarMs {
+        self.state().date(self.now())
     }
 
     /// This replica and its current process.
@@ -260,7 +260,7 @@ pub struct FinishedLogin {
     /// Whether the material has the access token of the login in place of a refresh token.
     pub lacks_refresh_token: bool,
     /// The expiry of that access token, if it is known.
-    pub ends_at: Option<UnixMs>,
+    pub ends_at: Option<CalendarMs>,
     /// The wanted values by setting, as the issuer sent them.
     pub connection: BTreeMap<String, Vec<String>>,
 }

@@ -11,7 +11,7 @@ use crate::hosts::HostPattern;
 use crate::id::{CredentialKey, Name, Position, ProviderId, ProviderType, SandboxId, Workspace};
 pub use crate::labels::Labels;
 use crate::renewal::ChainEnd;
-use crate::time::UnixMs;
+use crate::time::{CalendarMs, UnixMs};
 use crate::upstream::RouteUpstream;
 
 /// Limits of providers in bytes and entries.
@@ -50,7 +50,7 @@ pub struct Provider {
     /// Increases with every change by an operator, for optimistic concurrency.
     pub version: u64,
     /// When it was created.
-    pub created_at: UnixMs,
+    pub created_at: CalendarMs,
     /// The newest log position that changed a bundle with this provider, except for its credentials.
     pub touched: Position,
     /// Lists and clients select providers by these.
@@ -116,7 +116,7 @@ pub struct Sandbox {
     /// Increases with every change, for optimistic concurrency.
     pub version: u64,
     /// When it was created.
-    pub created_at: UnixMs,
+    pub created_at: CalendarMs,
     /// The log position of the newest change.
     pub touched: Position,
     /// The newest tokens of its holders, the newest last.
@@ -127,7 +127,7 @@ pub struct Sandbox {
     pub identity: Option<IdentityRule>,
     /// Identity tokens that were issued until this date are revoked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub revoked_at: Option<UnixMs>,
+    pub revoked_at: Option<CalendarMs>,
     /// The terms of those providers whose terms are not the default.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub attachments: BTreeMap<ProviderId, Attachment>,

@@ -65,6 +65,7 @@ pub fn due_after_ms(
         .timing
         .refresh_before_ms
         .unwrap_or_else(|| (lifetime_ms / 4).min(ADVISORY_MAX_MS));
+
     let tenth = window / 10;
     let jittered = window - tenth + jitter(credential, ("due", generation.0), 2 * tenth);
     let due = lifetime_ms - jittered.min(lifetime_ms / 2);
@@ -85,8 +86,8 @@ pub fn keep_alive_after_ms(
 /// Minimum time between mints that sandboxes request: a quarter of the value's lifetime, and at least one
 /// minute. So a malicious sandbox can cause at most four mints per lifetime.
 pub fn early_gap(lifetime: Option<Duration>) -> Duration {
-    const LEAST: Duration = Duration::from_secs(60);
-    lifetime.map_or(LEAST, |lifetime| (lifetime / 4).max(LEAST))
+    const GAP_MIN: Duration = Duration::from_secs(60);
+    lifetime.map_or(GAP_MIN, |lifetime| (lifetime / 4).max(GAP_MIN))
 }
 
 /// The mandatory window of a token with this lifetime.
@@ -136,12 +137,14 @@ pub fn retry_at(
         .backoff_base_ms
         .saturating_mul(1 << doublings)
         .min(settings.backoff_cap_ms);
+
     let urgent_from = served
         .filter(|s| s.expires_at > now)
         .map(Served::mandatory_from);
     if urgent_from.is_some_and(|from| from <= now) {
         step = step.min(URGENT_RETRY_MS);
     }
+
     let mut delay = jitter(credential, ("retry", attempt), step).max(1);
     if let Some(from) = urgent_from.filter(|from| *from > now) {
         delay = delay.min(crate::time::millis(from.since(now)));

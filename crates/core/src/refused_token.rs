@@ -1,5 +1,7 @@
-//! The end of a token that no mint replaces. Its issuer is never asked again, so only the refusals of APIs show that the
-//! user has revoked it. One refusal can be a fault of the API; a later one confirms it.
+//! Detects that a user has revoked an access token that cannot be refreshed, because its login gave no refresh token.
+//!
+//! The issuer is never contacted again for such a token, so the only evidence is that agents report refusals by APIs. A single
+//! refusal can be a fault of the API, so a later report has to confirm it.
 
 use std::time::Duration;
 
@@ -21,7 +23,8 @@ impl Refresh {
             && self.health.kind() == FailureKind::RefusedByApi
     }
 
-    /// Whether that outlasts a mint, which returns the same token. Only an operator's rotation overrules the reports.
+    /// Whether the token still counts as refused after a mint, which returns the same token. Only an operator's rotation
+    /// overrules the reports.
     pub(crate) fn stays_refused(&self, reason: Reason) -> bool {
         self.is_refused_by_api() && reason != Reason::Rotate
     }
@@ -33,7 +36,7 @@ impl Refresh {
             .filter(|at| now < *at + FORGET_AFTER)
     }
 
-    /// Whether a report at `now` counts.
+    /// Checks that a report at `now` counts: the refusal is not confirmed yet, and the first report is old enough.
     pub(crate) fn check_refusal(&self, now: UnixMs) -> Result<(), EarlyMintRefusal> {
         match self.first_refusal(now).map(|at| at + CONFIRM_AFTER) {
             _ if self.is_refused_by_api() => Err(EarlyMintRefusal::Stopped),
@@ -44,17 +47,21 @@ impl Refresh {
 }
 
 impl Credential {
-    /// Records a report that counts. A provider's token is still served: one sandbox must not stop all others.
+    /// Records a [checked](Refresh::check_refusal) report. The second one marks the credential as needing a new login.
+    ///
+    /// A connection then loses its token. A provider's token is still served, because one sandbox must not stop all others.
     pub(crate) fn count_refusal(&mut self, stamp: Stamp, kind: FailureKind) {
         let is_final = self.is_connection();
         let Some(refresh) = &mut self.refresh else {
             return;
         };
+
         let is_first = refresh.first_refusal(stamp.at).is_none();
         refresh.granted.get_or_insert_default().refused_at = is_first.then_some(stamp.at);
         if is_first {
             return;
         }
+
         refresh.health = Health {
             verdict: Verdict::NeedsReauthorization,
             kind,

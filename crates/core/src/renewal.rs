@@ -7,7 +7,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::id::SandboxTokenId;
-use crate::time::UnixMs;
+use crate::time::CalendarMs;
 
 /// Maximum number of ends that are remembered for a sandbox.
 pub const ENDS_MAX: usize = 8;
@@ -16,7 +16,7 @@ pub const ENDS_MAX: usize = 8;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Renewal {
     /// When an operator issued the first token of the chain.
-    pub issued: UnixMs,
+    pub issued: CalendarMs,
     /// The old token.
     pub old: SandboxTokenId,
     /// The new token.
@@ -27,7 +27,7 @@ pub struct Renewal {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChainEnd {
     /// When an operator issued the first token of the chain.
-    pub issued: UnixMs,
+    pub issued: CalendarMs,
     /// The token that the holder is expected to renew next.
     pub token: SandboxTokenId,
     /// Whether the second holder was reported.
@@ -106,7 +106,7 @@ mod tests {
             let mut ends = Vec::new();
             for (n, (issued, old, new, expected)) in steps.iter().enumerate() {
                 let renewal = Renewal {
-                    issued: UnixMs(*issued),
+                    issued: CalendarMs(*issued),
                     old: SandboxTokenId(*old),
                     new: SandboxTokenId(*new),
                 };
@@ -120,7 +120,7 @@ mod tests {
         let mut ends = Vec::new();
         for n in 0..100 {
             let renewal = Renewal {
-                issued: UnixMs(1),
+                issued: CalendarMs(1),
                 old: SandboxTokenId(0),
                 new: SandboxTokenId(n),
             };

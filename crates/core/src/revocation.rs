@@ -109,7 +109,7 @@ pub enum Stage {
     Ended(Ended),
 }
 
-/// The data for the request to the issuer.
+/// Everything that an open revocation still needs: the data for the request to the issuer, and the schedule of its attempts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Work {
     /// Strategy and endpoints.
@@ -118,9 +118,9 @@ pub struct Work {
     pub material: BTreeMap<String, Sealed>,
     /// Sealed access tokens; the oldest is first.
     pub tokens: Vec<Sealed>,
-    /// A mint that was running during the deletion. Its result is revoked, too.
+    /// The ticket of a mint that was running during the deletion. Its result is revoked, too.
     pub awaits: Option<TicketId>,
-    /// The expiry of the tokens, if no revocation is needed afterwards.
+    /// The time from which the tokens have expired, if that makes the revocation unnecessary.
     pub needless_from: Option<UnixMs>,
     /// The time of the next attempt.
     pub due_at: UnixMs,
@@ -138,10 +138,11 @@ pub struct Work {
     /// Whether it began at feature level 4, which has [`LASTING_BOUND`] and no limit of attempts.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub is_lasting: bool,
-    /// Whether it waits for the revocation of the grant that has replaced this one.
+    /// Whether it makes no attempts for now, because it would also revoke a grant that is in use: the one that replaced this
+    /// grant, or with `is_deferred` that of another holder.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub is_held: bool,
-    /// The connector of a user's grant. Its current secrets count as long as it exists.
+    /// The connector of a user's grant. While the connector exists, its current client secrets are used.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub connector: Option<ProviderId>,
     /// The expiry of the last of `tokens`, if it is known.
@@ -150,7 +151,7 @@ pub struct Work {
     /// The issuer's id of the account, if it is known.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub account: Option<String>,
-    /// The token by which other holders of the grant are recognized.
+    /// The fingerprint of the grant's token, which identifies other credentials that hold the same grant.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub token: Option<Fingerprint>,
     /// Whether it is held until the last other holder of its account leaves.

@@ -1,6 +1,8 @@
-//! The refresh tokens that the cluster has or had. A second use of one can revoke the whole grant
-//! ([RFC 9700 §4.14.2](https://www.rfc-editor.org/rfc/rfc9700#section-4.14.2)), so they are recognized when an
-//! operator gives one again, in any workspace.
+//! Remembers fingerprints of the refresh tokens that the cluster holds or has *spent*, that is, exchanged for new ones.
+//!
+//! A second use of a spent token can make the issuer revoke the whole grant
+//! ([RFC 9700 §4.14.2](https://www.rfc-editor.org/rfc/rfc9700#section-4.14.2)). The cluster therefore recognizes such a token
+//! when an operator enters it again, in any workspace. The tokens of a deleted refresh are kept for a while as *retired* tokens.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,8 +40,10 @@ pub const ISSUED_MAX: usize = 16;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fingerprint(pub u64);
 
-/// The spent refresh tokens of one credential, the newest last. Scripts and files contain the tokens that operators
-/// gave, so mints never displace those.
+/// The spent refresh tokens of one credential, the newest last.
+///
+/// Tokens that operators entered are kept apart from those that the issuer returned. The former remain in scripts and files
+/// and are the most likely to be entered again, so frequent mints must not displace them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SpentTokens {
     given: Box<[Fingerprint]>,
@@ -95,12 +99,12 @@ pub struct RetiredTokens {
 
 impl RetiredTokens {
     /// The token that a new login replaces. An old import file may still contain it after the user has disconnected.
-    pub(crate) fn of_replaced_login(credential: &Credential, user: &UserId) -> Option<Self> {
+    pub(crate) fn from_replaced_login(credential: &Credential, user: &UserId) -> Option<Self> {
         let refresh = credential.refresh.as_ref()?;
         let key = disconnect_key(credential.lasting_token()?, refresh.connector()?, user);
         Some(Self {
             workspace: credential.workspace.clone(),
-            issuer: issuer(&refresh.config),
+            issuer: issuer_hash(&refresh.config),
             keys: vec![key],
         })
     }
@@ -121,7 +125,7 @@ impl RetiredTokens {
 
         (!keys.is_empty()).then(|| Self {
             workspace: credential.workspace.clone(),
-            issuer: issuer(&refresh.config),
+            issuer: issuer_hash(&refresh.config),
             keys,
         })
     }
@@ -138,30 +142,32 @@ pub enum Holder<'s> {
     Deleted(&'s Workspace),
 }
 
-/// Tells without a search that a token is unknown.
+/// An index of all known tokens, which rules out an unknown token without scanning the credentials.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SpentIndex {
-    /// Counts the tokens by half of their [`index_key`], which takes 8 bytes for each.
+    /// Counts the tokens by the upper half of their [`index_key`], to save memory. A match can therefore be a false positive.
     tokens: OrdMap<u32, u32>,
     /// Counts the holders by token endpoint and workspace.
     workspaces: OrdMap<(u64, Option<Workspace>), u32>,
     /// Finds the holders of an account or a token; see [`shared_grant::index_entries`].
     pub(crate) holders: OrdMap<(u32, u32), u32>,
-    /// By the time until which they count. Unlike the rest, these are stored.
+    /// The tokens of deleted refreshes, by the time until which they are remembered. Unlike the indices, these are stored.
     pub(crate) retired: OrdMap<(UnixMs, CredentialId), Arc<RetiredTokens>>,
 }
 
 impl SpentIndex {
+    /// Updates the indices for the change of a credential from `was` to `is`.
     pub(crate) fn update(&mut self, was: Option<&Credential>, is: Option<&Credential>) {
         let keys = |credential: Option<&Credential>| {
             let all = credential.into_iter().flat_map(tokens);
-            all.map(|(token, config)| half(index_key(token, config)))
+            all.map(|(token, config)| upper_half(index_key(token, config)))
                 .collect()
         };
         let place = |credential: &Credential| {
             let (_, config) = tokens(credential).next()?;
-            Some((issuer(config), Some(credential.workspace.clone())))
+            Some((issuer_hash(config), Some(credential.workspace.clone())))
         };
+
         recount(&mut self.tokens, keys(was), keys(is));
         recount(
             &mut self.holders,
@@ -176,7 +182,10 @@ impl SpentIndex {
     pub(crate) fn set_retired(&mut self, id: (UnixMs, CredentialId), is: Option<RetiredTokens>) {
         let (was, is) = (self.retired.remove(&id), is.map(Arc::new));
         let [(old_keys, old_places), (keys, places)] = [&was, &is].map(|record| {
-            let keys = record.iter().flat_map(|r| &r.keys).map(|key| half(*key));
+            let keys = record
+                .iter()
+                .flat_map(|r| &r.keys)
+                .map(|key| upper_half(*key));
             let places = record.iter().map(|r| (r.issuer, Some(r.workspace.clone())));
             (keys.collect(), places.collect())
         });
@@ -187,7 +196,7 @@ impl SpentIndex {
 
     /// The workspaces with tokens of this token endpoint. Their fingerprints may be from below feature level 4.
     pub fn workspaces(&self, config: &RefreshConfig) -> impl Iterator<Item = &Workspace> {
-        let issuer = issuer(config);
+        let issuer = issuer_hash(config);
         let rest = self.workspaces.range((issuer, None)..);
         rest.map_while(move |((of, workspace), _)| workspace.as_ref().filter(|_| *of == issuer))
     }
@@ -199,12 +208,12 @@ impl State {
         &self,
         connector: ProviderId,
         user: &UserId,
-        prints: &[Fingerprint],
+        fingerprints: &[Fingerprint],
     ) -> bool {
-        let keys = prints
+        let keys = fingerprints
             .iter()
             .map(|token| disconnect_key(*token, connector, user));
-        keys.filter(|key| self.spent.tokens.contains_key(&half(*key)))
+        keys.filter(|key| self.spent.tokens.contains_key(&upper_half(*key)))
             .any(|key| {
                 let mut retired = self.spent.retired.iter();
                 retired.any(|((until, _), tokens)| {
@@ -213,21 +222,22 @@ impl State {
             })
     }
 
-    /// Who, other than `except`, has or had the token with these fingerprints, with the client and the token endpoint
-    /// of `config`. `None` if `config` says that tokens are reusable. Finding one takes time for all credentials.
+    /// Finds who, other than `except`, has or had the token with these fingerprints, for the client and the token endpoint of
+    /// `config`. Returns `None` if `config` says that tokens are reusable. A match in the index leads to a scan of all credentials.
     pub fn holder_of(
         &self,
-        prints: &[Fingerprint],
+        fingerprints: &[Fingerprint],
         config: &RefreshConfig,
         except: &CredentialId,
     ) -> Option<Holder<'_>> {
-        let keys = prints.iter().map(|token| index_key(*token, config));
+        let keys = fingerprints.iter().map(|token| index_key(*token, config));
         let keys: Vec<_> = keys
-            .filter(|key| self.spent.tokens.contains_key(&half(*key)))
+            .filter(|key| self.spent.tokens.contains_key(&upper_half(*key)))
             .collect();
         if keys.is_empty() || config.replay == ReplayPolicy::Safe {
             return None;
         }
+
         let mut others = self.credentials.values().filter(|c| c.id != *except);
         let live = others.find_map(|other| {
             let (token, _) =
@@ -236,11 +246,14 @@ impl State {
             if refresh.has_spent(token) {
                 return Some(Holder::Spent(other));
             }
+
+            // A credential whose grant has ended will not send its token again.
             let has_ended = refresh.health.verdict == Verdict::NeedsReauthorization
                 && !refresh.is_restored()
                 && refresh.trial().is_none();
             (!has_ended).then_some(Holder::Unused(other))
         });
+
         live.or_else(|| {
             let mut retired = self
                 .spent
@@ -289,16 +302,16 @@ fn disconnect_key(token: Fingerprint, connector: ProviderId, user: &UserId) -> u
     )
 }
 
-fn half(key: u64) -> u32 {
+fn upper_half(key: u64) -> u32 {
     (key >> 32) as u32
 }
 
-fn issuer(config: &RefreshConfig) -> u64 {
+fn issuer_hash(config: &RefreshConfig) -> u64 {
     xxh3_64(config.token_url.as_bytes())
 }
 
 /// Identifies a token together with its client and its token endpoint. It is stored in [`RetiredTokens`].
 pub fn index_key(token: Fingerprint, config: &RefreshConfig) -> u64 {
     let client = config.material.get("client_id").map_or("", String::as_str);
-    xxh3_64_with_seed(client.as_bytes(), token.0 ^ issuer(config))
+    xxh3_64_with_seed(client.as_bytes(), token.0 ^ issuer_hash(config))
 }

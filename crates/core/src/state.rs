@@ -38,7 +38,7 @@ use crate::settings::Settings;
 use crate::signing::SigningKey;
 use crate::spent::SpentIndex;
 use crate::tickets::CurrentTickets;
-use crate::time::UnixMs;
+use crate::time::{CalendarMs, UnixMs};
 use crate::webhook::Webhooks;
 use crate::{encoding, version};
 
@@ -219,7 +219,7 @@ pub struct Replica {
     /// The address for clients: a URL.
     pub api_address: String,
     /// The time of its first registration.
-    pub joined_at: UnixMs,
+    pub joined_at: CalendarMs,
 }
 
 /// The metadata of a workspace.
@@ -264,13 +264,13 @@ impl State {
     }
 
     /// The real time when the cluster clock shows `at`.
-    pub fn date(&self, at: UnixMs) -> UnixMs {
-        at.minus(self.clock_ahead())
+    pub fn date(&self, at: UnixMs) -> CalendarMs {
+        at.to_date(self.clock_ahead())
     }
 
     /// What the cluster clock shows at the real time `date`.
-    pub fn time_at(&self, date: UnixMs) -> UnixMs {
-        date + self.clock_ahead()
+    pub fn time_at(&self, date: CalendarMs) -> UnixMs {
+        date.to_cluster_time(self.clock_ahead())
     }
 
     /// A provider or a connector by name.

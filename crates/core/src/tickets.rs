@@ -1,4 +1,4 @@
-//! The index of the current tickets.
+//! An index of the credentials that have a mint ticket, so that the leader can time the tickets without scanning all credentials.
 
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
@@ -28,8 +28,8 @@ impl CurrentTickets {
         self.0.keys()
     }
 
-    /// The credentials whose ticket has begun, ended or been replaced since `earlier`. Takes time for the changes, not
-    /// for all tickets, if one of the two is a clone of the other with changes.
+    /// The credentials whose ticket was granted, settled or replaced since `earlier`. If one index descends from a clone of the
+    /// other, the cost depends only on the number of changes.
     pub fn changed_since<'a>(
         &'a self,
         earlier: &'a Self,

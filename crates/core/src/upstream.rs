@@ -292,24 +292,28 @@ impl fmt::Display for HeaderValue {
     }
 }
 
+/// Why a route cannot send a header. The text follows the name of the field.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum HeaderNameError {
+    /// The name is not valid in HTTP. It is not repeated, because it may be a whole header line with a secret.
+    #[error("has an invalid header name: use letters, digits and '-', without spaces")]
+    Invalid,
+    /// The agent sets this header itself.
+    #[error("cannot set {0}, because the agent controls that header")]
+    Reserved(String),
+}
+
 /// Checks the name of a header that a route adds, and returns it in lower case.
 ///
 /// # Errors
-/// Why a route cannot send this header.
-pub fn header_name(text: &str) -> Result<String, String> {
+/// If the name is invalid or reserved.
+pub fn header_name(text: &str) -> Result<String, HeaderNameError> {
     let name = match text.parse::<http::HeaderName>() {
         Ok(name) if text.len() <= TEXT_MAX && !text.contains('"') => name.as_str().to_owned(),
-        _ => {
-            return Err(
-                "has an invalid header name: use letters, digits and '-', without spaces"
-                    .to_owned(),
-            );
-        }
+        _ => return Err(HeaderNameError::Invalid),
     };
     if RESERVED_HEADERS.contains(&name.as_str()) || name.starts_with("x-evermint-") {
-        return Err(format!(
-            "cannot set {name}, because the agent controls that header"
-        ));
+        return Err(HeaderNameError::Reserved(name));
     }
     Ok(name)
 }

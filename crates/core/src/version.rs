@@ -28,7 +28,7 @@ pub const LEVEL_6: u32 = 6;
 
 /// A command, stored field or rule that replicas of an earlier release do not know.
 ///
-/// Code asks for a feature with [`State::has`](crate::state::State::has), and compares no levels.
+/// Code checks for a feature with [`State::has`](crate::state::State::has) instead of comparing levels.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Feature {
     /// The allowed hosts of a sandbox.
@@ -45,7 +45,7 @@ pub enum Feature {
     ConnectionDetails,
     /// Connectors and their connections.
     Connectors,
-    /// A doubt records whether a journal may bring the answer, and is retried within the issuer's grace period.
+    /// A mint in doubt records whether a journal may still supply the response, and is retried within the issuer's grace period.
     DoubtProspects,
     /// A replica settles its mints before it is removed.
     Draining,
@@ -55,11 +55,11 @@ pub enum Feature {
     Lineage,
     /// Readers and operators mark the mints that they wait for, and a refused event does not pause its webhook.
     FairQueues,
-    /// Revocations last days, follow the issuer's rules, and cover replaced grants.
+    /// Revocations are retried for days, follow the issuer's rules, and cover replaced grants.
     LastingRevocations,
     /// Narrowed tokens are kept for the next task, and a grant is checked after its first narrowing.
     SparedGrants,
-    /// A retry whose first answer may have been dropped is refused.
+    /// A retried proposal is refused if the stored result of its first attempt may have been dropped.
     ForgottenAnswers,
     /// New material is on trial until it has minted.
     GrantTrials,
@@ -93,7 +93,7 @@ pub enum Feature {
     SharedAgents,
     /// Fingerprints of used-up refresh tokens.
     SpentTokens,
-    /// What each task does to its sandbox is a routine record of the audit trail.
+    /// The audit trail stores the sandbox changes that every task makes as routine records.
     TaskRecords,
     /// A changed client or request is stored apart from the working one until it has minted.
     PendingAmendments,

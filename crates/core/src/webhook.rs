@@ -15,19 +15,19 @@ use crate::credential::{Credential, Refresh, Verdict};
 use crate::id::{CredentialKey, Name, Position, WebhookId, Workspace};
 use crate::material_expiry;
 use crate::secret::Sealed;
-use crate::time::UnixMs;
+use crate::time::{CalendarMs, UnixMs};
 
-/// Most webhooks of a workspace.
+/// Maximum number of webhooks in a workspace.
 pub const WEBHOOKS_MAX: usize = 8;
 
-/// Most events that wait for one receiver. The oldest make room.
+/// Maximum number of events that wait for one receiver. Beyond that, the oldest are dropped.
 pub const WAITING_MAX: u64 = 200_000;
 
-/// An event is given up when an attempt fails this long after it.
+/// An event is dropped if a delivery fails when the event is at least this old.
 pub const GIVE_UP: Duration = Duration::from_secs(3 * 86_400);
 
 /// A credential is failing from this number of failed mints in a row.
-const FAILURES: u32 = 3;
+const FAILING_FROM_FAILURES: u32 = 3;
 
 /// The webhooks of all workspaces.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -76,7 +76,7 @@ impl Webhooks {
 pub struct Webhook {
     /// The unique id.
     pub id: WebhookId,
-    /// Whose events it gets.
+    /// The workspace whose events it gets.
     pub workspace: Workspace,
     /// Unique within the workspace.
     pub name: Name,
@@ -86,11 +86,11 @@ pub struct Webhook {
     pub types: BTreeSet<EventType>,
     /// The key of its signatures.
     pub key: Sealed,
-    /// The key before that, which signs as well until this time.
+    /// The previous key, and the time until which it also signs.
     pub former_key: Option<(Sealed, UnixMs)>,
     /// When it was created.
-    pub created_at: UnixMs,
-    /// What [`ends_soon`] at this time has been announced.
+    pub created_at: CalendarMs,
+    /// Every credential that [`expires_soon`] as of this time has been announced.
     pub announced_at: UnixMs,
     /// The state of its deliveries.
     pub deliveries: Deliveries,
@@ -105,7 +105,7 @@ impl Webhook {
         !self.deliveries.is_gone && (self.types.is_empty() || self.types.contains(&kind))
     }
 
-    /// Whether the end of a credential has come near since the last announcement.
+    /// Whether a credential expires soon, and this webhook has not been told yet.
     pub fn awaits_end_of(&self, credential: &Credential, now: UnixMs) -> bool {
         credential.workspace == self.workspace
             && ends_soon(credential, now)
@@ -123,7 +123,7 @@ pub struct Deliveries {
     /// How many events were given up.
     pub dropped: u64,
     /// The date of the newest delivery.
-    pub delivered_at: Option<UnixMs>,
+    pub delivered_at: Option<CalendarMs>,
     /// The failed attempts since then.
     pub failures: u32,
     /// Why the newest of them failed.
@@ -168,20 +168,20 @@ pub enum EventType {
     Connected,
     /// The issuer does not accept the grant any more.
     NeedsReauthorization,
-    /// See [`ends_soon`].
+    /// See [`expires_soon`].
     EndsSoon,
     /// Mints keep failing for another reason than the grant.
     Failing,
     /// The credential was deleted.
     Deleted,
-    /// Takes back `NeedsReauthorization` and `Failing`, unless `Connected` does.
+    /// Cancels an earlier `NeedsReauthorization` or `Failing`, unless a `Connected` event does.
     Recovered,
-    /// Takes back `EndsSoon`.
+    /// Cancels an earlier `EndsSoon`.
     Extended,
 }
 
 impl EventType {
-    /// All of them.
+    /// All event types.
     pub const ALL: [Self; 7] = [
         Self::Connected,
         Self::NeedsReauthorization,
@@ -205,12 +205,16 @@ impl EventType {
         }
     }
 
-    /// Whether it only takes back an earlier event. These need feature level 4.
+    /// Whether it only cancels an earlier event. These types need feature level 4.
     pub fn takes_back(self) -> bool {
         matches!(self, Self::Recovered | Self::Extended)
     }
 
-    /// Whether a change of a credential is an event of this type, for a webhook that was told of ends at `announced_at`.
+    /// Whether the change of a credential from `was` to `is` causes an event of this type. `None` means that the credential
+    /// does not exist.
+    ///
+    /// `announced_at` is the webhook's [`Webhook::announced_at`]. `has_recovery` tells whether the cluster's feature level
+    /// has the events that cancel earlier ones.
     pub(crate) fn happens(
         self,
         was: Option<&Credential>,
@@ -220,6 +224,7 @@ impl EventType {
     ) -> bool {
         let begins =
             |holds: &dyn Fn(&Credential) -> bool| is.is_some_and(holds) && !was.is_some_and(holds);
+
         // No other replica applies a restore, so its events do not depend on the feature level.
         let is_exact = has_recovery || begins(&is_restored);
         match self {
@@ -254,17 +259,23 @@ impl EventType {
     }
 }
 
-impl std::str::FromStr for EventType {
-    type Err = String;
+/// A text is not the name of an [`EventType`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("must be one of {}", EventType::ALL.map(EventType::as_str).join(", "))]
+pub struct UnknownEventType;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+impl std::str::FromStr for EventType {
+    type Err = UnknownEventType;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
         let known = Self::ALL.into_iter().find(|kind| kind.as_str() == text);
-        known.ok_or_else(|| format!("must be one of {}", Self::ALL.map(Self::as_str).join(", ")))
+        known.ok_or(UnknownEventType)
     }
 }
 
 impl Credential {
-    /// The bad event that describes it now. After a restore, the operator has to act, and not the user.
+    /// The problem event that describes the credential now, if any. A credential that a restore has stopped counts as failing,
+    /// because the operator has to act, and not the user.
     pub fn trouble(&self) -> Option<EventType> {
         if is_restored(self) || is_failing(self) {
             return Some(EventType::Failing);
@@ -272,7 +283,8 @@ impl Credential {
         needs_reauthorization(self).then_some(EventType::NeedsReauthorization)
     }
 
-    /// Remembers the trouble of `was` until it works again. A rotation or a new configuration only promises that.
+    /// Remembers that `was` had a problem, until a mint succeeds. A rotation or a new configuration clears the status, but is
+    /// no proof of a recovery.
     pub(crate) fn inherit_trouble(&mut self, was: &Self) {
         let Some((refresh, old)) = self.refresh.as_mut().zip(was.refresh.as_ref()) else {
             return;
@@ -306,21 +318,35 @@ fn needs_reauthorization(credential: &Credential) -> bool {
 
 fn is_failing(credential: &Credential) -> bool {
     let refresh = credential.refresh.as_ref();
-    refresh.is_some_and(|r| r.failures >= FAILURES || r.health.is_final)
+    refresh.is_some_and(|r| r.failures >= FAILING_FROM_FAILURES || r.health.is_final)
         && !needs_reauthorization(credential)
 }
 
-/// The first end that no mint moves: that of a static value, or of material.
-pub fn end_of(credential: &Credential) -> Option<UnixMs> {
+/// The cluster time of the first expiry that no mint extends: that of a static value, or of material. The expiry of material is
+/// a date, so this needs to know how far the cluster clock is `ahead`.
+pub fn fixed_expiry(credential: &Credential, ahead: Duration) -> Option<UnixMs> {
     match &credential.refresh {
-        Some(refresh) => material_expiry::deadlines(refresh).into_values().min(),
+        Some(refresh) => {
+            let first = material_expiry::deadlines(refresh).into_values().min()?;
+            Some(first.to_cluster_time(ahead))
+        }
         None => credential.value.as_ref()?.expires_at,
     }
 }
 
-/// Whether somebody has to replace a credential within a week.
-pub fn ends_soon(credential: &Credential, now: UnixMs) -> bool {
+/// Whether somebody has to replace a credential within a week, given how far the cluster clock is `ahead`.
+pub fn expires_soon(credential: &Credential, now: UnixMs, ahead: Duration) -> bool {
     !credential.is_derived()
         && !needs_reauthorization(credential)
-        && end_of(credential).is_some_and(|end| end <= now + material_expiry::URGENT)
+        && fixed_expiry(credential, ahead).is_some_and(|end| end <= now + material_expiry::URGENT)
+}
+
+/// The offset of the cluster clock that stored events assume, whatever the recorded one is. While the clock is ahead, they
+/// announce the expiry of material too early. All replicas must store the same events for a log entry, so using the recorded
+/// offset needs a new feature level.
+pub(crate) const EVENT_CLOCK_OFFSET: Duration = Duration::ZERO;
+
+/// [`expires_soon`], as stored events decide it.
+fn ends_soon(credential: &Credential, now: UnixMs) -> bool {
+    expires_soon(credential, now, EVENT_CLOCK_OFFSET)
 }

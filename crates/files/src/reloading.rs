@@ -3,9 +3,9 @@
 //! The files are compared by content at each handshake, so no background task is needed, and one `ClientConfig` can
 //! last as long as the process. Open connections are not affected.
 
-use std::fmt;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::{fmt, io};
 
 use aws_lc_rs::digest::{Context, SHA256};
 use rustls::client::ResolvesClientCert;
@@ -14,30 +14,33 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::sign::CertifiedKey;
 use rustls::{DigitallySignedStruct, Error, SignatureScheme};
 
-use crate::{CERTIFICATES_MAX, certificates, read, shown};
+use crate::{CERTIFICATES_MAX, Problem, certificates, read, shown};
 
 type Verifier = Arc<dyn ServerCertVerifier>;
-type Load<T> = dyn Fn(&[PathBuf]) -> Result<T, String> + Send + Sync;
+/// The error of a caller's loading function. It is only logged.
+type LoadError = Box<dyn std::error::Error>;
+type Load<T> = dyn Fn(&[PathBuf]) -> Result<T, LoadError> + Send + Sync;
+
+/// Why a file with CA certificates cannot be used.
+#[derive(Debug, thiserror::Error)]
+enum CaFileError {
+    #[error("cannot read {}: {error}", shown(path))]
+    Unreadable { path: PathBuf, error: io::Error },
+    #[error("{} {}", shown(path), problem.with_path(path))]
+    InvalidContent { path: PathBuf, problem: Problem },
+}
 
 /// Verifies servers with the CA certificates that are in `paths` at the time of the handshake.
 ///
 /// `build` makes a verifier from the certificates of all files. `first` is used until that has succeeded.
-pub fn reloading_authorities(
+pub fn reloading_authorities<E: Into<LoadError>>(
     first: Verifier,
     paths: Vec<PathBuf>,
-    build: impl Fn(Vec<CertificateDer<'static>>) -> Result<Verifier, String> + Send + Sync + 'static,
+    build: impl Fn(Vec<CertificateDer<'static>>) -> Result<Verifier, E> + Send + Sync + 'static,
 ) -> Verifier {
-    let load = move |paths: &[PathBuf]| {
-        let mut all = Vec::new();
-        for path in paths {
-            let bytes = read(path, CERTIFICATES_MAX);
-            let bytes = bytes.map_err(|error| format!("cannot read {}: {error}", shown(path)))?;
-            let found = certificates(&bytes);
-            all.extend(
-                found.map_err(|problem| format!("{} {}", shown(path), problem.with_path(path)))?,
-            );
-        }
-        build(all)
+    let load = move |paths: &[PathBuf]| -> Result<Verifier, LoadError> {
+        let all = read_authorities(paths)?;
+        build(all).map_err(Into::into)
     };
     Arc::new(Reloading::new(first, paths, Box::new(load)))
 }
@@ -45,12 +48,32 @@ pub fn reloading_authorities(
 /// Presents the client certificate that is in `paths` at the time of the handshake.
 ///
 /// `load` reads the certificate and its key. `first` is used until that has succeeded.
-pub fn reloading_identity(
+pub fn reloading_identity<E: Into<LoadError>>(
     first: Arc<CertifiedKey>,
     paths: Vec<PathBuf>,
-    load: impl Fn() -> Result<Arc<CertifiedKey>, String> + Send + Sync + 'static,
+    load: impl Fn() -> Result<Arc<CertifiedKey>, E> + Send + Sync + 'static,
 ) -> Arc<dyn ResolvesClientCert> {
-    Arc::new(Reloading::new(first, paths, Box::new(move |_| load())))
+    Arc::new(Reloading::new(
+        first,
+        paths,
+        Box::new(move |_| load().map_err(Into::into)),
+    ))
+}
+
+fn read_authorities(paths: &[PathBuf]) -> Result<Vec<CertificateDer<'static>>, CaFileError> {
+    let mut all = Vec::new();
+    for path in paths {
+        let bytes = read(path, CERTIFICATES_MAX).map_err(|error| CaFileError::Unreadable {
+            path: path.clone(),
+            error,
+        })?;
+        let found = certificates(&bytes).map_err(|problem| CaFileError::InvalidContent {
+            path: path.clone(),
+            problem,
+        })?;
+        all.extend(found);
+    }
+    Ok(all)
 }
 
 /// A value that is loaded again when its files change. While they are unusable, the last value stays.
@@ -92,7 +115,7 @@ impl<T: Clone> Reloading<T> {
                     loaded.value = value;
                 }
                 Err(error) => tracing::warn!(
-                    error,
+                    error = error.to_string(),
                     "cannot use the changed certificate files; the previous certificates stay in use"
                 ),
             }

@@ -25,7 +25,7 @@ const RETRY_ELSEWHERE: Duration = Duration::from_millis(50);
 /// Retry delay of a login that was refused because too many were waiting.
 const RETRY_LOGIN: Duration = Duration::from_secs(1);
 
-/// Longest message in bytes; messages travel in HTTP headers.
+/// Maximum length of a message, in bytes. gRPC sends it in an HTTP header.
 const MESSAGE_MAX: usize = 2048;
 
 /// A failed call.
@@ -45,7 +45,7 @@ pub(crate) struct Error {
 }
 
 impl Error {
-    /// The caller's next step.
+    /// The gRPC code, which tells the caller what it can do next.
     pub(crate) fn code(&self) -> Code {
         self.reason.code()
     }
@@ -83,7 +83,7 @@ fn truncated(mut message: String) -> String {
 
 /// One or more fields of the request are invalid.
 pub(crate) fn invalid(fields: Vec<FieldError>) -> Error {
-    /// Most fields that one error lists.
+    /// Maximum number of fields that one error lists.
     const FIELDS_MAX: usize = 16;
     let more = fields.len().saturating_sub(FIELDS_MAX);
     let listed = fields.into_iter().take(FIELDS_MAX).collect::<Vec<_>>();
@@ -92,6 +92,7 @@ pub(crate) fn invalid(fields: Vec<FieldError>) -> Error {
     if more > 0 {
         message.push_str(&format!("; and {more} more"));
     }
+
     Error {
         message,
         fields: listed,
@@ -105,12 +106,11 @@ pub(crate) fn invalid_field(field: &str, problem: &str) -> Error {
 
 /// The API has no such method.
 pub(crate) fn unimplemented(path: &str) -> Error {
-    let message = match path.starts_with("/openshell.") {
-        true => {
-            "this server does not implement OpenShell's API; let OpenShell get its tokens from the token endpoint \
+    let message = if path.starts_with("/openshell.") {
+        "this server does not implement OpenShell's API; let OpenShell get its tokens from the token endpoint \
              /oauth2/token: `evermint integrate openshell` prints the configuration"
-        }
-        false => "unknown method; this server implements the API evermint.v1",
+    } else {
+        "unknown method; this server implements the API evermint.v1"
     };
     new(Reason::Unimplemented, message)
 }
@@ -294,6 +294,7 @@ pub(crate) fn login_required(login: LoginRequired) -> Error {
     let message = format!(
         "{problem}; create a link for the user with POST {link_path} or `evermint connector link {connector}`"
     );
+
     Error {
         login: Some(Box::new(login)),
         ..new(Reason::LoginRequired, message)

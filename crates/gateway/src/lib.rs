@@ -1,19 +1,21 @@
-//! The API of a replica: the gRPC services of `evermint.v1`, health and reflection.
+//! The API of a replica: the gRPC services of `evermint.v1`, their JSON form, OAuth 2.0 and the pages of logins.
 //!
-//! [`serve`] is the entry point; [`Ports`] lists what the gateway needs. It knows nothing of Raft, of
-//! issuers or of actors.
+//! [`serve`] is the entry point. The gateway knows nothing of Raft, issuers or actors: it reaches them through the traits
+//! in [`Ports`].
+//!
+//! A call passes through `transport`, which authenticates it with `auth`, to a handler in `api`. The handler calls a
+//! method of `operations`, which checks the caller's role and then reads the state or proposes a command.
 //!
 //! | module | contents |
 //! | --- | --- |
 //! | `server` | configuration, TLS, start and stop |
-//! | `transport` | the middleware around every call, health |
+//! | `transport` | the middleware around every call, and health checks |
 //! | `auth` | identifies callers; roles, and the policy of who may call which method |
 //! | `limits` | rate limits and quotas |
-//! | `api` | decodes requests, calls an operation, encodes the result |
-//! | `local` | the API for other parts of the process |
+//! | `api` | decodes requests, calls an operation and encodes the result, for each protocol |
 //! | `operations` | everything that callers can do; checks access and builds commands |
-//! | `bundle` | builds and caches what sandboxes read |
-//! | `replica_state` | reads of the replicated state, as fresh as needed |
+//! | `bundle` | builds and caches bundles, which hold everything that the agent of a sandbox needs |
+//! | `replica_state` | reads of the replicated state, as fresh as the caller needs |
 //! | `validate`, `error`, `reason` | problems of request fields, and errors with stable reasons |
 
 mod api;
@@ -39,7 +41,7 @@ pub use api::local::{LocalApi, LocalChannel, LocalClient, LocalLogin};
 pub use auth::admin_token::{AdminLogin, AdminToken};
 pub use auth::caller::{AuthMethod, Caller, Operator};
 pub use auth::client_session::ClientSession;
-pub use auth::identity::identity_rules::check_issuer;
+pub use auth::identity::identity_rules::{InvalidIssuer, check_issuer};
 pub use auth::identity::jwks::KEEP as OIDC_KEYS_KEPT;
 pub use auth::identity::oidc::Oidc;
 pub use auth::policy::{AllowedCallers, METHODS, MethodPolicy, RoleScope};
@@ -47,7 +49,7 @@ pub use auth::roles::{NotARule, Role as CallerRole, RoleRule, Roles};
 pub use auth::sandbox_token::SandboxClaims;
 pub use limits::bounds::Bounds;
 pub use metrics::Metrics;
-pub use operations::login::address::{LoginConfig, web_address};
+pub use operations::login::address::{InvalidAddress, LoginConfig, web_address};
 pub use ports::{
     AuditExport, BackupPieces, ClusterControl, ControlError, MemberRole, MemberStatus, Ports,
     ProgramSetting, RaftStatus, RefreshPolicy, StoredResponses, Web,

@@ -1,4 +1,4 @@
-//! Names the command that brings back a credential whose login has ended.
+//! Advice for a credential whose login has expired or was revoked: the command that gets it a new one.
 
 use evermint_core::credential::{Refresh, Verdict};
 use evermint_core::strategy::Strategy;
@@ -14,7 +14,7 @@ pub(crate) fn login_command(strategy: Strategy, provider: &str) -> Option<String
         .then(|| format!("evermint provider login {provider}"))
 }
 
-/// A remedy of the minter, which does not know the name of the provider.
+/// Puts the provider's name into a remedy of the minter, which does not know it.
 pub(crate) fn with_provider(remedy: &str, provider: &str) -> String {
     remedy.replace(
         "provider update NAME",
@@ -24,7 +24,8 @@ pub(crate) fn with_provider(remedy: &str, provider: &str) -> String {
 
 /// What a program without a token is told about a refresh that fails. The text of the issuer is not for sandboxes.
 pub(crate) fn advice_for_programs(refresh: &Refresh, provider: &str) -> Option<String> {
-    let (health, strategy) = (&refresh.health, refresh.config.strategy);
+    let health = &refresh.health;
+    let strategy = refresh.config.strategy;
     if health.cause.is_empty() {
         return None;
     }

@@ -25,6 +25,7 @@ evermint_metrics::metrics! {
 }
 
 impl Metrics {
+    /// Counts a gRPC call by its outcome, and records its duration.
     pub(crate) fn answered_grpc(&self, method: &'static str, code: Code, started: Instant) {
         let outcome = match code {
             Code::Ok => "ok",
@@ -39,6 +40,7 @@ impl Metrics {
         self.answered(method, outcome, started);
     }
 
+    /// Counts an HTTP request by its outcome, and records its duration.
     pub(crate) fn answered_http(&self, method: &'static str, status: StatusCode, started: Instant) {
         let outcome = match status.as_u16() {
             ..400 => "ok",

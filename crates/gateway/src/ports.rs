@@ -1,4 +1,4 @@
-//! Traits that the gateway needs from other crates. The binary connects these traits to issuers and Raft.
+//! The traits through which the gateway uses Raft, the issuers and the network. The server crate implements them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use evermint_core::profile::catalog::Catalog;
 use evermint_core::secret::{Sealed, Secret};
 use evermint_core::state::State;
 use evermint_core::strategy::Strategy;
-use evermint_core::time::UnixMs;
+use evermint_core::time::CalendarMs;
 use evermint_protocol::progress::Impairment;
 use evermint_protocol::voters::VoterHealth;
 use evermint_seal::Keyring;
@@ -256,7 +256,7 @@ pub struct MemberStatus {
     /// How many milliseconds its wall clock is ahead of the cluster clock.
     pub clock_ahead_ms: Option<i64>,
     /// Date of its newest scheduled backup.
-    pub last_backup: Option<UnixMs>,
+    pub last_backup: Option<CalendarMs>,
     /// Why its last scheduled backup failed; empty if it did not.
     pub backup_problem: String,
     /// Its health, according to the leader.

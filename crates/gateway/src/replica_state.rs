@@ -1,4 +1,8 @@
 //! Reads of the replicated state on this replica, as fresh as each caller needs them.
+//!
+//! The *staleness* of a replica is the time since the leader last confirmed its state. Operators can ask for linearizable
+//! reads ([`ReplicaState::read`]). Reads of tokens also have to work without a leader, so they use the local state within
+//! a limit of staleness.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,7 +10,7 @@ use std::time::Duration;
 use evermint_core::id::{Position, ReplicaId};
 use evermint_core::port::StateView;
 use evermint_core::state::State;
-use evermint_core::time::UnixMs;
+use evermint_core::time::{CalendarMs, UnixMs};
 use evermint_failpoint::{Defect, has_defect};
 use evermint_protocol::reader::{RECENT, ReadDecision, ReadRefusal, SETTLED, admit};
 use futures::FutureExt as _;
@@ -25,7 +29,7 @@ const BRIEF_CATCH_UP: Duration = Duration::from_secs(1);
 /// Interval between checks of the contact with the leader while a read waits.
 const CONTACT_CHECK: Duration = Duration::from_millis(20);
 
-/// The error of a staleness, which is measured in whole milliseconds.
+/// Allowance for the rounding of the staleness, which is measured in whole milliseconds.
 const ROUNDING_ERROR: Duration = Duration::from_millis(2);
 
 /// Limits of reads.
@@ -56,7 +60,7 @@ impl Default for ReadLimits {
 pub(crate) struct ReplicaState {
     pub(crate) view: Arc<dyn StateView>,
     pub(crate) limits: ReadLimits,
-    /// Wakes the watchers when this replica stops being fit for reads.
+    /// Wakes the watchers of bundles when this replica falls too far behind to serve them.
     pub(crate) unfit: Notify,
     read_index: Arc<ReadIndexBarrier>,
 }
@@ -82,7 +86,7 @@ impl ReplicaState {
     }
 
     /// The date, by the cluster clock.
-    pub(crate) fn date(&self) -> UnixMs {
+    pub(crate) fn date(&self) -> CalendarMs {
         self.latest().date(self.now())
     }
 
@@ -114,8 +118,8 @@ impl ReplicaState {
         }
     }
 
-    /// Prepares a read of a reader who remembers no position. A replica with a [`RECENT`] state answers by itself;
-    /// [`settle`](Self::settle) prevents that the reader gets an older value than before.
+    /// Prepares a read for a caller who does not send the position of its last read. A replica with a [`RECENT`] state
+    /// answers by itself, and [`settle`](Self::settle) keeps the caller from getting an older value than before.
     pub(crate) async fn prepare_read(&self) -> Result<(), Error> {
         self.ensure_recent(LEADER_WAIT).await
     }
@@ -131,9 +135,10 @@ impl ReplicaState {
     /// Waits until all replicas with a [`RECENT`] state know the value that was committed at `position`.
     pub(crate) async fn settle(&self, position: Position) -> Result<(), Error> {
         let bound = SETTLED + self.limits.catch_up;
-        match self.view.settle(position, bound).await {
-            true => Ok(()),
-            false => Err(error::behind(self.view.settled(), position)),
+        if self.view.settle(position, bound).await {
+            Ok(())
+        } else {
+            Err(error::behind(self.view.settled(), position))
         }
     }
 
@@ -147,10 +152,11 @@ impl ReplicaState {
     /// been running without a leader for `leader_wait`.
     async fn ask_leader(&self, age: Duration, leader_wait: Duration) -> Result<(), Error> {
         let began = Instant::now();
-        let mut asked = self.read_index.position().boxed().fuse();
+        let mut read_index = self.read_index.position().boxed().fuse();
         let mut is_answered = false;
         loop {
-            let (staleness, waited) = (self.view.staleness(), began.elapsed());
+            let staleness = self.view.staleness();
+            let waited = began.elapsed();
             // The leader's appends can confirm a replica that cannot connect to it.
             let is_confirmed =
                 staleness.is_some_and(|s| is_answered || s + ROUNDING_ERROR < age + waited);
@@ -162,7 +168,7 @@ impl ReplicaState {
                 self.check_staleness()?;
                 return Err(ReadRefusal::Behind.into());
             }
-            if let Ok(position) = tokio::time::timeout(CONTACT_CHECK, &mut asked).await {
+            if let Ok(position) = tokio::time::timeout(CONTACT_CHECK, &mut read_index).await {
                 // An error means that no leader can be reached.
                 if let Ok(position) = position {
                     self.reach(position).await?;
@@ -199,11 +205,13 @@ impl ReplicaState {
         if has_defect(Defect::NoReadBarrier) {
             return Ok(());
         }
+
         if self.check_staleness()? > RECENT {
             self.ensure_recent(RECENT).await?;
         }
         let max = self.limits.max_staleness;
         let applied = self.latest().meta.position;
+
         match admit(applied, self.view.staleness(), Some(min_position), max) {
             ReadDecision::Serve => Ok(()),
             ReadDecision::Refuse(unfit) => Err(unfit.into()),

@@ -127,7 +127,7 @@ async fn run(
     shutdown: CancellationToken,
 ) -> Result<(), ServerError> {
     let bounds = config.bounds;
-    let tls = |files| follow(files, config.certificates.as_ref());
+    let tls = |files| watch_tls_files(files, config.certificates.as_ref());
     let tls = config.tls.as_ref().map(tls).transpose()?;
     if let Ok(address) = listener.local_addr() {
         tracing::info!(
@@ -164,21 +164,21 @@ async fn run(
     let mut operations = Operations::new(ports, Arc::clone(&replica), quotas, shutdown.clone());
     operations.login = config.login;
     let operations = Arc::new(operations);
+
     let (reporter, health_service) = tonic_health::server::health_reporter();
     let routes = routes(&operations, &middleware, health_service)?;
     let local = Arc::clone(&routes);
     let local = Router::new().fallback(move |request: Request| local.answer(request));
     config.local.start(local.into(), Arc::clone(&middleware));
+
     let incoming = TcpIncoming::from(listener).with_nodelay(Some(true));
-    let (dropped, proxies) = (
-        middleware.metrics.dropped_connections.clone(),
-        bounds.trusted_proxies.clone(),
-    );
+    let dropped = middleware.metrics.dropped_connections.clone();
+    let proxies = bounds.trusted_proxies.clone();
     // Prometheus sees the first increase only of a series that it knows.
     for reason in ["limit", "accept", "tls"] {
         dropped.with_label_values(&[reason]);
     }
-    let mut incoming = ConnectionLimiter::new(incoming, bounds.of_connections())
+    let mut incoming = ConnectionLimiter::new(incoming, bounds.connection_limits())
         .with_proxies(Arc::new(move |ip| {
             proxies.iter().any(|network| network.contains(ip))
         }))
@@ -200,7 +200,8 @@ async fn run(
             None => connections::serve(incoming, routes, &bounds, stop).await,
         }
     };
-    let fit = health::start(&replica, &reporter).await;
+    let is_serving = health::start(&replica, &reporter).await;
+    // Ends `DRAIN_TIMEOUT` after the shutdown, which cuts off the calls that are still running.
     let background = async {
         tokio::join!(
             async {
@@ -210,7 +211,7 @@ async fn run(
             },
             shutdown.run_until_cancelled(middleware.rates.sweep()),
             operations.bundles.follow(shutdown.clone()),
-            health::report(&replica, &reporter, fit, shutdown.clone()),
+            health::report(&replica, &reporter, is_serving, shutdown.clone()),
             shutdown.run_until_cancelled(middleware.denied_calls.record(&operations)),
             shutdown.run_until_cancelled(operations.record_client_reads()),
             shutdown.run_until_cancelled(operations.expire_sandboxes()),
@@ -276,7 +277,7 @@ fn routes(
 }
 
 /// Reads certificate and key, and reads them again whenever the files change, until the server stops.
-fn follow(
+fn watch_tls_files(
     files: &TlsFiles,
     clients: Option<&ClientCertificates>,
 ) -> Result<ServerConfigs, ServerError> {
@@ -286,19 +287,19 @@ fn follow(
         ca: clients.map(|clients| clients.ca.clone()),
     };
     let material = files.read()?;
-    let (tell, configs) = watch::channel(Arc::new(tls_config(&material)?));
+    let (sender, configs) = watch::channel(Arc::new(tls_config(&material)?));
     tokio::spawn(async move {
-        let take = |material: &ParsedFiles| match tls_config(material) {
+        let reload = |material: &ParsedFiles| match tls_config(material) {
             Ok(config) => {
-                tell.send_replace(Arc::new(config));
+                sender.send_replace(Arc::new(config));
             }
             Err(error) => {
                 tracing::warn!(%error, "cannot use the changed certificate files; keeping the old ones");
             }
         };
         tokio::select! {
-            () = evermint_tls::follow(files, material, take) => {}
-            () = tell.closed() => {}
+            () = evermint_tls::follow(files, material, reload) => {}
+            () = sender.closed() => {}
         }
     });
     Ok(configs)

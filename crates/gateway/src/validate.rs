@@ -15,10 +15,13 @@ use evermint_core::secret::Secret;
 
 use crate::error::{self, Error};
 
-/// Most characters of a map key that an error repeats.
+/// Maximum number of characters of a map key that an error repeats.
 const ECHO_MAX: usize = 64;
 
-/// The problems of one request.
+/// Collects the problems of one request.
+///
+/// A method that parses a field returns `None` after it has recorded a problem. [`finish`](Self::finish) then reports all
+/// of them.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RequestValidator {
     errors: Vec<FieldError>,
@@ -59,10 +62,12 @@ impl RequestValidator {
             .push(FieldError::new(field, problem.to_string()));
     }
 
+    /// Adds problems that another check has found.
     pub(crate) fn errors(&mut self, found: Vec<FieldError>) {
         self.errors.extend(found);
     }
 
+    /// Parses a required field.
     pub(crate) fn parse<T>(&mut self, field: impl Into<String>, text: &str) -> Option<T>
     where
         T: FromStr<Err: Display>,
@@ -70,7 +75,7 @@ impl RequestValidator {
         text.parse().map_err(|e| self.problem(field, e)).ok()
     }
 
-    /// Parses a field that may be empty.
+    /// Parses a field that may be empty. The inner `None` means empty, and the outer one invalid.
     pub(crate) fn optional<T>(&mut self, field: &str, text: &str) -> Option<Option<T>>
     where
         T: FromStr<Err: Display>,
@@ -101,13 +106,14 @@ impl RequestValidator {
         texts.iter().enumerate().filter_map(parse).collect()
     }
 
+    /// Checks that a number is at most `max`.
     pub(crate) fn at_most(&mut self, field: &str, value: u64, max: u64) {
         if value > max {
             self.problem(field, format_args!("must be at most {max}"));
         }
     }
 
-    /// Checks that `count` is at most `max`.
+    /// Checks that a list or map with `count` entries has at most `max`.
     pub(crate) fn count(&mut self, field: &str, count: usize, max: usize) {
         if count > max {
             self.problem(

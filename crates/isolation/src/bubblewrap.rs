@@ -138,7 +138,7 @@ pub(crate) fn command(
 /// The problem and its remedy.
 pub fn check_isolation() -> Result<(), Unavailable> {
     let scratch = tempfile::tempdir().map_err(|error| Unavailable::new(error, "check TMPDIR"))?;
-    let mut mounts = Mounts::new(&home::of_user());
+    let mut mounts = Mounts::new(&home::user_home());
 
     // As in a real run, this rules out a `bwrap` from the project.
     if let Ok(dir) = std::env::current_dir()

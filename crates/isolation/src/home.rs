@@ -39,7 +39,7 @@ impl Home {
 }
 
 /// The user's home directory, as the environment names it.
-pub(crate) fn of_user() -> PathBuf {
+pub(crate) fn user_home() -> PathBuf {
     let home = std::env::home_dir().filter(|home| home.is_absolute() && home.parent().is_some());
     home.unwrap_or_else(|| "/home/sandbox".into())
 }

@@ -52,7 +52,7 @@ impl Plan {
         let scratch = files.dir.parent().expect("the files are in a subdirectory");
 
         // Writable mounts come first, because nothing inside them is trusted in the later steps.
-        let mut mounts = Mounts::new(&home::of_user());
+        let mut mounts = Mounts::new(&home::user_home());
         let mut project = Project::mount(options, &mut mounts)?;
         let git = Git {
             program: tools::find_trusted("git", &mounts),
@@ -148,7 +148,7 @@ fn environment(
     inherited.retain(|name, _| {
         INHERITED.contains(&name.as_str()) || name.starts_with("LC_") || names_certificates(name)
     });
-    inherited.insert("HOME".to_owned(), home::of_user().display().to_string());
+    inherited.insert("HOME".to_owned(), home::user_home().display().to_string());
     inherited.extend(options.variables.clone());
 
     let set = agent.environment_in(inherited.clone(), files)?;

@@ -1,4 +1,7 @@
-//! The dependencies of strategies: HTTP transport, token files, commands and clock skews.
+//! What a strategy works with, in three layers.
+//!
+//! [`MintContext`] lasts as long as the process. [`Setup`] adds one refresh configuration, which is enough for
+//! validation. [`Attempt`] adds a deadline, without which nothing can be sent.
 
 use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
@@ -18,7 +21,7 @@ use crate::identity::host::HostIdentity;
 use crate::material::{Material, StrategySchema};
 use crate::oauth::skew::Skews;
 
-/// Create one for each process: it counts the limits of issuers.
+/// The dependencies that all mints share. Create one per process, because it holds the rate limits of the issuers.
 #[derive(Debug)]
 pub struct MintContext {
     /// The HTTP client for issuers.
@@ -33,6 +36,7 @@ pub struct MintContext {
 }
 
 impl MintContext {
+    /// Creates the HTTP clients and the other dependencies.
     ///
     /// # Errors
     /// [`Error`] names the wrong setting.
@@ -65,7 +69,8 @@ pub struct Setup<'a> {
 }
 
 impl<'a> Setup<'a> {
-    pub(crate) fn until(self, deadline: Arc<dyn MintDeadline>) -> Attempt<'a> {
+    /// Starts an attempt whose requests are sent only before `deadline`.
+    pub(crate) fn attempt_until(self, deadline: Arc<dyn MintDeadline>) -> Attempt<'a> {
         Attempt {
             setup: self,
             is_revocation: false,
@@ -78,9 +83,10 @@ impl<'a> Setup<'a> {
 /// One mint, login or revocation: a [`Setup`] with the deadline for its requests.
 pub struct Attempt<'a> {
     setup: Setup<'a>,
+    /// Revocations have their own rate limits and circuit breakers.
     pub(crate) is_revocation: bool,
     pub(crate) deadline: Arc<dyn MintDeadline>,
-    /// The signature of the cluster's assertion, if one was sent.
+    /// The signature of the cluster's assertion, if one was sent. A response that contains it is refused.
     pub(crate) signature: OnceLock<Secret>,
 }
 

@@ -80,7 +80,7 @@ fn fuzz_an_answer_gives_a_token_or_a_failure_that_repeats_no_secret() {
                     UnusableResponse::Refusal,
                     UnusableResponse::Problem("no access_token"),
                 ] {
-                    let failure = classifier.answer(&answer, why);
+                    let failure = classifier.response(&answer, why);
                     for text in [&failure.cause, &failure.remedy] {
                         assert!(!text.contains("hunter2-hunt"), "{text}");
                         assert!(!text.chars().any(char::is_control), "{text:?}");

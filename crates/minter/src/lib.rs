@@ -1,12 +1,23 @@
-//! Requests to token issuers.
+//! Requests to token issuers: mints, revocations and the logins of users.
 //!
-//! Each strategy has a file in [`strategy`] that builds its request. The other modules are shared:
-//! `transport` contains the HTTP client and enforces limits and the deadline; `endpoint`, `address` and
-//! `resolver` decide which endpoints are allowed; `issuer_limiter` limits the requests to each issuer;
-//! `response` parses responses; `classify` classifies errors; `redact` removes secrets from error texts.
+//! Start reading at [`HttpMinter`], which implements the ports of the core crate, and then at [`CredentialRefresher`],
+//! which every strategy implements.
 //!
-//! This crate knows the [`MintDeadline`](evermint_core::mint::MintDeadline) of a mint, but nothing of
-//! tickets, schedules or the cluster. Start reading at [`HttpMinter`], then [`CredentialRefresher`].
+//! | module | contents |
+//! | --- | --- |
+//! | [`strategy`] | one file per way of minting: its material, its request and its response |
+//! | `material` | the schemas of material, and validation against them |
+//! | `oauth` | what the OAuth strategies share: client authentication, assertions, token responses, revocation |
+//! | `http` | the HTTP client, with SSRF protection and the deadline of a mint |
+//! | `limits` | concurrency, rate limit and circuit breaker per issuer |
+//! | `failure` | decides whether a failed mint can be retried, and removes secrets from its text |
+//! | `narrow` | requests for a token with less access than the provider has |
+//! | `identity` | authentication without a stored key: as the replica's host, or as the cluster |
+//! | `host` | commands and token files on the replica's machine |
+//! | `login` | the authorization code flow, the device flow, discovery and client registration |
+//!
+//! This crate knows the [`MintDeadline`](evermint_core::mint::MintDeadline) of a mint, but nothing of tickets,
+//! schedules or the cluster.
 
 mod config;
 mod context;
@@ -19,6 +30,7 @@ mod identity;
 mod limits;
 mod login;
 mod material;
+mod material_error;
 mod minter;
 mod narrow;
 mod oauth;
@@ -27,28 +39,29 @@ pub mod strategy;
 pub use config::Config;
 pub use context::{Attempt, MintContext, Setup};
 pub use evermint_core::network::IpNetwork;
-pub use host::allowed_workspaces::{AllowedWorkspace, TokenDirectory};
+pub use host::allowed_workspaces::{AllowedWorkspace, NotAWorkspace, TokenDirectory};
 pub use host::cloud_tool::CloudTool;
-pub use host::command::CommandLine;
-pub use host::token_file::TokenFiles;
-pub use http::endpoint::{EndpointPattern, EndpointRefused};
+pub use host::command::{CommandLine, InvalidCommand};
+pub use host::token_file::{PathRefused, TokenFiles};
+pub use http::endpoint::{EndpointPattern, EndpointProblem, EndpointRefused};
 pub use http::endpoint_override::{EndpointOverride, NotAnEndpointOverride};
 pub use http::form::EncodedForm;
-pub use http::kubernetes::KubernetesApi;
+pub use http::kubernetes::{KubernetesApi, KubernetesError};
 pub use http::transport::{ANSWER_MAX, IssuerRequest, IssuerResponse, NoAnswer, Transport};
-pub use http::web::WebClient;
-pub use identity::cluster::{ClusterKey, ClusterKeys};
+pub use http::web::{WebClient, WebError};
+pub use identity::cluster::{ClusterKey, ClusterKeyError, ClusterKeys};
 pub use identity::host::{HostRequest, HostVariables};
 pub use login::browser::BrowserLogin;
 pub use login::device::{DeviceLogin, LoginGrant};
 pub use login::discovery::Discovered;
-pub use login::error::LoginError;
+pub use login::error::{DiscoveryError, InvalidLoginUrl, LoginError, RegistrationError};
 pub use login::metadata::{IssuerMetadata, OFFLINE_ACCESS};
 pub use login::redirect_uri::RedirectUri;
 pub use login::registration::{RegisteredClient, check_client_metadata_url};
 pub use login::request::LoginRequest;
 pub use material::{
-    FieldError, MATERIAL_MAX, Material, MaterialField, MaterialFormat, Need, StrategySchema,
+    FieldError, MATERIAL_MAX, Material, MaterialError, MaterialField, MaterialFormat, Need,
+    StrategySchema,
 };
 pub use minter::HttpMinter;
 pub use narrow::check_narrowing;

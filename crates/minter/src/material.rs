@@ -2,6 +2,7 @@
 //! reports all problems at once, each with the name of its field.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
 use std::path::Path;
 
 pub use evermint_core::field::FieldError;
@@ -12,6 +13,8 @@ use evermint_core::strategy::Strategy;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 use url::Url;
+
+pub use crate::material_error::MaterialError;
 
 /// Maximum length of one item of material in bytes.
 pub const MATERIAL_MAX: usize = 64 * 1024;
@@ -58,7 +61,7 @@ pub struct MaterialField {
     /// A description in one line.
     pub about: &'static str,
     /// An additional check. Its error must not contain the value.
-    pub check: fn(&str) -> Result<(), String>,
+    pub check: fn(&str) -> Result<(), MaterialError>,
 }
 
 /// Whether a mint needs an item of material.
@@ -68,7 +71,7 @@ pub enum Need {
     Required,
     /// Never.
     Optional,
-    /// Only without these other items.
+    /// Required unless the alternative that this text names is given.
     Or(&'static str),
 }
 
@@ -111,7 +114,7 @@ impl MaterialField {
     }
 
     /// Adds a check.
-    pub const fn checked(mut self, check: fn(&str) -> Result<(), String>) -> Self {
+    pub const fn checked(mut self, check: fn(&str) -> Result<(), MaterialError>) -> Self {
         self.check = check;
         self
     }
@@ -127,7 +130,7 @@ impl MaterialField {
     }
 
     /// Checks a value. The error does not contain it.
-    fn check(&self, text: &str) -> Result<(), String> {
+    fn check(&self, text: &str) -> Result<(), MaterialError> {
         self.format.check(text)?;
         (self.check)(text)
     }
@@ -155,47 +158,61 @@ pub enum MaterialFormat {
 }
 
 impl MaterialFormat {
-    fn check(self, text: &str) -> Result<(), String> {
+    fn check(self, text: &str) -> Result<(), MaterialError> {
         match self {
             Self::Text | Self::Pem => block(text),
             Self::Json => block(text).and_then(|()| object(text).map(drop)),
             Self::Line => line(text),
             Self::Url => {
                 line(text)?;
-                let url = Url::parse(text).map_err(|error| format!("is not a URL: {error}"))?;
-                ensure(url.host().is_some(), "is not a URL with a host")
+                let url = Url::parse(text).map_err(MaterialError::InvalidUrl)?;
+                ensure_kind(url.host().is_some(), "a URL with a host")
             }
             Self::Path => {
                 line(text)?;
                 let is_plain = Path::new(text).is_absolute() && !text.split('/').any(|p| p == "..");
-                ensure(is_plain, "must be an absolute path without ..")
+                ensure_rule(is_plain, "an absolute path without ..")
             }
             Self::Number => {
                 line(text)?;
-                ensure(text.parse::<u32>().is_ok(), "is not a whole number")
+                ensure_kind(text.parse::<u32>().is_ok(), "a whole number")
             }
             Self::OneOf(words) if words.contains(&text) => Ok(()),
-            Self::OneOf(words) => Err(format!("must be {}", words.join(" or "))),
+            Self::OneOf(words) => Err(MaterialError::NotOneOf(words)),
         }
     }
 }
 
 /// Parses a JSON object.
-pub(crate) fn object(text: &str) -> Result<Map<String, Value>, String> {
+pub(crate) fn object(text: &str) -> Result<Map<String, Value>, MaterialError> {
     json(text, "a JSON object")
 }
 
 /// Parses JSON that has to be `expected`. The parser's own error text could contain a secret.
-pub(crate) fn json<T: DeserializeOwned>(text: &str, expected: &str) -> Result<T, String> {
-    serde_json::from_str(text).map_err(|error| {
-        let (line, column) = (error.line(), error.column());
-        format!("is not {expected} (line {line}, column {column})")
+pub(crate) fn json<T: DeserializeOwned>(
+    text: &str,
+    expected: &'static str,
+) -> Result<T, MaterialError> {
+    serde_json::from_str(text).map_err(|error| MaterialError::InvalidJson {
+        expected,
+        line: error.line(),
+        column: error.column(),
     })
 }
 
-/// Fails with `problem` unless a value is valid.
-pub(crate) fn ensure(is_valid: bool, problem: &str) -> Result<(), String> {
-    is_valid.then_some(()).ok_or_else(|| problem.to_owned())
+/// Fails with `error` unless a value is valid.
+pub(crate) fn ensure<E>(is_valid: bool, error: E) -> Result<(), E> {
+    if is_valid { Ok(()) } else { Err(error) }
+}
+
+/// Fails with "is not `expected`" unless a value is valid.
+pub(crate) fn ensure_kind(is_valid: bool, expected: &'static str) -> Result<(), MaterialError> {
+    ensure(is_valid, MaterialError::WrongKind { expected })
+}
+
+/// Fails with "must be `rule`" unless a value is valid.
+pub(crate) fn ensure_rule(is_valid: bool, rule: &'static str) -> Result<(), MaterialError> {
+    ensure(is_valid, MaterialError::BreaksRule { rule })
 }
 
 /// The public and secret material of one refresh, by name.
@@ -249,15 +266,16 @@ impl<'a> Material<'a> {
     /// [`FailureClass::ConfigRefused`] with the name of the item.
     pub fn require(&self, name: &str) -> Result<&'a str, Failure> {
         self.get(name)
-            .ok_or_else(|| bad_material(name, "is missing"))
+            .ok_or_else(|| bad_material(name, MaterialError::Missing))
     }
 
     /// Like [`require`](Self::require), for a secret item.
     pub(crate) fn require_secret(&self, name: &str) -> Result<&'a Secret, Failure> {
         self.secret(name)
-            .ok_or_else(|| bad_material(name, "is missing"))
+            .ok_or_else(|| bad_material(name, MaterialError::Missing))
     }
 
+    /// Whether a required item is missing. An identity replaces some required items, such as a key.
     fn lacks(&self, field: &MaterialField) -> bool {
         let is_waived = Identity::from_material(self.public)
             .is_some_and(|identity| identity.waives(field.name));
@@ -271,7 +289,7 @@ impl<'a> Material<'a> {
             .find(|field| self.lacks(field))
             .map(|field| field.name)
         {
-            Some(name) => Err(bad_material(name, "is missing")),
+            Some(name) => Err(bad_material(name, MaterialError::Missing)),
             None => Ok(()),
         }
     }
@@ -305,34 +323,36 @@ impl<'a> Material<'a> {
                 errors.push(FieldError::new(name.as_str(), problem));
             }
         }
+
         for field in schema.fields().filter(|field| self.lacks(field)) {
             let problem = format!("is missing: {}", field.about);
             errors.push(FieldError::new(field.name, problem));
         }
+
         for name in names {
             let Some(field) = schema.field(name) else {
                 continue;
             };
             let problem = match (self.public.get(name), self.secret.get(name)) {
                 (None, None) => None,
-                (Some(_), Some(_)) => {
-                    Some("is given twice, as public and as secret material".to_owned())
-                }
-                (Some(_), None) if field.secret => Some("must be given as a secret".to_owned()),
+                (Some(_), Some(_)) => Some(MaterialError::GivenTwice),
+                (Some(_), None) if field.secret => Some(MaterialError::GivenAsPublic),
                 (Some(text), None) => field.check(text).err(),
                 (None, Some(secret)) => match secret.expose_str() {
                     Some(text) => field.check(text).err(),
-                    None => Some("is not UTF-8 text".to_owned()),
+                    None => Some(MaterialError::NotUtf8),
                 },
             };
-            errors.extend(problem.map(|problem| FieldError::new(name.as_str(), problem)));
+            if let Some(problem) = problem {
+                errors.push(FieldError::new(name.as_str(), problem.to_string()));
+            }
         }
         errors
     }
 }
 
 /// The failure of a mint because of invalid material.
-pub(crate) fn bad_material(name: &str, problem: &str) -> Failure {
+pub(crate) fn bad_material(name: &str, problem: impl Display) -> Failure {
     Failure {
         class: FailureClass::ConfigRefused,
         cause: format!("material {name} {problem}"),
@@ -349,23 +369,19 @@ pub(crate) fn list(text: &str) -> Vec<&str> {
 }
 
 /// Checks one line of text. Detects values that were pasted with white space.
-pub(crate) fn line(text: &str) -> Result<(), String> {
+pub(crate) fn line(text: &str) -> Result<(), MaterialError> {
     block(text)?;
+    ensure(text.trim() == text, MaterialError::SurroundingSpace)?;
     ensure(
-        text.trim() == text,
-        "begins or ends with white space; remove it",
-    )?;
-    let problem = "contains a line break or another control character";
-    ensure(!text.contains(char::is_control), problem)
+        !text.contains(char::is_control),
+        MaterialError::ControlCharacter,
+    )
 }
 
 /// Checks a text of any number of lines.
-pub(crate) fn block(text: &str) -> Result<(), String> {
-    ensure(!text.trim().is_empty(), "is empty")?;
-    if text.len() > MATERIAL_MAX {
-        return Err(format!("is longer than {MATERIAL_MAX} bytes"));
-    }
-    Ok(())
+pub(crate) fn block(text: &str) -> Result<(), MaterialError> {
+    ensure(!text.trim().is_empty(), MaterialError::Empty)?;
+    ensure(text.len() <= MATERIAL_MAX, MaterialError::TooLong)
 }
 
 #[cfg(test)]

@@ -24,7 +24,7 @@ use crate::context::{MintContext, Setup};
 use crate::failure::redact::Redactor;
 use crate::http::transport::NoAnswer;
 use crate::limits::issuer_limiter::IssuerLimiter;
-use crate::material::{FieldError, Material};
+use crate::material::{FieldError, Material, MaterialError};
 use crate::narrow;
 use crate::oauth::exchange::Proof;
 use crate::oauth::{client, revocation};
@@ -104,7 +104,7 @@ impl HttpMinter {
             errors.push(FieldError::new("scopes", problem));
         }
         let problems = config.scopes.iter().filter_map(|s| check_scope(s).err());
-        errors.extend(problems.map(|problem| FieldError::new("scopes", problem)));
+        errors.extend(problems.map(|problem| FieldError::new("scopes", problem.to_string())));
 
         errors.extend(strategy::validate(&setup));
         errors
@@ -149,15 +149,16 @@ fn narrowed_config(
 }
 
 /// Checks a scope ([RFC 6749 §3.3](https://www.rfc-editor.org/rfc/rfc6749#section-3.3)).
-fn check_scope(scope: &str) -> Result<(), String> {
+fn check_scope(scope: &str) -> Result<(), MaterialError> {
     material::line(scope)?;
     let bad = scope
         .chars()
         .find(|c| !c.is_ascii_graphic() || matches!(c, '"' | '\\'));
     match bad {
-        Some(c) => Err(format!(
-            "{scope:?} contains {c:?}, which is not allowed in a scope"
-        )),
+        Some(character) => Err(MaterialError::InvalidScope {
+            scope: scope.to_owned(),
+            character,
+        }),
         None => Ok(()),
     }
 }
@@ -201,12 +202,12 @@ impl Minter for HttpMinter {
         check_endpoint(&setup, &order.config.token_url)?;
         setup.material.check_presence(refresher.schema())?;
 
-        let attempt = setup.until(order.deadline);
+        let attempt = setup.attempt_until(order.deadline);
         let minted = refresher
             .refresh(&attempt)
             .await
-            .map_err(|failure| crate::identity::explained(&setup, failure))?;
-        let mut minted = attempt.without_assertion(minted)?;
+            .map_err(|failure| crate::identity::with_trust_remedy(&setup, failure))?;
+        let mut minted = attempt.refuse_echoed_assertion(minted)?;
 
         if minted.excess.is_none() {
             minted.excess = narrow::excess(&order.config, &minted);
@@ -222,7 +223,7 @@ impl Minter for HttpMinter {
         check_endpoint(&setup, &order.config.revoke_url)?;
         let refresher = refresher(order.config.strategy);
 
-        let mut attempt = setup.until(order.deadline.clone());
+        let mut attempt = setup.attempt_until(order.deadline.clone());
         attempt.is_revocation = true;
         revocation::revoke(refresher, &attempt, &order).await
     }
@@ -267,7 +268,7 @@ impl Prober for HttpMinter {
         check_endpoint(&setup, &order.config.token_url)?;
 
         let result = refresher(strategy)
-            .refresh(&setup.until(order.deadline))
+            .refresh(&setup.attempt_until(order.deadline))
             .await;
         match (context.transport.explanation(), result) {
             (Some(text), _) => Ok(text + &client::describe_response(&order.config.material)),
@@ -283,7 +284,7 @@ impl Prober for HttpMinter {
     ) -> Result<FinishedLogin, Failure> {
         let setup = self.setup(&order.config, &order.secrets);
         check_endpoint(&setup, &order.config.token_url)?;
-        login::code::finish(&setup.until(order.deadline), wanted).await
+        login::code::finish(&setup.attempt_until(order.deadline), wanted).await
     }
 
     async fn replace_client(
@@ -294,11 +295,12 @@ impl Prober for HttpMinter {
         let setup = self.setup(&order.config, &order.secrets);
         check_endpoint(&setup, &order.config.token_url).map_err(|failure| failure.cause)?;
         login::reregistration::replace_client(
-            &setup.until(order.deadline),
+            &setup.attempt_until(order.deadline),
             &self.config,
             registration,
         )
         .await
+        .map_err(|error| error.to_string())
     }
 }
 

@@ -68,7 +68,7 @@ impl UpArgs {
         settings::refuse_fixed_options(given)?;
         let _lock = lock(&replica)?;
         let wanted = settings::load(&replica, self.serve)?;
-        let change = SettingsChange::of(&replica, &wanted, given)?;
+        let change = SettingsChange::prepare(&replica, &wanted, given)?;
         create_missing(&replica, &wanted).await?;
 
         if self.foreground {

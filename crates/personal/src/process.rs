@@ -50,7 +50,7 @@ impl Record {
         replica.path.join("process.json")
     }
 
-    fn of_running(replica: &ReplicaDirectory) -> Option<Self> {
+    fn read_if_running(replica: &ReplicaDirectory) -> Option<Self> {
         let path = Self::path(replica);
         if !is_locked(&path) {
             return None;
@@ -137,7 +137,7 @@ pub(super) async fn start(replica: &ReplicaDirectory, options: &[String]) -> Res
             path.display(),
             last_words(replica)
         ),
-        None => Ok(Record::of_running(replica).and_then(|record| record.addresses)),
+        None => Ok(Record::read_if_running(replica).and_then(|record| record.addresses)),
     })
     .await
 }
@@ -167,7 +167,7 @@ pub(super) async fn wait_for_running(
 
     let ready = wait_until_ready(replica, || {
         ensure!(replica.is_running(), "the local replica is not running");
-        Ok(Record::of_running(replica)
+        Ok(Record::read_if_running(replica)
             .map_or_else(|| Some(presumed.clone()), |record| record.addresses))
     })
     .await;
@@ -227,7 +227,7 @@ async fn check_ready(replica: &ReplicaDirectory, addresses: &Addresses) -> Resul
 
 /// Stops the replica if it is running. It is never killed, because that could lose a refresh token in flight.
 pub(super) async fn stop(replica: &ReplicaDirectory) -> Result<()> {
-    let Some(record) = Record::of_running(replica) else {
+    let Some(record) = Record::read_if_running(replica) else {
         if replica.is_running() {
             return Err(advised(
                 format!(

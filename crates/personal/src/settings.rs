@@ -118,7 +118,7 @@ pub(super) struct SettingsChange {
 }
 
 impl SettingsChange {
-    pub(super) fn of(
+    pub(super) fn prepare(
         replica: &ReplicaDirectory,
         wanted: &Settings,
         given: &GivenOptions,

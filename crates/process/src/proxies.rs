@@ -56,7 +56,7 @@ fn login(credentials: Option<&Path>) -> Result<Option<Secret>> {
 }
 
 /// The proxies of the environment, if there are any. For commands that operators run.
-pub fn of_environment() -> Proxies {
+pub fn from_environment() -> Proxies {
     let rule = Vec::<ProxyRule>::from_iter("environment".parse());
     Proxies::new(&rule, None, variable).unwrap_or_default()
 }

@@ -11,7 +11,7 @@
 
 use std::time::Duration;
 
-use evermint_core::time::{MonoMs, UnixMs};
+use evermint_core::time::{CalendarMs, MonoMs, UnixMs};
 
 /// Between stamps the clock runs slow by one part in this number. Nothing sets the clock back, so with
 /// a fast oscillator it would otherwise get further ahead of the stamps every day.
@@ -102,14 +102,22 @@ impl ClusterClock {
     ///
     /// `ahead` is the recorded difference to real time. After a restart of all replicas, or a pause that stopped their
     /// boot time, only that and the wall clocks tell how much time has passed.
-    pub fn stamp(&self, wall: UnixMs, ahead: Duration, mono: MonoMs) -> UnixMs {
+    pub fn stamp(&self, wall: CalendarMs, ahead: Duration, mono: MonoMs) -> UnixMs {
         // A clock that is ahead must not run slow: tokens would be served for longer than they last.
         let steady = self.stamp + mono.since(self.seen);
-        let has_missed_time = !self.is_current || (wall + ahead).since(steady) > TOLERANCE;
-        let wall = if has_missed_time { wall + ahead } else { wall };
-        match steady.since(wall) > TOLERANCE {
-            true => steady,
-            false => wall.max(self.read(mono)),
+
+        let with_offset = wall.to_cluster_time(ahead);
+        let has_missed_time = !self.is_current || with_offset.since(steady) > TOLERANCE;
+        let by_wall_clocks = if has_missed_time {
+            with_offset
+        } else {
+            UnixMs::from_wall_clock(wall)
+        };
+
+        if steady.since(by_wall_clocks) > TOLERANCE {
+            steady
+        } else {
+            by_wall_clocks.max(self.read(mono))
         }
     }
 }
@@ -128,10 +136,10 @@ impl ClockCorrection {
         &mut self,
         recorded: Duration,
         cluster: UnixMs,
-        wall: UnixMs,
+        wall: CalendarMs,
         now: MonoMs,
     ) -> Option<Duration> {
-        let ahead = cluster.since(wall);
+        let ahead = cluster.since(UnixMs::from_wall_clock(wall));
         let ahead = if ahead <= TOLERANCE {
             Duration::ZERO
         } else {
@@ -157,7 +165,7 @@ pub const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PeerWall {
     /// The latest readings of the current and of the previous window, each with its arrival.
-    latest: [(UnixMs, MonoMs); 2],
+    latest: [(CalendarMs, MonoMs); 2],
     window_since: MonoMs,
 }
 
@@ -166,7 +174,7 @@ impl PeerWall {
     const WINDOW: Duration = Duration::from_secs(1);
 
     /// The first reading, which arrived `at`.
-    pub fn new(wall: UnixMs, at: MonoMs) -> Self {
+    pub fn new(wall: CalendarMs, at: MonoMs) -> Self {
         Self {
             latest: [(wall, at); 2],
             window_since: at,
@@ -174,7 +182,7 @@ impl PeerWall {
     }
 
     /// Takes a reading that arrived `at`. One from before the current window is ignored.
-    pub fn heard(&mut self, wall: UnixMs, at: MonoMs) {
+    pub fn heard(&mut self, wall: CalendarMs, at: MonoMs) {
         let (known, known_at) = self.latest[0];
         if at.since(self.window_since) >= Self::WINDOW {
             self.latest = [(wall, at), self.latest[0]];
@@ -185,7 +193,7 @@ impl PeerWall {
     }
 
     /// What the clock shows `now`.
-    pub fn read(&self, now: MonoMs) -> UnixMs {
+    pub fn read(&self, now: MonoMs) -> CalendarMs {
         let [current, previous] = self.latest.map(|(wall, at)| wall + now.since(at));
         current.max(previous)
     }
@@ -198,7 +206,7 @@ impl PeerWall {
 /// other. While fewer than half of the clocks are wrong, the result is never behind all correct clocks,
 /// so no value is served after its expiry. It is never ahead of all correct clocks either, unless so
 /// many are unknown that one clock stands against another; then the later one is used.
-pub fn majority(known: impl IntoIterator<Item = UnixMs>, voters: usize) -> Option<UnixMs> {
+pub fn majority(known: impl IntoIterator<Item = CalendarMs>, voters: usize) -> Option<CalendarMs> {
     let mut known: Vec<_> = known.into_iter().collect();
     known.sort_unstable();
     known.get(voters / 2).copied()
@@ -236,8 +244,8 @@ mod tests {
     fn the_wall_clocks_of_a_majority_count_and_one_that_is_not_known_is_late() {
         #[track_caller]
         fn check(known: &[u64], voters: usize, expected: Option<u64>) {
-            let known = known.iter().copied().map(UnixMs);
-            assert_eq!(majority(known, voters), expected.map(UnixMs));
+            let known = known.iter().copied().map(CalendarMs);
+            assert_eq!(majority(known, voters), expected.map(CalendarMs));
         }
         check(&[70], 1, Some(70));
         check(&[70, 900], 2, Some(900));
@@ -258,15 +266,15 @@ mod tests {
         const KINDS: [Option<u64>; 4] = [Some(1), Some(900), Some(70), None];
         for all in (0..64).map(|n| [KINDS[n % 4], KINDS[n / 4 % 4], KINDS[n / 16]]) {
             let wrong = |w: &&Option<u64>| matches!(w, Some(1 | 900));
-            let known = all.iter().copied().flatten().map(UnixMs);
+            let known = all.iter().copied().flatten().map(CalendarMs);
             let Some(time) = majority(known, 3) else {
                 continue;
             };
             // For this check, an unknown clock is as good as a correct one.
             if all.iter().filter(wrong).count() <= 1 {
-                assert!(time >= UnixMs(70), "{all:?}");
+                assert!(time >= CalendarMs(70), "{all:?}");
                 let unknown = all.contains(&None);
-                assert!(time == UnixMs(70) || unknown, "{all:?}: {time:?}");
+                assert!(time == CalendarMs(70) || unknown, "{all:?}: {time:?}");
             }
         }
     }
@@ -275,23 +283,23 @@ mod tests {
     fn a_delayed_message_does_not_make_a_wall_clock_look_behind() {
         const START: u64 = 1_000_000;
         for delayed in (100..5_000).step_by(100) {
-            let mut wall = PeerWall::new(UnixMs(START), MonoMs(0));
+            let mut wall = PeerWall::new(CalendarMs(START), MonoMs(0));
             for now in (100..5_000).step_by(100) {
                 let delay = if now == delayed { 1_400 } else { 0 };
-                wall.heard(UnixMs(START + now - delay), MonoMs(now));
-                assert_eq!(wall.read(MonoMs(now + 5)), UnixMs(START + now + 5));
+                wall.heard(CalendarMs(START + now - delay), MonoMs(now));
+                assert_eq!(wall.read(MonoMs(now + 5)), CalendarMs(START + now + 5));
             }
         }
     }
 
     #[test]
     fn a_wall_clock_that_is_set_back_is_believed_after_two_seconds() {
-        let mut wall = PeerWall::new(UnixMs(9_000_000), MonoMs(0));
+        let mut wall = PeerWall::new(CalendarMs(9_000_000), MonoMs(0));
         for now in (100..=2_000).step_by(100) {
-            assert!(wall.read(MonoMs(now)) > UnixMs(9_000_000));
-            wall.heard(UnixMs(1_000 + now), MonoMs(now));
+            assert!(wall.read(MonoMs(now)) > CalendarMs(9_000_000));
+            wall.heard(CalendarMs(1_000 + now), MonoMs(now));
         }
-        assert_eq!(wall.read(MonoMs(2_000)), UnixMs(3_000));
+        assert_eq!(wall.read(MonoMs(2_000)), CalendarMs(3_000));
     }
 
     #[test]
@@ -356,7 +364,10 @@ mod tests {
             let mut clock = at(1_000, 50);
             clock.synchronize(UnixMs(0), MonoMs(60));
             let ahead = Duration::ZERO;
-            assert_eq!(clock.stamp(UnixMs(wall), ahead, MonoMs(80)), UnixMs(stamp));
+            assert_eq!(
+                clock.stamp(CalendarMs(wall), ahead, MonoMs(80)),
+                UnixMs(stamp)
+            );
             assert_eq!(clock.read(MonoMs(80)), UnixMs(1_029), "not yet applied");
         }
     }
@@ -368,14 +379,14 @@ mod tests {
         let mut clock = at(2 * HOUR, 0);
         clock.synchronize(UnixMs(0), MonoMs(0));
         for second in 1..=HOUR / 1_000 {
-            let (wall, now) = (UnixMs(second * 1_000), MonoMs(second * 1_000));
+            let (wall, now) = (CalendarMs(second * 1_000), MonoMs(second * 1_000));
             clock.synchronize(clock.stamp(wall, ahead, now), now);
         }
         assert_eq!(clock.read(MonoMs(HOUR)), UnixMs(3 * HOUR));
 
         // All replicas were off for an hour: the wall clocks know, and the last stamp does not.
         let mut restarted = at(3 * HOUR, 0);
-        let wall = UnixMs(2 * HOUR);
+        let wall = CalendarMs(2 * HOUR);
         assert_eq!(restarted.stamp(wall, ahead, MonoMs(0)), UnixMs(4 * HOUR));
         // Not if another replica went on: then its clock is known.
         restarted.synchronize(UnixMs(4 * HOUR), MonoMs(0));
@@ -388,11 +399,11 @@ mod tests {
             Duration::from_secs(365 * 86_400),
             Duration::from_secs(8 * 3_600),
         );
-        let (mut clock, wall) = (ClusterClock::new(), UnixMs(1_000_000));
-        clock.synchronize(wall + year, MonoMs(0));
+        let (mut clock, wall) = (ClusterClock::new(), CalendarMs(1_000_000));
+        clock.synchronize(wall.to_cluster_time(year), MonoMs(0));
         assert_eq!(
             clock.stamp(wall + pause, year, MonoMs(0)),
-            wall + year + pause
+            wall.to_cluster_time(year) + pause
         );
     }
 
@@ -420,8 +431,8 @@ mod tests {
             (171, 1, Some(secs(0))),
             (172, 1, None),
         ] {
-            let wall = UnixMs(START + second * 1_000);
-            let (cluster, now) = (wall + secs(ahead), MonoMs(second * 1_000));
+            let wall = CalendarMs(START + second * 1_000);
+            let (cluster, now) = (wall.to_cluster_time(secs(ahead)), MonoMs(second * 1_000));
             let found = correction.check(recorded, cluster, wall, now);
             assert_eq!(found, expected, "after {second} s");
             recorded = found.unwrap_or(recorded);

@@ -37,7 +37,7 @@ impl Deadline {
     }
 
     fn left(&self, limit: Duration, now: Clocks) -> Duration {
-        let by_wall = now.wall.since(self.started.wall);
+        let by_wall = now.date().since(self.started.date());
         limit.saturating_sub(self.spent(now).max(by_wall))
     }
 

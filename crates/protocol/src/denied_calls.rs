@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use evermint_core::audit::{Origin, RefusedCalls};
 use evermint_core::time::UnixMs;
 
-/// Most records that are counted separately.
+/// Maximum number of records that are counted separately.
 const KINDS_MAX: usize = 256;
 
 /// Caller, method and reason of the record that counts all further calls.
@@ -18,13 +18,13 @@ const OTHERS: &str = "(others)";
 /// Caller, method and reason.
 type DeniedCallKey = (Origin, String, String);
 
-/// Records that are not written yet.
+/// The groups that are not written yet, each with its number of calls and the time of the first one.
 #[derive(Debug, Default)]
 pub struct DeniedCallGroups(BTreeMap<DeniedCallKey, (u64, UnixMs)>);
 
 impl DeniedCallGroups {
-    /// Counts calls.
-    pub fn add(&mut self, by: Origin, calls: RefusedCalls) {
+    /// Adds calls to their group. If there are too many groups, a new one is merged into a common group for all others.
+    pub fn add(&mut self, by: Origin, calls: RefusedCalls<UnixMs>) {
         let mut kind = (by, calls.method, calls.reason);
         if self.0.len() >= KINDS_MAX && !self.0.contains_key(&kind) {
             let by = Origin {
@@ -35,16 +35,18 @@ impl DeniedCallGroups {
             };
             kind = (by, OTHERS.to_owned(), OTHERS.to_owned());
         }
+
         let (count, since) = self.0.entry(kind).or_insert((0, calls.since));
         *count = count.saturating_add(calls.count);
         *since = calls.since.min(*since);
     }
 
     /// Removes the `max` records with the most calls.
-    pub fn take(&mut self, max: usize) -> Vec<(Origin, RefusedCalls)> {
+    pub fn take(&mut self, max: usize) -> Vec<(Origin, RefusedCalls<UnixMs>)> {
         let mut all: Vec<_> = std::mem::take(&mut self.0).into_iter().collect();
         all.sort_by_key(|(_, (count, _))| Reverse(*count));
         self.0.extend(all.split_off(max.min(all.len())));
+
         let record = |((by, method, reason), (count, since))| {
             let calls = RefusedCalls {
                 method,
@@ -69,7 +71,7 @@ mod tests {
 
     use super::*;
 
-    fn call(n: usize, since: u64) -> (Origin, RefusedCalls) {
+    fn call(n: usize, since: u64) -> (Origin, RefusedCalls<UnixMs>) {
         let by = Origin {
             who: format!("caller {n}"),
             name: String::new(),

@@ -18,15 +18,16 @@ const APPLY_WAIT: Duration = Duration::from_secs(2);
 /// The leases of one term. All times are the leader's boot time.
 #[derive(Clone, Debug)]
 pub struct Leases {
-    /// Until then, leases of earlier leaders may be valid.
+    /// Until this time, leases that earlier leaders granted may still be valid, so no position is settled.
     unknown_until: MonoMs,
     holders: BTreeMap<ReplicaId, Holder>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Holder {
-    /// The end of its newest lease.
+    /// The expiry of its newest lease.
     until: MonoMs,
+    /// The newest position that it has reported as applied.
     applied: Position,
     /// The oldest position that it was sent and has not reported, and when it was sent.
     owed: Option<(Position, MonoMs)>,
@@ -65,6 +66,7 @@ impl Leases {
         if position > holder.applied {
             holder.owed.get_or_insert((position, now));
         }
+
         let mut age = now.since(as_of);
         match holder.owed {
             // The replica learns that it is behind, but the confirmation is too old for a lease.
@@ -90,7 +92,7 @@ impl Leases {
         holders.fold(own, |least, holder| least.min(holder.applied))
     }
 
-    /// The holders of a lease that have not reported `position`.
+    /// The holders of a valid lease that have not yet reported `position` as applied.
     pub fn lacking(&self, position: Position, now: MonoMs) -> Vec<ReplicaId> {
         let holders = self.holders.iter();
         let lacking = holders.filter(|(_, holder)| now < holder.until && holder.applied < position);

@@ -40,18 +40,22 @@ pub fn next_step(
     membership: &Membership,
     health: &RegisteredReplicas,
 ) -> Option<MembershipStep> {
+    // Finish a joint configuration first.
     if let [_, next] = &membership.voters[..] {
         return Some(MembershipStep::SetVoters(next.clone()));
     }
+
     let voters = membership.voters.first()?;
     let registered = &state.replicas;
     let nodes = &membership.nodes;
+
     if let Some(replica) = registered.values().find(|r| !nodes.contains_key(&r.id)) {
         return Some(MembershipStep::AddLearner(
             replica.id,
             replica.peer_address.clone(),
         ));
     }
+
     let next = match state.meta.voters.is_empty() {
         true => next_voters(leader, voters, health),
         false => chosen_voters(&state.meta.voters, voters, health),
@@ -59,20 +63,26 @@ pub fn next_step(
     if let Some(next) = next {
         return Some(MembershipStep::SetVoters(next));
     }
-    let is =
+
+    // Remove a lost replica whose address a new one has taken over.
+    let has_health =
         |id: &ReplicaId, what: fn(VoterHealth) -> bool| health.get(id).is_some_and(|h| what(*h));
     // A replica that moved to this address did not join there, and replaces no other one.
     let is_replaced = |id: ReplicaId, address: &str| {
         let mut others = nodes.iter().filter(|(other, _)| **other != id);
-        others.any(|(other, joined_at)| joined_at == address && is(other, VoterHealth::answers))
+        others.any(|(other, join_address)| {
+            join_address == address && has_health(other, VoterHealth::answers)
+        })
     };
     if let Some(replaced) = registered.values().find(|r| {
-        is(&r.id, |h| h == VoterHealth::Lost)
+        has_health(&r.id, |h| h == VoterHealth::Lost)
             && is_replaced(r.id, &r.peer_address)
             && check_removal(leader, voters, health, r.id).is_ok()
     }) {
         return Some(MembershipStep::RemoveReplica(replaced.id));
     }
+
+    // Stop replicating to replicas that were removed from the state.
     let is_stray = |id: &ReplicaId| !voters.contains(id) && !registered.contains_key(id);
     let stray: BTreeSet<_> = nodes.keys().copied().filter(is_stray).collect();
     (!stray.is_empty()).then_some(MembershipStep::DropLearners(stray))
@@ -95,7 +105,7 @@ mod tests {
     use VoterHealth::{Lost, Silent, Stable};
     use evermint_core::id::InstallationId;
     use evermint_core::state::Replica;
-    use evermint_core::time::UnixMs;
+    use evermint_core::time::CalendarMs;
 
     use super::*;
 
@@ -108,7 +118,7 @@ mod tests {
                 installation: InstallationId(id.0.into()),
                 peer_address: (*address).to_owned(),
                 api_address: String::new(),
-                joined_at: UnixMs(0),
+                joined_at: CalendarMs(0),
             };
             state.replicas.insert(id, Arc::new(replica));
         }

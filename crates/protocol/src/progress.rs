@@ -1,4 +1,7 @@
-//! Finds replicas that run and send heartbeats, but make no progress; and decides when a leader hands over because of it.
+//! Detects *impaired* replicas, which run and send heartbeats, but make no progress or too little.
+//!
+//! [`DiskWatch`] judges the local disk. [`may_own_shards`] and [`successor`] decide when an impaired replica gives up its
+//! shards and its leadership.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -8,13 +11,14 @@ use evermint_core::time::MonoMs;
 
 use crate::voters::majority;
 
-/// A disk that does not answer for this time hangs, and a replica that does not apply a committed entry is behind.
+/// After this time, a sync that has not returned counts as hanging, and a replica that has not applied a committed entry
+/// counts as behind.
 pub const STALL: Duration = Duration::from_secs(3);
 
 /// Interval between two syncs that test the disk.
 pub const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A disk crawls if each sync takes this time, for [`STALL`].
+/// A disk counts as slow if every sync takes at least this long for the duration of [`STALL`].
 const SLOW_SYNC: Duration = Duration::from_millis(300);
 
 /// Number of fast syncs in a row after which a disk is healthy again.
@@ -45,6 +49,8 @@ pub enum Impairment {
     #[error(
         "its disk has lost data, and restoring the data requires a majority of the other replicas"
     )]
+
+    /// Its disk was damaged, or restored from an older snapshot. It does not vote until it has the data again.
     LostData,
     /// Only a replica of release 0.1.3 reports this: its requests do not reach an issuer. It still counts for a majority.
     #[error("it cannot send to an issuer that other replicas reach")]
@@ -94,7 +100,8 @@ impl DiskWatch {
         self.running = Some(now);
     }
 
-    /// The sync has returned.
+    /// Records that the sync has returned. A verdict needs slow or failed syncs for [`STALL`], and is lifted after
+    /// two fast ones in a row.
     pub fn end(&mut self, has_failed: bool, now: MonoMs) {
         let began = self.running.take().unwrap_or(now);
         let took = now.since(began);
@@ -151,14 +158,18 @@ pub fn successor(
 ) -> Option<ReplicaId> {
     let majority = majority(followers.len() + 1);
     let connected = 1 + followers.values().filter(|f| f.connects).count();
-    // A leader needs no issuer.
+
+    // A leader does not need to reach issuers.
     if matches!(own, None | Some(Impairment::CannotSend)) && connected >= majority {
         return None;
     }
+
+    // The other voters must be able to form a majority without this one.
     let works = |f: &Follower| f.answers && f.impairment.is_none_or(|i| !i.is_failure());
     if followers.values().filter(|f| works(f)).count() < majority {
         return None;
     }
+
     // One slow disk is no better than another.
     let is_only_slow = connected >= majority && own == Some(Impairment::DiskCrawls);
     let candidates = followers

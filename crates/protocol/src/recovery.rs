@@ -28,17 +28,19 @@ pub struct Recovery {
 /// Compares the whole state with this replica's journal.
 pub fn recover(state: &State, journal: &[JournalEntry], me: Identity) -> Recovery {
     let entries: BTreeMap<_, _> = journal.iter().map(|e| (&e.credential, e)).collect();
-    let mut todo = Recovery::default();
+    let mut recovery = Recovery::default();
     for id in state.credentials.keys() {
-        todo.add(recover_one(state, id, entries.get(id).copied(), me));
+        recovery.add(recover_one(state, id, entries.get(id).copied(), me));
     }
+
+    // The journal can also have entries for credentials that were deleted.
     let deleted = entries
         .iter()
         .filter(|(id, _)| !state.credentials.contains_key::<CredentialId>(id));
     for (id, entry) in deleted {
-        todo.add(recover_one(state, id, Some(entry), me));
+        recovery.add(recover_one(state, id, Some(entry), me));
     }
-    todo
+    recovery
 }
 
 impl Recovery {
@@ -48,8 +50,10 @@ impl Recovery {
     }
 }
 
-/// The entry by which a credential is settled: the `stored` one, or `sending` for a ticket of an earlier session that may
-/// have used up material, unless the journal `is_complete` for that ticket.
+/// Returns the journal entry with which a credential's ticket is settled. That is usually the `stored` one.
+///
+/// A missing entry proves nothing if the journal may have lost entries. So for a ticket of an earlier session that may have
+/// used up material, this assumes [`Progress::Sending`], unless the journal `is_complete` for that ticket.
 pub fn assumed_entry(
     state: &State,
     id: &CredentialId,
@@ -92,15 +96,20 @@ pub fn recover_one(
 ) -> Recovery {
     let credential = state.credentials.get(id).map(AsRef::as_ref);
     let open = credential.and_then(Credential::open_ticket);
-    let mut todo = Recovery::default();
+    let mut recovery = Recovery::default();
+
     if let Some(credential) = credential
         && open.is_some_and(|ticket| ticket.session != me.session)
     {
-        todo.propose.extend(ticket_outcome(credential, entry, me));
+        recovery
+            .propose
+            .extend(ticket_outcome(credential, entry, me));
     }
+
     let Some(entry) = entry else {
-        return todo;
+        return recovery;
     };
+
     // A revocation may need the result of the last mint although the refresh was deleted.
     if awaited(state, id).any(|ticket| ticket == entry.ticket) {
         let is_known = open.is_some_and(|ticket| ticket.id == entry.ticket);
@@ -108,12 +117,12 @@ pub fn recover_one(
             && !is_known
         {
             let commit = mint.clone().commit(id.clone(), entry.ticket);
-            todo.propose.push(commit);
+            recovery.propose.push(commit);
         }
     } else if is_settled(state.meta.position, credential, entry) {
-        todo.forget.push(entry.ticket);
+        recovery.forget.push(entry.ticket);
     }
-    todo
+    recovery
 }
 
 /// The outcome of the credential's open ticket, if this replica knows it. Only valid while no mint is
@@ -127,6 +136,7 @@ pub(crate) fn ticket_outcome(
     if ticket.owner != me.replica {
         return None;
     }
+
     let doubt = credential.doubt().filter(|d| d.ticket.id == ticket.id);
     match entry.filter(|entry| entry.ticket == ticket.id) {
         // The mint of a trial has replaced the entry.
@@ -136,7 +146,7 @@ pub(crate) fn ticket_outcome(
             ticket: ticket.id,
         })),
         Some(entry) => match &entry.progress {
-            // The cluster need not wait for this journal.
+            // The response was never stored. Reporting that keeps the cluster from waiting for this journal.
             Progress::Sending if doubt.is_some_and(|d| d.prospect == Prospect::Awaited) => {
                 Some(Command::FailMint(FailMint {
                     credential: credential.id.clone(),

@@ -1,8 +1,8 @@
 //! Revokes one credential's tokens at the issuer, on the replica that owns its shard.
 //!
-//! A simpler state machine than the [mint cycle](crate::owner), and level-triggered as well. An attempt
-//! is claimed in the log, made within a deadline that starts before the claim, and settled. It needs no
-//! journal, because revoking twice is harmless. After a crash, the claim expires.
+//! This is a simpler state machine than the [mint cycle](crate::owner). Like that one, it decides from the current state, and
+//! treats events only as hints. An attempt is claimed in the log, made within a deadline that starts before the claim, and
+//! settled. It needs no journal, because revoking twice is harmless. After a crash, the claim expires.
 //!
 //! # Requirements for the caller
 //! Run every [`RevokerAction`] in order. Send one [`RevokerEvent::Proposed`] for each [`RevokerAction::Propose`], one
@@ -73,7 +73,7 @@ pub struct RevocationFacts {
 
 impl RevocationFacts {
     /// Reads the facts about revocation `id` for the process `me`.
-    pub fn of(state: &State, id: &RevocationId, me: Identity) -> Self {
+    pub fn from_state(state: &State, id: &RevocationId, me: Identity) -> Self {
         let revocation = state.revocations.get(id).cloned();
         let owned = revocation
             .as_ref()
@@ -88,6 +88,7 @@ impl RevocationFacts {
         }
     }
 
+    /// The revocation's work, unless it has ended or is held back.
     fn work(&self) -> Option<&Work> {
         self.revocation
             .as_ref()?
@@ -102,7 +103,7 @@ impl RevocationFacts {
     }
 }
 
-/// One attempt, from before its claim.
+/// One attempt. Its deadline starts before the claim is proposed, so that it passes before the claim expires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct RevokeAttempt {
     number: u32,
@@ -137,11 +138,12 @@ pub struct Revoker {
     failures: u32,
     /// No proposals before this time.
     retry_at: MonoMs,
+    /// The time of the timer that the caller has set.
     wake: Option<MonoMs>,
 }
 
 impl Revoker {
-    /// Send [`RevokerEvent::Changed`] first.
+    /// Creates an idle state machine. The caller starts it with [`RevokerEvent::Changed`].
     pub fn new(id: RevocationId, me: Identity) -> Self {
         Self {
             id,
@@ -178,13 +180,14 @@ impl Revoker {
         if event == RevokerEvent::Woken {
             self.wake = None;
         }
+
         let stage = std::mem::replace(&mut self.stage, RevokerStage::Waiting);
         self.stage = match (stage, event) {
             (RevokerStage::Claiming(this), RevokerEvent::Proposed(Ok(answer))) => {
                 self.min_position = self.min_position.max(answer.position);
                 match answer.outcome {
                     Ok(Done::Granted { attempt }) if attempt.0 == u64::from(this.number) => {
-                        self.begin(this, now, facts, &mut out)
+                        self.start_claimed(this, now, facts, &mut out)
                     }
                     // The revocation was given up or has ended.
                     Ok(_) => RevokerStage::Waiting,
@@ -203,7 +206,7 @@ impl Revoker {
                 let claim = facts.work().and_then(|w| w.claim.as_ref());
                 let is_mine = claim.is_some_and(|c| c.session == self.me.session);
                 if facts.is_current(this.number) && is_mine {
-                    self.begin(this, now, facts, &mut out)
+                    self.start_claimed(this, now, facts, &mut out)
                 } else if this.deadline.passed(now.clocks) {
                     RevokerStage::Waiting
                 } else {
@@ -237,6 +240,7 @@ impl Revoker {
             }
             (stage, _) => stage,
         };
+
         if self.stage == RevokerStage::Waiting && may_start {
             self.start_due(now, facts, &mut out);
         }
@@ -255,6 +259,7 @@ impl Revoker {
         if work.next_at() > now.cluster {
             return;
         }
+
         out.push(RevokerAction::Propose(Box::new(Command::ClaimRevocation(
             ClaimRevocation {
                 revocation: self.id.clone(),
@@ -275,7 +280,7 @@ impl Revoker {
     }
 
     /// Starts a claimed attempt, or waits until the facts show the claim.
-    fn begin(
+    fn start_claimed(
         &mut self,
         this: RevokeAttempt,
         now: Now,
@@ -285,6 +290,7 @@ impl Revoker {
         if facts.position < self.min_position {
             return RevokerStage::ClaimUnknown(this);
         }
+
         let claimed = facts
             .revocation
             .as_ref()
@@ -309,6 +315,7 @@ impl Revoker {
         next
     }
 
+    /// Asks for a timer at the next time that the current stage needs attention, unless that timer is already set.
     fn set_timer(
         &mut self,
         now: Now,
@@ -334,6 +341,7 @@ impl Revoker {
                 None
             }
         };
+
         if let Some(at) = wake.filter(|_| wake != self.wake) {
             out.push(RevokerAction::WakeAt(at));
         }

@@ -65,12 +65,15 @@ pub fn next_voters(
     if !remaining.is_empty() && tolerated_failures(&remaining, members).is_none() {
         return None;
     }
-    // A voter that is silent for a moment stays a voter: only a lost one counts as failed.
+
+    // The margin of a set is how many more voters it can lose. A voter that is only silent for a moment does not count as lost.
     let margin = |set: &BTreeSet<ReplicaId>| {
         let lost = |id: &&ReplicaId| members.get(id).is_none_or(|h| *h == VoterHealth::Lost);
         let lost = set.iter().filter(lost).count();
         (set.len() - lost).cast_signed() - majority(set.len()).cast_signed()
     };
+
+    // Lower ranks are preferred. Current voters come first, so that the set changes as little as possible.
     let rank = |id: ReplicaId, health: VoterHealth| match (voters.contains(&id), health) {
         (true, _) if id == leader => Some(0),
         (true, VoterHealth::Stable | VoterHealth::Settling) => Some(1),
@@ -88,6 +91,7 @@ pub fn next_voters(
     let is_valid =
         voters.len() % 2 == 1 && voters.len() <= VOTERS_MAX && remaining.len() == voters.len();
     let mut best = is_valid.then(|| (margin(voters), voters.clone()));
+
     // Try the largest set first: it has the most copies.
     for size in (1..=VOTERS_MAX).rev().step_by(2) {
         if size > candidates.len() {
@@ -99,6 +103,7 @@ pub fn next_voters(
             best = Some((margin, set));
         }
     }
+
     let (_, next) = best?;
     (next != *voters && tolerated_failures(&next, members).is_some()).then_some(next)
 }
@@ -163,6 +168,7 @@ pub fn check_removal(
     if !voters.contains(&replica) {
         return Ok(());
     }
+
     let mut members = members.clone();
     members.remove(&replica);
     let mut remaining = registered(voters, &members);
@@ -173,6 +179,7 @@ pub fn check_removal(
             None => Err(members.keys().copied().collect()),
         };
     }
+
     if tolerated_failures(&remaining, &members).is_some() {
         return Ok(());
     }
@@ -215,7 +222,9 @@ pub struct Observer {
 /// Since when a replica has its present health.
 #[derive(Clone, Copy, Debug)]
 struct HealthSince {
+    /// When the replica was first observed.
     first: MonoMs,
+    /// Since when it has answered and been caught up without interruption.
     steady_since: Option<MonoMs>,
 }
 
@@ -242,6 +251,7 @@ impl Observer {
         let awake = unbroken.map_or(now, |(since, _)| since);
         self.awake = Some((awake, now));
         self.seen.retain(|id, _| contacts.contains_key(id));
+
         let assess = |(id, contact): (&ReplicaId, &Contact)| {
             let seen = self.seen.entry(*id).or_insert(HealthSince {
                 first: now,
@@ -250,13 +260,16 @@ impl Observer {
             let answers = contact
                 .last_contact
                 .is_some_and(|last_contact| now.since(last_contact) < self.silent_after);
+
             // A replica without any contact counts as if it had just answered when it was first seen.
             let silence = now.since(contact.last_contact.unwrap_or(seen.first).max(awake));
+
             seen.steady_since = match answers && contact.caught_up {
                 true => seen.steady_since.or(Some(now)),
                 false => None,
             };
             let steady = seen.steady_since.map(|since| now.since(since));
+
             let health = match (answers, steady) {
                 (true, Some(steady)) if steady >= self.stable_after => VoterHealth::Stable,
                 (true, _) => VoterHealth::Settling,

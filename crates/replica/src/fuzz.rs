@@ -7,7 +7,7 @@ use bytes::Bytes;
 use evermint_core::command::{Batch, Command, Proposal, RegisterReplica};
 use evermint_core::id::{InstallationId, ReplicaId, RequestId};
 use evermint_core::state::{Replica, State};
-use evermint_core::time::UnixMs;
+use evermint_core::time::{CalendarMs, UnixMs};
 use evermint_fuzz::Corpus;
 use evermint_proto::replica::v1 as wire;
 use openraft::{EntryPayload, Membership};
@@ -118,7 +118,7 @@ fn fuzz_a_snapshot_is_put_together_as_it_was_or_refused() {
             installation: InstallationId(u128::from(id)),
             peer_address: "127.0.0.1:1".to_owned(),
             api_address: String::new(),
-            joined_at: UnixMs(id),
+            joined_at: CalendarMs(id),
         };
         state.replicas.insert(ReplicaId(id), Arc::new(replica));
     }

@@ -24,7 +24,7 @@ use crate::membership::refused::RefusedJoins;
 use crate::mutex::lock;
 use crate::network::leases::{LeaderId, LeaseBook};
 use crate::network::peer_status::{BackupStatus, HeartbeatReport, PeerStatus};
-use crate::network::peers::{PeerClient, PeerClients, TrafficClass};
+use crate::network::peers::{PeerClient, PeerClients, PeerError, TrafficClass};
 use crate::raft::Metrics;
 use crate::raft::batch::{Batcher, SubmitError};
 use crate::raft::forward::Forwarder;
@@ -91,6 +91,20 @@ pub(crate) fn raise(position: &watch::Sender<Position>, to: Position) {
         *position = to.max(*position);
         is_newer
     });
+}
+
+/// Why a quorum has not confirmed this replica as the leader.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ConfirmError {
+    /// Raft reports that this replica is not the leader, or that it reaches no quorum.
+    #[error(transparent)]
+    NoQuorum(Box<dyn std::error::Error + Send + Sync>),
+    #[error("there is no leader")]
+    NoLeader,
+    #[error("the wall clocks of a majority are not known yet")]
+    WallClocksUnknown,
+    #[error("the replica is stopping")]
+    Stopping,
 }
 
 impl Local {
@@ -276,9 +290,9 @@ impl Local {
         members.membership().get_node(&replica.0).is_none()
     }
 
-    pub(crate) fn client(&self, replica: ReplicaId) -> Result<PeerClient, String> {
+    pub(crate) fn client(&self, replica: ReplicaId) -> Result<PeerClient, PeerError> {
         let address = self.address(replica);
-        let address = address.ok_or_else(|| format!("no address of replica {replica} is known"))?;
+        let address = address.ok_or(PeerError::NoAddress(replica))?;
         self.peers.client(replica, &address, TrafficClass::Bulk)
     }
 
@@ -297,28 +311,28 @@ impl Local {
     ///
     /// # Errors
     /// If this replica is not the leader, or reaches no quorum.
-    pub(crate) async fn confirmed_position(&self) -> Result<Position, String> {
+    pub(crate) async fn confirmed_position(&self) -> Result<Position, ConfirmError> {
         let as_of = self.clock.boot();
         let (index, _) = self
             .raft
             .get_read_log_id(ReadPolicy::ReadIndex)
             .await
-            .map_err(|e| e.to_string())?;
+            .map_err(|e| ConfirmError::NoQuorum(Box::new(e)))?;
         let index = index.index();
         lock(&self.freshness).leader_confirmed(as_of);
         // Confirmed entries are committed, and will be applied in a moment.
         let state = self.views.applied_index(index).await;
-        let state = state.ok_or("the replica is stopping")?;
+        let state = state.ok_or(ConfirmError::Stopping)?;
         Ok(state.meta.position)
     }
 
     /// On the leader, lets a quorum confirm its leadership, and stores the time.
-    pub(crate) async fn confirm(&self) -> Result<(), String> {
+    pub(crate) async fn confirm(&self) -> Result<(), ConfirmError> {
         let as_of = self.clock.boot();
         // Without the cluster time, the leader could serve expired tokens.
         let stamp = self.stamper.stamp();
-        let stamp = stamp.ok_or("the wall clocks of a majority are not known yet")?;
-        let leader = self.leader_id().ok_or("there is no leader")?;
+        let stamp = stamp.ok_or(ConfirmError::WallClocksUnknown)?;
+        let leader = self.leader_id().ok_or(ConfirmError::NoLeader)?;
         self.confirmed_position().await?;
         // A confirmed leader sets the clock, as its entries do. Otherwise a leader that was just started would continue at
         // the time of its last entry, and serve expired tokens.

@@ -1,4 +1,7 @@
-//! One replica, from start to stop.
+//! [`Node`], the handle of one running replica.
+//!
+//! It opens the data directory, joins or bootstraps a cluster, and starts Raft and the background tasks. Other crates use it
+//! through the traits [`Proposer`] and [`StateView`].
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -13,7 +16,7 @@ use evermint_core::command::{Answer, ChooseVoters, Command, Done, Kind, Refusal,
 use evermint_core::id::{Position, ReplicaId, SessionId, TicketId};
 use evermint_core::port::{Change, ProposeError, Proposer, StateView};
 use evermint_core::state::State;
-use evermint_core::time::UnixMs;
+use evermint_core::time::{CalendarMs, UnixMs};
 use evermint_core::version::Feature;
 use evermint_protocol::progress::Impairment;
 use futures::future::BoxFuture;
@@ -56,7 +59,7 @@ use crate::time::correction;
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A running replica. Clones share it. Dropping the last one stops it like a crash;
-/// [`shutdown`](Self::shutdown) stops it in good order.
+/// [`shutdown`](Self::shutdown) stops it gracefully.
 #[derive(Clone)]
 pub struct Node(Arc<NodeInner>);
 
@@ -70,6 +73,7 @@ struct NodeInner {
     peer_address: String,
     security: Security,
     tasks: TaskTracker,
+    /// Completes when the store's files are closed. The first shutdown takes it.
     closed: std::sync::Mutex<Option<BoxFuture<'static, ()>>>,
     stop: CancellationToken,
     _stop_on_drop: DropGuard,
@@ -94,11 +98,13 @@ impl Node {
 
     async fn try_start(config: Config) -> Result<Self, Error> {
         config.validate()?;
+
         let clock = SharedClock::new(config.clock.clone());
         let disk = DataDir::open(&config.data_dir, config.cache_bytes, clock.clone()).await?;
         if disk.log.reader.last().is_some() {
             clock.note_restart();
         }
+
         let cluster_date = ClusterDate::new(clock.clone(), disk.machine.views.clone());
         let security = Security::new(&config, &disk.identity, cluster_date)?;
         let (incoming, listen) = Listener::bind(config.listen)?;
@@ -107,6 +113,7 @@ impl Node {
             .clone()
             .unwrap_or_else(|| listen.to_string());
 
+        // Listen first, because replicas that bootstrap together have to find each other before any is a member.
         let stop = CancellationToken::new();
         let stop_on_drop = stop.clone().drop_guard();
         let tasks = TaskTracker::new();
@@ -120,6 +127,7 @@ impl Node {
         );
         tasks.spawn(server::serve(incoming, state.clone(), stop.clone()));
 
+        // Continue as the stored member, or else join or bootstrap a cluster.
         let peers = PeerClients::new(security.clone(), Arc::clone(&config.keyring));
         let mut identity = disk.identity;
         let views = disk.machine.views.clone();
@@ -157,6 +165,8 @@ impl Node {
         );
         let peer_status = Arc::new(peer_status);
         let leases = Arc::new(LeaseBook::new(clock.clone(), views.clone()));
+
+        // Before Raft starts, compare histories with the peers: this disk may have been restored from an older snapshot.
         let trust = DiskTrust::new(&config.data_dir, &disk)?;
         let survey = Survey {
             me,
@@ -193,10 +203,12 @@ impl Node {
             rewrites: disk.machine.rewrites.clone(),
             dir: config.data_dir.clone(),
         };
+
         let raft = Raft::new(me.replica.0, raft_config, network, disk.log, disk.machine)
             .await
             .map_err(|e| Error::Stopped(e.to_string()))?;
         progress.get_or_init(|| raft.metrics());
+
         let local = Local::new(
             me,
             raft,
@@ -221,10 +233,12 @@ impl Node {
             stop,
             _stop_on_drop: stop_on_drop,
         }));
+
         let stopping = stop_raft(local.raft.clone(), node.0.stop.clone());
         node.0.tasks.spawn(stopping);
         let taken = state.local.set(local.clone());
         debug_assert!(taken.is_ok(), "set once");
+
         node.spawn(leadership::send_heartbeats(local.clone()));
         node.spawn(rejoin::run(
             local.clone(),
@@ -232,6 +246,7 @@ impl Node {
             configured,
         ));
         node.spawn(progress::run(local.clone()));
+
         join::bootstrap_if_first(&local, &config, &identity, &node.0.peer_address).await?;
         if let Security::BuiltIn(built_in) = security {
             if identity.is_first_replica() {
@@ -239,6 +254,8 @@ impl Node {
             }
             node.spawn(certificates::run_renewal(built_in, local.clone()));
         }
+
+        // The remaining background tasks run until the replica stops.
         node.spawn(heartbeat::run(local.clone()));
         node.spawn(settle::run(local.clone()));
         node.spawn(progress::probe_disk(local.clone(), config.data_dir.clone()));
@@ -259,7 +276,7 @@ impl Node {
         Ok(node)
     }
 
-    /// Runs a part of the replica until it stops.
+    /// Runs a background task, and cancels it when the replica stops.
     fn spawn(&self, part: impl Future<Output = ()> + Send + 'static) {
         let stop = self.0.stop.clone();
         self.0.tasks.spawn(stop.run_until_cancelled_owned(part));
@@ -282,12 +299,12 @@ impl Node {
 
     /// The status of this replica and its cluster.
     pub async fn status(&self) -> Status {
-        status::of(&self.0.local, self.disk_bytes())
+        status::collect(&self.0.local, self.disk_bytes())
     }
 
     /// Like [`status`](Self::status), with 0 for `disk_bytes`. It does not block on the disk, so it suits polling.
     pub fn status_without_disk(&self) -> Status {
-        status::of(&self.0.local, 0)
+        status::collect(&self.0.local, 0)
     }
 
     /// What keeps this replica from making progress.
@@ -300,7 +317,7 @@ impl Node {
         disk::bytes(&self.0.data_dir)
     }
 
-    /// Lets all replicas erase the secrets that were deleted up to `position` at once, and not with the next batch.
+    /// Makes all replicas erase the secrets that were deleted up to `position` immediately, instead of with the next batch.
     pub fn erase_up_to(&self, position: Position) {
         raise(
             &self.0.local.erase_up_to,
@@ -308,7 +325,7 @@ impl Node {
         );
     }
 
-    /// The secrets that were deleted up to this position are in none of its files.
+    /// The position up to which deleted secrets have been erased from all of this replica's files.
     pub fn erased(&self) -> Position {
         self.0.local.purged()
     }
@@ -328,7 +345,7 @@ impl Node {
         crate::network::share::send(&self.0.local, payload).await
     }
 
-    /// Sets the function that answers such messages. Only the first one counts.
+    /// Sets the handler for the messages of [`share`](Self::share). Later calls have no effect.
     pub fn answer_shares(&self, handler: evermint_core::port::ShareHandler) {
         self.0.local.share_handler.get_or_init(|| handler);
     }
@@ -424,7 +441,8 @@ impl Node {
             }
             tokio::time::sleep(local.timing.status_interval).await;
         }
-        // Not earlier: a single voter has the only complete copy until a standby has its vote.
+
+        // Mark the directory only now: a single voter has the only complete copy of the data until a standby has taken its vote.
         let mut identity = self.0.identity;
         identity.left = true;
         identity.write(&self.0.data_dir.join(IDENTITY))
@@ -449,11 +467,12 @@ impl Node {
         Error::Stopped(reason.unwrap_or_else(|| "Raft has stopped".to_owned()))
     }
 
-    /// Stops in good order: assigns shards to others, waits for unfinished work, and closes the store.
+    /// Stops gracefully: assigns shards to others, waits for unfinished work, and closes the store.
     /// Acknowledged data is on the disk in any case.
     pub async fn shutdown(&self) {
         self.drain().await;
         leadership::resign(&self.0.local).await;
+
         self.0.stop.cancel();
         self.0.tasks.close();
         let closed = lock(&self.0.closed).take();
@@ -466,13 +485,14 @@ impl Node {
         };
         if tokio::time::timeout(SHUTDOWN_TIMEOUT, ended).await.is_err() {
             tracing::warn!("replica shutdown timed out");
-        } else if is_first_call && let Err(error) = self.keep_way_back().await {
+        } else if is_first_call && let Err(error) = self.prepare_rollback().await {
             tracing::warn!(%error, "release 0.1.1 cannot open this data directory; this version can");
         }
     }
 
-    /// Until the cluster has feature level 3, its operator may go back to release 0.1.1.
-    async fn keep_way_back(&self) -> Result<(), Error> {
+    /// Converts the data directory to the format of release 0.1.1, to which an operator may roll back until the cluster has
+    /// feature level 3.
+    async fn prepare_rollback(&self) -> Result<(), Error> {
         let meta = &self.state().meta;
         if meta.settings.is_none() || self.state().has(Feature::LogFiles) {
             return Ok(());
@@ -559,7 +579,7 @@ impl StateView for Node {
         self.0.local.clock.now()
     }
 
-    fn wall(&self) -> UnixMs {
+    fn wall(&self) -> CalendarMs {
         let local = &self.0.local;
         local
             .stamper

@@ -84,7 +84,7 @@ pub struct LogStatus {
 }
 
 /// Collects the status.
-pub(crate) fn of(local: &Local, disk_bytes: u64) -> Status {
+pub(crate) fn collect(local: &Local, disk_bytes: u64) -> Status {
     let metrics = local.metrics();
     let state = local.views.state();
     let membership = metrics.membership_config.membership();

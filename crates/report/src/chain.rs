@@ -42,6 +42,31 @@ impl From<v1::AuditRecord> for ExportedRecord {
     }
 }
 
+/// Why a record does not continue an audit trail.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum BrokenChain {
+    /// The record's number is missing or invalid.
+    #[error("a record has no number")]
+    NoNumber,
+    /// One of the record's two digests is not valid hex of the right length.
+    #[error("record {0} has no digest")]
+    NoDigest(u64),
+    /// The record's fields do not match its digest.
+    #[error("record {0} was changed")]
+    Changed(u64),
+    /// The record names another predecessor than the last record of the chain.
+    #[error("record {number} does not follow record {last}")]
+    Gap {
+        /// The number of the record.
+        number: u64,
+        /// The number of the chain's last record.
+        last: u64,
+    },
+    /// The record belongs to neither part of the trail.
+    #[error("there is no trail {0:?}")]
+    UnknownTrail(String),
+}
+
 /// Consecutive records.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct RecordChain {
@@ -58,26 +83,26 @@ pub struct RecordChain {
 }
 
 impl RecordChain {
-    /// Adds the next record.
-    pub fn add(&mut self, line: &ExportedRecord) -> Result<(), String> {
+    /// Checks that a record is unchanged and follows the last one, and adds it.
+    pub fn add(&mut self, line: &ExportedRecord) -> Result<(), BrokenChain> {
         let number = line.fields.get("number").map(|n| n.parse::<u64>());
         let Some(Ok(number)) = number else {
-            return Err("a record has no number".to_owned());
+            return Err(BrokenChain::NoNumber);
         };
-        let no_digest = || format!("record {number} has no digest");
+        let no_digest = || BrokenChain::NoDigest(number);
         let before = parse(&line.previous).ok_or_else(no_digest)?;
         let own = parse(&line.digest).ok_or_else(no_digest)?;
         if digest(&before, &line.fields) != own {
-            return Err(format!("record {number} was changed"));
+            return Err(BrokenChain::Changed(number));
         }
         if self.records == 0 {
             self.first = number;
             self.anchor.clone_from(&line.previous);
         } else if line.previous != self.head {
-            return Err(format!(
-                "record {number} does not follow record {}",
-                self.last
-            ));
+            return Err(BrokenChain::Gap {
+                number,
+                last: self.last,
+            });
         }
         self.records += 1;
         self.last = number;
@@ -97,11 +122,11 @@ pub struct Chains {
 
 impl Chains {
     /// Adds the next record to its chain.
-    pub fn add(&mut self, line: &ExportedRecord) -> Result<(), String> {
+    pub fn add(&mut self, line: &ExportedRecord) -> Result<(), BrokenChain> {
         match line.fields.get("trail").map(String::as_str) {
             None => self.security.add(line),
             Some("routine") => self.routine.add(line),
-            Some(other) => Err(format!("there is no trail {other:?}")),
+            Some(other) => Err(BrokenChain::UnknownTrail(other.to_owned())),
         }
     }
 }
@@ -115,7 +140,7 @@ fn parse(text: &str) -> Option<AuditDigest> {
 mod tests {
     use evermint_core::audit::{AuditEvent, Origin, Trail};
     use evermint_core::id::{Position, ReplicaId};
-    use evermint_core::time::UnixMs;
+    use evermint_core::time::CalendarMs;
     use evermint_fuzz::Corpus;
 
     use super::*;
@@ -127,7 +152,7 @@ mod tests {
             let record = AuditRecord {
                 number,
                 position: Position(number * 2),
-                at: UnixMs(5),
+                at: CalendarMs(5),
                 by: Some(Origin {
                     who: "admin-token:admin".to_owned(),
                     name: String::new(),
@@ -147,7 +172,7 @@ mod tests {
         lines.split_off(usize::try_from(from - 1).unwrap())
     }
 
-    fn check(lines: &[ExportedRecord]) -> Result<RecordChain, String> {
+    fn check(lines: &[ExportedRecord]) -> Result<RecordChain, BrokenChain> {
         let mut chain = RecordChain::default();
         for line in lines {
             // The format of a line in a file.
@@ -242,7 +267,7 @@ mod tests {
         for (what, tamper, told) in cases {
             let mut lines = trail(1, 5);
             tamper(&mut lines);
-            assert_eq!(check(&lines).unwrap_err(), told, "{what}");
+            assert_eq!(check(&lines).unwrap_err().to_string(), told, "{what}");
         }
     }
 }

@@ -23,15 +23,33 @@ const ERROR_OUTPUT_MAX: usize = 200;
 /// Interval between checks whether the command has exited.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
+/// Why the command printed no key. The text follows the program's name, and never contains its standard output.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum CommandError {
+    #[error("cannot be started: {0}")]
+    Start(std::io::Error),
+    #[error("failed ({status}): {error_line}")]
+    Failed {
+        status: ExitStatus,
+        error_line: String,
+    },
+    #[error("did not exit in time and was killed")]
+    Timeout,
+    #[error("failed while its output was read: {0}")]
+    Read(std::io::Error),
+    #[error("printed more than {OUTPUT_MAX} bytes")]
+    OutputTooLong,
+}
+
 /// Runs `program` with `arguments` for at most `bound`, and returns its standard output.
 ///
 /// # Errors
-/// The end of a sentence that begins with the program's name. Never contains the output.
+/// If the program cannot be started, fails, or exceeds a limit.
 pub(crate) fn run(
     program: &str,
     arguments: &[String],
     bound: Duration,
-) -> Result<Zeroizing<Vec<u8>>, String> {
+) -> Result<Zeroizing<Vec<u8>>, CommandError> {
     let deadline = Instant::now() + bound;
     let mut child = Command::new(program)
         .args(arguments)
@@ -40,12 +58,12 @@ pub(crate) fn run(
         .stderr(Stdio::piped())
         .process_group(0)
         .spawn()
-        .map_err(|error| format!("cannot be started: {error}"))?;
-    let ended = end(&mut child, deadline);
+        .map_err(CommandError::Start)?;
+    let ended = wait_for_exit(&mut child, deadline);
     let (status, output, error_output) = ended.inspect_err(|_| kill(&mut child))?;
     if !status.success() {
         let error_line = error_line(&error_output, &output);
-        return Err(format!("failed ({status}): {error_line}"));
+        return Err(CommandError::Failed { status, error_line });
     }
     Ok(output)
 }
@@ -54,41 +72,46 @@ type Printed = Zeroizing<Vec<u8>>;
 type OutputReader = mpsc::Receiver<std::io::Result<Printed>>;
 
 /// Waits for the exit status and both outputs until the deadline.
-fn end(child: &mut Child, deadline: Instant) -> Result<(ExitStatus, Printed, Printed), String> {
+fn wait_for_exit(
+    child: &mut Child,
+    deadline: Instant,
+) -> Result<(ExitStatus, Printed, Printed), CommandError> {
     let (output, error_output) = (reader(child.stdout.take()), reader(child.stderr.take()));
-    let late = || "did not exit in time and was killed".to_owned();
-    let unread = |error| format!("failed while its output was read: {error}");
     let left = || deadline.saturating_duration_since(Instant::now());
-    let output = output.recv_timeout(left()).map_err(|_| late())?;
-    let output = output.map_err(unread)?;
+    let output = output
+        .recv_timeout(left())
+        .map_err(|_| CommandError::Timeout)?;
+    let output = output.map_err(CommandError::Read)?;
     if output.len() > OUTPUT_MAX {
-        return Err(format!("printed more than {OUTPUT_MAX} bytes"));
+        return Err(CommandError::OutputTooLong);
     }
-    let error_output = error_output.recv_timeout(left()).map_err(|_| late())?;
-    let error_output = error_output.map_err(unread)?;
+    let error_output = error_output
+        .recv_timeout(left())
+        .map_err(|_| CommandError::Timeout)?;
+    let error_output = error_output.map_err(CommandError::Read)?;
     loop {
         // A program may close its output before it exits.
         match child.try_wait() {
             Ok(Some(status)) => return Ok((status, output, error_output)),
-            Ok(None) if left().is_zero() => return Err(late()),
+            Ok(None) if left().is_zero() => return Err(CommandError::Timeout),
             Ok(None) => thread::sleep(POLL_INTERVAL),
-            Err(error) => return Err(unread(error)),
+            Err(error) => return Err(CommandError::Read(error)),
         }
     }
 }
 
 /// Reads in a separate thread, at most one byte more than the limit.
 fn reader(source: Option<impl Read + Send + 'static>) -> OutputReader {
-    let (tell, told) = mpsc::channel();
+    let (sender, receiver) = mpsc::channel();
     thread::spawn(move || {
         let mut kept = Zeroizing::new(Vec::with_capacity(OUTPUT_MAX + 1));
         let read = source.map_or(Ok(0), |source| {
             source.take(OUTPUT_MAX as u64 + 1).read_to_end(&mut kept)
         });
         // The receiver may have timed out.
-        let _ = tell.send(read.map(|_| kept));
+        let _ = sender.send(read.map(|_| kept));
     });
-    told
+    receiver
 }
 
 fn kill(child: &mut Child) {
@@ -118,7 +141,7 @@ fn error_line(error_output: &[u8], output: &[u8]) -> String {
 mod tests {
     use super::*;
 
-    fn shell(script: &str, bound: Duration) -> Result<Printed, String> {
+    fn shell(script: &str, bound: Duration) -> Result<Printed, CommandError> {
         run("/bin/sh", &["-c".to_owned(), script.to_owned()], bound)
     }
 
@@ -139,11 +162,11 @@ mod tests {
             ("echo hunter2; exit 3", "it printed no error"),
             ("echo hunter2; kill -9 $$", "signal: 9"),
         ] {
-            let error = shell(script, LONG).unwrap_err();
+            let error = shell(script, LONG).unwrap_err().to_string();
             assert!(error.contains(told), "{script}: {error}");
             assert!(!error.contains("hunter2"), "{script}: {error}");
         }
-        let error = run("/nonexistent/kms", &[], LONG).unwrap_err();
+        let error = run("/nonexistent/kms", &[], LONG).unwrap_err().to_string();
         assert!(error.contains("cannot be started"), "{error}");
     }
 
@@ -151,10 +174,10 @@ mod tests {
     fn a_command_that_hangs_or_prints_without_end_is_killed_with_its_children() {
         let short = Duration::from_millis(200);
         for script in ["sleep 600 & sleep 600", "exec >/dev/null 2>&1; sleep 600"] {
-            let error = shell(script, short).unwrap_err();
+            let error = shell(script, short).unwrap_err().to_string();
             assert!(error.contains("in time"), "{script}: {error}");
         }
-        let error = shell("yes hunter2", LONG).unwrap_err();
+        let error = shell("yes hunter2", LONG).unwrap_err().to_string();
         assert_eq!(error, format!("printed more than {OUTPUT_MAX} bytes"));
     }
 }

@@ -93,7 +93,7 @@ impl Kek {
         let output = command::run(program, arguments, bound);
         let output = output.map_err(|problem| Error::KekCommand {
             program: program.clone(),
-            problem,
+            problem: problem.to_string(),
         })?;
         Self::parse(&output).map_err(|problem| Error::KekMalformed {
             origin: format!("the output of {program}"),

@@ -65,15 +65,18 @@ pub async fn run_with(
     )?;
     #[cfg(feature = "failpoints")]
     tracing::warn!("{}", evermint_failpoint::MARK);
+
     let mut stop = Stop::new()?;
     for warning in settings.former.warnings() {
         tracing::warn!("{warning}");
     }
     settings.check()?;
+
     memory::no_core_dumps()?;
     if settings.memory_lock {
         memory::lock()?;
     }
+
     if let Some(unused) = proxies::unused(&settings.issuers_proxies, "issuers.proxies") {
         tracing::warn!("{unused}");
     }
@@ -83,6 +86,7 @@ pub async fn run_with(
     for endpoint_override in &settings.issuers_endpoint_overrides {
         tracing::warn!(%endpoint_override, "FOR TESTS: an issuer is replaced by a server on this host");
     }
+
     let data_dir = settings.data_dir.display().to_string();
     let shutdown_delay = settings.shutdown_delay.get();
     let starting = Box::pin(RunningReplica::start(settings));
@@ -90,6 +94,7 @@ pub async fn run_with(
         started = starting => started?,
         signal = stop.wait() => return Err(anyhow!("stopped by {signal} while it was starting")),
     };
+
     let (id, session) = evermint_core::port::StateView::identity(&replica.node);
     tracing::info!(
         replica = id.0,
@@ -109,6 +114,8 @@ pub async fn run_with(
             None
         }
     };
+
+    // During the delay, the replica keeps serving but reports that it is not ready, so that load balancers can react.
     let shutdown = async {
         if failure.is_none() && !shutdown_delay.is_zero() {
             replica.announce_stop();
@@ -123,6 +130,7 @@ pub async fn run_with(
             return Ok(ExitCode::FAILURE);
         }
     };
+
     match failure {
         Some(failure) => return Err(failure),
         None if drained => tracing::info!("replica stopped"),

@@ -121,14 +121,14 @@ pub fn following(
     let listed = pem.map(evermint_files::certificates).transpose();
     let mut servers = verifier(listed.map_err(unusable)?)?;
     if let Some(path) = files.ca.clone() {
-        let build = |listed| verifier(Some(listed)).map_err(|error| error.to_string());
+        let build = |listed| verifier(Some(listed));
         servers = reloading_authorities(servers, vec![path], build);
     }
 
     let mut config = client_config(servers, identity.clone())?;
     if let Some((first, files)) = identity.zip(files.identity.clone()) {
         let paths = vec![files.certificate.clone(), files.key.clone()];
-        let load = move || Ok(files.read().map_err(|error| error.to_string())?.identity);
+        let load = move || files.read().map(|read| read.identity);
         config.client_auth_cert_resolver = reloading_identity(first, paths, load);
     }
 

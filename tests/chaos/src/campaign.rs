@@ -9,25 +9,27 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use crate::check::Violation;
+use crate::error::Error;
 use crate::history::{Event, FaultId, Line, Nanos};
 use crate::nemesis::{Injected, Nemesis};
 use crate::rng::SeededRng;
 use crate::world::World;
 
 /// Faults that run at the same time, if there are enough replicas.
-const LANES: usize = 2;
+const CONCURRENT_FAULTS: usize = 2;
 /// Pause after a fault that could not be injected at the moment.
 const RETRY_DELAY: Duration = Duration::from_millis(300);
 /// A campaign that could not inject a fault for this long fails.
 const INJECTION_TIMEOUT: Duration = Duration::from_secs(240);
 
 /// How often each nemesis has to inject its fault, and how often it has started to.
-struct Score {
+struct Progress {
     wanted: usize,
     begun: Vec<usize>,
     /// How often each nemesis could not inject its fault.
     missed: Vec<usize>,
     injected: usize,
+    /// When the last fault was injected.
     last: Instant,
 }
 
@@ -39,11 +41,11 @@ pub async fn inject(
     world: &Arc<World>,
     nemeses: Vec<Box<dyn Nemesis>>,
     count: usize,
-) -> Result<(), String> {
+) -> Result<(), Error> {
     if nemeses.is_empty() {
-        return Err("no fault is left".to_owned());
+        return Err("no fault is left".into());
     }
-    let score = Arc::new(Mutex::new(Score {
+    let progress = Arc::new(Mutex::new(Progress {
         wanted: count,
         begun: vec![0; nemeses.len()],
         missed: vec![0; nemeses.len()],
@@ -52,45 +54,50 @@ pub async fn inject(
     }));
     let nemeses: Arc<[_]> = nemeses.into();
     let mut lanes = JoinSet::new();
-    for n in 0..LANES {
-        let (world, nemeses, score) = (Arc::clone(world), Arc::clone(&nemeses), Arc::clone(&score));
+    for n in 0..CONCURRENT_FAULTS {
+        let (world, nemeses, progress) = (
+            Arc::clone(world),
+            Arc::clone(&nemeses),
+            Arc::clone(&progress),
+        );
         let rng = SeededRng::new(world.settings.seed, &format!("lane-{n}"));
-        lanes.spawn(async move { lane(&world, &nemeses, &score, rng).await });
+        lanes.spawn(async move { inject_until_done(&world, &nemeses, &progress, rng).await });
     }
     while let Some(ended) = lanes.join_next().await {
-        ended.map_err(|e| format!("a nemesis: {e}"))??;
+        ended.map_err(|e| Error::context("a nemesis", e))??;
     }
     Ok(())
 }
 
-async fn lane(
+/// Injects one fault after another, until the campaign has enough. Several of these run concurrently.
+async fn inject_until_done(
     world: &Arc<World>,
     nemeses: &[Box<dyn Nemesis>],
-    score: &Mutex<Score>,
+    progress: &Mutex<Progress>,
     mut rng: SeededRng,
-) -> Result<(), String> {
+) -> Result<(), Error> {
     loop {
-        let next = lock(score).next();
+        let next = lock(progress).next();
         let Some(n) = next else {
             return Ok(());
         };
         let nemesis = &nemeses[n];
         match nemesis.inject(world, &mut rng).await {
             Ok(Injected::Yes) => {
-                let mut score = lock(score);
-                score.injected += 1;
-                score.last = Instant::now();
+                let mut progress = lock(progress);
+                progress.injected += 1;
+                progress.last = Instant::now();
                 say(&format!(
                     "{}/{} {}",
-                    score.injected,
-                    score.wanted,
+                    progress.injected,
+                    progress.wanted,
                     nemesis.name()
                 ));
             }
             Ok(Injected::No) => {
-                let idle = lock(score).not_injected(n);
+                let idle = lock(progress).not_injected(n);
                 if idle > INJECTION_TIMEOUT {
-                    return Err(format!("no occasion for {}", nemesis.name()));
+                    return Err(format!("no occasion for {}", nemesis.name()).into());
                 }
                 sleep(RETRY_DELAY).await;
             }
@@ -100,17 +107,17 @@ async fn lane(
                     nemesis.family(),
                     nemesis.name()
                 ));
-                return Err("a fault went wrong".to_owned());
+                return Err("a fault went wrong".into());
             }
         }
     }
 }
 
-fn lock(score: &Mutex<Score>) -> MutexGuard<'_, Score> {
-    score.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock(progress: &Mutex<Progress>) -> MutexGuard<'_, Progress> {
+    progress.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Score {
+impl Progress {
     /// Returns the nemesis with the fewest faults so far, and among those the one with the fewest failed
     /// attempts; `None` if all faults are injected or running.
     fn next(&mut self) -> Option<usize> {
@@ -160,8 +167,8 @@ pub fn table(history: &[Line], family: &str, violations: &[Violation]) -> Option
             .iter()
             .filter(|v| of.iter().any(|s| (s.from..=s.to).contains(&v.at)));
         let failed: u64 = of.iter().map(|injection| injection.failed_reads).sum();
-        let write = spread(of.iter().filter_map(|injection| injection.write_ms));
-        let mint = spread(of.iter().filter_map(|injection| injection.mint_ms));
+        let write = median_and_max(of.iter().filter_map(|injection| injection.write_ms));
+        let mint = median_and_max(of.iter().filter_map(|injection| injection.mint_ms));
         let (times, broken) = (of.len(), broken.count());
         // Writing to a string cannot fail.
         let _ = writeln!(
@@ -177,7 +184,7 @@ pub fn table(history: &[Line], family: &str, violations: &[Violation]) -> Option
     Some(table)
 }
 
-fn spread(times: impl Iterator<Item = u64>) -> String {
+fn median_and_max(times: impl Iterator<Item = u64>) -> String {
     let mut times: Vec<u64> = times.collect();
     times.sort_unstable();
     match times.last() {
@@ -186,6 +193,7 @@ fn spread(times: impl Iterator<Item = u64>) -> String {
     }
 }
 
+/// Collects the faults of a family from the history, with the recovery times that were measured after them.
 fn injections(history: &[Line], family: &str) -> Vec<Injection> {
     let mut injections: Vec<(FaultId, Injection)> = Vec::new();
     for line in history {
@@ -300,17 +308,17 @@ mod tests {
 
     #[test]
     fn nemeses_take_turns_until_there_are_enough() {
-        let mut score = Score {
+        let mut progress = Progress {
             wanted: 3,
             begun: vec![0, 0],
             missed: vec![0, 0],
             injected: 0,
             last: Instant::now(),
         };
-        assert_eq!([score.next(), score.next()], [Some(0), Some(1)]);
-        score.not_injected(0);
+        assert_eq!([progress.next(), progress.next()], [Some(0), Some(1)]);
+        progress.not_injected(0);
         // A nemesis that cannot inject its fault does not delay the others.
-        assert_eq!([score.next(), score.next()], [Some(0), Some(1)]);
-        assert_eq!(score.next(), None);
+        assert_eq!([progress.next(), progress.next()], [Some(0), Some(1)]);
+        assert_eq!(progress.next(), None);
     }
 }

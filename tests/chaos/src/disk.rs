@@ -10,19 +10,20 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::time::Duration;
 
+use crate::error::Error;
 use crate::tool::run;
 
 /// Size of a disk: large enough for a store, and small enough to be filled quickly.
-const BYTES: u64 = 192 << 20;
+const DISK_SIZE: u64 = 192 << 20;
 /// How often unmounting a busy disk is tried, and the pause between two tries.
-const TRIES: u32 = 200;
+const UNMOUNT_ATTEMPTS: u32 = 200;
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// Environment variable that tells a process that it runs in its own mount namespace.
-const ENTERED: &str = "CHAOS_MOUNT_NAMESPACE";
+const IN_NAMESPACE_VARIABLE: &str = "CHAOS_MOUNT_NAMESPACE";
 
 /// Reads a line of mount points and cuts their power: `EXT4_IOC_SHUTDOWN` with `EXT4_GOING_FLAGS_NOLOGFLUSH`,
 /// which loses everything that is not on the disk.
-const CUTTER: &str = "import fcntl, os, struct, sys
+const POWER_CUT_SCRIPT: &str = "import fcntl, os, struct, sys
 for line in sys.stdin:
     fds = [os.open(path, os.O_RDONLY) for path in line.split()]
     for fd in fds:
@@ -35,18 +36,18 @@ for line in sys.stdin:
 ///
 /// # Errors
 /// If the system refuses.
-pub fn enter_namespace() -> Result<(), String> {
-    if std::env::var_os(ENTERED).is_some() {
+pub fn enter_namespace() -> Result<(), Error> {
+    if std::env::var_os(IN_NAMESPACE_VARIABLE).is_some() {
         return Ok(());
     }
-    let program = std::env::current_exe().map_err(|e| e.to_string())?;
+    let program = std::env::current_exe()?;
     let error = Command::new("unshare")
         .args(["--mount", "--propagation", "private", "--"])
         .arg(program)
         .args(std::env::args_os().skip(1))
-        .env(ENTERED, "1")
+        .env(IN_NAMESPACE_VARIABLE, "1")
         .exec();
-    Err(format!("unshare --mount: {error}"))
+    Err(Error::context("unshare --mount", error))
 }
 
 /// An ext4 file system in an image file.
@@ -62,10 +63,10 @@ impl Disk {
     ///
     /// # Errors
     /// If a command fails.
-    pub async fn make(image: PathBuf, mount: PathBuf) -> Result<Self, String> {
-        let sized = std::fs::File::create(&image).and_then(|file| file.set_len(BYTES));
-        sized.map_err(|e| format!("{}: {e}", image.display()))?;
-        std::fs::create_dir_all(&mount).map_err(|e| format!("{}: {e}", mount.display()))?;
+    pub async fn make(image: PathBuf, mount: PathBuf) -> Result<Self, Error> {
+        let sized = std::fs::File::create(&image).and_then(|file| file.set_len(DISK_SIZE));
+        sized.map_err(|e| Error::context(image.display(), e))?;
+        std::fs::create_dir_all(&mount).map_err(|e| Error::context(mount.display(), e))?;
         let options = [
             "mkfs.ext4",
             "-q",
@@ -75,7 +76,7 @@ impl Disk {
             "-E",
             "lazy_itable_init=0,lazy_journal_init=0",
         ];
-        tool(&options, &[&image]).await?;
+        run_with_paths(&options, &[&image]).await?;
         let disk = Self { image, mount };
         disk.mount().await?;
         Ok(disk)
@@ -85,8 +86,8 @@ impl Disk {
     ///
     /// # Errors
     /// If a command fails.
-    pub async fn mount(&self) -> Result<(), String> {
-        tool(&["mount", "-o", "loop"], &[&self.image, &self.mount]).await?;
+    pub async fn mount(&self) -> Result<(), Error> {
+        run_with_paths(&["mount", "-o", "loop"], &[&self.image, &self.mount]).await?;
         Ok(())
     }
 
@@ -94,10 +95,10 @@ impl Disk {
     ///
     /// # Errors
     /// The error of the last try.
-    pub async fn unmount(&self) -> Result<(), String> {
-        let mut last = String::new();
-        for _ in 0..TRIES {
-            match tool(&["umount"], &[&self.mount]).await {
+    pub async fn unmount(&self) -> Result<(), Error> {
+        let mut last = Error::from("unmounting was not tried");
+        for _ in 0..UNMOUNT_ATTEMPTS {
+            match run_with_paths(&["umount"], &[&self.mount]).await {
                 Ok(()) => return Ok(()),
                 // A killed process may take a moment to close its files.
                 Err(why) => last = why,
@@ -111,9 +112,9 @@ impl Disk {
     ///
     /// # Errors
     /// If a command fails.
-    pub async fn remount(&self, how: &str) -> Result<(), String> {
+    pub async fn remount(&self, how: &str) -> Result<(), Error> {
         let how = format!("remount,{how}");
-        tool(&["mount", "-o", &how], &[&self.mount]).await
+        run_with_paths(&["mount", "-o", &how], &[&self.mount]).await
     }
 
     /// Whether the file system can be written to.
@@ -130,9 +131,10 @@ impl Disk {
     pub fn wipe(&self) -> std::io::Result<()> {
         for entry in std::fs::read_dir(&self.mount)? {
             let path = entry?.path();
-            match path.is_dir() {
-                true => std::fs::remove_dir_all(path)?,
-                false => std::fs::remove_file(path)?,
+            if path.is_dir() {
+                std::fs::remove_dir_all(path)?
+            } else {
+                std::fs::remove_file(path)?
             }
         }
         Ok(())
@@ -140,7 +142,7 @@ impl Disk {
 }
 
 /// Runs a command with paths as its last arguments.
-async fn tool(words: &[&str], paths: &[&Path]) -> Result<(), String> {
+async fn run_with_paths(words: &[&str], paths: &[&Path]) -> Result<(), Error> {
     let paths: Vec<String> = paths.iter().map(|p| p.display().to_string()).collect();
     let mut line = words.to_vec();
     line.extend(paths.iter().map(String::as_str));
@@ -160,13 +162,13 @@ impl Cutter {
     ///
     /// # Errors
     /// If python3 cannot be started.
-    pub fn start() -> Result<Self, String> {
+    pub fn start() -> Result<Self, Error> {
         let mut child = Command::new("python3")
-            .args(["-c", CUTTER])
+            .args(["-c", POWER_CUT_SCRIPT])
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()
-            .map_err(|e| format!("python3: {e}"))?;
+            .map_err(|e| Error::context("python3", e))?;
         let stdin = child.stdin.take().ok_or("python3 has no stdin")?;
         let lines = child.stdout.take().ok_or("python3 has no stdout")?;
         Ok(Self {
@@ -180,20 +182,20 @@ impl Cutter {
     ///
     /// # Errors
     /// If a disk can still be written to.
-    pub fn cut(&mut self, disks: &[&Disk]) -> Result<(), String> {
+    pub fn cut(&mut self, disks: &[&Disk]) -> Result<(), Error> {
         let mounts: Vec<_> = disks
             .iter()
             .map(|disk| disk.mount.display().to_string())
             .collect();
-        writeln!(self.stdin, "{}", mounts.join(" ")).map_err(|e| e.to_string())?;
+        writeln!(self.stdin, "{}", mounts.join(" "))?;
         let mut line = String::new();
-        self.lines.read_line(&mut line).map_err(|e| e.to_string())?;
+        self.lines.read_line(&mut line)?;
         if line.trim() != "cut" {
-            return Err("the power could not be cut".to_owned());
+            return Err("the power could not be cut".into());
         }
         match disks.iter().find(|disk| disk.is_writable()) {
             None => Ok(()),
-            Some(disk) => Err(format!("{} still works", disk.mount.display())),
+            Some(disk) => Err(format!("{} still works", disk.mount.display()).into()),
         }
     }
 }

@@ -17,6 +17,7 @@ use evermint_proto::v1::{
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 
+use crate::error::Error;
 use crate::history::{AuditedMint, Event, Issuer, Place, Provider};
 use crate::issuer_proxy::ProxyMode;
 use crate::load;
@@ -34,15 +35,16 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 ///
 /// # Errors
 /// If a condition is not met in time.
-pub async fn recover(world: &Arc<World>) -> Result<(), String> {
+pub async fn recover(world: &Arc<World>) -> Result<(), Error> {
     let members: Vec<Place> = world.members().collect();
-    world.well(&members, times::RECOVERY).await?;
+    world.wait_until_healthy(&members, times::RECOVERY).await?;
     world
         .until("a write is acknowledged", times::RECOVERY, || async {
             let provider = &world.credentials[0].provider;
-            match world.touch(provider).await {
-                true => Ok(()),
-                false => Err("no replica accepts it".to_owned()),
+            if world.touch(provider).await {
+                Ok(())
+            } else {
+                Err("no replica accepts it".to_owned())
             }
         })
         .await?;
@@ -51,40 +53,38 @@ pub async fn recover(world: &Arc<World>) -> Result<(), String> {
     let mut operator = Operator::new(world, "last reauthorizer");
     let deadline = tokio::time::Instant::now() + bound;
     loop {
-        load::look_after(&mut operator, world).await;
-        let troubled = troubled(world).await;
-        if troubled.is_empty() {
+        load::reauthorize_once(&mut operator, world).await;
+        let unminted = unminted_credentials(world).await;
+        if unminted.is_empty() {
             return Ok(());
         }
         if tokio::time::Instant::now() > deadline {
-            return Err(format!(
-                "not minted within {bound:?}: {}",
-                troubled.join("; ")
-            ));
+            return Err(format!("not minted within {bound:?}: {}", unminted.join("; ")).into());
         }
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
 }
 
-async fn troubled(world: &Arc<World>) -> Vec<String> {
-    let mut troubled = Vec::new();
+/// Describes each credential that has no fresh token, or has a mint in doubt.
+async fn unminted_credentials(world: &Arc<World>) -> Vec<String> {
+    let mut unminted = Vec::new();
     for credential in &world.credentials {
         let status = world.refresh_status(credential).await;
-        let well = status.as_ref().is_some_and(|s| {
+        let is_minted = status.as_ref().is_some_and(|s| {
             s.verdict() == Verdict::Fresh && s.expires_at_ms.is_some() && s.doubt.is_none()
         });
-        if !well {
-            troubled.push(format!("{}: {status:?}", credential.provider));
+        if !is_minted {
+            unminted.push(format!("{}: {status:?}", credential.provider));
         }
     }
-    troubled
+    unminted
 }
 
 /// Records the final state of the cluster and the issuers after all activity has stopped.
 ///
 /// # Errors
 /// If a part of the state cannot be read.
-pub async fn look(world: &Arc<World>) -> Result<(), String> {
+pub async fn record_final_state(world: &Arc<World>) -> Result<(), Error> {
     // Block the issuers from now on, so that their state does not change.
     for issuer in [Issuer::Strict, Issuer::Real] {
         for place in 0..world.places.len() {
@@ -105,14 +105,15 @@ pub async fn look(world: &Arc<World>) -> Result<(), String> {
 }
 
 /// Records the status of each credential while none is being minted.
-async fn note_credentials(world: &Arc<World>) -> Result<(), String> {
+async fn note_credentials(world: &Arc<World>) -> Result<(), Error> {
     for credential in &world.credentials {
         let status = world
             .until("a credential is idle", FINAL_STATE_TIMEOUT, || async {
                 let status = world.refresh_status(credential).await.ok_or("no status")?;
-                match status.ticket.is_none() {
-                    true => Ok(status),
-                    false => Err(format!("{status:?}")),
+                if status.ticket.is_none() {
+                    Ok(status)
+                } else {
+                    Err(format!("{status:?}"))
                 }
             })
             .await?;
@@ -130,6 +131,7 @@ async fn note_credentials(world: &Arc<World>) -> Result<(), String> {
     Ok(())
 }
 
+/// Records each request that the issuers have received, and the final state of their grants.
 async fn note_issuers(world: &Arc<World>) {
     for issuer in [Issuer::Strict, Issuer::Real] {
         let idp = world.issuer(issuer);
@@ -163,7 +165,7 @@ async fn note_issuers(world: &Arc<World>) {
 }
 
 /// Records the state hash of every member at the same log position.
-async fn note_states(world: &Arc<World>) -> Result<(), String> {
+async fn note_states(world: &Arc<World>) -> Result<(), Error> {
     let members: Vec<Place> = world.members().collect();
     let statuses = world
         .until(
@@ -179,9 +181,10 @@ async fn note_states(world: &Arc<World>) -> Result<(), String> {
                     .iter()
                     .map(|status| status.as_ref().map(|s| s.position))
                     .collect();
-                match positions.len() == 1 && !positions.contains(&None) {
-                    true => Ok(statuses),
-                    false => Err(format!("positions {positions:?}")),
+                if positions.len() == 1 && !positions.contains(&None) {
+                    Ok(statuses)
+                } else {
+                    Err(format!("positions {positions:?}"))
                 }
             },
         )
@@ -198,7 +201,7 @@ async fn note_states(world: &Arc<World>) -> Result<(), String> {
 }
 
 /// Records every provider and sandbox as one replica returns them.
-async fn note_objects(world: &Arc<World>, place: Place) -> Result<(), String> {
+async fn note_objects(world: &Arc<World>, place: Place) -> Result<(), Error> {
     let mut token = String::new();
     loop {
         let request = ListProvidersRequest {
@@ -243,7 +246,7 @@ async fn note_objects(world: &Arc<World>, place: Place) -> Result<(), String> {
 }
 
 /// Records every mint in the audit trail.
-async fn note_audit(world: &Arc<World>) -> Result<(), String> {
+async fn note_audit(world: &Arc<World>) -> Result<(), Error> {
     let leader = world.leader().unwrap_or(0);
     let mut since = 0;
     let mut records = 0;
@@ -264,7 +267,8 @@ async fn note_audit(world: &Arc<World>) -> Result<(), String> {
             records += 1;
             match &record.event {
                 Some(AuditEvent::Mint(mint)) => {
-                    let audited = audited(record.position, record.at_ms, clock_ahead_ms, mint);
+                    let audited =
+                        to_audited_mint(record.position, record.at_ms, clock_ahead_ms, mint);
                     world.recorder.note(Event::Audit(audited));
                 }
                 Some(AuditEvent::Change(change)) if change.command == "correct-clock" => {
@@ -288,7 +292,12 @@ async fn note_audit(world: &Arc<World>) -> Result<(), String> {
     Ok(())
 }
 
-fn audited(position: u64, at_ms: u64, clock_ahead_ms: u64, mint: &MintEvent) -> AuditedMint {
+fn to_audited_mint(
+    position: u64,
+    at_ms: u64,
+    clock_ahead_ms: u64,
+    mint: &MintEvent,
+) -> AuditedMint {
     let end = match mint.end() {
         End::Committed => "committed",
         End::Failed => "failed",
@@ -318,7 +327,7 @@ pub(crate) async fn ask<T, Asked>(
     world: &Arc<World>,
     place: Place,
     call: impl Fn(Channel) -> Asked,
-) -> Result<T, String>
+) -> Result<T, Error>
 where
     Asked: Future<Output = Result<Response<T>, Status>>,
 {
@@ -335,7 +344,7 @@ where
 }
 
 /// Searches logs and data directories for planted secrets and for panics.
-pub fn search(world: &World) {
+pub fn search_for_leaks(world: &World) {
     let mut canary = Canary::default();
     for secret in world.planted() {
         canary.plant("a planted secret", secret);

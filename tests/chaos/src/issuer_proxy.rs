@@ -1,5 +1,7 @@
-//! Proxies between the replicas and an issuer, one on the loopback address of each place, since replicas
-//! reach issuers without TLS on loopback only. Each proxy can block or delay connections.
+//! TCP proxies between the replicas and an issuer, which can block or delay connections.
+//!
+//! Each place has its own proxy on its loopback address, because replicas accept an issuer without TLS only on
+//! loopback.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener as StdListener};
 use std::sync::Arc;
@@ -12,6 +14,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
+use crate::error::Error;
 use crate::history::Place;
 use crate::net::Network;
 
@@ -43,7 +46,7 @@ pub struct IssuerProxies {
 /// The proxy of one place.
 #[derive(Debug)]
 pub struct IssuerProxy {
-    way: watch::Sender<ProxyMode>,
+    mode: watch::Sender<ProxyMode>,
     turned_away: AtomicU64,
 }
 
@@ -52,7 +55,7 @@ impl IssuerProxies {
     ///
     /// # Errors
     /// If no port is available.
-    pub fn to(upstream: SocketAddr, net: &Network, places: usize) -> Result<Self, String> {
+    pub fn to(upstream: SocketAddr, net: &Network, places: usize) -> Result<Self, Error> {
         let bind = |port: u16| StdListener::bind((Ipv4Addr::LOCALHOST, port));
         let mut listeners = Vec::new();
         match net {
@@ -64,20 +67,21 @@ impl IssuerProxies {
             }
             Network::Proxies(_) => listeners.push(bind(0)),
         }
+
         let mut tasks = JoinSet::new();
         let mut issuer_proxies = Vec::new();
         let mut port = 0;
         for listener in listeners {
-            let listener = listener.map_err(|e| format!("an issuer proxy: {e}"))?;
+            let listener = listener.map_err(|e| Error::context("an issuer proxy", e))?;
             let listen = || -> std::io::Result<(TcpListener, u16)> {
                 listener.set_nonblocking(true)?;
                 let port = listener.local_addr()?.port();
                 Ok((TcpListener::from_std(listener)?, port))
             };
-            let (listener, at) = listen().map_err(|e| format!("an issuer proxy: {e}"))?;
+            let (listener, at) = listen().map_err(|e| Error::context("an issuer proxy", e))?;
             port = at;
             let issuer_proxy = Arc::new(IssuerProxy {
-                way: watch::channel(ProxyMode::Open).0,
+                mode: watch::channel(ProxyMode::Open).0,
                 turned_away: AtomicU64::new(0),
             });
             tasks.spawn(serve(listener, upstream, Arc::clone(&issuer_proxy)));
@@ -108,8 +112,8 @@ impl IssuerProxies {
 
 impl IssuerProxy {
     /// Sets how connections are treated.
-    pub fn set(&self, way: ProxyMode) {
-        self.way.send_replace(way);
+    pub fn set(&self, mode: ProxyMode) {
+        self.mode.send_replace(mode);
     }
 
     /// Number of connections that were closed, blocked or delayed so far.
@@ -118,29 +122,31 @@ impl IssuerProxy {
     }
 }
 
+/// Accepts connections until the mode becomes [`ProxyMode::Closed`].
 async fn serve(listener: TcpListener, upstream: SocketAddr, issuer_proxy: Arc<IssuerProxy>) {
-    let mut inside = JoinSet::new();
-    let mut way = issuer_proxy.way.subscribe();
+    let mut connections = JoinSet::new();
+    let mut mode = issuer_proxy.mode.subscribe();
     loop {
         // Connections that were accepted before the port closes go on.
         let accepted = tokio::select! {
             biased;
             accepted = listener.accept() => accepted,
-            _ = way.wait_for(|way| *way == ProxyMode::Closed) => break,
+            _ = mode.wait_for(|mode| *mode == ProxyMode::Closed) => break,
         };
-        let Ok((guest, _)) = accepted else {
+        let Ok((replica, _)) = accepted else {
             break;
         };
-        inside.spawn(pass(guest, upstream, Arc::clone(&issuer_proxy)));
-        while inside.try_join_next().is_some() {}
+        connections.spawn(forward(replica, upstream, Arc::clone(&issuer_proxy)));
+        while connections.try_join_next().is_some() {}
     }
     drop(listener);
-    inside.join_all().await;
+    connections.join_all().await;
 }
 
-async fn pass(guest: TcpStream, upstream: SocketAddr, issuer_proxy: Arc<IssuerProxy>) {
-    let mut way = issuer_proxy.way.subscribe();
-    let now = *way.borrow_and_update();
+/// Handles one connection according to the current mode.
+async fn forward(replica: TcpStream, upstream: SocketAddr, issuer_proxy: Arc<IssuerProxy>) {
+    let mut mode = issuer_proxy.mode.subscribe();
+    let now = *mode.borrow_and_update();
     if now != ProxyMode::Open {
         issuer_proxy.turned_away.fetch_add(1, Ordering::Relaxed);
     }
@@ -150,42 +156,45 @@ async fn pass(guest: TcpStream, upstream: SocketAddr, issuer_proxy: Arc<IssuerPr
         ProxyMode::Shut => return,
         ProxyMode::Silent => {
             // Blocks until the mode changes; the client may disconnect before.
-            let mut guest = guest;
-            let mut byte = [0; 1024];
+            let mut replica = replica;
+            let mut discarded = [0; 1024];
             loop {
                 tokio::select! {
-                    _ = way.changed() => return,
-                    read = guest.read(&mut byte) => if !matches!(read, Ok(1..)) { return },
+                    _ = mode.changed() => return,
+                    read = replica.read(&mut discarded) => if !matches!(read, Ok(1..)) { return },
                 }
             }
         }
     };
+
     let Ok(issuer) = TcpStream::connect(upstream).await else {
         return;
     };
-    let _ = (guest.set_nodelay(true), issuer.set_nodelay(true));
-    let (mut requests, mut responses) = guest.into_split();
-    let (mut answers, mut listens) = issuer.into_split();
-    let back = async {
+    let _ = (replica.set_nodelay(true), issuer.set_nodelay(true));
+    let (mut from_replica, mut to_replica) = replica.into_split();
+    let (mut from_issuer, mut to_issuer) = issuer.into_split();
+
+    let copy_responses = async {
         let mut bytes = vec![0; 16 << 10];
-        while let Ok(n @ 1..) = answers.read(&mut bytes).await {
+        while let Ok(n @ 1..) = from_issuer.read(&mut bytes).await {
             sleep(delay).await;
-            if responses.write_all(&bytes[..n]).await.is_err() {
+            if to_replica.write_all(&bytes[..n]).await.is_err() {
                 break;
             }
         }
     };
+
     let shut = async {
         // Connections that are open when the proxy becomes silent are closed too.
-        let _ = way
-            .wait_for(|way| matches!(way, ProxyMode::Shut | ProxyMode::Silent))
+        let _ = mode
+            .wait_for(|mode| matches!(mode, ProxyMode::Shut | ProxyMode::Silent))
             .await;
         issuer_proxy.turned_away.fetch_add(1, Ordering::Relaxed);
     };
     // Both directions end when either side closes the connection.
     tokio::select! {
-        _ = copy(&mut requests, &mut listens) => {}
-        () = back => {}
+        _ = copy(&mut from_replica, &mut to_issuer) => {}
+        () = copy_responses => {}
         () = shut => {}
     }
 }

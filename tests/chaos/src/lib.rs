@@ -15,10 +15,14 @@
 //! | [`check`] | checks of the history, one file for each guarantee |
 //! | [`report`] | counts, failovers, timeline and result, as text and HTML |
 //! | [`history`] | the recorded events: every call, read, issuer request and fault, one line each |
+//!
+//! A *place* is a numbered slot for one replica, with its addresses and its directory. It outlasts the processes and
+//! the Raft ids that a run starts there. A *nemesis* injects one kind of fault, as in Jepsen.
 
 pub mod campaign;
 pub mod check;
 pub mod disk;
+pub mod error;
 pub mod failpoint;
 pub mod finale;
 pub mod history;

@@ -1,5 +1,7 @@
-//! The load that operators create. Each operator makes one call at a time, at a fixed rate that does not
-//! depend on late answers.
+//! The write load of a run. Each simulated operator makes one call at a time, at a fixed rate.
+//!
+//! A *register* is a provider with one numeric setting, which several operators read and write concurrently. The
+//! linearizability check examines these calls.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,7 +31,7 @@ const CHANGE_PACE: Duration = Duration::from_millis(700);
 /// Pause between two steps of a provider's lifecycle.
 const LIFECYCLE_PACE: std::ops::Range<Duration> = Duration::from_secs(1)..Duration::from_secs(5);
 /// How often operators look for credentials that have lost their grant.
-const CARE_PACE: Duration = Duration::from_secs(5);
+const REAUTHORIZATION_INTERVAL: Duration = Duration::from_secs(5);
 /// The sandbox to which providers are attached, and from which they are detached.
 pub const MOVING: &str = "moving";
 
@@ -42,14 +44,20 @@ pub fn start(world: &Arc<World>, stop: &watch::Receiver<bool>) -> JoinSet<()> {
             operators.spawn(use_registers(operator, register, stop.clone()));
         }
     }
-    operators.spawn(change(Operator::new(world, "changer"), stop.clone()));
-    operators.spawn(live(Operator::new(world, "lifecycle"), stop.clone()));
+    operators.spawn(update_and_rotate(
+        Operator::new(world, "changer"),
+        stop.clone(),
+    ));
+    operators.spawn(cycle_providers(
+        Operator::new(world, "lifecycle"),
+        stop.clone(),
+    ));
     operators.spawn(reauthorize_lost_grants(
         Operator::new(world, "reauthorizer"),
         stop.clone(),
     ));
     for connector in users::connectors() {
-        let operator = Operator::new(world, users::of_connector(&connector));
+        let operator = Operator::new(world, users::connector_user(&connector));
         operators.spawn(users::live(operator, connector, stop.clone()));
     }
     operators
@@ -81,19 +89,20 @@ async fn use_registers(mut operator: Operator, register: usize, stop: watch::Rec
                 return operator.world().fail(why);
             }
         }
-        let what = match operator.rng.percent(50) {
-            true => Call::WriteRegister {
+        let what = if operator.rng.percent(50) {
+            Call::WriteRegister {
                 register: name,
                 value: operator.world().recorder.number(),
-            },
-            false => Call::ReadRegister { register: name },
+            }
+        } else {
+            Call::ReadRegister { register: name }
         };
         operator.call(what, None).await;
     }
 }
 
 /// Rotates credentials, and sets a growing number on their providers.
-async fn change(mut operator: Operator, stop: watch::Receiver<bool>) {
+async fn update_and_rotate(mut operator: Operator, stop: watch::Receiver<bool>) {
     let world = Arc::clone(operator.world());
     let mut ticks = interval(CHANGE_PACE);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -101,22 +110,23 @@ async fn change(mut operator: Operator, stop: watch::Receiver<bool>) {
         ticks.tick().await;
         let at = operator.rng.number(0..world.credentials.len() as u64);
         let credential = &world.credentials[usize::try_from(at).expect("small")];
-        let what = match operator.rng.percent(25) {
-            true => Call::Rotate {
+        let what = if operator.rng.percent(25) {
+            Call::Rotate {
                 provider: credential.provider.clone(),
                 key: credential.key.clone(),
-            },
-            false => Call::UpdateProvider {
+            }
+        } else {
+            Call::UpdateProvider {
                 provider: credential.provider.clone(),
                 n: world.recorder.number(),
-            },
+            }
         };
         operator.call(what, None).await;
     }
 }
 
 /// Creates, configures, reconfigures, attaches, narrows and deletes providers.
-async fn live(mut operator: Operator, stop: watch::Receiver<bool>) {
+async fn cycle_providers(mut operator: Operator, stop: watch::Receiver<bool>) {
     for n in 0.. {
         let name = format!("cycle-{n}");
         let credential = Credential {
@@ -226,16 +236,16 @@ pub async fn configure(operator: &mut Operator, credential: &Credential) -> bool
 async fn reauthorize_lost_grants(mut operator: Operator, stop: watch::Receiver<bool>) {
     let world = Arc::clone(operator.world());
     while !*stop.borrow() {
-        sleep(CARE_PACE).await;
-        look_after(&mut operator, &world).await;
+        sleep(REAUTHORIZATION_INTERVAL).await;
+        reauthorize_once(&mut operator, &world).await;
     }
 }
 
-/// Checks every credential once. Returns how many had lost their grant.
-pub async fn look_after(operator: &mut Operator, world: &Arc<World>) -> usize {
+/// Gives each credential that has lost its grant a new one. Returns their number.
+pub async fn reauthorize_once(operator: &mut Operator, world: &Arc<World>) -> usize {
     use evermint_proto::v1::Verdict;
 
-    // Two carers that saw the same lost grant would both replace it, and the checks would count two losses.
+    // Two operators that saw the same lost grant would both replace it, and the checks would count two losses.
     static ONE_AT_A_TIME: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
     let _turn = ONE_AT_A_TIME.lock().await;
 

@@ -92,7 +92,7 @@ fn main() -> ExitCode {
     if let Some(Campaign::Power { .. }) = args.campaign
         && let Err(why) = enter_namespace()
     {
-        say(&why);
+        say(&why.to_string());
         return ExitCode::FAILURE;
     }
     let keep = args.dir.is_some();
@@ -110,7 +110,7 @@ fn netem(words: &[String]) -> ExitCode {
             ExitCode::SUCCESS
         }
         Err(why) => {
-            say(&why);
+            say(&why.to_string());
             ExitCode::FAILURE
         }
     }
@@ -153,7 +153,7 @@ fn run(settings: Settings, campaign: Option<Campaign>) -> Vec<String> {
             Some(net) => Network::Namespaces(net),
             None => match Proxies::up(places).await {
                 Ok(net) => Network::Proxies(net),
-                Err(why) => return vec![why],
+                Err(why) => return vec![why.to_string()],
             },
         };
         say(&format!(
@@ -203,16 +203,17 @@ fn evaluate(dir: &Path, failed: &[String], keep: bool) -> ExitCode {
             say(&format!("{name}: {why}"));
         }
     }
-    let well = failed.is_empty() && violations.is_empty();
-    if well && !keep {
+    let has_passed = failed.is_empty() && violations.is_empty();
+    if has_passed && !keep {
         // A directory that cannot be removed does no harm.
         let _ = std::fs::remove_dir_all(dir);
     } else {
         say(&format!("kept: {}", dir.display()));
     }
-    match well {
-        true => ExitCode::SUCCESS,
-        false => ExitCode::FAILURE,
+    if has_passed {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
     }
 }
 

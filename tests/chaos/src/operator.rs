@@ -20,6 +20,7 @@ use tokio::time::{sleep, timeout};
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 
+use crate::error::Error;
 use crate::history::{Answer, Call, Event, Issuer, Place};
 use crate::rng::SeededRng;
 use crate::users;
@@ -103,14 +104,18 @@ impl Operator {
         what: Call,
         bound: Duration,
         grant: Option<&Minting<'_>>,
-    ) -> Result<(), String> {
+    ) -> Result<(), Error> {
         let started = tokio::time::Instant::now();
         loop {
             let ended = self.call(what.clone(), grant).await;
             match ended {
                 Ended::Ok(_) | Ended::Fail(Code::AlreadyExists) => return Ok(()),
                 _ if started.elapsed() > bound => {
-                    return Err(format!("{what:?}: not within {bound:?}: {ended:?}"));
+                    return Err(Error::Timeout {
+                        condition: format!("{what:?}"),
+                        bound,
+                        last_seen: format!("{ended:?}"),
+                    });
                 }
                 Ended::Fail(_) | Ended::Info => sleep(RETRY_DELAY).await,
             }
@@ -237,7 +242,7 @@ async fn send(
         }
         Call::CreateSandbox { sandbox, providers } => {
             let request = CreateSandboxRequest {
-                user: users::of_sandbox(&sandbox),
+                user: users::sandbox_user(&sandbox),
                 name: sandbox,
                 providers,
                 ..CreateSandboxRequest::default()
@@ -276,7 +281,7 @@ async fn send(
         }
         Call::Connect { connector, .. } => Box::pin(users::log_in(world, place, connector)).await?,
         Call::RotateConnection { connector } => {
-            let user = users::of_connector(&connector);
+            let user = users::connector_user(&connector);
             let request = RotateConnectionRequest {
                 connector,
                 user,
@@ -285,7 +290,7 @@ async fn send(
             position(connectors.rotate_connection(request).await, |a| a.position)?
         }
         Call::Disconnect { connector } => {
-            let user = users::of_connector(&connector);
+            let user = users::connector_user(&connector);
             let request = DeleteConnectionRequest {
                 connector,
                 user,
@@ -330,9 +335,10 @@ fn configure(world: &World, minting: &Minting<'_>) -> ConfigureRefreshRequest {
         ("client_secret".to_owned(), grant.secret.clone()),
         ("refresh_token".to_owned(), grant.refresh_token.clone()),
     ];
-    let kind = match minting.replay_safe {
-        true => Kind::Safe,
-        false => Kind::Strict,
+    let kind = if minting.replay_safe {
+        Kind::Safe
+    } else {
+        Kind::Strict
     };
     ConfigureRefreshRequest {
         provider: minting.provider.to_owned(),

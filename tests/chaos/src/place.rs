@@ -1,4 +1,5 @@
-//! A place for a replica: its addresses, its directory, and its process, if one runs.
+//! A *place*: the slot for one replica, with its addresses, its directory, and its process if one runs. Faults kill,
+//! pause and restart the process, and the place records each start and exit in the history.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -19,7 +20,7 @@ use crate::spawn::spawn;
 /// Retained audit records: more than any run creates.
 pub const AUDIT_RETENTION: u64 = 1_000_000;
 
-/// One place.
+/// The files and the process of one place.
 #[derive(Debug)]
 pub struct Residence {
     /// Its number.
@@ -106,23 +107,26 @@ impl Residence {
             return;
         }
         // The kernel kills the replicas if the harness is killed.
-        let mut words: Vec<OsString> = ["setpriv", "--pdeathsig", "KILL"].map(Into::into).into();
-        words.extend(net.enter(self.place));
-        words.push("env".into());
+        let mut command_line: Vec<OsString> =
+            ["setpriv", "--pdeathsig", "KILL"].map(Into::into).into();
+        command_line.extend(net.enter(self.place));
+        command_line.push("env".into());
         for (name, value) in &*lock(&self.env) {
             let mut word = name.clone();
             word.push("=");
             word.push(value);
-            words.push(word);
+            command_line.push(word);
         }
+
         let preload = lock(&self.preload);
         if !preload.is_empty() {
             let paths: Vec<_> = preload.iter().map(|p| p.display().to_string()).collect();
-            words.push(format!("LD_PRELOAD={}", paths.join(":")).into());
+            command_line.push(format!("LD_PRELOAD={}", paths.join(":")).into());
         }
-        words.push(self.binary.clone().into());
-        let mut command = Command::new(&words[0]);
-        launch::serve(command.args(&words[1..]), &self.config);
+        command_line.push(self.binary.clone().into());
+        let mut command = Command::new(&command_line[0]);
+        launch::serve(command.args(&command_line[1..]), &self.config);
+
         let started = spawn(command, self.log.clone());
         let pid = started.id();
         self.pid.store(pid, Ordering::Relaxed);
@@ -145,10 +149,10 @@ impl Residence {
             return false;
         };
         let killed = self.killed.load(Ordering::Relaxed);
-        let by_itself = process.exit().filter(|_| !killed);
+        let own_exit = process.exit().filter(|_| !killed);
         process.kill();
-        self.ended(by_itself, "SIGKILL");
-        by_itself.is_none()
+        self.ended(own_exit, "SIGKILL");
+        own_exit.is_none()
     }
 
     /// Ends the process with SIGTERM and waits for its exit. Blocks.
@@ -157,14 +161,14 @@ impl Residence {
         let Some(mut process) = self.process().take() else {
             return false;
         };
-        let by_itself = process.exit();
-        if by_itself.is_none() {
+        let own_exit = process.exit();
+        if own_exit.is_none() {
             let status = process.terminate(bound);
             self.ended(None, &format!("SIGTERM: {status}"));
         } else {
-            self.ended(by_itself, "");
+            self.ended(own_exit, "");
         }
-        by_itself.is_none()
+        own_exit.is_none()
     }
 
     /// Stops the process with SIGSTOP; its sockets stay open.
@@ -204,12 +208,14 @@ impl Residence {
         Some(status.to_string())
     }
 
-    fn ended(&self, by_itself: Option<std::process::ExitStatus>, how: &str) {
+    /// Records the end of the process. `own_exit` is its status if it exited by itself, and `how` describes the signal
+    /// otherwise.
+    fn ended(&self, own_exit: Option<std::process::ExitStatus>, how: &str) {
         crate::nemesis::clock::tidy(self.pid.load(Ordering::Relaxed));
         self.recorder.note(Event::ReplicaEnds {
             replica: self.place,
-            expected: by_itself.is_none() || self.may_end.load(Ordering::Relaxed),
-            how: by_itself.map_or(how.to_owned(), |status| status.to_string()),
+            expected: own_exit.is_none() || self.may_end.load(Ordering::Relaxed),
+            how: own_exit.map_or(how.to_owned(), |status| status.to_string()),
         });
     }
 
@@ -233,6 +239,7 @@ impl Residence {
         Some(self.id.load(Ordering::Relaxed)).filter(|id| *id != 0)
     }
 
+    /// Stores the Raft id that the replica has reported.
     pub(crate) fn identified(&self, id: u64) {
         self.id.store(id, Ordering::Relaxed);
     }

@@ -29,7 +29,7 @@ impl SeededRng {
         self.0.random_range(range)
     }
 
-    /// Returns a duration in a range, in whole milliseconds.
+    /// Returns a duration in a range.
     pub fn time(&mut self, range: &Range<Duration>) -> Duration {
         self.0.random_range(range.start..range.end)
     }

@@ -1,4 +1,5 @@
-//! One run, from start to end.
+//! One run from start to end: set up the cluster, start the load, inject faults, wait for recovery, and record the
+//! final state. The public functions differ only in the faults that they inject.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,6 +10,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
+use crate::error::Error;
 use crate::history::{Event, Phase};
 use crate::nemesis::{Injected, Track, tracks};
 use crate::net::Network;
@@ -28,7 +30,7 @@ const RECOVERY_PAUSE: Duration = Duration::from_secs(10);
 pub async fn run(settings: Settings, net: Network) -> Vec<String> {
     let prepare = async |world: &Arc<World>| {
         if failpoint::available(world) {
-            failpoint::install(world).map_err(|e| format!("failpoints: {e}"))?;
+            failpoint::install(world).map_err(|e| Error::context("failpoints", e))?;
         } else {
             say("No kills at a failpoint: the program is not a test build");
         }
@@ -38,20 +40,26 @@ pub async fn run(settings: Settings, net: Network) -> Vec<String> {
                 say(&format!("No clock faults: {why}"));
                 Ok(())
             }
-            Err(e) => Err(format!("clocks: {e}")),
+            Err(e) => Err(Error::context("clocks", e)),
         }
     };
-    live(settings, net, prepare, async |world| faults(world).await).await
+    run_with(settings, net, prepare, async |world| {
+        inject_on_all_tracks(world).await
+    })
+    .await
 }
 
 /// Kills replicas `count` times, at one failpoint after the other.
 pub async fn kills(settings: Settings, net: Network, count: usize) -> Vec<String> {
-    let armed = async |world: &Arc<World>| match failpoint::available(world) {
-        true => failpoint::install(world).map_err(|e| format!("failpoints: {e}")),
-        false => Err(format!("--binary has to be {}", failpoint::PROGRAM)),
+    let armed = async |world: &Arc<World>| {
+        if failpoint::available(world) {
+            failpoint::install(world).map_err(|e| Error::context("failpoints", e))
+        } else {
+            Err(format!("--binary has to be {}", failpoint::PROGRAM).into())
+        }
     };
     let act = async |world: &Arc<World>| campaign::inject(world, nemesis::step::all(), count).await;
-    live(settings, net, armed, act).await
+    run_with(settings, net, armed, act).await
 }
 
 /// Cuts the power `count` times: of one replica, of a majority and of all. For ten cuts, each other disk
@@ -60,7 +68,7 @@ pub async fn power(settings: Settings, net: Network, count: usize) -> Vec<String
     let grid = tokio::sync::OnceCell::new();
     let install = async |world: &Arc<World>| {
         let made = nemesis::power::Grid::install(world).await?;
-        grid.set(made).map_err(|e| e.to_string())
+        grid.set(made).map_err(|e| Error::Unexpected(e.to_string()))
     };
     let act = async |world: &Arc<World>| {
         let grid = grid.get().ok_or("no disks")?;
@@ -78,7 +86,7 @@ pub async fn power(settings: Settings, net: Network, count: usize) -> Vec<String
         ));
         Ok(())
     };
-    let failed = live(settings, net, install, act).await;
+    let failed = run_with(settings, net, install, act).await;
     if let Some(grid) = grid.get() {
         grid.down().await;
     }
@@ -95,16 +103,18 @@ pub async fn partial(settings: Settings, net: Network) -> Vec<String> {
             pause: Duration::ZERO..Duration::ZERO,
         };
         let mut rng = SeededRng::new(world.settings.seed, track.name);
-        for nemesis in chosen(track, &world.settings.only).nemeses {
+        for nemesis in with_selected_nemeses(track, &world.settings.only).nemeses {
             match nemesis.inject(world, &mut rng).await {
                 Ok(Injected::Yes) => {}
-                Ok(Injected::No) => return Err(format!("no occasion for {}", nemesis.name())),
-                Err(missed) => return Err(format!("{}: {missed}", nemesis.name())),
+                Ok(Injected::No) => {
+                    return Err(format!("no occasion for {}", nemesis.name()).into());
+                }
+                Err(missed) => return Err(Error::context(nemesis.name(), missed)),
             }
         }
         Ok(())
     };
-    live(settings, net, install, act).await
+    run_with(settings, net, install, act).await
 }
 
 /// Runs a script instead of random faults, optionally with a planted defect.
@@ -112,29 +122,30 @@ pub async fn directed(
     settings: Settings,
     net: Network,
     bug: Option<Defect>,
-    script: impl AsyncFn(Arc<World>) -> Result<(), String>,
+    script: impl AsyncFn(Arc<World>) -> Result<(), Error>,
 ) -> Vec<String> {
     let prepare = async |world: &Arc<World>| {
         if let Some(bug) = bug {
             failpoint::plant(world, bug);
         }
-        failpoint::install(world).map_err(|e| format!("failpoints: {e}"))
+        failpoint::install(world).map_err(|e| Error::context("failpoints", e))
     };
     let act = async |world: &Arc<World>| script(Arc::clone(world)).await;
-    live(settings, net, prepare, act).await
+    run_with(settings, net, prepare, act).await
 }
 
 /// Performs a whole run: `prepare` is called before the first replica starts, `act` while there is load.
-async fn live(
+async fn run_with(
     settings: Settings,
     net: Network,
-    prepare: impl AsyncFnOnce(&Arc<World>) -> Result<(), String>,
-    act: impl AsyncFnOnce(&Arc<World>) -> Result<(), String>,
+    prepare: impl AsyncFnOnce(&Arc<World>) -> Result<(), Error>,
+    act: impl AsyncFnOnce(&Arc<World>) -> Result<(), Error>,
 ) -> Vec<String> {
     let world = match start::world(settings, net).await {
         Ok(world) => world,
-        Err(why) => return vec![why],
+        Err(why) => return vec![why.to_string()],
     };
+
     let interrupted = async {
         let mut stop = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())
             .expect("signals can be listened for");
@@ -144,30 +155,32 @@ async fn live(
         }
     };
     tokio::select! {
-        told = whole(&world, prepare, act) => if let Err(why) = told { world.fail(why) },
+        result = run_phases(&world, prepare, act) => if let Err(why) = result { world.fail(why) },
         () = interrupted => world.fail("interrupted"),
     }
+
     for place in &world.places {
         place.may_end(true);
         place.kill();
     }
-    finale::search(&world);
+    finale::search_for_leaks(&world);
     world.recorder.flush();
     world.net.down().await;
     std::mem::take(&mut *world.failed())
 }
 
-async fn whole(
+async fn run_phases(
     world: &Arc<World>,
-    prepare: impl AsyncFnOnce(&Arc<World>) -> Result<(), String>,
-    act: impl AsyncFnOnce(&Arc<World>) -> Result<(), String>,
-) -> Result<(), String> {
+    prepare: impl AsyncFnOnce(&Arc<World>) -> Result<(), Error>,
+    act: impl AsyncFnOnce(&Arc<World>) -> Result<(), Error>,
+) -> Result<(), Error> {
     prepare(world).await?;
     let phase = |phase| {
         say(&format!("== {phase:?}"));
         world.recorder.note(Event::Phase { phase });
         world.recorder.flush();
     };
+
     let (stop, stopped) = watch::channel(false);
     let (stop_watching, watched) = watch::channel(false);
     let watching = tokio::spawn(watcher::watch(Arc::clone(world), watched));
@@ -187,35 +200,36 @@ async fn whole(
     finale::recover(world).await?;
     let mut aftermath = std::mem::take(&mut *world.aftermath.lock().await);
     while let Some(ended) = aftermath.join_next().await {
-        ended.map_err(|e| format!("the harness itself: {e}"))?;
+        ended.map_err(|e| Error::context("the harness itself", e))?;
     }
     stop.send_replace(true);
     while let Some(ended) = running.join_next().await {
-        ended.map_err(|e| format!("the harness itself: {e}"))?;
+        ended.map_err(|e| Error::context("the harness itself", e))?;
     }
 
     phase(Phase::Final);
     users::note_end(world).await?;
-    finale::look(world).await?;
+    finale::record_final_state(world).await?;
     stop_watching.send_replace(true);
     watching
         .await
-        .map_err(|e| format!("the harness itself: {e}"))
+        .map_err(|e| Error::context("the harness itself", e))
 }
 
 /// Injects faults on every track until the time is over, and waits until all are repaired.
-async fn faults(world: &Arc<World>) -> Result<(), String> {
+async fn inject_on_all_tracks(world: &Arc<World>) -> Result<(), Error> {
     let until = Instant::now() + world.settings.length;
     let mut running = JoinSet::new();
     for track in tracks(world) {
-        let track = chosen(track, &world.settings.only);
+        let track = with_selected_nemeses(track, &world.settings.only);
         if !track.nemeses.is_empty() {
-            running.spawn(inject(Arc::clone(world), track, until));
+            running.spawn(inject_on_track(Arc::clone(world), track, until));
         }
     }
+
     let all = async {
         while let Some(ended) = running.join_next().await {
-            ended.map_err(|e| format!("a nemesis: {e}"))?;
+            ended.map_err(|e| Error::context("a nemesis", e))?;
         }
         Ok(())
     };
@@ -226,7 +240,7 @@ async fn faults(world: &Arc<World>) -> Result<(), String> {
 }
 
 /// Removes the nemeses of a track that were not selected.
-fn chosen(mut track: Track, only: &[String]) -> Track {
+fn with_selected_nemeses(mut track: Track, only: &[String]) -> Track {
     track.nemeses = selected(track.nemeses, only);
     track
 }
@@ -242,9 +256,10 @@ fn selected(
     nemeses
 }
 
-async fn inject(world: Arc<World>, track: Track, until: Instant) {
+/// Injects the faults of one track, chosen at random by their weights, until the time is over.
+async fn inject_on_track(world: Arc<World>, track: Track, until: Instant) {
     let mut rng = SeededRng::new(world.settings.seed, track.name);
-    let weighed: Vec<usize> = (0..track.nemeses.len())
+    let weighted_indexes: Vec<usize> = (0..track.nemeses.len())
         .flat_map(|n| std::iter::repeat_n(n, track.nemeses[n].weight() as usize))
         .collect();
     loop {
@@ -252,7 +267,9 @@ async fn inject(world: Arc<World>, track: Track, until: Instant) {
         if Instant::now() >= until {
             return;
         }
-        let Some(n) = rng.pick(&weighed) else { return };
+        let Some(n) = rng.pick(&weighted_indexes) else {
+            return;
+        };
         let nemesis = &track.nemeses[n];
         match nemesis.inject(&world, &mut rng).await {
             Ok(Injected::Yes | Injected::No) => {}

@@ -30,7 +30,7 @@ const SILENT_STREAM_TIMEOUT: Duration = Duration::from_secs(5);
 /// A watching sandbox switches to another replica after 1 to this many messages.
 const MESSAGES_MAX: u64 = 20;
 /// An unchanged snapshot of the library is recorded again after this many samples.
-const LOOKS: u32 = 8;
+const SAMPLES_PER_RECORD: u32 = 8;
 
 /// The contents that were recorded so far.
 #[derive(Debug, Default)]
@@ -239,6 +239,7 @@ impl Reader {
         let urls = world
             .members()
             .map(|p| format!("http://{}", world.net.api(p)));
+
         let client = Client::builder()
             .endpoints(urls)
             .sandbox(&self.sandbox)
@@ -249,17 +250,20 @@ impl Reader {
             Ok(client) => client,
             Err(why) => return world.fail(format!("the client library: {why}")),
         };
+
         let mut last = (0, 0);
-        let mut looks = 0;
+        let mut samples = 0;
         while !*self.stop.borrow() {
             let asked = world.recorder.now();
             let snapshot = client.snapshot();
             if let Some(generation) = snapshot.generation() {
-                let content = world.contents.number(&world, held(&snapshot));
-                looks += 1;
-                if last != (generation.0, content) || looks >= LOOKS {
+                let content = world
+                    .contents
+                    .number(&world, library_credentials(&snapshot));
+                samples += 1;
+                if last != (generation.0, content) || samples >= SAMPLES_PER_RECORD {
                     self.note(asked, None, generation.0, Some(content));
-                    (last, looks) = ((generation.0, content), 0);
+                    (last, samples) = ((generation.0, content), 0);
                 }
             }
             tokio::select! {
@@ -285,7 +289,7 @@ fn served(credential: BundleCredential) -> Served {
 }
 
 /// The credentials that the library would return now.
-fn held(snapshot: &Snapshot) -> Vec<Served> {
+fn library_credentials(snapshot: &Snapshot) -> Vec<Served> {
     let served = snapshot.credentials().map(|credential| {
         let token = credential.token();
         let unusable = token.usable().err();

@@ -10,6 +10,7 @@ use evermint_harness::{Idp, keygen};
 use evermint_issuer::{Authentication, Client, Rotation};
 use tokio::sync::watch;
 
+use crate::error::Error;
 use crate::history::{Call, Event, Issuer, Phase, Place, ReadMode, Recorder, Run};
 use crate::issuer_proxy::IssuerProxies;
 use crate::net::Network;
@@ -24,20 +25,20 @@ const START_TIMEOUT: Duration = Duration::from_secs(90);
 /// Timeout of one call during the set-up.
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Number of credentials at the strict issuer; every third accepts a used refresh token again.
-const STRICT: usize = 24;
+const STRICT_CREDENTIALS: usize = 24;
 /// Number of credentials at the independent issuer.
-const REAL: usize = 8;
+const REAL_CREDENTIALS: usize = 8;
 
 /// Creates a world without replicas.
 ///
 /// # Errors
 /// If a requirement is missing.
-pub async fn world(settings: Settings, net: Network) -> Result<Arc<World>, String> {
+pub async fn world(settings: Settings, net: Network) -> Result<Arc<World>, Error> {
     let dir = &settings.dir;
-    let io = |e: std::io::Error| format!("{}: {e}", dir.display());
+    let io = |e: std::io::Error| Error::context(dir.display(), e);
     fs::create_dir_all(dir.join("logs")).map_err(io)?;
     let recorder = Arc::new(Recorder::create(dir).map_err(io)?);
-    recorder.note(Event::Run(run(&settings, &net)));
+    recorder.note(Event::Run(describe_run(&settings, &net)));
     recorder.note(Event::Phase {
         phase: Phase::SetUp,
     });
@@ -72,7 +73,8 @@ pub async fn world(settings: Settings, net: Network) -> Result<Arc<World>, Strin
     Ok(Arc::new(world))
 }
 
-fn run(settings: &Settings, net: &Network) -> Run {
+/// The first event of the history: the settings that the checks need.
+fn describe_run(settings: &Settings, net: &Network) -> Run {
     let ms = |time: Duration| u64::try_from(time.as_millis()).expect("a short time");
     Run {
         seed: settings.seed,
@@ -89,12 +91,12 @@ fn run(settings: &Settings, net: &Network) -> Run {
 }
 
 fn credentials() -> Vec<Credential> {
-    let strict = (0..STRICT).map(|n| {
+    let strict = (0..STRICT_CREDENTIALS).map(|n| {
         let client = format!("strict-{n}");
         credential(client, Issuer::Strict, n % 3 == 2)
     });
     // The independent issuer is configured with these clients.
-    let real = (0..REAL).map(|n| credential(format!("rt-{n:03}"), Issuer::Real, false));
+    let real = (0..REAL_CREDENTIALS).map(|n| credential(format!("rt-{n:03}"), Issuer::Real, false));
     strict.chain(real).collect()
 }
 
@@ -112,9 +114,9 @@ fn credential(client: String, issuer: Issuer, replay_safe: bool) -> Credential {
 ///
 /// # Errors
 /// If that takes too long.
-pub async fn replicas(world: &Arc<World>) -> Result<(), String> {
+pub async fn replicas(world: &Arc<World>) -> Result<(), Error> {
     let members: Vec<Place> = world.members().collect();
-    let io = |e: std::io::Error| format!("a configuration: {e}");
+    let io = |e: std::io::Error| Error::context("a configuration", e);
     // The configuration stays the same for the whole run, also when a disk is wiped.
     for place in &world.places {
         place.configure(&world.net, &members).map_err(io)?;
@@ -122,14 +124,14 @@ pub async fn replicas(world: &Arc<World>) -> Result<(), String> {
     for place in &members {
         world.places[*place].start(&world.net);
     }
-    world.well(&members, START_TIMEOUT).await
+    world.wait_until_healthy(&members, START_TIMEOUT).await
 }
 
 /// Registers the objects that exist for the whole run, and waits until every credential is minted.
 ///
 /// # Errors
 /// If that takes too long.
-pub async fn register(world: &Arc<World>) -> Result<(), String> {
+pub async fn register(world: &Arc<World>) -> Result<(), Error> {
     let mut operator = Operator::new(world, "setup");
     for credential in &world.credentials {
         if credential.issuer == Issuer::Strict {
@@ -144,7 +146,7 @@ pub async fn register(world: &Arc<World>) -> Result<(), String> {
         while !load::configure(&mut operator, credential).await {
             tries += 1;
             if tries > 20 {
-                return Err(format!("{} could not be configured", credential.provider));
+                return Err(format!("{} could not be configured", credential.provider).into());
             }
         }
     }
@@ -152,9 +154,10 @@ pub async fn register(world: &Arc<World>) -> Result<(), String> {
         world
             .until("the first mint", START_TIMEOUT, || async {
                 let status = world.refresh_status(credential).await.ok_or("no status")?;
-                match status.generation > 0 {
-                    true => Ok(()),
-                    false => Err(format!("{status:?}")),
+                if status.generation > 0 {
+                    Ok(())
+                } else {
+                    Err(format!("{status:?}"))
                 }
             })
             .await?;
@@ -167,9 +170,10 @@ pub(crate) fn client(credential: &Credential, secret: String) -> Client {
     let client = Client::new(&credential.client)
         .secret(secret)
         .authentication(Authentication::Basic);
-    match credential.replay_safe {
-        true => client.rotation(Rotation::Replayable),
-        false => client,
+    if credential.replay_safe {
+        client.rotation(Rotation::Replayable)
+    } else {
+        client
     }
 }
 
@@ -180,9 +184,9 @@ pub type Registered = (String, ReadMode, u64);
 ///
 /// # Errors
 /// If a call fails.
-pub async fn sandboxes(world: &Arc<World>) -> Result<Vec<Registered>, String> {
+pub async fn sandboxes(world: &Arc<World>) -> Result<Vec<Registered>, Error> {
     let mut operator = Operator::new(world, "sandbox setup");
-    let ways = [ReadMode::Polling, ReadMode::Watching, ReadMode::Library];
+    let read_modes = [ReadMode::Polling, ReadMode::Watching, ReadMode::Library];
     let mut all = Vec::new();
     for n in 0..3 {
         let providers = world.credentials.iter().skip(n).step_by(2);
@@ -192,7 +196,8 @@ pub async fn sandboxes(world: &Arc<World>) -> Result<Vec<Registered>, String> {
     all.push((load::MOVING.to_owned(), Vec::new()));
     // The other users are idle.
     let active = users::connectors().take(1);
-    all.extend(active.map(|name| (users::of_connector(&name), vec![name])));
+    all.extend(active.map(|name| (users::connector_user(&name), vec![name])));
+
     let mut registered = Vec::new();
     for (name, providers) in all {
         let create = Call::CreateSandbox {
@@ -201,7 +206,7 @@ pub async fn sandboxes(world: &Arc<World>) -> Result<Vec<Registered>, String> {
         };
         let ended = operator.call(create, None).await;
         let position = load::position(&ended).ok_or(format!("{name}: {ended:?}"))?;
-        registered.extend(ways.map(|way| (name.clone(), way, position)));
+        registered.extend(read_modes.map(|mode| (name.clone(), mode, position)));
     }
     Ok(registered)
 }

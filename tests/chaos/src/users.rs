@@ -15,6 +15,7 @@ use tokio::time::sleep;
 use tonic::Status;
 use url::Url;
 
+use crate::error::Error;
 use crate::finale::{ask, word};
 use crate::history::{Call, Event, Issuer, Place};
 use crate::operator::Operator;
@@ -36,15 +37,15 @@ pub fn connectors() -> impl Iterator<Item = String> {
 }
 
 /// The one user of a connector.
-pub fn of_connector(connector: &str) -> String {
+pub fn connector_user(connector: &str) -> String {
     format!("{USER}{connector}")
 }
 
 /// The user of a sandbox; empty if it has none.
-pub fn of_sandbox(sandbox: &str) -> String {
+pub fn sandbox_user(sandbox: &str) -> String {
     sandbox
         .strip_prefix(USER)
-        .map(of_connector)
+        .map(connector_user)
         .unwrap_or_default()
 }
 
@@ -56,7 +57,7 @@ fn key(connector: &str) -> String {
 ///
 /// # Errors
 /// If the cluster refuses one.
-pub async fn register(world: &Arc<World>) -> Result<(), String> {
+pub async fn register(world: &Arc<World>) -> Result<(), Error> {
     for name in connectors() {
         let secret = v1::StaticCredential {
             value: format!("{name}-secret"),
@@ -88,7 +89,7 @@ pub async fn register(world: &Arc<World>) -> Result<(), String> {
         let created = ConnectorsClient::new(world.channel(0))
             .create_connector(create)
             .await;
-        created.map_err(|status| format!("a connector: {status}"))?;
+        created.map_err(|status| Error::context("a connector", status))?;
     }
     Ok(())
 }
@@ -123,6 +124,7 @@ pub async fn live(mut operator: Operator, name: String, mut stop: watch::Receive
     }
 }
 
+/// Revokes the user's grants at the issuer, without telling the cluster.
 async fn withdraw(world: &World, client: &str) {
     for family in world.real.families().await {
         if family.client == client && family.is_alive() {
@@ -138,7 +140,7 @@ async fn withdraw(world: &World, client: &str) {
 /// Makes and confirms a link at `place`, and loads each hosted page from another replica. Returns the log position.
 pub(crate) async fn log_in(world: &World, place: Place, connector: String) -> Result<u64, Status> {
     let mut client = ConnectorsClient::new(world.channel(place));
-    let user = of_connector(&connector);
+    let user = connector_user(&connector);
     let link = v1::CreateLinkRequest {
         connector: connector.clone(),
         user: user.clone(),
@@ -160,9 +162,10 @@ pub(crate) async fn log_in(world: &World, place: Place, connector: String) -> Re
         .confirm_link(confirm)
         .await
         .map_err(|status| Status::unknown(status.message()))?;
-    match answer.get_ref().pending {
-        true => Err(Status::unknown("the login is pending")),
-        false => Ok(answer.get_ref().position),
+    if answer.get_ref().pending {
+        Err(Status::unknown("the login is pending"))
+    } else {
+        Ok(answer.get_ref().position)
     }
 }
 
@@ -192,16 +195,16 @@ async fn browse(world: &World, mut url: String) -> anyhow::Result<String> {
 ///
 /// # Errors
 /// If they do not come to rest.
-pub async fn note_end(world: &Arc<World>) -> Result<(), String> {
-    let rest = || async {
+pub async fn note_end(world: &Arc<World>) -> Result<(), Error> {
+    let settled_verdicts = || async {
         let before = verdicts(world).await?;
         let revocations = ask(world, 0, async |channel| {
             RefreshesClient::new(channel)
                 .list_revocations(v1::ListRevocationsRequest::default())
                 .await
         });
+        let revocations = revocations.await.map_err(|error| error.to_string())?;
         if let Some(open) = revocations
-            .await?
             .revocations
             .iter()
             .find(|r| r.state() == v1::revocation::State::Open)
@@ -209,13 +212,13 @@ pub async fn note_end(world: &Arc<World>) -> Result<(), String> {
             return Err(format!("{open:?}"));
         }
         webhook::flush(world).await?;
-        let is_calm = before == verdicts(world).await?;
-        is_calm
+        let is_unchanged = before == verdicts(world).await?;
+        is_unchanged
             .then_some(before)
             .ok_or_else(|| "a connection has changed".to_owned())
     };
     let verdicts = world
-        .until("users come to rest", times::RECOVERY, rest)
+        .until("users come to rest", times::RECOVERY, settled_verdicts)
         .await?;
     for (connector, verdict) in connectors().zip(verdicts) {
         world
@@ -228,7 +231,7 @@ pub async fn note_end(world: &Arc<World>) -> Result<(), String> {
 async fn verdicts(world: &World) -> Result<Vec<Option<String>>, String> {
     let mut verdicts = Vec::new();
     for connector in connectors() {
-        let user = of_connector(&connector);
+        let user = connector_user(&connector);
         let request = v1::GetConnectionRequest {
             connector,
             user,

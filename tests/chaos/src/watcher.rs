@@ -1,4 +1,5 @@
-//! Watches the replicas from outside: leader, identities, and processes that ended by themselves.
+//! Polls the status of all replicas during a run. It records in the history which replica leads, and when a process has
+//! restarted or exited by itself.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,24 +12,26 @@ use crate::history::Event;
 use crate::world::{Seen, World};
 
 /// How often every replica is asked.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Watches until `stop` is set.
 pub async fn watch(world: Arc<World>, stop: watch::Receiver<bool>) {
     let mut sessions = vec![String::new(); world.places.len()];
     while !*stop.borrow() {
-        look(&world, &mut sessions).await;
-        sleep(LOOK_EVERY).await;
+        poll_replicas(&world, &mut sessions).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-async fn look(world: &Arc<World>, sessions: &mut [String]) {
+/// Polls once. `sessions` has the last session id of each place, which changes at every start of its replica.
+async fn poll_replicas(world: &Arc<World>, sessions: &mut [String]) {
     for place in &world.places {
         // `reap` records whether the exit was expected.
         let _ = place.reap();
     }
-    let ask = (0..world.places.len()).map(|place| world.status(place));
-    let statuses = futures::future::join_all(ask).await;
+
+    let requests = (0..world.places.len()).map(|place| world.status(place));
+    let statuses = futures::future::join_all(requests).await;
     for (place, status) in statuses.iter().enumerate() {
         let Some(status) = status else { continue };
         world.places[place].identified(status.replica);
@@ -41,6 +44,8 @@ async fn look(world: &Arc<World>, sessions: &mut [String]) {
             });
         }
     }
+
+    // A deposed leader may still claim its role, so only the highest term counts.
     let answered = || {
         statuses
             .iter()
@@ -51,6 +56,7 @@ async fn look(world: &Arc<World>, sessions: &mut [String]) {
     let leader = answered()
         .find(|(_, status)| status.role() == Role::Leader && status.term == term)
         .map(|(place, _)| place);
+
     let before = world.seen.send_replace(Seen {
         leader,
         term,

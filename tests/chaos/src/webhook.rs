@@ -1,4 +1,5 @@
-//! The app that receives events. It refuses the first delivery of each one about a user.
+//! The app that receives the cluster's webhook events. It refuses the first delivery of each event about a user, so
+//! that every run also tests redelivery.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -10,6 +11,7 @@ use evermint_proto::v1::webhooks_client::WebhooksClient;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
+use crate::error::Error;
 use crate::history::{Event, Recorder, unix_ms};
 use crate::issuer_proxy::IssuerProxies;
 use crate::world::World;
@@ -30,12 +32,11 @@ impl App {
     ///
     /// # Errors
     /// If there is no port, or the cluster refuses the webhook.
-    pub async fn start(world: &World) -> Result<Self, String> {
-        let listener = TcpListener::bind("127.0.0.1:0")
-            .await
-            .map_err(|e| e.to_string())?;
-        let address = listener.local_addr().map_err(|e| e.to_string())?;
+    pub async fn start(world: &World) -> Result<Self, Error> {
+        let listener = TcpListener::bind("127.0.0.1:0").await?;
+        let address = listener.local_addr()?;
         let proxies = IssuerProxies::to(address, &world.net, world.places.len())?;
+
         let (recorder, arrivals) = (Arc::clone(&world.recorder), Arc::default());
         let handler = move |headers: HeaderMap, body: String| {
             let status = receive(&recorder, &arrivals, &headers, &body);
@@ -44,6 +45,7 @@ impl App {
         let router = Router::new().route("/events", routing::post(handler));
         let mut server = JoinSet::new();
         server.spawn(axum::serve(listener, router).into_future());
+
         let create = v1::CreateWebhookRequest {
             name: NAME.to_owned(),
             url: proxies.url("events"),
@@ -52,7 +54,7 @@ impl App {
         let created = WebhooksClient::new(world.channel(0))
             .create_webhook(create)
             .await;
-        created.map_err(|status| format!("the webhook: {status}"))?;
+        created.map_err(|status| Error::context("the webhook", status))?;
         Ok(Self {
             _server: server,
             _proxies: proxies,
@@ -60,7 +62,7 @@ impl App {
     }
 }
 
-/// `None` for a malformed event.
+/// Records an event at its second delivery, and returns the status of the response; `None` for a malformed event.
 fn receive(
     recorder: &Recorder,
     arrivals: &Arc<Arrivals>,
@@ -77,6 +79,7 @@ fn receive(
         arrivals.insert(id.to_vec(), unix_ms());
         return Some(StatusCode::CONFLICT);
     };
+
     let date: jiff::Timestamp = event["timestamp"].as_str()?.parse().ok()?;
     recorder.note(Event::Told {
         connector: connector.to_owned(),
@@ -86,7 +89,8 @@ fn receive(
     Some(StatusCode::OK)
 }
 
-/// Lets the cluster retry at once. Fails while events wait.
+/// Makes the cluster retry its queued events immediately. A condition for [`World::until`]: it fails with a description
+/// of the webhook while events are still queued.
 pub(crate) async fn flush(world: &World) -> Result<(), String> {
     let retry = v1::UpdateWebhookRequest {
         name: NAME.to_owned(),

@@ -14,6 +14,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::transport::{Channel, Endpoint};
 
+use crate::error::Error;
 use crate::history::{Event, FaultId, Issuer, Place, Recorder};
 use crate::issuer_proxy::IssuerProxies;
 use crate::net::Network;
@@ -28,7 +29,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout of a status request.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval of [`World::until`].
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A credential that exists for the whole run.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -128,7 +129,7 @@ impl World {
         self.seen.borrow().leader
     }
 
-    /// Returns the leader's place if it is a initial member: others may be removed during a fault.
+    /// Returns the leader's place if it is an initial member: others may be removed during a fault.
     pub fn leading_member(&self) -> Option<Place> {
         self.leader()
             .filter(|leader| self.members().contains(leader))
@@ -174,27 +175,32 @@ impl World {
         Some(answer.ok()?.ok()?.into_inner())
     }
 
-    /// Repeats `look` until it succeeds. Its last error is part of the report.
+    /// Repeats `probe` until it succeeds. While the condition is not met, `probe` returns a description of what it
+    /// observed instead.
     ///
     /// # Errors
-    /// The last error of `look`, after `bound`.
+    /// [`Error::Timeout`] with the last description, after `bound`.
     pub async fn until<T, Look>(
         &self,
         what: &str,
         bound: Duration,
-        mut look: impl FnMut() -> Look,
-    ) -> Result<T, String>
+        mut probe: impl FnMut() -> Look,
+    ) -> Result<T, Error>
     where
         Look: Future<Output = Result<T, String>>,
     {
         let started = Instant::now();
         loop {
-            match look().await {
+            match probe().await {
                 Ok(found) => return Ok(found),
                 Err(why) if started.elapsed() > bound => {
-                    return Err(format!("{what}: not within {bound:?}: {why}"));
+                    return Err(Error::Timeout {
+                        condition: what.to_owned(),
+                        bound,
+                        last_seen: why,
+                    });
                 }
-                Err(_) => sleep(LOOK_EVERY).await,
+                Err(_) => sleep(POLL_INTERVAL).await,
             }
         }
     }
@@ -204,7 +210,7 @@ impl World {
     ///
     /// # Errors
     /// The missing condition, after `bound`.
-    pub async fn well(&self, places: &[Place], bound: Duration) -> Result<(), String> {
+    pub async fn wait_until_healthy(&self, places: &[Place], bound: Duration) -> Result<(), Error> {
         self.until("the cluster is well", bound, || async {
             let statuses = futures::future::join_all(places.iter().copied().map(|place| self.status(place))).await;
             let mut leaders = BTreeSet::new();
@@ -212,6 +218,8 @@ impl World {
                 let status = status.as_ref().ok_or(format!("{place} does not answer"))?;
                 let voters = status.replicas.iter().filter(|r| r.voter).count();
                 let in_contact = status.staleness_ms.is_some_and(|ms| ms < 3_000);
+
+                // The cluster keeps the number of voters odd.
                 if status.unowned_shards > 0 || voters != (places.len() - 1) / 2 * 2 + 1 || !in_contact {
                     let members: Vec<_> = status.replicas.iter().map(|r| (r.id, r.voter)).collect();
                     return Err(format!(
@@ -254,8 +262,8 @@ impl World {
     }
 
     /// Records a failure of the run that no check of the history would find.
-    pub fn fail(&self, why: impl Into<String>) {
-        let why = why.into();
+    pub fn fail(&self, why: impl std::fmt::Display) {
+        let why = why.to_string();
         evermint_harness::say(&format!("FAILED: {why}"));
         self.failed().push(why);
     }
@@ -270,9 +278,9 @@ impl World {
         if wanted.iter().any(|place| self.spares().contains(place)) {
             return None;
         }
-        let spared = self.settings.replicas / 2 + 1;
-        let most = self.settings.replicas - spared;
-        self.claims.take(wanted, most).then(|| Claim {
+        let majority = self.settings.replicas / 2 + 1;
+        let claimed_max = self.settings.replicas - majority;
+        self.claims.take(wanted, claimed_max).then(|| Claim {
             places: wanted.to_vec(),
             world: Arc::clone(self),
         })
@@ -318,10 +326,11 @@ impl Claims {
         self.taken().is_empty()
     }
 
-    fn take(&self, wanted: &[Place], most: usize) -> bool {
+    /// Claims all of `wanted` or none. Fails if one is taken, or if more than `claimed_max` places would be.
+    fn take(&self, wanted: &[Place], claimed_max: usize) -> bool {
         let mut taken = self.taken();
         let free = wanted.iter().all(|place| !taken.contains(place));
-        let fits = free && taken.len() + wanted.len() <= most;
+        let fits = free && taken.len() + wanted.len() <= claimed_max;
         if fits {
             taken.extend(wanted);
         }
@@ -364,10 +373,10 @@ impl Fault {
     }
 
     /// Records that the fault did not take effect.
-    pub fn missed(&self, why: impl Into<String>) {
+    pub fn missed(&self, why: impl std::fmt::Display) {
         self.recorder.note(Event::FaultMissed {
             fault: self.id,
-            why: why.into(),
+            why: why.to_string(),
         });
     }
 }

@@ -214,7 +214,10 @@ impl World {
             .iter()
             .filter_map(Machine::node)
             .map(|node| node.now());
-        times.min().unwrap_or_default().max(real_time())
+        times
+            .min()
+            .unwrap_or_default()
+            .max(UnixMs::from_wall_clock(real_time()))
     }
 
     fn track_disk(&mut self, index: usize) {
@@ -357,7 +360,7 @@ impl World {
                 || credential
                     .value
                     .iter()
-                    .any(|value| value.is_expired(real_time()))
+                    .any(|value| value.is_expired(UnixMs::from_wall_clock(real_time())))
             {
                 violated(
                     "G14",

@@ -7,7 +7,7 @@ use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use evermint_core::port::Clock;
-use evermint_core::time::{Clocks, MonoMs, UnixMs};
+use evermint_core::time::{CalendarMs, Clocks, MonoMs, UnixMs};
 use evermint_failpoint::Defect;
 use evermint_runtime::Simulator;
 use futures::future::BoxFuture;
@@ -38,8 +38,8 @@ pub fn now() -> u64 {
 }
 
 /// What a correct wall clock shows.
-pub fn real_time() -> UnixMs {
-    UnixMs(1_700_000_000_000 + now())
+pub fn real_time() -> CalendarMs {
+    CalendarMs(1_700_000_000_000 + now())
 }
 
 pub fn advance() {

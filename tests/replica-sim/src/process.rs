@@ -74,7 +74,7 @@ impl Process {
         runtime.spawn(async move {
             let exit = serve(host, deployment, &state)
                 .await
-                .unwrap_or_else(|message| Exit::of(&message));
+                .unwrap_or_else(|message| Exit::from_message(&message));
             state.exit.get_or_init(|| exit);
         });
         Self {
@@ -123,7 +123,7 @@ impl Process {
 
 impl Exit {
     /// Reads the last message of a process, as its operator would.
-    fn of(message: &str) -> Self {
+    fn from_message(message: &str) -> Self {
         tracing::warn!("{message}");
         match message {
             _ if message == Error::Removed.to_string() => Self::Removed,

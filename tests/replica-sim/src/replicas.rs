@@ -48,7 +48,7 @@ fn random_faults_break_no_guarantee() {
                 .any(|promise| run.verdict().starts_with(&format!("VIOLATED {promise}:")))
         };
         let run = seeds()
-            .map(Run::of)
+            .map(Run::with_seed)
             .find(finds)
             .expect("no seed finds the planted defect");
         println!(
@@ -58,7 +58,7 @@ fn random_faults_break_no_guarantee() {
         );
         assert_eq!(
             run.events,
-            Run::of(run.seed).events,
+            Run::with_seed(run.seed).events,
             "the failing seed does not replay"
         );
         return;
@@ -70,7 +70,7 @@ fn random_faults_break_no_guarantee() {
     std::thread::scope(|scope| {
         for _ in 0..std::thread::available_parallelism().map_or(1, usize::from) {
             scope.spawn(|| {
-                while let Some(run) = next_seed().map(Run::of) {
+                while let Some(run) = next_seed().map(Run::with_seed) {
                     println!("SEED={}: {}", run.seed, run.verdict());
                     if !run.has_passed {
                         failed.lock().unwrap().push(run.seed);
@@ -85,10 +85,10 @@ fn random_faults_break_no_guarantee() {
 #[test]
 fn a_seed_replays_event_for_event() {
     let seed = seeds().end;
-    let first = Run::of(seed);
+    let first = Run::with_seed(seed);
 
     assert!(first.has_passed, "SEED={seed}: {}", first.verdict());
-    assert_eq!(first.events, Run::of(seed).events);
+    assert_eq!(first.events, Run::with_seed(seed).events);
 }
 
 fn seeds() -> Range<u64> {
@@ -111,7 +111,7 @@ struct Run {
 impl Run {
     /// Runs a seed in a new process. Libraries keep counters and random generators in global variables, so a second run
     /// in one process would differ from the first.
-    fn of(seed: u64) -> Self {
+    fn with_seed(seed: u64) -> Self {
         let output = Command::new(env::current_exe().unwrap())
             .args(["--exact", "random_faults_break_no_guarantee", "--nocapture"])
             .env("SEED", seed.to_string())

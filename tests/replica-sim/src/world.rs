@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use evermint_core::port::StateView as _;
+use evermint_core::time::UnixMs;
 use evermint_replica::Node;
 use evermint_seal::Kek;
 use rand::rngs::SmallRng;
@@ -221,7 +222,7 @@ impl World {
                 .newest()
                 .meta
                 .clock
-                .since(host::real_time())
+                .since(UnixMs::from_wall_clock(host::real_time()))
                 .as_secs()
                 > 0;
             if waited >= RECOVERY_MS + if has_jumped { CORRECTION_MS } else { 0 } {

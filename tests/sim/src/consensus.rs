@@ -419,7 +419,7 @@ impl World {
         // Each vote has the wall clock time of its voter.
         for (voter, has_voted) in self.stored_by(slot).into_iter().enumerate() {
             if has_voted && voter != slot && self.is_voter(voter) {
-                let wall = self.replicas[voter].hardware.read(self.now).wall;
+                let wall = self.replicas[voter].hardware.read(self.now).date();
                 self.replicas[slot].hear_wall(voter, wall, self.now);
             }
         }

@@ -105,7 +105,7 @@ impl World {
                         from: slot,
                         incarnation: replica.incarnation,
                         as_of: self.freshness_time(slot),
-                        wall: replica.hardware.read(self.now).wall,
+                        wall: replica.hardware.read(self.now).date(),
                         append_sent_at: sent_at,
                         applied: replica.state.meta.position,
                     };
@@ -221,7 +221,7 @@ impl World {
         leader.leases.applied(holder, applied);
         let grant = leader.leases.grant(holder, committed, boot, boot);
         let leader = &self.replicas[slot];
-        let own = (slot, leader.hardware.read(self.now).wall);
+        let own = (slot, leader.hardware.read(self.now).date());
         let others = leader.walls(self.now).filter(|(other, _)| *other != slot);
         let confirmed = Message::Confirmed {
             incarnation,

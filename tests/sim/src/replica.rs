@@ -9,7 +9,7 @@ use evermint_core::id::{CredentialId, InstallationId, Position, RequestId, Sessi
 use evermint_core::record::Key;
 use evermint_core::revocation::RevocationId;
 use evermint_core::state::State;
-use evermint_core::time::{Clocks, MonoMs, UnixMs, millis};
+use evermint_core::time::{CalendarMs, Clocks, MonoMs, UnixMs, millis};
 use evermint_protocol::clock::{ClockCorrection, ClusterClock, PeerWall, majority};
 use evermint_protocol::journal::JournalEntry;
 use evermint_protocol::leader::Leader;
@@ -153,14 +153,14 @@ impl Replica {
     }
 
     /// The other machines' wall clocks, extrapolated from their last received times.
-    pub(crate) fn walls(&self, now: Time) -> impl Iterator<Item = (Slot, UnixMs)> {
+    pub(crate) fn walls(&self, now: Time) -> impl Iterator<Item = (Slot, CalendarMs)> {
         let boot = self.hardware.read(now).boot;
         let received = self.walls.iter();
         received.map(move |(from, wall)| (*from, wall.read(boot)))
     }
 
     /// Takes the wall clock time in a message of another machine.
-    pub(crate) fn hear_wall(&mut self, from: Slot, wall: UnixMs, now: Time) {
+    pub(crate) fn hear_wall(&mut self, from: Slot, wall: CalendarMs, now: Time) {
         let boot = self.hardware.read(now).boot;
         let known = self.walls.entry(from).or_insert(PeerWall::new(wall, boot));
         known.heard(wall, boot);
@@ -169,18 +169,18 @@ impl Replica {
 
 impl World {
     /// The time on the wall clocks of a majority, as far as the replica in `slot` knows them.
-    fn majority_wall(&self, slot: Slot) -> Option<UnixMs> {
+    fn majority_wall(&self, slot: Slot) -> Option<CalendarMs> {
         let replica = &self.replicas[slot];
         let clocks = replica.hardware.read(self.now);
-        let others: BTreeMap<Slot, UnixMs> = replica.walls(self.now).collect();
+        let others: BTreeMap<Slot, CalendarMs> = replica.walls(self.now).collect();
         let voters = self.voter_ids();
         let known = voters.values().filter_map(|machine| match (*machine)? {
-            own if own == slot => Some(clocks.wall),
+            own if own == slot => Some(clocks.date()),
             other => others.get(&other).copied(),
         });
         let wall = majority(known, voters.len())?;
         Some(match self.mutant {
-            Some(Mutant::StampByOwnWall) => clocks.wall,
+            Some(Mutant::StampByOwnWall) => clocks.date(),
             _ => wall,
         })
     }

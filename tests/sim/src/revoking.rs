@@ -79,7 +79,7 @@ impl World {
         let Some(me) = replica.me() else {
             return;
         };
-        let facts = RevocationFacts::of(&replica.state, id, me);
+        let facts = RevocationFacts::from_state(&replica.state, id, me);
         let clocks = replica.hardware.read(self.now);
         let now = Now {
             clocks,

@@ -80,7 +80,7 @@ impl World {
         let Some(me) = replica.me() else {
             return;
         };
-        let facts = Facts::of(&replica.state, id, me);
+        let facts = Facts::from_state(&replica.state, id, me);
         let open = facts.credential.as_ref().and_then(|c| c.open_ticket());
         let needed = facts.owned.is_some() || open.is_some_and(|t| t.session == me.session);
         let writing = replica.writes.iter().any(|e| e.credential == *id);
@@ -103,7 +103,7 @@ impl World {
         let Some(me) = replica.me() else {
             return;
         };
-        let mut facts = Facts::of(&replica.state, id, me);
+        let mut facts = Facts::from_state(&replica.state, id, me);
         if self.mutant == Some(Mutant::SkipDeadline) {
             facts.budget = Duration::from_secs(365 * 86_400);
         }

@@ -9,7 +9,7 @@ use evermint_core::id::{
 };
 use evermint_core::mint::{Failure, SealedMint};
 use evermint_core::revocation::RevocationId;
-use evermint_core::time::{MonoMs, UnixMs};
+use evermint_core::time::{CalendarMs, MonoMs, UnixMs};
 use evermint_protocol::journal::JournalEntry;
 use evermint_protocol::owner::Identity;
 use evermint_protocol::progress::Impairment;
@@ -140,7 +140,7 @@ pub(crate) enum Message {
         from: Slot,
         incarnation: u64,
         as_of: MonoMs,
-        wall: UnixMs,
+        wall: CalendarMs,
         append_sent_at: MonoMs,
         applied: Position,
     },
@@ -164,7 +164,7 @@ pub(crate) enum Message {
         /// The cluster time of the leader.
         clock: UnixMs,
         /// The wall clock times that the leader knows, extrapolated to now.
-        walls: Vec<(Slot, UnixMs)>,
+        walls: Vec<(Slot, CalendarMs)>,
     },
     Read {
         reader: usize,

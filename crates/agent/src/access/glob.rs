@@ -1,7 +1,10 @@
-//! The globs of OpenShell's rules: `*` and `**` for any text, also with `/`; `?` for one character; classes such as
-//! `[0-9]` and `[!0]`. `/**` may also stand for nothing, before a `/` and at the end.
+//! Matches the glob patterns in access rules, with the syntax of OpenShell.
+//!
+//! `*` and `**` match any text, including `/`. `?` matches one character, and so do classes such as `[0-9]` and `[!0]`.
+//! `/**` also matches the empty text, if it comes before a `/` or at the end.
 
-/// Takes at most the product of both lengths in steps.
+/// Whether the whole text matches. Only the last `*` is backtracked, so the time is at most the product of both
+/// lengths.
 pub(super) fn matches(mut pattern: &str, mut text: &str) -> bool {
     // The pattern after the last `*`, and the text that this `*` has not taken.
     let mut retry: Option<(&str, &str)> = None;
@@ -20,14 +23,18 @@ pub(super) fn matches(mut pattern: &str, mut text: &str) -> bool {
             (pattern, retry) = (rest, Some((rest, text)));
             continue;
         }
+
+        // Match one character.
         let mut characters = text.chars();
         let Some(next) = characters.next() else {
             return pattern.is_empty() || pattern == "/**";
         };
-        if let Some(rest) = take(pattern, next) {
+        if let Some(rest) = match_one(pattern, next) {
             (pattern, text) = (rest, characters.as_str());
             continue;
         }
+
+        // After a mismatch, let the last `*` take one more character, and try again from there.
         let Some((after_star, left)) = retry else {
             return false;
         };
@@ -39,19 +46,20 @@ pub(super) fn matches(mut pattern: &str, mut text: &str) -> bool {
 }
 
 /// The rest of `pattern`, if its first element matches `character`. A `[` without an end matches itself.
-fn take(pattern: &str, character: char) -> Option<&str> {
+fn match_one(pattern: &str, character: char) -> Option<&str> {
     let mut rest = pattern.chars();
     let first = rest.next()?;
     if first == '['
         && let Some((class, rest)) = rest.as_str().split_once(']')
     {
         let negated = class.strip_prefix(['!', '^']);
-        return (has(negated.unwrap_or(class), character) != negated.is_some()).then_some(rest);
+        return (class_contains(negated.unwrap_or(class), character) != negated.is_some())
+            .then_some(rest);
     }
     (first == '?' || first == character).then_some(rest.as_str())
 }
 
-fn has(class: &str, character: char) -> bool {
+fn class_contains(class: &str, character: char) -> bool {
     let mut members = class.chars();
     while let Some(low) = members.next() {
         let mut high = low;

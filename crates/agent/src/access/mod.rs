@@ -72,7 +72,7 @@ pub(crate) fn check(policy: &AccessPolicy, request: &AccessRequest<'_>) -> Optio
             request.uri.query().unwrap_or_default(),
             request.is_upgrade,
         ),
-        path: NormalPath::of(request.uri.path(), slash),
+        path: NormalPath::parse(request.uri.path(), slash),
     };
     let named = |source: &str, found: Violation| Violation {
         rule: format!("{source}: {}", found.rule),
@@ -185,7 +185,7 @@ impl Meanings<'_> {
             return true;
         }
         // The name of a model may contain a slash.
-        let Ok(path) = NormalPath::of(request.uri.path(), true) else {
+        let Ok(path) = NormalPath::parse(request.uri.path(), true) else {
             return false;
         };
         let path = path.get(Reading::Exact);

@@ -110,9 +110,10 @@ fn selects_model(segment: &str) -> bool {
 
 pub(super) fn has_fallbacks(body: &JsonObject) -> bool {
     body.names().any(|name| {
-        let folded = match name.is_ascii() {
-            true => Cow::Borrowed(name),
-            false => name.to_uppercase().into(),
+        let folded = if name.is_ascii() {
+            Cow::Borrowed(name)
+        } else {
+            name.to_uppercase().into()
         };
         FALLBACKS
             .iter()

@@ -68,7 +68,7 @@ fn is_repository(request: &AccessRequest<'_>) -> bool {
         .any(|label| host.starts_with(label))
         || host.contains(".pkg.");
     !is_api
-        && NormalPath::of(request.uri.path(), false).is_ok_and(|path| {
+        && NormalPath::parse(request.uri.path(), false).is_ok_and(|path| {
             let path = path.get(Reading::Lenient);
             !path.starts_with("/api/") && !path.contains("/api/v4/") && !path.contains("/-/")
         })

@@ -1,4 +1,7 @@
-//! What a server may take a request to mean. The agent sends the program's spelling, so each meaning has to be allowed.
+//! Finds all the ways in which a server might interpret a request, so that access rules cannot be bypassed.
+//!
+//! The agent forwards a request as the program wrote it, and servers differ: some ignore case in paths, and some let a
+//! header override the method. A request passes only if the rules allow each of these interpretations.
 
 use std::borrow::Cow;
 
@@ -38,7 +41,27 @@ const TARGET_HEADERS: [&str; 9] = [
 ];
 
 /// Why servers may disagree on the meaning of a request.
-pub(super) type Ambiguity = &'static str;
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+pub(super) enum Ambiguity {
+    #[error("its path does not begin with a slash")]
+    RelativePath,
+    #[error("its path has an invalid escape")]
+    InvalidEscape,
+    #[error("its path has an escaped slash, and the profile has no allow_encoded_slash")]
+    EncodedSlash,
+    #[error("its path is not UTF-8")]
+    NotUtf8,
+    #[error("its path is escaped twice")]
+    DoubleEscape,
+    #[error(
+        "its path has a backslash, ';', '?', '#', a control character, or a look-alike of ASCII"
+    )]
+    UnclearCharacter,
+    #[error("its path has a segment that is empty or consists of dots")]
+    EmptyOrDotSegment,
+    #[error("a header names another path or host")]
+    TargetHeader,
+}
 
 /// How a server compares paths.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,39 +79,41 @@ pub(super) struct NormalPath<'a> {
 }
 
 impl<'a> NormalPath<'a> {
+    /// Normalizes a path in both readings.
+    ///
     /// # Errors
-    /// If a server may also read it in another way.
-    pub(super) fn of(raw: &'a str, allow_encoded_slash: bool) -> Result<Self, Ambiguity> {
+    /// If a server might interpret the path in yet another way.
+    pub(super) fn parse(raw: &'a str, allow_encoded_slash: bool) -> Result<Self, Ambiguity> {
         if !raw.starts_with('/') {
-            return Err("its path does not begin with a slash");
+            return Err(Ambiguity::RelativePath);
         }
         if raw.contains('%') {
             if !raw.split('%').skip(1).all(is_escape) {
-                return Err("its path has an invalid escape");
+                return Err(Ambiguity::InvalidEscape);
             }
             if !allow_encoded_slash && (raw.contains("%2F") || raw.contains("%2f")) {
-                return Err(
-                    "its path has an escaped slash, and the profile has no allow_encoded_slash",
-                );
+                return Err(Ambiguity::EncodedSlash);
             }
         }
-        let decoded = match raw.contains('%') {
-            true => percent_decode_str(raw).decode_utf8(),
-            false => Ok(raw.into()),
+
+        let decoded = if raw.contains('%') {
+            percent_decode_str(raw).decode_utf8()
+        } else {
+            Ok(raw.into())
         };
-        let decoded = decoded.map_err(|_| "its path is not UTF-8")?;
+        let decoded = decoded.map_err(|_| Ambiguity::NotUtf8)?;
         let mut after_percent = decoded.split('%').skip(1);
         if after_percent.any(|rest| is_escape(rest) || rest.starts_with(['u', 'U'])) {
-            return Err("its path is escaped twice");
+            return Err(Ambiguity::DoubleEscape);
         }
+
         if decoded.contains(is_unclear) {
-            return Err(
-                "its path has a backslash, ';', '?', '#', a control character, or a look-alike of ASCII",
-            );
+            return Err(Ambiguity::UnclearCharacter);
         }
+
         let inner = decoded.strip_suffix('/').unwrap_or(&*decoded);
         if inner.split('/').skip(1).any(|s| trimmed(s).is_empty()) {
-            return Err("its path has a segment that is empty or consists of dots");
+            return Err(Ambiguity::EmptyOrDotSegment);
         }
         Ok(Self {
             exact: Reading::Exact.normalize(raw),
@@ -111,6 +136,7 @@ impl Reading {
         match self {
             Self::Exact if !path.contains('%') => path.into(),
             Self::Exact => {
+                // An escaped slash must not become a separator, so it is escaped again before the decoding.
                 let kept = path.replace("%2F", "%252F").replace("%2f", "%252F");
                 percent_decode_str(&kept)
                     .decode_utf8_lossy()
@@ -133,6 +159,8 @@ impl Reading {
                     .to_lowercase();
                 let segments: Vec<&str> = folded.split('/').map(trimmed).collect();
                 let mut joined = segments.join("/");
+
+                // Remove trailing slashes, but keep the root path.
                 joined.truncate(joined.trim_end_matches('/').len().max(joined.len().min(1)));
                 joined.into()
             }
@@ -182,7 +210,7 @@ pub(super) fn other_methods(
             .iter()
             .any(|known| is_named(name.as_str(), known))
         {
-            return Err("a header names another path or host");
+            return Err(Ambiguity::TargetHeader);
         }
         if METHOD_HEADERS
             .iter()
@@ -191,6 +219,7 @@ pub(super) fn other_methods(
             add(&String::from_utf8_lossy(value.as_bytes()));
         }
     }
+
     for (name, value) in parameters(query) {
         let name = name.split('[').next().unwrap_or_default().trim();
         if METHOD_PARAMETERS.iter().any(|known| is_named(name, known)) {

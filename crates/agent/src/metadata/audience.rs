@@ -1,5 +1,7 @@
-//! Compares the audience that an SDK requests with the one for which a token was minted. An API refuses a token
-//! for another audience, and whoever receives it could use it.
+//! Compares the audience that an SDK requests with the one for which a token was minted.
+//!
+//! A token for another audience is not handed out: the API would refuse it, and could then misuse it at the API for
+//! which it is valid.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -31,10 +33,12 @@ pub(super) fn check_azure(
     // A scope is a resource and a permission. A static token has no scopes, and older replicas send none.
     let scopes = credential.scopes().iter();
     let resources = scopes.filter_map(|scope| Some(scope.rsplit_once('/')?.0.to_owned()));
-    let minted: Vec<String> = resources.chain(claimed(token)).collect();
-    let name = resource(requested);
+    let minted: Vec<String> = resources.chain(audience_claim(token)).collect();
+    let name = normalize_resource(requested);
     let fits = credential.endpoint(&name, 443).is_some()
-        || minted.iter().any(|own| may_be_same(&resource(own), &name));
+        || minted
+            .iter()
+            .any(|own| may_be_same(&normalize_resource(own), &name));
     refuse_unless(fits, credential.provider(), &minted, requested)
 }
 
@@ -44,7 +48,7 @@ pub(super) fn check_google(
     token: &str,
     requested: &str,
 ) -> Result<(), MetadataProblem> {
-    let minted = claimed(token);
+    let minted = audience_claim(token);
     let is_requested = |own: &String| own.trim_end_matches('/') == requested.trim_end_matches('/');
     refuse_unless(
         minted.iter().any(is_requested),
@@ -54,7 +58,7 @@ pub(super) fn check_google(
     )
 }
 
-/// Nothing is refused if one of the two audiences is unknown.
+/// Returns the error for a mismatch. Nothing is refused if the token's audience or the requested one is unknown.
 fn refuse_unless(
     fits: bool,
     provider: &str,
@@ -72,7 +76,7 @@ fn refuse_unless(
 }
 
 /// The claim `aud` of a JWT; empty for other tokens.
-fn claimed(token: &str) -> Vec<String> {
+fn audience_claim(token: &str) -> Vec<String> {
     let payload = token.split('.').nth(1);
     let payload = payload.and_then(|payload| URL_SAFE_NO_PAD.decode(payload).ok());
     let claims = payload.and_then(|json| serde_json::from_slice::<Value>(&json).ok());
@@ -85,7 +89,7 @@ fn claimed(token: &str) -> Vec<String> {
 }
 
 /// A resource without scheme, `/.default` and trailing slash, in lower case.
-fn resource(text: &str) -> String {
+fn normalize_resource(text: &str) -> String {
     let text = text.split_once("://").map_or(text, |(_, rest)| rest);
     let text = text.trim_end_matches("/.default").trim_end_matches('/');
     text.to_ascii_lowercase()

@@ -6,19 +6,20 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use crate::error_response::json_response;
-use crate::metadata::request::{MetadataRequest, same};
-use crate::metadata::{MetadataProblem, ProviderCredentials, ends_at, shown};
+use crate::metadata::request::{MetadataRequest, check_key};
+use crate::metadata::{MetadataProblem, ProviderCredentials, ends_at, secret_text};
 use crate::upstream::body::Body;
 
 pub(crate) const PATH: &str = "/aws/credentials";
 
-/// Returns a session of three values, or a key pair.
+/// Responds with the provider's AWS credentials: a session, or a long-lived key pair. `key` is the secret that the SDK
+/// has to present.
 pub(crate) fn serve(
     provider: Result<ProviderCredentials<'_>, MetadataProblem>,
     request: &MetadataRequest<'_>,
     key: &str,
 ) -> Response<Body> {
-    let answered = same(request.header("authorization"), key)
+    let answered = check_key(request.header("authorization"), key)
         .and(provider)
         .and_then(|provider| session(&provider));
     let problem = match answered {
@@ -42,14 +43,14 @@ fn session(provider: &ProviderCredentials<'_>) -> Result<Value, MetadataProblem>
         .ok()
         .and_then(|s| Timestamp::from_second(s).ok());
     let mut session = json!({
-        "AccessKeyId": shown(provider.name, id)?,
-        "SecretAccessKey": shown(provider.name, secret)?,
+        "AccessKeyId": secret_text(provider.name, id)?,
+        "SecretAccessKey": secret_text(provider.name, secret)?,
         "Token": "",
         "Expiration": end.unwrap_or(Timestamp::MAX).to_string(),
     });
     // A long-lived key pair has no session token, and botocore requires the member.
     if let Ok((value, _)) = value("SESSION_TOKEN") {
-        session["Token"] = shown(provider.name, value)?.into();
+        session["Token"] = secret_text(provider.name, value)?.into();
     }
     Ok(session)
 }

@@ -5,8 +5,8 @@ use http::{Response, StatusCode};
 use serde_json::{Value, json};
 
 use crate::error_response::json_response;
-use crate::metadata::request::{MetadataRequest, same};
-use crate::metadata::{MetadataProblem, ProviderCredentials, audience, ends_at, shown};
+use crate::metadata::request::{MetadataRequest, check_key};
+use crate::metadata::{MetadataProblem, ProviderCredentials, audience, ends_at, secret_text};
 use crate::upstream::body::Body;
 
 pub(crate) const PATH: &str = "/azure/token";
@@ -17,7 +17,7 @@ pub(crate) fn serve(
     request: &MetadataRequest<'_>,
     key: &str,
 ) -> Response<Body> {
-    let answered = same(request.header("x-identity-header"), key)
+    let answered = check_key(request.header("x-identity-header"), key)
         .and(provider)
         .and_then(|provider| token(&provider, request));
     answered.map_or_else(
@@ -35,7 +35,7 @@ fn token(
     request: &MetadataRequest<'_>,
 ) -> Result<Value, MetadataProblem> {
     let (value, token) = provider.value(|name| name.contains("TOKEN"))?;
-    let value = shown(provider.name, value)?;
+    let value = secret_text(provider.name, value)?;
     let resource = request.decoded_parameter("resource");
     let mut credentials = provider.credentials.iter();
     if let Some(&credential) = credentials.find(|c| c.key() == token.key()) {

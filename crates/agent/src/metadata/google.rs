@@ -7,7 +7,9 @@ use serde_json::json;
 
 use crate::error_response::{json_response, text};
 use crate::metadata::request::MetadataRequest;
-use crate::metadata::{MetadataProblem, ProviderCredentials, audience, remaining_lifetime, shown};
+use crate::metadata::{
+    MetadataProblem, ProviderCredentials, audience, remaining_lifetime, secret_text,
+};
 use crate::upstream::body::Body;
 
 /// A header that requests and responses must have.
@@ -59,6 +61,7 @@ fn answer(
     }
 }
 
+/// Presents one provider as the default service account of a virtual machine.
 struct MetadataServer<'a> {
     provider: ProviderCredentials<'a>,
 }
@@ -71,7 +74,7 @@ impl MetadataServer<'_> {
         let rest = request.path.strip_prefix("/computeMetadata/v1/");
         let rest = rest.unwrap_or_default();
         let is_recursive = request.parameter("recursive") == Some("true");
-        let of_account = rest
+        let account_path = rest
             .strip_prefix("instance/service-accounts/")
             .and_then(|rest| rest.split_once('/'))
             .filter(|(account, _)| *account == "default" || *account == self.email());
@@ -88,7 +91,7 @@ impl MetadataServer<'_> {
             "instance/service-accounts" | "instance/service-accounts/" => {
                 plain(format!("default/\n{}/\n", self.email()))
             }
-            _ => match of_account.map(|(_, item)| item) {
+            _ => match account_path.map(|(_, item)| item) {
                 Some("") if is_recursive => json_response(StatusCode::OK, &self.account()),
                 Some("") => plain("aliases\nemail\nidentity\nscopes\ntoken\n"),
                 Some("aliases") => plain("default\n"),
@@ -108,7 +111,7 @@ impl MetadataServer<'_> {
     fn token(&self) -> Result<Response<Body>, MetadataProblem> {
         let (value, token) = self.provider.value(|name| !is_identity(name))?;
         let body = json!({
-            "access_token": shown(self.provider.name, value)?,
+            "access_token": secret_text(self.provider.name, value)?,
             "expires_in": remaining_lifetime(token).as_secs(),
             "token_type": "Bearer",
         });
@@ -126,7 +129,7 @@ impl MetadataServer<'_> {
             return Ok(None);
         }
         let (value, _) = self.provider.value(is_identity)?;
-        let value = shown(self.provider.name, value)?;
+        let value = secret_text(self.provider.name, value)?;
         let requested = request.decoded_parameter("audience");
         audience::check_google(self.provider.name, value, &requested)?;
         Ok(Some(plain(value)))
@@ -149,6 +152,7 @@ impl MetadataServer<'_> {
     }
 }
 
+/// Whether a variable holds an OpenID identity token, judging by its name.
 fn is_identity(name: &str) -> bool {
     name.ends_with("ID_TOKEN") || name.ends_with("IDENTITY_TOKEN")
 }

@@ -80,7 +80,8 @@ pub(crate) fn provider<'a>(
     if !snapshot.is_ready() {
         return Err(MetadataProblem::NotReady);
     }
-    let of = |name: &'a str| ProviderCredentials {
+
+    let credentials_of = |name: &'a str| ProviderCredentials {
         name,
         plain: snapshot
             .plain()
@@ -92,13 +93,14 @@ pub(crate) fn provider<'a>(
             .filter(|c| c.provider() == name)
             .collect(),
     };
+
     let mut names: Vec<&str> = snapshot.credentials().map(Credential::provider).collect();
     names.dedup();
     let wanted = |provider: &ProviderCredentials<'_>| match &metadata.provider {
         Some(name) => provider.name == name,
         None => provider.fits(metadata.cloud),
     };
-    let mut found = names.into_iter().map(of).filter(wanted);
+    let mut found = names.into_iter().map(credentials_of).filter(wanted);
     match (found.next(), found.next()) {
         (None, _) => Err(MetadataProblem::None),
         (Some(provider), None) if provider.has_rules() => {
@@ -110,6 +112,7 @@ pub(crate) fn provider<'a>(
 }
 
 impl<'a> ProviderCredentials<'a> {
+    /// Whether access rules apply to the provider. Its token must then stay in the agent, which enforces them.
     fn has_rules(&self) -> bool {
         let mut policies = self.credentials.iter().filter_map(|c| c.access());
         policies.any(access::is_enforced)
@@ -169,7 +172,8 @@ pub(crate) fn ends_at(token: Token<'_>) -> u64 {
     (now + remaining_lifetime(token)).as_secs()
 }
 
-pub(crate) fn shown<'a>(name: &str, secret: &'a Secret) -> Result<&'a str, MetadataProblem> {
+/// A secret of the provider `name` as text, for a response.
+pub(crate) fn secret_text<'a>(name: &str, secret: &'a Secret) -> Result<&'a str, MetadataProblem> {
     let none = || MetadataProblem::NoValue(name.to_owned(), "it is not text".to_owned());
     secret.expose_str().ok_or_else(none)
 }

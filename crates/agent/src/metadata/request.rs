@@ -32,9 +32,9 @@ impl MetadataRequest<'_> {
     }
 }
 
-/// Compares in constant time.
-pub(crate) fn same(shown: Option<&str>, key: &str) -> Result<(), MetadataProblem> {
-    let shown = shown.unwrap_or_default();
-    aws_lc_rs::constant_time::verify_slices_are_equal(shown.as_bytes(), key.as_bytes())
+/// Checks the key that a request presents against the endpoint's key, in constant time.
+pub(crate) fn check_key(presented: Option<&str>, key: &str) -> Result<(), MetadataProblem> {
+    let presented = presented.unwrap_or_default();
+    aws_lc_rs::constant_time::verify_slices_are_equal(presented.as_bytes(), key.as_bytes())
         .map_err(|_| MetadataProblem::Unauthorized)
 }

@@ -78,7 +78,7 @@ const ACTIONS: [&str; 11] = [
 impl RoutableCall {
     /// Recognizes the calls that are about a model. Returns `None` for everything else that an upstream may
     /// offer, such as files, batches and administration.
-    pub(crate) fn of(method: &Method, path: &str) -> Option<Self> {
+    pub(crate) fn from_request(method: &Method, path: &str) -> Option<Self> {
         let (version, rest) = versioned(path);
         match (method, rest) {
             (&Method::GET, rest) => {
@@ -118,7 +118,7 @@ impl RoutableCall {
         let dialect = match first {
             "messages" => Dialect::Anthropic,
             "projects" | "publishers" => Dialect::Google,
-            _ => Dialect::of(None, path, headers),
+            _ => Dialect::from_request(None, path, headers),
         };
         (is_safe && is_api && is_method).then(|| Self::Other {
             dialect,
@@ -193,7 +193,11 @@ impl RoutableCall {
 
 impl Dialect {
     /// The dialect of a request; a guess from the path and the headers if the call does not say it.
-    pub(crate) fn of(call: Option<&RoutableCall>, path: &str, headers: &HeaderMap) -> Self {
+    pub(crate) fn from_request(
+        call: Option<&RoutableCall>,
+        path: &str,
+        headers: &HeaderMap,
+    ) -> Self {
         match call {
             Some(RoutableCall::OpenAi(_)) => Self::OpenAi,
             Some(RoutableCall::Messages { streamed: None } | RoutableCall::CountTokens) => {
@@ -322,7 +326,7 @@ mod tests {
             ("POST", "/v1/organizations/models/x:generateContent", ""),
         ] {
             let method = method.parse().unwrap();
-            let found = RoutableCall::of(&method, path);
+            let found = RoutableCall::from_request(&method, path);
             assert_eq!(
                 found.as_ref().map_or("", RoutableCall::protocol),
                 protocol,
@@ -363,7 +367,10 @@ mod tests {
             let expected = RoutableCall::Messages {
                 streamed: Some(streamed),
             };
-            assert_eq!(RoutableCall::of(&Method::POST, &path), Some(expected));
+            assert_eq!(
+                RoutableCall::from_request(&Method::POST, &path),
+                Some(expected)
+            );
         }
     }
 
@@ -376,7 +383,7 @@ mod tests {
         ] {
             let mut headers = HeaderMap::new();
             headers.insert(header, "x".parse().unwrap());
-            assert_eq!(Dialect::of(None, "/", &headers), dialect);
+            assert_eq!(Dialect::from_request(None, "/", &headers), dialect);
         }
     }
 }

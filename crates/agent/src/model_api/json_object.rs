@@ -16,8 +16,8 @@ impl JsonObject {
     /// # Errors
     /// If the text is not a JSON object, or contains a name twice: another parser might use the other
     /// value.
-    pub(crate) fn parse(text: &[u8]) -> Result<Self, String> {
-        serde_json::from_slice(text).map_err(|e| e.to_string())
+    pub(crate) fn parse(text: &[u8]) -> Result<Self, serde_json::Error> {
+        serde_json::from_slice(text)
     }
 
     pub(crate) fn is_true(&self, name: &str) -> bool {

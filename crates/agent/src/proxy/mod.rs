@@ -103,7 +103,7 @@ pub(crate) async fn connect(
     let endpoint = request
         .uri()
         .authority()
-        .and_then(|a| ProxyTarget::of(a, None));
+        .and_then(|a| ProxyTarget::from_authority(a, None));
     let Some(endpoint) = endpoint else {
         return refuse(&bad_request("CONNECT needs a host and a port"));
     };
@@ -194,7 +194,8 @@ pub(crate) async fn absolute(
 ) -> Response<Body> {
     let uri = request.uri();
     let endpoint = if uri.scheme() == Some(&Scheme::HTTP) {
-        uri.authority().and_then(|a| ProxyTarget::of(a, Some(80)))
+        uri.authority()
+            .and_then(|a| ProxyTarget::from_authority(a, Some(80)))
     } else {
         None
     };

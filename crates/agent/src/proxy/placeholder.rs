@@ -72,7 +72,7 @@ impl OriginalRequest {
             let checks_bodies = rules_need_body(&snapshot, endpoint, head.uri().path());
             (
                 signature,
-                BodyRewrite::of(&resolver, head.headers()),
+                BodyRewrite::for_request(&resolver, head.headers()),
                 checks_bodies,
             )
         };
@@ -89,14 +89,14 @@ impl OriginalRequest {
 
         let limits = &state.limits;
         let (body, whole) = if is_needed || is_checked || rewrite.is_some() {
-            let mut body = OutgoingBody::of(body, limits.body_max);
+            let mut body = OutgoingBody::recording(body, limits.body_max);
             let whole = body
                 .whole()
                 .await
                 .map_err(|error| unreadable_body(&error))?;
             (body, whole)
         } else {
-            (OutgoingBody::of(body, limits.replay_max), None)
+            (OutgoingBody::recording(body, limits.replay_max), None)
         };
         if is_needed && whole.is_none() {
             return Err(unreadable_body(&BodyError::TooLarge(limits.body_max)));
@@ -205,7 +205,7 @@ impl OriginalRequest {
 }
 
 impl BodyRewrite {
-    fn of(resolver: &Resolver<'_>, headers: &HeaderMap) -> Option<Self> {
+    fn for_request(resolver: &Resolver<'_>, headers: &HeaderMap) -> Option<Self> {
         let media = headers.get(CONTENT_TYPE)?.to_str().ok()?;
         if headers.contains_key(CONTENT_ENCODING) {
             return None;
@@ -213,7 +213,7 @@ impl BodyRewrite {
         match BodyFormat::of(media) {
             Some(format) if resolver.rewrites_body() => Some(Self::Anywhere(format)),
             _ if resolver.token_fields().is_empty() => None,
-            _ => FieldFormat::of(media).map(Self::TokenFields),
+            _ => FieldFormat::from_content_type(media).map(Self::TokenFields),
         }
     }
 

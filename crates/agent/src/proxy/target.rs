@@ -15,7 +15,7 @@ pub(crate) struct ProxyTarget {
 }
 
 impl ProxyTarget {
-    pub(super) fn of(authority: &Authority, default_port: Option<u16>) -> Option<Self> {
+    pub(super) fn from_authority(authority: &Authority, default_port: Option<u16>) -> Option<Self> {
         let port = authority
             .port_u16()
             .or(default_port)
@@ -26,7 +26,7 @@ impl ProxyTarget {
 
     /// Whether a URL with this authority and scheme leads here.
     pub(super) fn is(&self, authority: &Authority, scheme: &Scheme) -> bool {
-        Self::of(authority, Some(default_port(scheme))).as_ref() == Some(self)
+        Self::from_authority(authority, Some(default_port(scheme))).as_ref() == Some(self)
     }
 
     pub(super) fn is_inference(&self) -> bool {

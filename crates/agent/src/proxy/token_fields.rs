@@ -23,7 +23,7 @@ pub(crate) enum FieldFormat {
 }
 
 impl FieldFormat {
-    pub(crate) fn of(content_type: &str) -> Option<Self> {
+    pub(crate) fn from_content_type(content_type: &str) -> Option<Self> {
         match BodyFormat::of(content_type) {
             Some(BodyFormat::Form) => Some(Self::Form),
             Some(BodyFormat::Json) => Some(Self::Json),

@@ -110,7 +110,7 @@ impl<'a> Attempts<'a> {
 
         // Calls of one kind share the attempt that last worked. Calls without alternatives have no kind.
         let is_other = matches!(call.call, RoutableCall::Other { .. });
-        let location = Location::of(&base_url);
+        let location = Location::from_base_url(&base_url);
         let may_differ = fallback.is_some() || location.is_some() || is_for_other_model;
         let kind = (may_differ && !is_other).then(|| {
             let (name, model, protocol) = (route.name(), route.model(), call.call.protocol());

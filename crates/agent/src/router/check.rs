@@ -142,12 +142,13 @@ async fn send(
     let working = WorkingAttempts::default();
     let mut attempts = Attempts::new(&working, snapshot, route, &routed);
     let answer = loop {
-        let mut content = match call.needs_body() {
-            true => CallBody::JsonObject {
+        let mut content = if call.needs_body() {
+            CallBody::JsonObject {
                 members: JsonObject::parse(text.as_bytes()).expect("the body is an object"),
                 streamed: false,
-            },
-            false => CallBody::Raw(OutgoingBody::Again(text.clone().into())),
+            }
+        } else {
+            CallBody::Raw(OutgoingBody::Again(text.clone().into()))
         };
         let request = routed.request(route, &attempts.current, &mut content)?;
         let host = request.uri().host().unwrap_or_default().to_owned();
@@ -173,9 +174,10 @@ async fn send(
     };
 
     let (answer, whole) = read(answer).await?;
-    let text = match answer.status().is_success() {
-        true => model_text(&whole),
-        false => error_message(&whole),
+    let text = if answer.status().is_success() {
+        model_text(&whole)
+    } else {
+        error_message(&whole)
     };
     let host = answer.extensions().get::<Host>();
     let result = CheckAnswer {
@@ -195,7 +197,7 @@ fn smallest_call(route: Route<'_>, given_url: &str) -> Option<(RoutableCall, Val
         version: "v1".to_owned(),
         action: action.to_owned(),
     };
-    let is_vertex = Location::of_openapi(route.base_url()).is_some();
+    let is_vertex = Location::from_openapi_url(route.base_url()).is_some();
     // OpenAI's reasoning models refuse `max_tokens`; not all compatible APIs know its successor.
     let limit = match route.provider_type() {
         "openai" | "azure-openai" => "max_completion_tokens",

@@ -1,6 +1,6 @@
 //! What a route adds to its calls for a model gateway: secret headers and a fixed query.
 
-use evermint_client::{CredentialHeader, Route};
+use evermint_client::{CredentialHeader, Route, Unusable};
 use evermint_core::secret::Secret;
 use evermint_core::upstream::{CREDENTIAL_HEADERS, parameter_name};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
@@ -27,12 +27,12 @@ pub(super) fn add_credential_headers(
                 route.name()
             )
         };
-        let secret = value(route, header).map_err(|problem| {
+        let secret = header_secret(route, header).map_err(|problem| {
             let credential = route
                 .credentials()
                 .find(|c| c.key() == header.credential_key);
             let why = credential.and_then(|credential| credential.token().usable().err());
-            ErrorResponse::no_token(describe(&problem), why.as_ref())
+            ErrorResponse::no_token(describe(&problem.to_string()), why.as_ref())
         })?;
 
         let text = Secret::new([header.prefix.as_bytes(), secret.expose()].concat());
@@ -79,20 +79,33 @@ pub(crate) fn header_secrets(route: Route<'_>) -> impl Iterator<Item = SentSecre
     headers.filter_map(move |header| {
         Some((
             header.credential_key.clone(),
-            value(route, header).ok()?.clone(),
+            header_secret(route, header).ok()?.clone(),
         ))
     })
 }
 
-fn value<'a>(route: Route<'a>, header: &CredentialHeader) -> Result<&'a Secret, String> {
+/// Why the credential of a header has no value to send.
+#[derive(Debug, thiserror::Error)]
+enum HeaderSecretError {
+    #[error("the provider lacks this credential, or is attached with a narrowing")]
+    NoCredential,
+    #[error(transparent)]
+    Unusable(#[from] Unusable),
+    #[error("it has no single value")]
+    NoSingleValue,
+}
+
+/// The current token of the credential that a header refers to.
+fn header_secret<'a>(
+    route: Route<'a>,
+    header: &CredentialHeader,
+) -> Result<&'a Secret, HeaderSecretError> {
     let credential = route
         .credentials()
         .find(|c| c.key() == header.credential_key);
-    let token = credential
-        .ok_or("the provider lacks this credential, or is attached with a narrowing")?
-        .token();
-    token.usable().map_err(|why| why.to_string())?;
-    Ok(token.value().ok_or("it has no single value")?)
+    let token = credential.ok_or(HeaderSecretError::NoCredential)?.token();
+    token.usable()?;
+    token.value().ok_or(HeaderSecretError::NoSingleValue)
 }
 
 /// Joins the route's query and the caller's. The caller cannot replace a parameter of the route.

@@ -47,8 +47,8 @@ pub(crate) async fn serve(
         .or(prefixed.map(Into::into));
 
     let pass_through = || RoutableCall::other(&head.method, path, &head.headers);
-    let call = RoutableCall::of(&head.method, path).or_else(pass_through);
-    let dialect = Dialect::of(call.as_ref(), path, &head.headers);
+    let call = RoutableCall::from_request(&head.method, path).or_else(pass_through);
+    let dialect = Dialect::from_request(call.as_ref(), path, &head.headers);
 
     let outcome = match resolve(state, call, pass_through, dialect) {
         Resolved::Answer(answer) => answer,

@@ -22,6 +22,15 @@ pub(crate) struct RouteTarget<'a> {
     pub(crate) path_override: Option<&'a str>,
 }
 
+/// Why a route has no URL for a call. The text continues "route NAME cannot be used: ".
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RouteUrlError {
+    #[error("it has no base URL: set base_url in the provider's config")]
+    NoBaseUrl,
+    #[error("its URL is invalid: {0}")]
+    Invalid(http::uri::InvalidUri),
+}
+
 impl RouteTarget<'_> {
     /// The URL of a call; `streamed` says whether the response is streamed.
     ///
@@ -32,18 +41,18 @@ impl RouteTarget<'_> {
     /// * Vertex AI and watsonx.ai have paths of their own.
     ///
     /// # Errors
-    /// Describes why the route cannot be used.
+    /// If the route has no base URL, or the result is not a valid URL.
     pub(crate) fn uri(
         &self,
         call: &RoutableCall,
         streamed: bool,
         query: Option<&str>,
-    ) -> Result<Uri, String> {
+    ) -> Result<Uri, RouteUrlError> {
         let base = self.base_url;
         if !base.starts_with("https://") && !base.starts_with("http://") {
-            return Err("it has no base URL: set base_url in the provider's config".to_owned());
+            return Err(RouteUrlError::NoBaseUrl);
         }
-        let url = match Location::of_openapi(base) {
+        let url = match Location::from_openapi_url(base) {
             Some(location) => location.url(call, self.model),
             None => format!("{base}{}", self.path(call, streamed)),
         };
@@ -55,12 +64,12 @@ impl RouteTarget<'_> {
         let join = if parameters.is_empty() { "" } else { "?" };
         format!("{url}{join}{}", parameters.join("&"))
             .parse()
-            .map_err(|e| format!("its URL is invalid: {e}"))
+            .map_err(RouteUrlError::Invalid)
     }
 
     /// The route's model as the upstream spells it in a call.
     pub(crate) fn model(&self, call: &RoutableCall) -> String {
-        let is_openapi = Location::of_openapi(self.base_url).is_some();
+        let is_openapi = Location::from_openapi_url(self.base_url).is_some();
         match call {
             // Vertex AI counts tokens only for the name of a model, without its version.
             RoutableCall::CountTokens if vertex::is_claude(self.base_url) => {
@@ -177,7 +186,7 @@ mod tests {
     }
 
     fn check(target: RouteTarget<'_>, path: &str, streamed: bool, expected: &str) {
-        let call = RoutableCall::of(&Method::POST, path).unwrap();
+        let call = RoutableCall::from_request(&Method::POST, path).unwrap();
         let uri = target.uri(&call, streamed, None).unwrap();
         assert_eq!(uri.to_string(), expected, "{path}");
     }
@@ -332,7 +341,8 @@ mod tests {
     #[test]
     fn the_query_stays() {
         let call =
-            RoutableCall::of(&Method::POST, "/v1beta/models/x:streamGenerateContent").unwrap();
+            RoutableCall::from_request(&Method::POST, "/v1beta/models/x:streamGenerateContent")
+                .unwrap();
         let uri = target("https://g")
             .uri(&call, true, Some("alt=sse"))
             .unwrap();
@@ -407,7 +417,7 @@ mod tests {
                 r#"{"model":"m","stream":true}"#,
             ),
         ] {
-            let call = RoutableCall::of(&Method::POST, path).unwrap();
+            let call = RoutableCall::from_request(&Method::POST, path).unwrap();
             let mut members = JsonObject::parse(given.as_bytes()).unwrap();
             target.body(&call, &HeaderMap::new(), &mut members);
             assert_eq!(

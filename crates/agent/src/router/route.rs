@@ -43,7 +43,7 @@ pub(crate) fn takes(route: Route<'_>, call: &RoutableCall) -> bool {
     let has_one_path = route.model_in_path()
         || route.request_path_override().is_some()
         || matches!(route.auth(), Auth::Path { .. });
-    let has_any_path = !has_one_path || Location::of_openapi(route.base_url()).is_some();
+    let has_any_path = !has_one_path || Location::from_openapi_url(route.base_url()).is_some();
     serves(route, call.protocol()) && (has_any_path || !call.needs_own_path())
 }
 
@@ -164,9 +164,10 @@ fn unserved<'a>(call: &RoutableCall, routes: impl IntoIterator<Item = Route<'a>>
         let declared = route.protocols().iter().map(String::as_str);
         let further = further.iter().copied().filter(|p| !declares(route, p));
         let all: Vec<&str> = declared.chain(further).collect();
-        let all = match all.is_empty() {
-            true => "one path only".to_owned(),
-            false => all.join(", "),
+        let all = if all.is_empty() {
+            "one path only".to_owned()
+        } else {
+            all.join(", ")
         };
         format!("route {:?} ({}) serves {all}", route.name(), route.model())
     });

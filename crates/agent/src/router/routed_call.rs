@@ -81,11 +81,12 @@ impl CallBody {
             if matches!(call, RoutableCall::Other { .. }) && is_json && is_small && !is_encoded {
                 return Self::parse(call, body, limits).await;
             }
-            let kept = match may_repeat {
-                true => limits.body_max,
-                false => limits.replay_max,
+            let kept = if may_repeat {
+                limits.body_max
+            } else {
+                limits.replay_max
             };
-            return Ok(Self::Raw(OutgoingBody::of(body, kept)));
+            return Ok(Self::Raw(OutgoingBody::recording(body, kept)));
         }
         if is_encoded {
             return Err(ErrorResponse::new(
@@ -214,7 +215,7 @@ impl<'a> RoutedCall<'a> {
                 if self.call.is_messages() && vertex::is_claude(target.base_url) {
                     vertex::fit_claude(&mut members);
                 }
-                if let Some(location) = Location::of_openapi(target.base_url) {
+                if let Some(location) = Location::from_openapi_url(target.base_url) {
                     location.fit_cache(self.call, &mut members);
                 }
                 if watsonx::is_chat(target.base_url) {
@@ -243,7 +244,7 @@ impl<'a> RoutedCall<'a> {
         }
         let uri = target
             .uri(self.call, streamed, query.as_deref())
-            .map_err(|problem| unusable(route, &problem))?;
+            .map_err(|problem| unusable(route, &problem.to_string()))?;
         let mut request = Request::new(body.unwrap_or_else(body::empty));
         *request.method_mut() = self.head.method.clone();
         *request.uri_mut() = credential::add(route, uri, &mut headers)?;

@@ -152,9 +152,13 @@ impl AgentServer {
             )
         } else {
             let path = request.uri().path();
-            let call = RoutableCall::of(request.method(), path);
+            let call = RoutableCall::from_request(request.method(), path);
             (
-                why.response(Dialect::of(call.as_ref(), path, request.headers())),
+                why.response(Dialect::from_request(
+                    call.as_ref(),
+                    path,
+                    request.headers(),
+                )),
                 WWW_AUTHENTICATE,
                 "Bearer",
             )

@@ -75,9 +75,10 @@ impl CallRecord {
         let mut secrets = secrets.iter().filter_map(|(_, secret)| secret.expose_str());
         // Most paths are shorter than any token, and need no search.
         let is_in_path = |secret: &str| secret.len() <= path.len() && path.contains(secret);
-        running.call.path = match secrets.any(is_in_path) {
-            true => "[CREDENTIAL]".to_owned(),
-            false => cut(path),
+        running.call.path = if secrets.any(is_in_path) {
+            "[CREDENTIAL]".to_owned()
+        } else {
+            cut(path)
         };
     }
 

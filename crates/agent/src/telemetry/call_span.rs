@@ -40,7 +40,7 @@ struct Span {
 }
 
 impl CallSpan {
-    /// Begins a span in the trace of the caller, or in a new one. A caller may exclude its trace.
+    /// Begins a span in the caller's trace, or in a new one. There is no span if the caller's trace is not sampled.
     pub(crate) fn begin(
         spans: Option<&mpsc::Sender<SpanData>>,
         method: &Method,
@@ -49,6 +49,7 @@ impl CallSpan {
         let Some(spans) = spans else {
             return Self(None);
         };
+
         let carried = HEADERS.into_iter().filter_map(|name| {
             let value = headers.get(&name)?.to_str().ok()?;
             Some((name.to_string(), value.to_owned()))
@@ -56,6 +57,7 @@ impl CallSpan {
         let carried: HashMap<_, _> = carried.collect();
         let caller = TraceContextPropagator::new().extract_with_context(&Context::new(), &carried);
         let caller = caller.span().span_context().clone();
+
         let (trace, state) = match caller.is_valid() {
             true if !caller.is_sampled() => return Self(None),
             true => (caller.trace_id(), caller.trace_state().clone()),
@@ -64,6 +66,7 @@ impl CallSpan {
                 TraceState::NONE,
             ),
         };
+
         let id = RandomIdGenerator::default().new_span_id();
         Self(Some(Box::new(Span {
             spans: spans.clone(),
@@ -130,6 +133,7 @@ impl Drop for Span {
             let status = i64::from(status.as_u16());
             attributes.push(KeyValue::new("http.response.status_code", status));
         }
+
         let error = match self.status {
             Some(status) if status.is_client_error() || status.is_server_error() => {
                 Some(status.as_str().to_owned())
@@ -139,13 +143,15 @@ impl Drop for Span {
         };
         let status = error.as_ref().map_or(Status::Unset, |_| Status::error(""));
         attributes.extend(error.map(|error| KeyValue::new("error.type", error)));
+
         if let Some((provider, key, generation)) = self.token.take() {
             let generation = i64::try_from(generation).unwrap_or(i64::MAX);
             attributes.push(KeyValue::new("provider", provider));
             attributes.push(KeyValue::new("credential_key", key));
             attributes.push(KeyValue::new("generation", generation));
         }
-        // Without room, the span is lost: tracing never delays a call.
+
+        // Drops the span if the export queue is full, so that tracing never delays a call.
         let _ = self.spans.try_send(SpanData {
             span_context: self.context.clone(),
             parent_span_id: self.parent,

@@ -80,7 +80,7 @@ pub(crate) enum OutgoingBody {
 
 impl OutgoingBody {
     /// Streams `body`, and records up to `max` bytes for another attempt.
-    pub(crate) fn of(body: RequestBody, max: usize) -> Self {
+    pub(crate) fn recording(body: RequestBody, max: usize) -> Self {
         if body.is_end_stream() {
             return Self::Again(Bytes::new());
         }

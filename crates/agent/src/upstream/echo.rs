@@ -1,4 +1,8 @@
-//! Finds the token of a request in its response. An API that returns the token gives it to the program.
+//! Detects responses that *echo* a secret of their request.
+//!
+//! Some APIs repeat the token, for example in an error message, which would reveal it to the program. The agent
+//! reports, blocks or masks such an echo. A secret may be split across two chunks of a stream, so the detector
+//! remembers the end of the previous chunk.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -33,7 +37,7 @@ pub(crate) struct EchoDetector {
     secrets: Vec<SentSecret>,
     host: String,
     treatment: EchoedTokens,
-    /// Whether secrets are overwritten instead.
+    /// Whether secrets are overwritten with `*`, instead of being reported or blocked.
     masks: bool,
     echoed: IntCounter,
     /// The last bytes of the response so far that may be the beginning of a secret.
@@ -119,7 +123,7 @@ impl EchoDetector {
         masked.into()
     }
 
-    /// Whether bytes that may begin a secret wait for the next ones.
+    /// Whether bytes that may begin a secret are withheld from the program until the next chunk shows what they are.
     fn holds_back(&self) -> bool {
         self.masks || self.treatment == EchoedTokens::Block
     }
@@ -179,28 +183,33 @@ impl EchoDetector {
     /// # Errors
     /// As [`Self::find`].
     pub(crate) fn pass(&mut self, data: Bytes) -> Result<Bytes, EchoedToken> {
-        let text = match self.beginning.is_empty() {
-            true => data.clone(),
-            false => [self.beginning.expose(), &data].concat().into(),
+        let text = if self.beginning.is_empty() {
+            data.clone()
+        } else {
+            [self.beginning.expose(), &data].concat().into()
         };
         let text = if self.masks { self.masked(&text) } else { text };
         self.find(&text)?;
+
+        // Remember the end of the text if the next chunk could complete a secret.
         let secrets = self.secrets.iter();
-        let unclear = secrets.map(|(_, secret)| beginning_at_end(&text, secret.expose()));
-        let clear = text.len() - unclear.max().unwrap_or(0);
-        self.beginning = Secret::new(&text[clear..]);
-        Ok(match self.holds_back() {
-            false => data,
-            true => text.slice(..clear),
+        let partial_matches = secrets.map(|(_, secret)| beginning_at_end(&text, secret.expose()));
+        let safe_length = text.len() - partial_matches.max().unwrap_or(0);
+        self.beginning = Secret::new(&text[safe_length..]);
+        Ok(if self.holds_back() {
+            text.slice(..safe_length)
+        } else {
+            data
         })
     }
 
     /// Returns the bytes that the program did not get yet, after the end of the response.
     pub(crate) fn rest(&mut self) -> Bytes {
         let rest = std::mem::replace(&mut self.beginning, Secret::new([]));
-        match self.holds_back() {
-            false => Bytes::new(),
-            true => Bytes::copy_from_slice(rest.expose()),
+        if self.holds_back() {
+            Bytes::copy_from_slice(rest.expose())
+        } else {
+            Bytes::new()
         }
     }
 }
@@ -216,7 +225,7 @@ fn basic_credentials(request: &Request<Body>, secrets: &[SentSecret]) -> Option<
     Some((credential.clone(), Secret::from(encoded)))
 }
 
-/// The length of the longest beginning of `secret` with which `text` ends.
+/// The length of the longest proper prefix of `secret` that is also a suffix of `text`.
 fn beginning_at_end(text: &[u8], secret: &[u8]) -> usize {
     let longest = text.len().min(secret.len() - 1);
     let end = &text[text.len() - longest..];
@@ -236,9 +245,10 @@ struct WatchedBody<B> {
 impl<B> WatchedBody<B> {
     /// Number of bytes that were read and not passed on.
     fn held(&self) -> usize {
-        match self.detector.holds_back() {
-            true => self.detector.beginning.len(),
-            false => 0,
+        if self.detector.holds_back() {
+            self.detector.beginning.len()
+        } else {
+            0
         }
     }
 }

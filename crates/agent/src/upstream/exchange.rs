@@ -100,8 +100,8 @@ impl<'a> SentToken<'a> {
 
     fn rejected(self) -> RejectedToken {
         match self {
-            Self::Route(route) => RejectedToken::of(route),
-            Self::Placeholder(credential, _) => RejectedToken::of_credential(credential),
+            Self::Route(route) => RejectedToken::from_route(route),
+            Self::Placeholder(credential, _) => RejectedToken::from_credential(credential),
         }
     }
 }
@@ -155,7 +155,7 @@ impl<'a> Exchange<'a> {
         failed: impl FnOnce(&UpstreamFailure) -> ErrorResponse,
     ) -> Result<Option<Response<Body>>, ErrorResponse> {
         let (state, tokens, streamed) = (self.state, attempt.tokens, attempt.streamed);
-        let upgrade = Upgrade::of(self.head);
+        let upgrade = Upgrade::from_request(self.head);
         self.describe(&attempt);
         self.check_rules(&attempt, upgrade.is_some())?;
         let mut request = self.framed(attempt.request, attempt.protocol, upgrade.as_ref());
@@ -363,9 +363,10 @@ impl<'a> Exchange<'a> {
         let (snapshot, status) = (self.state.client.snapshot(), answer.status());
         let needs_body =
             (tokens.iter()).any(|t| t.signs(&snapshot).need_body(status, answer.headers()));
-        let body = match needs_body {
-            true => Box::pin(text(answer)).await,
-            false => None,
+        let body = if needs_body {
+            Box::pin(text(answer)).await
+        } else {
+            None
         };
         let refusals = tokens.iter().filter_map(|token| {
             let signs = token.signs(&snapshot);

@@ -25,6 +25,7 @@ pub(crate) fn wait_for_continue(mut request: Request<Body>) -> Request<Body> {
     if !expected.is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"100-continue")) {
         return request;
     }
+
     let continued = Arc::new(Notify::new());
     let notify = Arc::clone(&continued);
     hyper::ext::on_informational(&mut request, move |response| {
@@ -32,6 +33,7 @@ pub(crate) fn wait_for_continue(mut request: Request<Body>) -> Request<Body> {
             notify.notify_one();
         }
     });
+
     let waiting = Box::pin(async move {
         let _ = timeout(CONTINUE_TIMEOUT, continued.notified()).await;
     });
@@ -41,6 +43,7 @@ pub(crate) fn wait_for_continue(mut request: Request<Body>) -> Request<Body> {
     })
 }
 
+/// A request body that yields nothing until `waiting` has completed.
 struct HeldBody {
     waiting: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
     body: Body,

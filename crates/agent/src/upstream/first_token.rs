@@ -16,8 +16,8 @@ pub(crate) fn is_expected(token: Token<'_>) -> bool {
     }
 }
 
-/// Waits while `lacks_token` holds for the bundle: as long as for the replacement of a rejected token, and at most until
-/// the call's deadline.
+/// Waits until `lacks_token` is false for the current bundle. Gives up after the time that the agent also waits for the
+/// replacement of a rejected token, or at the call's deadline.
 pub(crate) async fn wait(
     state: &AgentState,
     deadline: Option<Instant>,

@@ -17,7 +17,7 @@ const ZSTD_WINDOW_MAX: u64 = 8 << 20;
 /// What a response says about the token of its request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Refusal {
-    /// The API refused the token, and did nothing.
+    /// The API refused the token and did not carry out the request, so a retry is safe.
     Certain,
     /// The status has other meanings, too, so the API may have done something.
     Possible,
@@ -38,11 +38,12 @@ impl RefusalSigns<'_> {
     pub(crate) fn need_body(self, status: StatusCode, headers: &HeaderMap) -> bool {
         let mut rules = self.rules.iter();
         rules.any(|rule| rule.status == status.as_u16() && rule.reads_body())
-            && !has(headers, CONTENT_TYPE.as_str(), |media| {
+            && !header_matches(headers, CONTENT_TYPE.as_str(), |media| {
                 media.contains("event-stream") || media.contains("eventstream")
             })
     }
 
+    /// Classifies a response, first by the profile's rules and then by the standards. `None` if it is no refusal.
     pub(crate) fn judge(
         self,
         status: StatusCode,
@@ -50,7 +51,8 @@ impl RefusalSigns<'_> {
         body: Option<&[u8]>,
     ) -> Option<Refusal> {
         let mut rules = self.rules.iter();
-        match rules.find(|rule| rule.status == status.as_u16() && fits(rule, headers, body)) {
+        match rules.find(|rule| rule.status == status.as_u16() && matches_rule(rule, headers, body))
+        {
             Some(rule) if rule.token_is_valid => Some(Refusal::Permission),
             Some(_) => Some(Refusal::Certain),
             None if rejects_token(status, headers) => Some(Refusal::Certain),
@@ -67,7 +69,7 @@ impl RefusalSigns<'_> {
 /// Another 403 is about permissions.
 pub(crate) fn rejects_token(status: StatusCode, headers: &HeaderMap) -> bool {
     let says = |name: &str, words: &[&str]| {
-        has(headers, name, |value| {
+        header_matches(headers, name, |value| {
             words.iter().any(|w| value.contains(w))
         })
     };
@@ -86,7 +88,7 @@ pub(crate) fn rejects_token(status: StatusCode, headers: &HeaderMap) -> bool {
 
 /// Whether headers or trailers have gRPC's [status](https://grpc.io/docs/guides/status-codes/) `UNAUTHENTICATED`.
 pub(crate) fn is_unauthenticated(fields: &HeaderMap) -> bool {
-    has(fields, "grpc-status", |code| code == "16")
+    header_matches(fields, "grpc-status", |code| code == "16")
 }
 
 /// The body without its `Content-Encoding`. `None` if that is unknown or damaged, or the result is large.
@@ -109,14 +111,16 @@ pub(crate) fn decoded(headers: &HeaderMap, body: &[u8]) -> Option<Vec<u8>> {
     }
 }
 
-fn has(headers: &HeaderMap, name: &str, is_meant: impl Fn(&str) -> bool) -> bool {
+fn header_matches(headers: &HeaderMap, name: &str, is_meant: impl Fn(&str) -> bool) -> bool {
     let mut values = headers.get_all(name).into_iter();
     values.any(|value| value.to_str().is_ok_and(&is_meant))
 }
 
-fn fits(rule: &RefusalRule, headers: &HeaderMap, body: Option<&[u8]>) -> bool {
+/// Whether the header, the text, the XML element or the JSON field that a rule refers to has one of its values.
+fn matches_rule(rule: &RefusalRule, headers: &HeaderMap, body: Option<&[u8]>) -> bool {
     if !rule.reads_body() {
-        return rule.values.is_empty() || has(headers, &rule.header, |value| rule.lists(value));
+        return rule.values.is_empty()
+            || header_matches(headers, &rule.header, |value| rule.lists(value));
     }
     let Some(text) = body.map(String::from_utf8_lossy) else {
         return false;
@@ -195,7 +199,7 @@ mod tests {
             (r#"{"errors": 124}"#, false),
             (r#"{"errors": {"code": 124"#, false),
         ] {
-            let found = fits(&rule, &HeaderMap::new(), Some(body.as_bytes()));
+            let found = matches_rule(&rule, &HeaderMap::new(), Some(body.as_bytes()));
             assert_eq!(found, expected, "{body}");
         }
     }

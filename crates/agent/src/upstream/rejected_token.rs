@@ -26,12 +26,12 @@ pub(crate) struct RejectedToken {
 
 impl RejectedToken {
     /// The current token of a route.
-    pub(crate) fn of(route: Route<'_>) -> Self {
+    pub(crate) fn from_route(route: Route<'_>) -> Self {
         Self::new(Some(route.name()), route.provider(), route.token())
     }
 
     /// The current token of a credential.
-    pub(crate) fn of_credential(credential: Credential<'_>) -> Self {
+    pub(crate) fn from_credential(credential: Credential<'_>) -> Self {
         Self::new(None, credential.provider(), credential.token())
     }
 
@@ -44,7 +44,7 @@ impl RejectedToken {
         }
     }
 
-    /// Whether another attempt has another outcome: there is a newer usable token, or the user has to log in.
+    /// Whether a retry would have a different outcome: there is a newer usable token, or the user has to log in.
     fn is_replaced(&self, client: &Client) -> bool {
         let snapshot = client.snapshot();
         if snapshot.login_required(&self.provider).is_some() {
@@ -53,10 +53,10 @@ impl RejectedToken {
         let current = match &self.route {
             Some(name) => snapshot
                 .route(name)
-                .map(|route| (Self::of(route), route.token())),
+                .map(|route| (Self::from_route(route), route.token())),
             None => snapshot
                 .credential(&self.key)
-                .map(|credential| (Self::of_credential(credential), credential.token())),
+                .map(|credential| (Self::from_credential(credential), credential.token())),
         };
         current.is_some_and(|(now, token)| {
             let same = now.provider == self.provider && now.key == self.key;
@@ -65,9 +65,10 @@ impl RejectedToken {
     }
 }
 
-/// Reports of rejected tokens.
+/// Reports rejected tokens to the cluster. Concurrent calls that fail with the same token cause only one report.
 #[derive(Debug)]
 pub(crate) struct RejectedTokens {
+    /// The longest wait for a new token.
     bound: Duration,
     /// The last report for each credential.
     reported_tokens: Mutex<HashMap<(String, String), Reported>>,
@@ -106,6 +107,7 @@ impl RejectedTokens {
         if !self.report(client, token, deadline).await {
             return token.is_replaced(client);
         }
+
         let until = self.until(deadline);
         while !token.is_replaced(client) {
             if !matches!(timeout_at(until, changes.changed()).await, Ok(Ok(_))) {
@@ -129,7 +131,8 @@ impl RejectedTokens {
             at: Instant::now(),
             replacement_expected: true,
         };
-        // No mint has made this value, and none replaces it.
+
+        // Generation 0 is a static value, which no mint will replace.
         if token.generation == 0 {
             return false;
         }
@@ -153,6 +156,7 @@ impl RejectedTokens {
             }
             reported.insert(credential.clone(), report);
         }
+
         let generation = Generation(token.generation);
         let answer = client.report(&token.provider, &token.key, generation);
         match timeout_at(self.until(deadline), answer).await {

@@ -1,4 +1,7 @@
 //! The body of an upstream's response on its way to the program.
+//!
+//! The agent can read ahead to inspect a small body, for example to see whether it refuses the token. The program still
+//! receives these bytes afterwards.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -35,12 +38,16 @@ pub(crate) struct ResponseBody {
     ended: bool,
     upstream: Uri,
     limits: TimeLimits,
+    /// Completes at the deadline of the call.
     end: Option<Timer>,
+    /// Completes when the call's lease ends.
     cut: Option<Cut>,
+    /// The idle timeout. It runs only while the program is waiting for data.
     silence: Option<Timer>,
     on_trailers: Option<TrailersHook>,
     /// Why the body ends early, after the program got the data before it.
     failure: Option<BoxError>,
+    /// A value that has to live as long as the body.
     kept: Option<Box<dyn Send>>,
 }
 
@@ -61,6 +68,7 @@ impl ResponseBody {
         }
     }
 
+    /// Aborts the body when this lease ends.
     pub(crate) fn end_with(&mut self, lease: Option<Lease>) {
         self.cut = lease.map(Lease::into_cut);
     }
@@ -175,7 +183,8 @@ impl HttpBody for ResponseBody {
                     }
                     None => log_cut(host, &failure),
                 }
-                // At an error, hyper drops what it has not sent. A pause makes it send.
+
+                // hyper discards its unsent data when a body fails. Returning `Pending` once lets it flush first.
                 (this.ended, this.failure) = (true, Some(failure));
                 cx.waker().wake_by_ref();
                 Poll::Pending

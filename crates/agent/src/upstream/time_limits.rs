@@ -24,19 +24,20 @@ pub(crate) enum Exceeded {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct TimeLimits {
     idle: Option<Duration>,
+    /// The deadline of the whole call, and the error to report at that time.
     end: Option<(Instant, Exceeded)>,
 }
 
 impl TimeLimits {
     /// The limits of a call that begins now. The timeout of its route takes precedence.
-    pub(crate) fn begin(limits: &UpstreamLimits, of_route: Option<Duration>) -> Self {
-        let set = |time: Duration| Some(time).filter(|time| !time.is_zero());
-        let call = match of_route {
+    pub(crate) fn begin(limits: &UpstreamLimits, route_timeout: Option<Duration>) -> Self {
+        let unless_zero = |time: Duration| Some(time).filter(|time| !time.is_zero());
+        let call = match route_timeout {
             Some(time) => Some((time, Exceeded::Route(time))),
-            None => set(limits.call).map(|time| (time, Exceeded::Call(time))),
+            None => unless_zero(limits.call).map(|time| (time, Exceeded::Call(time))),
         };
         Self {
-            idle: set(limits.idle),
+            idle: unless_zero(limits.idle),
             end: call.and_then(|(time, why)| Some((Instant::now().checked_add(time)?, why))),
         }
     }
@@ -49,7 +50,7 @@ impl TimeLimits {
         self.idle.is_some()
     }
 
-    /// Completes when the time of the call is over.
+    /// Completes at the call's deadline; never if there is none.
     pub(crate) async fn over(self) -> Exceeded {
         let Some((at, why)) = self.end else {
             return pending().await;

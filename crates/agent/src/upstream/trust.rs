@@ -4,8 +4,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use evermint_files::{ListedServers, reloading_authorities};
-use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::ServerCertVerifier;
+use rustls::client::{VerifierBuilderError, WebPkiServerVerifier};
 use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::pki_types::CertificateDer;
 use rustls::{ClientConfig, RootCertStore};
@@ -37,12 +37,11 @@ pub(crate) fn client_config(
 fn verifier(
     system: &RootCertStore,
     listed: Vec<CertificateDer<'static>>,
-) -> Result<Arc<dyn ServerCertVerifier>, String> {
+) -> Result<Arc<dyn ServerCertVerifier>, VerifierBuilderError> {
     let mut roots = system.clone();
     roots.add_parsable_certificates(listed.iter().cloned());
 
     let provider = Arc::new(default_provider());
-    let chains = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider).build();
-    let chains = chains.map_err(|error| error.to_string())?;
+    let chains = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider).build()?;
     Ok(Arc::new(ListedServers::new(chains, listed)))
 }

@@ -15,7 +15,7 @@ use crate::upstream::lease::{self, Lease};
 use crate::upstream::time_limits::{TimeLimits, log_cut};
 
 /// Size in bytes of the buffer of each direction.
-const BUFFER: usize = 16 << 10;
+const BUFFER_SIZE: usize = 16 << 10;
 /// Protocols that carry further requests, in which the agent could not replace placeholders.
 const CARRY_HTTP: [&str; 4] = ["h2c", "h2", "http", "tls"];
 
@@ -27,7 +27,7 @@ pub(crate) struct Upgrade {
 
 impl Upgrade {
     /// `None` if the request has no upgrade that is passed on.
-    pub(crate) fn of(head: &Parts) -> Option<Self> {
+    pub(crate) fn from_request(head: &Parts) -> Option<Self> {
         let program = head.extensions.get::<OnUpgrade>()?.clone();
         let words = |name| {
             let values = head.headers.get_all(name).into_iter();
@@ -59,9 +59,11 @@ impl Upgrade {
             return;
         };
         let host = echoes.host().to_owned();
+
         let (from_program, to_program) = split(TokioIo::new(program));
         let (from_upstream, to_upstream) = split(TokioIo::new(upstream));
         let activity = Notify::new();
+
         let silence = async {
             loop {
                 tokio::select! {
@@ -71,6 +73,7 @@ impl Upgrade {
                 }
             }
         };
+
         let copying = async {
             tokio::try_join!(
                 copy(from_program, to_upstream, None, &activity),
@@ -109,7 +112,7 @@ async fn copy(
 ) -> Result<(), EchoedToken> {
     let mut buffer = BytesMut::new();
     loop {
-        buffer.reserve(BUFFER);
+        buffer.reserve(BUFFER_SIZE);
         let is_last = !matches!(from.read_buf(&mut buffer).await, Ok(1..));
         activity.notify_one();
         let data: Bytes = match &mut echoes {

@@ -1,4 +1,8 @@
-//! Writes the record of calls: as JSON lines, and as OTLP logs.
+//! Writes a record of each API call that passes through the agent: as JSON lines to a file, and as OTLP logs to a
+//! collector.
+//!
+//! A thread writes the file, and hands the records on to a task that exports them. The queues between them are bounded,
+//! so a slow output loses records instead of delaying calls.
 
 use std::fs::OpenOptions;
 use std::io::{self, Write};
@@ -46,11 +50,12 @@ impl CallLogArgs {
         if self.call_log.is_none() && self.call_log_endpoint.is_none() {
             return Ok(None);
         }
-        let mut lines = self.call_log.as_deref().map(open).transpose()?;
+        let mut lines = self.call_log.as_deref().map(open_log_file).transpose()?;
         let collector = self.call_log_endpoint.as_ref();
         let collector = collector
-            .map(|url| connect(url, workspace, sandbox.unwrap_or("shared")))
+            .map(|url| create_exporter(url, workspace, sandbox.unwrap_or("shared")))
             .transpose()?;
+
         let (batches, mut waiting) = mpsc::channel::<Vec<Call>>(WAITING_MAX);
         let (to_export, exported) = mpsc::channel(WAITING_MAX);
         let (done, written) = oneshot::channel();
@@ -59,10 +64,13 @@ impl CallLogArgs {
             export(collector, exported).await;
             drop(done);
         });
+
         let sandbox = sandbox.map(str::to_owned);
-        // A write to a pipe may block for ever, and must not keep the process from ending.
+
+        // A write to a pipe may block forever. A plain thread, unlike a blocking task, does not keep the process from
+        // exiting.
         std::thread::spawn(move || {
-            let (mut file, mut queue) = (Outage::default(), Outage::default());
+            let (mut file, mut queue) = (OutageLogger::default(), OutageLogger::default());
             while let Some(mut calls) = waiting.blocking_recv() {
                 if let Some(sandbox) = &sandbox {
                     for call in &mut calls {
@@ -70,7 +78,10 @@ impl CallLogArgs {
                     }
                 }
                 if let Some(lines) = &mut lines {
-                    file.note("--call-log", write(lines, &calls).map_err(Into::into));
+                    file.note(
+                        "--call-log",
+                        write_json_lines(lines, &calls).map_err(Into::into),
+                    );
                 }
                 if has_collector {
                     let sent = to_export
@@ -85,7 +96,7 @@ impl CallLogArgs {
     }
 }
 
-fn open(path: &Path) -> Result<Box<dyn Write + Send>> {
+fn open_log_file(path: &Path) -> Result<Box<dyn Write + Send>> {
     if path == Path::new("-") {
         return Ok(Box::new(io::stderr()));
     }
@@ -99,7 +110,7 @@ fn open(path: &Path) -> Result<Box<dyn Write + Send>> {
 }
 
 /// One write for each batch, so that the lines of agents that share a file do not mix.
-fn write(to: &mut impl Write, calls: &[Call]) -> io::Result<()> {
+fn write_json_lines(to: &mut impl Write, calls: &[Call]) -> io::Result<()> {
     let mut text = Vec::with_capacity(calls.len() * 384);
     for call in calls {
         serde_json::to_writer(&mut text, call)?;
@@ -110,9 +121,9 @@ fn write(to: &mut impl Write, calls: &[Call]) -> io::Result<()> {
 
 /// Logs only the first of several failures in a row.
 #[derive(Default)]
-struct Outage(bool);
+struct OutageLogger(bool);
 
-impl Outage {
+impl OutageLogger {
     fn note(&mut self, option: &str, outcome: Result<()>) {
         let is_known = std::mem::replace(&mut self.0, outcome.is_err());
         if let (Err(error), false) = (outcome, is_known) {
@@ -122,7 +133,7 @@ impl Outage {
 }
 
 async fn export(collector: Option<Logs>, mut waiting: mpsc::Receiver<Vec<Call>>) {
-    let mut outage = Outage::default();
+    let mut outage = OutageLogger::default();
     let mut batches = Vec::new();
     while waiting.recv_many(&mut batches, WAITING_MAX).await > 0 {
         let calls: Vec<Call> = batches.drain(..).flatten().collect();
@@ -135,7 +146,7 @@ async fn export(collector: Option<Logs>, mut waiting: mpsc::Receiver<Vec<Call>>)
     }
 }
 
-fn connect(url: &Url, workspace: &str, sandbox: &str) -> Result<Logs> {
+fn create_exporter(url: &Url, workspace: &str, sandbox: &str) -> Result<Logs> {
     if !["http", "https"].contains(&url.scheme()) {
         return Err(usage("--call-log-endpoint must be an http or https URL"));
     }
@@ -148,15 +159,16 @@ fn connect(url: &Url, workspace: &str, sandbox: &str) -> Result<Logs> {
     Logs::new(url.as_str(), resource).context("--call-log-endpoint")
 }
 
-/// The attributes have the names of OpenTelemetry's semantic conventions, where there is one.
+/// Fills the OTLP record of a call. Attributes use OpenTelemetry's semantic conventions, where one applies.
 fn describe(call: &Call, record: &mut impl LogRecord) {
     let start = SystemTime::UNIX_EPOCH + Duration::from_millis(call.time_ms);
     record.set_timestamp(start);
     record.set_observed_timestamp(start + Duration::from_millis(call.duration_ms));
     record.set_event_name(EVENT);
-    record.set_severity_number(match call.rule.is_empty() && call.reason.is_empty() {
-        true => Severity::Info,
-        false => Severity::Warn,
+    record.set_severity_number(if call.rule.is_empty() && call.reason.is_empty() {
+        Severity::Info
+    } else {
+        Severity::Warn
     });
     record.set_body(format!("{} {}{} {}", call.method, call.host, call.path, call.status).into());
     for (key, text) in [
@@ -177,6 +189,7 @@ fn describe(call: &Call, record: &mut impl LogRecord) {
     if call.usage_incomplete {
         record.add_attribute("usage_incomplete", true);
     }
+
     let numbers = [
         ("generation", call.generation),
         ("http.response.status_code", call.status.into()),

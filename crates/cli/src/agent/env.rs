@@ -1,4 +1,5 @@
-//! `evermint agent env` and `evermint agent init`: what a program needs that the agent does not start.
+//! `evermint agent env` and `evermint agent init`: the variables and files for a program that uses a separately running
+//! agent, for example from a container.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf, absolute};
@@ -35,7 +36,7 @@ Examples:
       For a shell beside `evermint agent serve --sandbox agent-1`.";
 
 /// The address of `agent serve` without --listen.
-const SIDECAR: &str = "http://127.0.0.1:7480";
+const SIDECAR_URL: &str = "http://127.0.0.1:7480";
 /// Time to get the agent's CA certificates.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -78,7 +79,7 @@ fn origin(text: &str) -> Result<String> {
 impl AgentEnvArgs {
     pub(super) async fn run(self, client: &ClientArgs) -> Result<()> {
         let client = ClientContext::new(client)?;
-        let url = self.url.as_deref().unwrap_or(SIDECAR);
+        let url = self.url.as_deref().unwrap_or(SIDECAR_URL);
         let files = match &self.files {
             Some(dir) => Some(absolute(dir)?),
             None => fetch_files(url).await?,
@@ -93,7 +94,7 @@ impl AgentEnvArgs {
         if client.out.is_for_programs() {
             return client.out.show_as(&variables, |_| ());
         }
-        stdio::write(&lines(&variables, self.shell)?)
+        stdio::write(&format_variables(&variables, self.shell)?)
     }
 
     /// Returns the variables, and the connectors that the sandbox's user still has to connect.
@@ -126,7 +127,8 @@ impl AgentEnvArgs {
             secret = Some(client.gateways.write(request).await?.secret);
         }
 
-        // For a sidecar, the caller may have only the sandbox's own token. And a replica of release 0.1.3 lacks the method.
+        // Derive the variables from the bundle instead. That is needed for a sidecar, whose caller may have only the
+        // sandbox's own token, and for a replica of release 0.1.3, which cannot issue the environment.
         let request = v1::GetBundleRequest {
             workspace: client.workspace.clone(),
             sandbox: self.sandbox.clone(),
@@ -148,7 +150,8 @@ impl AgentEnvArgs {
     }
 }
 
-/// Returns the directory of the files; `None` if the agent does not answer here.
+/// Downloads the agent's CA certificates, and writes the files that make programs trust them. Returns their directory,
+/// or `None` if the agent cannot be reached from this machine.
 async fn fetch_files(url: &str) -> Result<Option<PathBuf>> {
     let fetch = async {
         let http = reqwest::Client::builder()
@@ -176,7 +179,7 @@ async fn fetch_files(url: &str) -> Result<Option<PathBuf>> {
     Ok(Some(dir))
 }
 
-fn lines(variables: &BTreeMap<String, String>, is_for_shell: bool) -> Result<String> {
+fn format_variables(variables: &BTreeMap<String, String>, is_for_shell: bool) -> Result<String> {
     let line = |(name, value): (&String, &String)| {
         if is_for_shell {
             return Ok(format!("export {name}={}\n", quoted(value)));
@@ -223,7 +226,10 @@ mod tests {
     #[test]
     fn a_value_cannot_add_a_variable_or_a_command() {
         let variables = BTreeMap::from([("A".to_owned(), "$(b)\nC=d".to_owned())]);
-        assert!(lines(&variables, false).is_err());
-        assert_eq!(lines(&variables, true).unwrap(), "export A='$(b)\nC=d'\n");
+        assert!(format_variables(&variables, false).is_err());
+        assert_eq!(
+            format_variables(&variables, true).unwrap(),
+            "export A='$(b)\nC=d'\n"
+        );
     }
 }

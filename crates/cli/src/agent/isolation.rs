@@ -1,4 +1,5 @@
-//! `evermint agent run --isolate`
+//! The options of `evermint agent run --isolate`, and the hidden command `agent enter`, which runs the helper processes
+//! of an isolated program. The isolation itself is in the crate `evermint-isolation`.
 
 use std::net::SocketAddr;
 use std::num::NonZeroU16;
@@ -112,7 +113,7 @@ pub(super) fn report(finished: Finished) -> i32 {
 }
 
 impl IsolationArgs {
-    /// `None` without --isolate.
+    /// Converts the options to the settings of the isolation; `None` without --isolate.
     pub(super) fn plan(&self, client: &ClientArgs, agent: &AgentArgs) -> Option<Isolation> {
         if !self.isolate {
             return None;
@@ -145,7 +146,7 @@ impl IsolationArgs {
         })
     }
 
-    /// Evermint's credentials, keys and data on this machine, as far as they can be found.
+    /// The paths of Evermint's credentials, keys and data on this machine, which the program must not see.
     fn own_secrets(&self, client: &ClientArgs, agent: &AgentArgs) -> Vec<PathBuf> {
         let mut secrets = context::login_files();
         secrets.extend(

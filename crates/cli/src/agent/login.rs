@@ -1,4 +1,6 @@
-//! Uses the operator's login only to get the sandbox's token, and keeps it from the command.
+//! Handles the operator's credentials for the agent commands.
+//!
+//! The agent uses them only to get a token for its sandbox. The program that it runs must not inherit them.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -9,20 +11,23 @@ use evermint_proto::v1;
 
 use crate::common::gateways::{ClientArgs, Gateways};
 
-/// Shorter tokens are in other values by chance.
+/// Shorter tokens are not searched for, because they could appear in unrelated variables by chance.
 const TOKEN_MIN: usize = 16;
 
-/// The variables that contain the operator's token, or name its file or the client key. The agent itself removes those
-/// that begin with `EVERMINT_`.
+/// The names of the environment variables that contain the operator's token, or the path of the token file or the
+/// client key. The agent itself removes the variables that begin with `EVERMINT_`.
 pub(super) fn variables(client: &ClientArgs) -> BTreeSet<String> {
     let token_file = client.admin_token_file.as_deref();
-    // A pipe has nothing more to read.
+
+    // Only a regular file can be read a second time; a pipe has already been consumed.
     let token = token_file.filter(|path| path.is_file());
     let token = token.and_then(|path| evermint_files::read_token(path).ok());
     let token = token.filter(|token| token.len() >= TOKEN_MIN);
+
     let files = token_file.into_iter().chain(client.client_key.as_deref());
     let files: Vec<_> = files.filter_map(|path| path.canonicalize().ok()).collect();
-    let is_login = |value: &str| {
+
+    let reveals_credentials = |value: &str| {
         token
             .as_ref()
             .is_some_and(|token| value.contains(token.as_str()))
@@ -30,18 +35,23 @@ pub(super) fn variables(client: &ClientArgs) -> BTreeSet<String> {
                 .canonicalize()
                 .is_ok_and(|path| files.contains(&path))
     };
-    let all = std::env::vars_os().filter(|(_, value)| value.to_str().is_some_and(is_login));
-    all.filter_map(|(name, _)| name.into_string().ok())
+
+    let matching =
+        std::env::vars_os().filter(|(_, value)| value.to_str().is_some_and(reveals_credentials));
+    matching
+        .filter_map(|(name, _)| name.into_string().ok())
         .collect()
 }
 
-/// Logs an agent in with tokens that the operator issues. Does nothing without the operator's token, or if that gives
-/// none: the cluster may need no login.
+/// Makes the agent authenticate with sandbox tokens, which are issued with the operator's credentials.
+///
+/// Returns `builder` unchanged if there are no such credentials or no token is issued. That is not an error, because
+/// the cluster may have authentication disabled.
 pub(super) async fn as_sandbox(builder: Builder, sandbox: &str, operator: &ClientArgs) -> Builder {
     if operator.admin_token_file.is_none() && operator.client_cert.is_none() {
         return builder;
     }
-    let issuer = Issuer {
+    let issuer = OperatorTokenIssuer {
         operator: operator.clone(),
         sandbox: sandbox.to_owned(),
     };
@@ -54,13 +64,14 @@ pub(super) async fn as_sandbox(builder: Builder, sandbox: &str, operator: &Clien
     }
 }
 
-struct Issuer {
+/// Requests a new sandbox token with the operator's credentials.
+struct OperatorTokenIssuer {
     operator: ClientArgs,
     sandbox: String,
 }
 
 #[tonic::async_trait]
-impl TokenSource for Issuer {
+impl TokenSource for OperatorTokenIssuer {
     async fn token(&self) -> Result<Secret, BoxError> {
         let request = v1::IssueSandboxTokenRequest {
             workspace: self.operator.workspace.clone(),
@@ -71,7 +82,8 @@ impl TokenSource for Issuer {
             Gateways::new(&self.operator)?,
             tokio::runtime::Handle::current(),
         );
-        // The future of a call is not `Send`.
+
+        // The future of a call is not `Send`, as this trait requires, so it runs on a thread of its own.
         let issued = tokio::task::spawn_blocking(move || runtime.block_on(gateways.write(request)));
         Ok(issued.await??.token.into())
     }

@@ -1,4 +1,4 @@
-//! `evermint agent run`
+//! `evermint agent run`: starts an agent, runs one command behind it, and exits with that command's status.
 
 use std::fs::{self, Permissions};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -37,8 +37,8 @@ Examples:
   evermint agent run --sandbox agent-1 -- python3 agent.py
   evermint agent run --sandbox agent-1 --metadata google -- gcloud storage ls";
 
-/// How long the remaining processes of an ended command can still make calls.
-const LEFT_BEHIND: Duration = Duration::from_secs(1);
+/// How long the processes that a command leaves running can still make calls after it has exited.
+const SHUTDOWN_GRACE: Duration = Duration::from_secs(1);
 
 #[derive(clap::Args, Debug)]
 pub struct AgentRunArgs {
@@ -71,17 +71,25 @@ impl AgentRunArgs {
             self.args.log_filter.as_deref().unwrap_or("warn"),
         )?;
         let mut signals = Signals::listen().context("cannot listen for signals")?;
-        let status = self.run_with(client, &mut signals).await?;
+        let status = self.run_in_chosen_sandbox(client, &mut signals).await?;
         drop(held_lines);
         signals.pass_on_interrupt();
         Ok(status)
     }
 
-    async fn run_with(&self, client: &ClientArgs, signals: &mut Signals) -> Result<ExitCode> {
+    /// Runs the command in an existing sandbox, or in a temporary one that is deleted afterwards.
+    async fn run_in_chosen_sandbox(
+        &self,
+        client: &ClientArgs,
+        signals: &mut Signals,
+    ) -> Result<ExitCode> {
         let Some(task) = self.task.plan(client)? else {
-            let none = "give --provider to create a temporary sandbox for the command, or \
+            let missing_sandbox = "give --provider to create a temporary sandbox for the command, or \
              --sandbox to use an existing one";
-            let sandbox = self.sandbox.as_deref().ok_or_else(|| usage(none))?;
+            let sandbox = self
+                .sandbox
+                .as_deref()
+                .ok_or_else(|| usage(missing_sandbox))?;
             fail_if_local_replica_is_stopped(client).await?;
             return self.run_in(sandbox, client, signals).await;
         };
@@ -91,11 +99,13 @@ impl AgentRunArgs {
                 format!("--provider creates a sandbox, so leave out --sandbox and {TOKEN}");
             return Err(usage(problem));
         }
-        // A signal waits for this call: otherwise the sandbox could be created after its deletion.
+
+        // Signals are not handled during this call. If it were interrupted, the sandbox could be created after its
+        // deletion.
         task.create().await?;
         let attached = tokio::select! {
             biased;
-            status = signals.ended() => Ok(Some(code(status))),
+            status = signals.ended() => Ok(Some(to_exit_code(status))),
             attached = task.attach() => attached.map(|()| None),
         };
         let outcome = match attached.transpose() {
@@ -106,38 +116,42 @@ impl AgentRunArgs {
         outcome
     }
 
+    /// Starts an agent for `sandbox`, runs the command, and stops the agent.
     async fn run_in(
         &self,
         sandbox: &str,
         client: &ClientArgs,
         signals: &mut Signals,
     ) -> Result<ExitCode> {
-        let own = tempfile::Builder::new().prefix("evermint-agent-").tempdir();
-        let own =
-            own.context("cannot create a directory for the agent's authority; set --state-dir")?;
+        let state_dir = tempfile::Builder::new().prefix("evermint-agent-").tempdir();
+        let state_dir = state_dir
+            .context("cannot create a directory for the agent's authority; set --state-dir")?;
         // The command may change its user. The key in the directory stays private.
-        fs::set_permissions(own.path(), Permissions::from_mode(0o755))?;
-        let any: SocketAddr = (Ipv4Addr::LOCALHOST, 0).into();
+        fs::set_permissions(state_dir.path(), Permissions::from_mode(0o755))?;
+
+        let any_port: SocketAddr = (Ipv4Addr::LOCALHOST, 0).into();
         let listening = Config {
-            listen: any,
-            local_listen: any,
+            listen: any_port,
+            local_listen: any_port,
             callers: if self.require_secret {
                 Callers::WithSecret
             } else {
                 Callers::OwnUsers
             },
-            state_dir: own.path().to_owned(),
+            state_dir: state_dir.path().to_owned(),
             ..Config::default()
         };
+
         let (agent, exported) = self.args.start(client, sandbox, listening).await?;
         let ready = tokio::select! {
             ready = agent.ready(self.ready_timeout.get()) => ready,
-            status = signals.ended() => return Ok(code(status)),
+            status = signals.ended() => return Ok(to_exit_code(status)),
         };
         ready.map_err(explained)?;
         for login in agent.logins_required() {
             note(&format!("warning: {login}"));
         }
+
         let status = match self.isolation.plan(client, &self.args) {
             Some(isolated) => isolated
                 .run(
@@ -165,14 +179,14 @@ impl AgentRunArgs {
         report_blocked_hosts(&agent);
 
         // Programs that the command started may still be running.
-        if !agent.shutdown(LEFT_BEHIND).await {
+        if !agent.shutdown(SHUTDOWN_GRACE).await {
             tracing::warn!(
                 "running calls were aborted because the command has exited; use `evermint \
                  agent serve` for an agent that keeps running"
             );
         }
         finish(exported).await;
-        status.map(code)
+        status.map(to_exit_code)
     }
 }
 
@@ -214,6 +228,6 @@ fn report_blocked_hosts(agent: &Agent) {
     }
 }
 
-fn code(status: i32) -> ExitCode {
+fn to_exit_code(status: i32) -> ExitCode {
     ExitCode::from(u8::try_from(status).unwrap_or(u8::MAX))
 }

@@ -1,4 +1,7 @@
-//! `evermint agent serve`
+//! `evermint agent serve`: runs the Evermint agent until it gets a stop signal.
+//!
+//! The agent either serves one sandbox with that sandbox's token, or is *shared*: it then authenticates as a client,
+//! and each caller presents the secret of its own sandbox.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -37,7 +40,7 @@ SIGTERM or SIGINT stops it when the running calls have finished; a second signal
 /// A shared agent would otherwise log each change and each failover once for each sandbox.
 const SHARED_LOG_FILTER: &str = "info,evermint_client=error";
 /// Time between two warnings that no gateway answers.
-const LOGIN_WARNING: Duration = Duration::from_secs(10);
+const LOGIN_WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(clap::Args, Debug)]
 pub struct AgentServeArgs {
@@ -93,14 +96,16 @@ pub struct AgentServeArgs {
 
 impl AgentServeArgs {
     pub(super) async fn run(self, client: &ClientArgs) -> Result<ExitCode> {
-        let beside = self.sandbox.as_deref().filter(|_| !self.require_secret);
+        // `None` means that the agent is shared.
+        let own_sandbox = self.sandbox.as_deref().filter(|_| !self.require_secret);
         let filter = self.args.log_filter.as_deref();
         log_to_stderr(
             self.args.log_format,
-            filter.unwrap_or(beside.map_or(SHARED_LOG_FILTER, |_| "info")),
+            filter.unwrap_or(own_sandbox.map_or(SHARED_LOG_FILTER, |_| "info")),
         )?;
+
         let mut stop = Stop::new()?;
-        let listening = Config {
+        let config_with_addresses = Config {
             listen: self.listen,
             local_listen: self.local_listen,
             network: self.insecure_network,
@@ -108,10 +113,14 @@ impl AgentServeArgs {
             peers: self.peers.clone(),
             ..Config::default()
         };
-        let Some(sandbox) = beside else {
-            return Box::pin(self.run_shared(client, listening, stop)).await;
+        let Some(sandbox) = own_sandbox else {
+            return Box::pin(self.run_shared(client, config_with_addresses, stop)).await;
         };
-        let (agent, exported) = self.args.start(client, sandbox, listening).await?;
+
+        let (agent, exported) = self
+            .args
+            .start(client, sandbox, config_with_addresses)
+            .await?;
         tracing::info!(
             calls = %agent.address(),
             local = %agent.local_address(),
@@ -133,7 +142,7 @@ impl AgentServeArgs {
     async fn run_shared(
         &self,
         client: &ClientArgs,
-        listening: Config,
+        config_with_addresses: Config,
         mut stop: Stop,
     ) -> Result<ExitCode> {
         let proof = self
@@ -141,28 +150,33 @@ impl AgentServeArgs {
             .as_ref()
             .or(self.args.identity_token_file.as_ref())
             .map(TokenFile::new);
+
+        // Report an unreadable file now, and not at the first call to the cluster.
         if let Some(file) = &proof {
             file.read().map_err(|error| {
                 usage(format!("{}: {error}", evermint_files::shown(file.path())))
             })?;
         }
+
         let login = AgentLogin {
             client_id: self.client_id.clone(),
             proof,
         };
         let clients = SharedClients::new(self.args.connection(client)?, login)
             .map_err(|error| usage(error.to_string()))?;
-        let (config, exported) = self
-            .args
-            .config(client, self.sandbox.as_deref(), listening)?;
+        let (config, exported) =
+            self.args
+                .config(client, self.sandbox.as_deref(), config_with_addresses)?;
         let agent = SharedAgent::start(config, clients, self.sandbox.clone())
             .await
             .map_err(explained)?;
+
         let signal = tokio::select! {
             signal = stop.wait() => signal,
             Err(refused) = log_in(&agent) => return Err(refused),
         };
 
+        // Fail the probes first, so that load balancers stop sending calls before the listener closes.
         let shutdown = async {
             agent.announce_stop();
             tokio::time::sleep(self.shutdown_delay.get()).await;
@@ -171,6 +185,7 @@ impl AgentServeArgs {
         Ok(self.stop(signal, stop, shutdown, exported).await)
     }
 
+    /// Waits for the graceful `shutdown`, unless a second signal arrives first.
     async fn stop(
         &self,
         signal: &str,
@@ -202,9 +217,11 @@ fn peer(text: &str) -> Result<String, &'static str> {
     }
 }
 
+/// Waits until the cluster has accepted or refused the credentials of a shared agent, and warns periodically while no
+/// gateway responds.
 async fn log_in(agent: &SharedAgent) -> Result<()> {
     let answer = loop {
-        match timeout(LOGIN_WARNING, agent.log_in()).await {
+        match timeout(LOGIN_WARNING_INTERVAL, agent.log_in()).await {
             Ok(answer) => break answer,
             Err(_) => tracing::warn!(
                 "no gateway answers; check --gateway and --tls-ca, or see why with --log-filter info"

@@ -15,7 +15,7 @@ use crate::sandbox::terms::AttachmentArgs;
 use crate::sandbox::{attach, register};
 
 /// The lifetime without --ttl, in milliseconds.
-const TTL_MS: u64 = 24 * 3_600_000;
+const DEFAULT_TTL_MS: u64 = 24 * 3_600_000;
 
 #[derive(clap::Args, Debug)]
 pub(super) struct TaskSandboxArgs {
@@ -38,7 +38,7 @@ pub(super) struct TaskSandboxArgs {
     terms: AttachmentArgs,
 }
 
-/// A sandbox that may exist.
+/// The plan for a temporary sandbox. Nothing exists in the cluster until [`create`](Self::create) is called.
 pub(super) struct TaskSandbox {
     pub(super) name: String,
     client: ClientContext,
@@ -67,14 +67,14 @@ impl TaskSandboxArgs {
             name: format!("run-{:012x}", RandomState::new().hash_one(0) >> 16),
             client: ClientContext::new(client)?,
             user: self.user.clone().unwrap_or_default(),
-            ttl_ms: self.ttl.map_or(TTL_MS, |ttl| ttl.as_millis()),
+            ttl_ms: self.ttl.map_or(DEFAULT_TTL_MS, |ttl| ttl.as_millis()),
             attachments: self.terms.messages(&self.provider)?,
         }))
     }
 }
 
 impl TaskSandbox {
-    /// Creates the sandbox without providers, so that it never has one without its terms.
+    /// Creates the sandbox without providers, so that it never has a provider without the requested restrictions.
     pub(super) async fn create(&self) -> Result<()> {
         let request = v1::CreateSandboxRequest {
             workspace: self.client.workspace.clone(),
@@ -95,13 +95,14 @@ impl TaskSandbox {
         Ok(())
     }
 
-    /// A failure is only a warning: the exit status is that of the command.
+    /// Deletes the sandbox. A failure is only a warning, because the exit status has to be that of the command.
     pub(super) async fn delete(self) {
         let request = v1::DeleteSandboxRequest {
             workspace: self.client.workspace.clone(),
             name: self.name.clone(),
         };
-        // It may be repeated at another replica, like a read.
+
+        // The deletion is idempotent, so it is sent like a read, which is retried at other replicas.
         if let Err(error) = self.client.gateways.read(request).await {
             let name = self.name;
             note(&format!(

@@ -1,4 +1,7 @@
-//! Problems that no single object shows. The cluster sees only one batch at a time, and no file.
+//! Checks that span several declared objects.
+//!
+//! The cluster cannot make them, because it sees only one batch of objects at a time and does not know the files. Each
+//! check returns one message per problem, beginning with the file and line of the object.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -14,7 +17,8 @@ pub(super) type Results<'f> = BTreeMap<&'f ObjectName, v1::ResourceResult>;
 /// How many more objects each workspace may hold, by workspace and kind.
 pub(super) type Room = BTreeMap<String, BTreeMap<String, u32>>;
 
-/// Single-use refresh tokens that a run would give to a second credential, as an anchor or a copied block does.
+/// Finds single-use refresh tokens that would be given to a second credential, for example through a YAML anchor or a
+/// copied block. A pair that the cluster already stores unchanged is not reported.
 pub(super) fn shared_grants(files: &Files, plan: &Results<'_>) -> Vec<String> {
     let (mut holders, mut problems) = (BTreeMap::new(), Vec::new());
     for (name, result) in plan {
@@ -35,7 +39,9 @@ pub(super) fn shared_grants(files: &Files, plan: &Results<'_>) -> Vec<String> {
     problems
 }
 
-/// Names that two declarations claim: providers and connectors share them, and a renamed provider gives its name up.
+/// Finds names that two declarations claim, and references to the old name of a renamed provider.
+///
+/// Providers and connectors share one namespace, and `renamed_from` claims the old name.
 pub(super) fn shared_names(files: &Files, plan: &Results<'_>) -> Vec<String> {
     let (mut problems, mut former_names) = (Vec::new(), BTreeSet::new());
     for (name, declared) in &files.objects {
@@ -59,11 +65,13 @@ pub(super) fn shared_names(files: &Files, plan: &Results<'_>) -> Vec<String> {
             ));
         }
     }
-    let users = files
+
+    // Kinds are ordered by dependency, so only those after `Connector` can refer to a provider.
+    let dependents = files
         .objects
         .iter()
         .filter(|(name, _)| name.kind > Kind::Connector && !former_names.is_empty());
-    for (name, declared) in users {
+    for (name, declared) in dependents {
         for used in name.sources(&declared.resource()) {
             if former_names.contains(&used)
                 && !files
@@ -80,7 +88,7 @@ pub(super) fn shared_names(files: &Files, plan: &Results<'_>) -> Vec<String> {
     problems
 }
 
-/// Empty lists that would lift a stored restriction, as a template with a missing value writes them.
+/// Finds empty lists that would lift a stored restriction. A template with a missing value produces such lists.
 pub(super) fn lifted_by_blanks(files: &Files, plan: &Results<'_>) -> Vec<String> {
     let changes = plan
         .iter()
@@ -105,9 +113,9 @@ pub(super) fn lifted_by_blanks(files: &Files, plan: &Results<'_>) -> Vec<String>
     lifted.collect()
 }
 
-/// The first new object of each kind for which its workspace has no room.
+/// Finds the first new object of each kind that would exceed the quota of its workspace.
 pub(super) fn beyond_quotas(files: &Files, plan: &Results<'_>, room: &Room) -> Vec<String> {
-    let new: Vec<_> = created(plan).collect();
+    let new: Vec<_> = new_objects(plan).collect();
     let kinds = new.chunk_by(|a, b| (&a.workspace, a.kind) == (&b.workspace, b.kind));
     let problems = kinds.filter_map(|names| {
         let free = *room
@@ -124,20 +132,24 @@ pub(super) fn beyond_quotas(files: &Files, plan: &Results<'_>, room: &Room) -> V
     problems.collect()
 }
 
-/// Files that cannot take the secret of a new client, which is generated only once.
+/// Finds each `secret_file` of a new object that cannot be written, or that another object uses too. This has to be
+/// known in advance, because the cluster returns a generated secret only once.
 pub(super) fn secret_files(files: &Files, plan: &Results<'_>) -> Vec<String> {
-    let mut users: BTreeMap<PathBuf, Vec<&ObjectName>> = BTreeMap::new();
+    let mut dependents: BTreeMap<PathBuf, Vec<&ObjectName>> = BTreeMap::new();
     for (name, declared) in &files.objects {
         if let Some(path) = &declared.secret_file {
-            users.entry(absolute(path)).or_default().push(name);
+            dependents
+                .entry(comparable_path(path))
+                .or_default()
+                .push(name);
         }
     }
-    let problems = created(plan).filter_map(|name| {
+    let problems = new_objects(plan).filter_map(|name| {
         let declared = &files.objects[name];
-        let path = absolute(declared.secret_file.as_ref()?);
-        let problem = match users[&path].iter().find(|other| **other != name) {
+        let path = comparable_path(declared.secret_file.as_ref()?);
+        let problem = match dependents[&path].iter().find(|other| **other != name) {
             Some(other) => format!("is also that of {other}"),
-            None => format!("cannot be written: {}", prepare(&path).err()?),
+            None => format!("cannot be written: {}", check_writable(&path).err()?),
         };
         Some(format!(
             "{}: {name}: secret_file {problem}",
@@ -147,19 +159,20 @@ pub(super) fn secret_files(files: &Files, plan: &Results<'_>) -> Vec<String> {
     problems.collect()
 }
 
-fn created<'f>(plan: &Results<'f>) -> impl Iterator<Item = &'f ObjectName> {
+fn new_objects<'f>(plan: &Results<'f>) -> impl Iterator<Item = &'f ObjectName> {
     let new = plan.iter().filter(|(_, r)| r.action() == Action::Create);
     new.map(|(name, _)| *name)
 }
 
-fn absolute(path: &Path) -> PathBuf {
+/// Resolves the directory of a file that may not exist yet, so that two spellings of a path compare equal.
+fn comparable_path(path: &Path) -> PathBuf {
     let dir = path.parent().and_then(|dir| dir.canonicalize().ok());
     dir.zip(path.file_name())
         .map_or_else(|| path.to_owned(), |(dir, name)| dir.join(name))
 }
 
 /// Creates the directory of a file, and checks that it takes new files.
-fn prepare(path: &Path) -> std::io::Result<()> {
+fn check_writable(path: &Path) -> std::io::Result<()> {
     let dir = path.parent().filter(|_| !path.is_dir());
     let dir = dir.ok_or(std::io::ErrorKind::IsADirectory)?;
     std::fs::create_dir_all(dir)?;

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::export::{Variables, refresh, time};
 use super::format::{Map, Provider, Refresh, Refreshes, SecretRef};
-use super::request::{Converted, millis, provider};
+use super::request::{ConversionError, Converted, millis, provider};
 use super::schema_types::{Name, Scalar};
 use super::secrets::Secrets;
 
@@ -54,11 +54,13 @@ pub(super) struct Connector {
     pub(super) keep_alive: String,
 }
 
+/// Converts a declared connector to the API's message. `dir` is the directory of the declaring file.
 pub(super) fn request(
     given: Connector,
     secrets: &mut Secrets,
     dir: &Path,
 ) -> Converted<v1::Resource> {
+    // The credentials and the refresh have the same form as those of a provider, so reuse that conversion.
     let app = Provider {
         credentials: given.credentials,
         refresh: given.refresh.map(Refreshes::One),
@@ -70,9 +72,9 @@ pub(super) fn request(
         .iter()
         .any(|refresh| !refresh.scopes.is_empty())
     {
-        return Err((
-            "refresh.scopes".to_owned(),
-            "scopes belong to the connector, not to its refresh".to_owned(),
+        return Err(ConversionError::new(
+            "refresh.scopes",
+            "scopes belong to the connector, not to its refresh",
         ));
     }
 
@@ -95,6 +97,7 @@ pub(super) fn request(
     })
 }
 
+/// Converts a stored connector to its declaration, with references in place of its secrets.
 pub(super) fn exported(
     stored: v1::CreateConnectorRequest,
     workspace: &str,

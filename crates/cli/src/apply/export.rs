@@ -29,7 +29,7 @@ Examples:
   evermint export > evermint.yaml
   evermint export --all-workspaces > all.yaml";
 
-/// The objects of a workspace, or with `None` of all.
+/// Reads the objects of a workspace, or of all workspaces if it is `None`.
 pub(super) async fn list(
     workspace: Option<&str>,
     client: &ClientContext,
@@ -75,32 +75,10 @@ pub async fn export(args: ListArgs, client: &ClientContext) -> Result<()> {
         };
         let document = documents.entry(workspace.clone()).or_default();
         let resource = exported.resource.unwrap_or_default();
-        document
-            .platform_profiles
-            .extend(resource.platform_profile.map(profile).transpose()?);
-        document
-            .profiles
-            .extend(resource.profile.map(profile).transpose()?);
-        document.providers.extend(
-            resource
-                .provider
-                .map(|p| provider(p, &workspace, &mut variables)),
-        );
-        document.connectors.extend(
-            resource
-                .connector
-                .map(|c| connector::exported(c, &workspace, &mut variables)),
-        );
-        document.webhooks.extend(
-            resource
-                .webhook
-                .map(|w| webhook(w, &workspace, &mut variables)),
-        );
-        document.routes.extend(resource.route.map(route));
-        document.sandboxes.extend(resource.sandbox.map(sandbox));
-        document.clients.extend(resource.client.map(self::client));
+        add_resource(document, resource, &workspace, &mut variables)?;
         document.workspace = workspace;
     }
+
     for document in documents.values() {
         if *document == Document::default() && documents.len() > 1 {
             continue;
@@ -115,11 +93,53 @@ pub async fn export(args: ListArgs, client: &ClientContext) -> Result<()> {
     Ok(())
 }
 
-/// Gives each secret a variable of its own.
+/// Adds an object to the list of its kind. Only one field of `resource` is set.
+fn add_resource(
+    document: &mut Document,
+    resource: v1::Resource,
+    workspace: &str,
+    variables: &mut Variables,
+) -> Result<()> {
+    if let Some(stored) = resource.platform_profile {
+        document.platform_profiles.push(export_profile(stored)?);
+    }
+    if let Some(stored) = resource.profile {
+        document.profiles.push(export_profile(stored)?);
+    }
+    if let Some(stored) = resource.provider {
+        document
+            .providers
+            .push(export_provider(stored, workspace, variables));
+    }
+    if let Some(stored) = resource.connector {
+        document
+            .connectors
+            .push(connector::exported(stored, workspace, variables));
+    }
+    if let Some(stored) = resource.webhook {
+        document
+            .webhooks
+            .push(export_webhook(stored, workspace, variables));
+    }
+    if let Some(stored) = resource.route {
+        document.routes.push(route(stored));
+    }
+    if let Some(stored) = resource.sandbox {
+        document.sandboxes.push(sandbox(stored));
+    }
+    if let Some(stored) = resource.client {
+        document.clients.push(client(stored));
+    }
+    Ok(())
+}
+
+/// The environment variables that the exported files refer to. Each secret gets a variable of its own.
 #[derive(Default)]
 pub(super) struct Variables(BTreeSet<String>);
 
 impl Variables {
+    /// Returns a reference to a new variable, named after the workspace, the object and the secret in `parts`. A name
+    /// that is taken gets a number.
     pub(super) fn reference(&mut self, parts: [&str; 3]) -> SecretRef {
         let text = parts.join("_").to_ascii_uppercase();
         let text = text
@@ -130,6 +150,7 @@ impl Variables {
         } else {
             text
         };
+
         let (mut env, mut number) = (first.clone(), 1);
         while !self.0.insert(env.clone()) {
             number += 1;
@@ -143,6 +164,7 @@ impl Variables {
     }
 }
 
+/// A duration as it is written in the files. Zero means "not set", and gives an empty text.
 pub(super) fn time(ms: u64) -> String {
     match ms {
         0 => String::new(),
@@ -150,18 +172,19 @@ pub(super) fn time(ms: u64) -> String {
     }
 }
 
-fn date(ms: u64) -> String {
+fn rfc3339(ms: u64) -> String {
     let at = Timestamp::from_millisecond(ms.try_into().unwrap_or(i64::MAX));
     at.unwrap_or(Timestamp::MAX).to_string()
 }
 
-fn profile(text: v1::ProfileText) -> Result<Value> {
+fn export_profile(text: v1::ProfileText) -> Result<Value> {
     let documents = yaml::documents(&text.yaml)
         .map_err(|finding| anyhow!("a profile of the cluster {finding}"))?;
-    Ok(documents.first().map_or(Value::Null, tree))
+    Ok(documents.first().map_or(Value::Null, yaml_to_json))
 }
 
-fn tree(node: &YamlNode) -> Value {
+/// Converts YAML to a JSON value. Unquoted numbers and booleans keep their type, but `007` stays a text.
+fn yaml_to_json(node: &YamlNode) -> Value {
     match &node.value {
         YamlValue::Scalar { .. } if node.is_null() => Value::Null,
         YamlValue::Scalar { text, quoted } => match (text.parse::<u64>(), text.parse::<bool>()) {
@@ -169,18 +192,22 @@ fn tree(node: &YamlNode) -> Value {
             (_, Ok(boolean)) if !quoted => boolean.into(),
             _ => text.as_str().into(),
         },
-        YamlValue::List(items) => items.iter().map(tree).collect(),
+        YamlValue::List(items) => items.iter().map(yaml_to_json).collect(),
         YamlValue::Map(entries) => entries
             .iter()
-            .map(|(key, value)| (key.text.clone(), tree(value)))
+            .map(|(key, value)| (key.text.clone(), yaml_to_json(value)))
             .collect(),
     }
 }
 
-fn provider(stored: v1::DeclaredProvider, workspace: &str, variables: &mut Variables) -> Provider {
+fn export_provider(
+    stored: v1::DeclaredProvider,
+    workspace: &str,
+    variables: &mut Variables,
+) -> Provider {
     let mut reference = |name: &str| variables.reference([workspace, &stored.name, name]);
     let credentials = stored.credentials.iter().map(|(key, credential)| {
-        let expires_at = credential.expires_at_ms.map(date).unwrap_or_default();
+        let expires_at = credential.expires_at_ms.map(rfc3339).unwrap_or_default();
         (
             key.clone(),
             SecretRef {
@@ -210,7 +237,7 @@ fn provider(stored: v1::DeclaredProvider, workspace: &str, variables: &mut Varia
     }
 }
 
-fn webhook(
+fn export_webhook(
     stored: v1::CreateWebhookRequest,
     workspace: &str,
     variables: &mut Variables,
@@ -255,7 +282,7 @@ pub(super) fn refresh(
             .map(|name| (name.clone(), reference(name)))
             .collect(),
         outputs: stored.outputs,
-        material_expires_at: ends.map(|(name, at)| (name, date(at))).collect(),
+        material_expires_at: ends.map(|(name, at)| (name, rfc3339(at))).collect(),
     }
 }
 
@@ -288,7 +315,7 @@ fn identity(stored: v1::IdentityLogin) -> Identity {
     }
 }
 
-fn attached(stored: v1::Attachment) -> Attached {
+fn export_attachment(stored: v1::Attachment) -> Attached {
     let restrictions = Attachment {
         name: String::new(),
         narrow: stored.narrow,
@@ -297,19 +324,24 @@ fn attached(stored: v1::Attachment) -> Attached {
         allow: stored.rules,
         deny: stored.deny_rules,
     };
-    match restrictions == Attachment::default() {
-        true => Attached::Whole(stored.provider),
-        false => Attached::Restricted(Attachment {
+    if restrictions == Attachment::default() {
+        Attached::Whole(stored.provider)
+    } else {
+        Attached::Restricted(Attachment {
             name: stored.provider,
             ..restrictions
-        }),
+        })
     }
 }
 
 fn sandbox(stored: v1::DeclaredSandbox) -> Sandbox {
     Sandbox {
         name: stored.name,
-        providers: stored.attachments.into_iter().map(attached).collect(),
+        providers: stored
+            .attachments
+            .into_iter()
+            .map(export_attachment)
+            .collect(),
         allowed_hosts: stored.allowed_hosts,
         identity: stored.identity.map(identity),
     }
@@ -323,7 +355,7 @@ fn client(stored: v1::CreateClientRequest) -> Client {
         labels: stored.labels,
         networks: stored.networks,
         connector: stored.connector,
-        expires_at: stored.expires_at_ms.map(date).unwrap_or_default(),
+        expires_at: stored.expires_at_ms.map(rfc3339).unwrap_or_default(),
         narrow: stored
             .narrowings
             .into_iter()

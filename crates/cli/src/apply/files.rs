@@ -1,4 +1,5 @@
-//! Finds and reads the files, and knows the line of each object.
+//! Finds and parses the files of `apply`, and converts their objects to API messages. Each object keeps its YAML node,
+//! so that a problem can be reported with its file and line.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -24,9 +25,9 @@ const LIMITS: Limits = Limits {
     documents: 100_000,
     anchors: true,
 };
-/// Directories below the given one. A loop of links ends here.
+/// The deepest nesting of directories. It also ends a loop of symbolic links.
 const DEPTH_MAX: usize = 16;
-/// Problems in one message.
+/// The most problems that one error message lists.
 const SHOWN_MAX: usize = 50;
 
 /// The kinds of objects. Each one refers only to earlier ones.
@@ -84,7 +85,7 @@ impl ObjectName {
         }
     }
 
-    /// What the names of providers in its `resource` can stand for.
+    /// The objects that this object's `resource` may refer to. Each name can be that of a provider or of a connector.
     pub(super) fn sources(&self, resource: &v1::Resource) -> Vec<Self> {
         let both = |name| [Kind::Provider, Kind::Connector].map(|kind| self.sibling(kind, name));
         request::providers_of(resource).flat_map(both).collect()
@@ -102,7 +103,7 @@ impl fmt::Display for ObjectName {
 
 /// An object of a file.
 pub(super) struct Declared {
-    /// Its message, which takes a tenth of the memory in this form.
+    /// Its API message in protobuf encoding, which takes a tenth of the memory of the decoded form.
     pub(super) encoded: Vec<u8>,
     /// Gets the secret of a new client or webhook.
     pub(super) secret_file: Option<PathBuf>,
@@ -117,7 +118,7 @@ impl Declared {
 
     /// Whether it has `key: []` at any depth.
     pub(super) fn has_empty_list(&self, key: &str) -> bool {
-        fn within(node: &YamlNode, key: &str) -> bool {
+        fn contains_empty_list(node: &YamlNode, key: &str) -> bool {
             let mut inner = node
                 .entries()
                 .iter()
@@ -125,9 +126,9 @@ impl Declared {
                 .chain(node.items());
             node.get(key)
                 .is_some_and(|list| list.value == YamlValue::List(Vec::new()))
-                || inner.any(|inner| within(inner, key))
+                || inner.any(|inner| contains_empty_list(inner, key))
         }
-        within(&self.node, key)
+        contains_empty_list(&self.node, key)
     }
 
     /// The former name of a provider.
@@ -151,7 +152,7 @@ fn line_of(mut node: &YamlNode, field: &str) -> usize {
     for part in field.split(['.', '[', ']', '"']).filter(|p| !p.is_empty()) {
         let found = match (&node.value, part.parse::<usize>()) {
             (YamlValue::List(items), Ok(i)) => items.get(i).map(|item| (item.line, item)),
-            _ => find(node, part).or_else(|| find(node, part.strip_suffix("_ms")?)),
+            _ => find_key(node, part).or_else(|| find_key(node, part.strip_suffix("_ms")?)),
         };
         (line, node) = found.unwrap_or((line, node));
     }
@@ -159,11 +160,11 @@ fn line_of(mut node: &YamlNode, field: &str) -> usize {
 }
 
 /// The value of `key` in a tree, with the line of the key.
-fn find<'n>(node: &'n YamlNode, key: &str) -> Option<(usize, &'n YamlNode)> {
+fn find_key<'n>(node: &'n YamlNode, key: &str) -> Option<(usize, &'n YamlNode)> {
     let own = node.entries().iter().find(|(k, _)| k.text == key);
     let mut inner = node.entries().iter().map(|(_, v)| v).chain(node.items());
     own.map(|(k, value)| (k.line, value))
-        .or_else(|| inner.find_map(|inner| find(inner, key)))
+        .or_else(|| inner.find_map(|inner| find_key(inner, key)))
 }
 
 /// The error for problems in the files.
@@ -198,11 +199,12 @@ impl Files {
                 "--workspace is empty; name a workspace, or leave the option out",
             ));
         }
+
         let mut files = Self::default();
         let mut seen = BTreeSet::new();
         for path in paths {
             let mut found = Vec::new();
-            list(path, 0, &mut found)?;
+            collect_yaml_files(path, 0, &mut found)?;
             if found.is_empty() {
                 return Err(usage(format!(
                     "{} has no *.yaml or *.yml file",
@@ -215,16 +217,18 @@ impl Files {
                 }
             }
         }
-        match files.problems.is_empty() {
-            true => Ok(files),
-            false => Err(refusal(&files.problems)),
+        if files.problems.is_empty() {
+            Ok(files)
+        } else {
+            Err(refusal(&files.problems))
         }
     }
 
     fn add_file(&mut self, file: &Path, workspace: &str) -> Result<()> {
-        let bytes = match file == Path::new("-") {
-            true => read_from(std::io::stdin().lock(), LIMITS.bytes),
-            false => evermint_files::read(file, LIMITS.bytes),
+        let bytes = if file == Path::new("-") {
+            read_from(std::io::stdin().lock(), LIMITS.bytes)
+        } else {
+            evermint_files::read(file, LIMITS.bytes)
         };
         let bytes =
             bytes.map_err(|error| usage(format!("cannot read {}: {error}", file.display())))?;
@@ -266,8 +270,9 @@ impl Files {
                 }
             }
         }
+
         let document: Document = self
-            .checked(file, schema::read(&node, None))
+            .record_mistakes(file, schema::read(&node, None))
             .unwrap_or_default();
         if !document.set.is_empty()
             && *self.set.get_or_insert_with(|| document.set.clone()) != document.set
@@ -293,12 +298,18 @@ impl Files {
         }
     }
 
-    fn checked<T>(&mut self, file: &Path, read: Result<T, Vec<schema::Mistake>>) -> Option<T> {
-        let told = |(line, text)| format!("{}: {text}", place(file, line));
-        read.map_err(|mistakes| self.problems.extend(mistakes.into_iter().map(told)))
+    /// Returns the value, or adds the mistakes to the problems and returns `None`.
+    fn record_mistakes<T>(
+        &mut self,
+        file: &Path,
+        read: Result<T, Vec<schema::Mistake>>,
+    ) -> Option<T> {
+        let with_place = |(line, text)| format!("{}: {text}", place(file, line));
+        read.map_err(|mistakes| self.problems.extend(mistakes.into_iter().map(with_place)))
             .ok()
     }
 
+    /// Converts and stores one entry of a top-level list, or records why that is not possible.
     fn add(&mut self, file: &Path, workspace: &str, (list, kind): (&str, Kind), node: YamlNode) {
         let (secrets, dir, list) = (&mut self.secrets, directory(file), Some(list));
         let read = match kind {
@@ -317,9 +328,10 @@ impl Files {
                 schema::read(&node, list).map(|given| request::webhook(given, secrets, dir))
             }
         };
-        let Some(resource) = self.checked(file, read) else {
+        let Some(resource) = self.record_mistakes(file, read) else {
             return;
         };
+
         let text = |key| node.get(key).and_then(YamlNode::text);
         let name = match kind {
             Kind::PlatformProfile | Kind::Profile => text("id").unwrap_or_default(),
@@ -330,12 +342,13 @@ impl Files {
             kind,
             name: name.to_owned(),
         };
+
         let (field, problem) = match (resource, self.objects.get(&name)) {
             (_, Some(first)) => (
                 String::new(),
                 format!("is also declared at {}", first.place("")),
             ),
-            (Err(problem), None) => problem,
+            (Err(error), None) => (error.field.clone(), error.to_string()),
             (Ok(resource), None) => {
                 let declared = Declared {
                     encoded: resource.encode_to_vec(),
@@ -358,7 +371,7 @@ fn directory(file: &Path) -> &Path {
 }
 
 /// Adds a file, or the YAML files below a directory in the order of their names. Hidden ones are left out.
-fn list(path: &Path, depth: usize, found: &mut Vec<PathBuf>) -> Result<()> {
+fn collect_yaml_files(path: &Path, depth: usize, found: &mut Vec<PathBuf>) -> Result<()> {
     if !path.is_dir() {
         let extension = path.extension().unwrap_or_default().to_ascii_lowercase();
         if depth == 0 || extension == "yaml" || extension == "yml" {
@@ -369,15 +382,15 @@ fn list(path: &Path, depth: usize, found: &mut Vec<PathBuf>) -> Result<()> {
     if depth > DEPTH_MAX {
         return Err(usage(format!("{} is nested too deeply", path.display())));
     }
-    let cannot = || format!("cannot read {}", path.display());
-    let entries = std::fs::read_dir(path).with_context(cannot)?;
+    let read_failed = || format!("cannot read {}", path.display());
+    let entries = std::fs::read_dir(path).with_context(read_failed)?;
     let names = entries.map(|entry| Ok(entry?.file_name()));
-    let names: BTreeSet<_> = names.collect::<Result<_>>().with_context(cannot)?;
+    let names: BTreeSet<_> = names.collect::<Result<_>>().with_context(read_failed)?;
     for name in names
         .iter()
         .filter(|name| !name.as_encoded_bytes().starts_with(b"."))
     {
-        list(&path.join(name), depth + 1, found)?;
+        collect_yaml_files(&path.join(name), depth + 1, found)?;
     }
     Ok(())
 }

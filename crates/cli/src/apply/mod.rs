@@ -1,4 +1,11 @@
-//! `evermint apply`, `diff` and `export`: the objects of a cluster as files.
+//! `evermint apply`, `diff` and `export`: manage the objects of a cluster as YAML files.
+//!
+//! A run of `apply` has four steps. It reads the files (`files`), lets the cluster check every object in a dry run
+//! (`send`), applies the changes, and with `--prune` deletes what the files no longer declare (`prune`). `diff` stops
+//! after the dry run.
+//!
+//! The cluster records the *set* of each applied object: a name for the files that manage it. `--prune` deletes only
+//! objects of the same set.
 
 mod conflicts;
 mod connector;
@@ -94,7 +101,7 @@ impl DiffArgs {
             .clone()
             .or_else(|| files.set.clone())
             .filter(|set| !set.is_empty());
-        let set = named.unwrap_or_else(|| set_of_paths(&self.file));
+        let set = named.unwrap_or_else(|| default_set_name(&self.file));
 
         let pruning = match (self.prune, set.is_empty()) {
             (false, _) => Pruning::default(),
@@ -110,7 +117,7 @@ impl DiffArgs {
 
     /// Shows what `apply` would change.
     pub async fn run(self, client: &ClientContext) -> Result<ExitCode> {
-        // The exit code 1 means a difference.
+        // Exit code 1 means that there is a difference, so all errors become usage errors, which exit with 2.
         let report = self
             .compare(client)
             .await
@@ -133,12 +140,16 @@ impl DiffArgs {
 
         let mut changes: Vec<_> = plan
             .iter()
-            .filter_map(|(name, result)| changed(name, result.action(), result))
+            .filter_map(|(name, result)| describe_change(name, result.action(), result))
             .collect();
-        let warnings = warn(&files, &plan, pruning.left_alone);
+        let warnings = print_warnings(&files, &plan, pruning.left_alone);
         let unchanged = plan.len() - changes.len();
         let obsolete = pruning.obsolete;
-        changes.extend(obsolete.keys().map(|name| deleted(name, &obsolete)));
+        changes.extend(
+            obsolete
+                .keys()
+                .map(|name| describe_deletion(name, &obsolete)),
+        );
 
         Ok(Report {
             set,
@@ -175,28 +186,29 @@ impl ApplyArgs {
         if !problems.is_empty() {
             return Err(files::refusal(&problems));
         }
-        let warnings = warn(&files, &plan, pruning.left_alone);
+        let warnings = print_warnings(&files, &plan, pruning.left_alone);
         let obsolete = pruning.obsolete;
         confirm_lost_grants(&plan, &obsolete, ConsentArgs { yes: self.yes }, client)?;
 
+        // An error is returned only after the report, so that the operator sees what was changed before it.
         let mut changes = Vec::new();
         let mut has_failed = false;
         let mut result = sender
             .execute(&plan, |name, result| {
                 has_failed |= !result.problems.is_empty() && !result.pending;
-                changes.extend(applied(name, &plan[name], result, &files));
+                changes.extend(describe_applied(name, &plan[name], result, &files));
             })
             .await;
         if result.is_ok() {
             result = prune::execute(&obsolete, client, |name| {
-                changes.push(deleted(name, &obsolete))
+                changes.push(describe_deletion(name, &obsolete))
             })
             .await;
         }
 
         let unchanged = plan.values().filter(|result| !is_change(result)).count();
         let is_pending = |kind| changes.iter().any(|c| c.pending && c.object.kind == kind);
-        let is_undecided = is_pending(Kind::Provider) && !has_failed;
+        let has_pending_provider = is_pending(Kind::Provider) && !has_failed;
         let awaits_connector = self.wait.is_some() && is_pending(Kind::Connector);
         let has_mints = changes
             .iter()
@@ -209,7 +221,7 @@ impl ApplyArgs {
             unchanged,
         })?;
 
-        if is_undecided {
+        if has_pending_provider {
             note(
                 "apply stopped: a change is pending; run it again when the new material has minted",
             );
@@ -267,7 +279,7 @@ fn confirm_lost_grants(
 }
 
 /// Describes what the cluster did with an object, and saves its secret if it got a new one.
-fn applied(
+fn describe_applied(
     name: &ObjectName,
     planned: &v1::ResourceResult,
     result: v1::ResourceResult,
@@ -278,7 +290,7 @@ fn applied(
     let reported = if reports_plan { planned } else { &result };
     let action = reported.action();
 
-    let mut changed = changed(name, action, reported)?;
+    let mut changed = describe_change(name, action, reported)?;
     changed.pending = result.pending;
     if name.kind.has_secret() && action == Action::Create {
         keep_secret(
@@ -291,7 +303,11 @@ fn applied(
 }
 
 /// Shows the warnings of a plan, and returns them.
-fn warn(files: &Files, plan: &conflicts::Results<'_>, left_alone: Vec<String>) -> Vec<String> {
+fn print_warnings(
+    files: &Files,
+    plan: &conflicts::Results<'_>,
+    left_alone: Vec<String>,
+) -> Vec<String> {
     let all = plan.iter().flat_map(|(name, result)| {
         result
             .warnings
@@ -303,7 +319,12 @@ fn warn(files: &Files, plan: &conflicts::Results<'_>, left_alone: Vec<String>) -
         .collect()
 }
 
-fn changed(name: &ObjectName, action: Action, result: &v1::ResourceResult) -> Option<Changed> {
+/// The report entry for an object that is created or updated; `None` for any other action.
+fn describe_change(
+    name: &ObjectName,
+    action: Action,
+    result: &v1::ResourceResult,
+) -> Option<Changed> {
     let action = match action {
         Action::Create => Change::Create,
         Action::Update => Change::Update,
@@ -315,7 +336,7 @@ fn changed(name: &ObjectName, action: Action, result: &v1::ResourceResult) -> Op
     })
 }
 
-fn deleted(name: &ObjectName, obsolete: &Obsolete) -> Changed {
+fn describe_deletion(name: &ObjectName, obsolete: &Obsolete) -> Changed {
     Changed {
         has_grant: obsolete[name],
         ..Changed::new(name, Change::Delete)
@@ -347,14 +368,15 @@ fn keep_secret(changed: &mut Changed, result: v1::ResourceResult, file: Option<&
     }
 }
 
-/// The absolute paths, or their digest if they are long; empty if one of them is not a file or a directory.
-fn set_of_paths(paths: &[PathBuf]) -> String {
+/// The name of a set that the operator has not named: the absolute paths of its files, or their digest if that is too
+/// long. Empty if a path is not a file or a directory.
+fn default_set_name(paths: &[PathBuf]) -> String {
     let absolute = |path: &PathBuf| {
         // Links are not followed: /dev/stdin is another file in each run, and a link to a release stays the same.
-        let is_lasting = (path.is_file() || path.is_dir())
+        let is_stable = (path.is_file() || path.is_dir())
             && path != Path::new("-")
             && !path.starts_with("/dev");
-        if !is_lasting {
+        if !is_stable {
             return None;
         }
 
@@ -369,8 +391,9 @@ fn set_of_paths(paths: &[PathBuf]) -> String {
         .unwrap_or_default();
     paths.sort();
     let set = paths.join(",");
-    match set.len() <= SET_MAX {
-        true => set,
-        false => hex::encode(evermint_core::cluster_ca::sha256(set.as_bytes())),
+    if set.len() <= SET_MAX {
+        set
+    } else {
+        hex::encode(evermint_core::cluster_ca::sha256(set.as_bytes()))
     }
 }

@@ -13,11 +13,14 @@ use super::files::{Files, Kind, ObjectName, refusal};
 use crate::common::context::ClientContext;
 use crate::common::prompt::ProgressLine;
 
-/// Deletions that are sent together.
-const TOGETHER: usize = 64;
+/// The number of deletions that are in flight at the same time.
+const CONCURRENT_DELETIONS: usize = 64;
 
 /// The objects to delete, each with whether it has a grant.
 pub(super) type Obsolete = BTreeMap<ObjectName, bool>;
+
+/// The objects that the cluster has.
+type Stored = BTreeMap<ObjectName, v1::ExportedResource>;
 
 /// What `--prune` does with the objects of a set that no file declares.
 #[derive(Default)]
@@ -34,14 +37,17 @@ pub(super) async fn plan(files: &Files, set: &str, client: &ClientContext) -> Re
             "the input declares nothing; to prune all objects of the set, write `providers: []`";
         return Err(refusal(&[problem.to_owned()]));
     }
-    let stored = stored(files, client).await?;
-    let elsewhere: BTreeSet<&str> = stored
+
+    // Workspaces in which the set has objects, but which the files of this run do not list, are never pruned.
+    let stored = read_stored_objects(files, client).await?;
+    let other_workspaces: BTreeSet<&str> = stored
         .values()
         .filter(|stored| stored.set == set && !files.workspaces.contains(&stored.workspace))
         .map(|stored| stored.workspace.as_str())
         .filter(|workspace| !workspace.is_empty())
         .collect();
 
+    // A renamed object is still stored under its old name, which must not be deleted.
     let new = files
         .objects
         .iter()
@@ -52,7 +58,7 @@ pub(super) async fn plan(files: &Files, set: &str, client: &ClientContext) -> Re
     let is_obsolete = |name: &ObjectName, stored: &v1::ExportedResource| {
         // The files for another workspace may declare a profile of the platform.
         let is_covered = files.workspaces.contains(&name.workspace)
-            || (name.kind == Kind::PlatformProfile && elsewhere.is_empty());
+            || (name.kind == Kind::PlatformProfile && other_workspaces.is_empty());
         is_covered
             && !renamed.contains(name)
             && stored.set == set
@@ -65,6 +71,20 @@ pub(super) async fn plan(files: &Files, set: &str, client: &ClientContext) -> Re
         .map(|(name, stored)| (name.clone(), stored.has_grant))
         .collect();
 
+    let problems = reasons_to_refuse(files, &stored, &obsolete);
+    if !problems.is_empty() {
+        return Err(refusal(&problems));
+    }
+
+    note_objects_without_set(files, set, &stored, &renamed);
+    Ok(Pruning {
+        left_alone: left_alone_warnings(files, set, &stored, &obsolete, &renamed),
+        obsolete,
+    })
+}
+
+/// Why the obsolete objects must not be deleted; empty if they may.
+fn reasons_to_refuse(files: &Files, stored: &Stored, obsolete: &Obsolete) -> Vec<String> {
     let others = stored
         .iter()
         .filter(|(name, _)| !files.objects.contains_key(*name) && !obsolete.contains_key(*name));
@@ -73,6 +93,8 @@ pub(super) async fn plan(files: &Files, set: &str, client: &ClientContext) -> Re
         .objects
         .iter()
         .map(|(name, declared)| (name, declared.resource()));
+
+    // An empty file is more likely a failed template than a request to delete its objects.
     let blank = files.blank.iter().filter(|_| !obsolete.is_empty());
     let mut problems: Vec<_> = blank
         .map(|file| {
@@ -82,6 +104,7 @@ pub(super) async fn plan(files: &Files, set: &str, client: &ClientContext) -> Re
             )
         })
         .collect();
+
     let connected = obsolete
         .iter()
         .filter(|(name, has_grant)| name.kind == Kind::Connector && **has_grant);
@@ -91,20 +114,22 @@ pub(super) async fn plan(files: &Files, set: &str, client: &ClientContext) -> Re
              --delete-connections`"
         )
     }));
-    for (user, resource) in declared.chain(others) {
-        let kinds = resource
+
+    // No object that stays, declared or not, may use an obsolete one.
+    for (dependent, resource) in declared.chain(others) {
+        let types = resource
             .provider
             .iter()
             .map(|p| &p.r#type)
             .chain(resource.connector.iter().map(|c| &c.r#type));
-        let profiles = kinds.flat_map(|kind| {
-            let of_platform = ObjectName {
+        let profiles = types.flat_map(|kind| {
+            let platform_profile = ObjectName {
                 workspace: String::new(),
-                ..user.sibling(Kind::PlatformProfile, kind)
+                ..dependent.sibling(Kind::PlatformProfile, kind)
             };
-            [user.sibling(Kind::Profile, kind), of_platform]
+            [dependent.sibling(Kind::Profile, kind), platform_profile]
         });
-        for needed in user
+        for needed in dependent
             .sources(&resource)
             .into_iter()
             .chain(profiles)
@@ -112,20 +137,28 @@ pub(super) async fn plan(files: &Files, set: &str, client: &ClientContext) -> Re
         {
             let place = files
                 .objects
-                .get(user)
+                .get(dependent)
                 .map(|declared| declared.place("") + ": ");
             problems.push(format!(
-                "{}{user} uses {needed}, which --prune would delete",
+                "{}{dependent} uses {needed}, which --prune would delete",
                 place.unwrap_or_default()
             ));
         }
     }
-    if !problems.is_empty() {
-        return Err(refusal(&problems));
-    }
 
+    problems
+}
+
+/// One warning per workspace with objects of the set that this run neither declares nor deletes.
+fn left_alone_warnings(
+    files: &Files,
+    set: &str,
+    stored: &Stored,
+    obsolete: &Obsolete,
+    renamed: &BTreeSet<ObjectName>,
+) -> Vec<String> {
     let mut kept: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-    for (name, object) in &stored {
+    for (name, object) in stored {
         let is_handled = files.objects.contains_key(name)
             || obsolete.contains_key(name)
             || renamed.contains(name);
@@ -148,6 +181,16 @@ pub(super) async fn plan(files: &Files, set: &str, client: &ClientContext) -> Re
         )
     });
 
+    left_alone.collect()
+}
+
+/// Explains why nothing is pruned if the set is still empty, and the workspaces have objects that belong to no set.
+fn note_objects_without_set(
+    files: &Files,
+    set: &str,
+    stored: &Stored,
+    renamed: &BTreeSet<ObjectName>,
+) {
     let unowned = stored
         .iter()
         .filter(|(name, object)| {
@@ -162,18 +205,11 @@ pub(super) async fn plan(files: &Files, set: &str, client: &ClientContext) -> Re
             "note: --prune skips the objects that belong to no set ({unowned}); `apply --adopt` adds declared objects to this set"
         ));
     }
-
-    Ok(Pruning {
-        obsolete,
-        left_alone: left_alone.collect(),
-    })
 }
 
-/// The objects of all workspaces if the caller may read them, since each workspace can use a profile of the platform.
-async fn stored(
-    files: &Files,
-    client: &ClientContext,
-) -> Result<BTreeMap<ObjectName, v1::ExportedResource>> {
+/// Reads the objects of all workspaces if the caller may, because any workspace can use a profile of the platform.
+/// Otherwise it reads only the workspaces that the files list.
+async fn read_stored_objects(files: &Files, client: &ClientContext) -> Result<Stored> {
     let all = v1::ExportResourcesRequest {
         all_workspaces: true,
         page_size: 1,
@@ -208,7 +244,7 @@ async fn stored(
     Ok(named.collect())
 }
 
-/// Deletes the objects, each before those that it uses.
+/// Deletes the objects, each before those that it uses. Calls `done` for every object that was deleted.
 pub(super) async fn execute<'o>(
     obsolete: &'o Obsolete,
     client: &ClientContext,
@@ -219,11 +255,13 @@ pub(super) async fn execute<'o>(
     let (mut line, mut count) = (ProgressLine::default(), 0);
     for batch in names
         .chunk_by(|a, b| a.kind == b.kind)
-        .flat_map(|kind| kind.chunks(TOGETHER))
+        .flat_map(|kind| kind.chunks(CONCURRENT_DELETIONS))
     {
         line.bar("deleting", count, names.len());
         let results =
             futures::future::join_all(batch.iter().map(|name| delete(name, client))).await;
+
+        // Report all deletions of the batch that succeeded before returning the first error.
         for (name, _) in batch
             .iter()
             .zip(&results)

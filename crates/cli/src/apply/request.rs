@@ -1,4 +1,5 @@
-//! Converts the objects of a file to messages of the API.
+//! Converts the declared objects of a file to messages of the API. In all functions, `given` is the declaration, and
+//! `dir` is the directory of its file, against which paths are resolved.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -17,26 +18,45 @@ use crate::refresh::replay_policy;
 
 pub(super) const DEFAULT_ROUTE: &str = "inference.local";
 
-/// A message, or a field with its problem.
-pub(super) type Converted<T> = Result<T, (String, String)>;
+/// The result of converting a declared object, or one of its fields.
+pub(super) type Converted<T> = Result<T, ConversionError>;
+
+/// A field of a declared object that cannot be converted.
+#[derive(Debug, thiserror::Error)]
+#[error("{message}")]
+pub(super) struct ConversionError {
+    /// The field whose line is reported; empty for the object as a whole.
+    pub(super) field: String,
+    message: String,
+}
+
+impl ConversionError {
+    pub(super) fn new(field: &str, message: impl Into<String>) -> Self {
+        Self {
+            field: field.to_owned(),
+            message: message.into(),
+        }
+    }
+}
 
 /// Parses a field unless it is empty.
-fn parsed<T>(
+fn parse_optional<T>(
     field: &str,
     text: &str,
     parse: impl Fn(&str) -> anyhow::Result<T>,
 ) -> Converted<Option<T>> {
     let parsed = (!text.is_empty()).then(|| parse(text)).transpose();
-    parsed.map_err(|error| (field.to_owned(), format!("{field}: {error:#}")))
+    parsed.map_err(|error| ConversionError::new(field, format!("{field}: {error:#}")))
 }
 
+/// Parses a duration such as `90s` into milliseconds; `None` if the field is empty.
 pub(super) fn millis(field: &str, text: &str) -> Converted<Option<u64>> {
-    parsed(field, text, |text| Ok(text.parse::<Time>()?.as_millis()))
+    parse_optional(field, text, |text| Ok(text.parse::<Time>()?.as_millis()))
 }
 
-/// A relative time would differ in each run.
-fn date(field: &str, text: &str) -> Converted<Option<u64>> {
-    parsed(field, text, |text| {
+/// Parses an absolute time into Unix milliseconds. Relative times are refused, because they would differ in each run.
+fn parse_date(field: &str, text: &str) -> Converted<Option<u64>> {
+    parse_optional(field, text, |text| {
         let at = text
             .parse::<Timestamp>()
             .ok()
@@ -69,30 +89,35 @@ pub(super) fn provider(
         let read = references.into_iter().map(|(key, reference)| {
             let value = secrets.read(&key, &reference, dir);
             let credential = v1::StaticCredential {
-                value: value.map_err(|error| (key.clone(), format!("{error:#}")))?,
-                expires_at_ms: date(&format!("{key}.expires_at"), &reference.expires_at)?,
+                value: value.map_err(|error| ConversionError::new(&key, format!("{error:#}")))?,
+                expires_at_ms: parse_date(&format!("{key}.expires_at"), &reference.expires_at)?,
             };
             Ok((key, credential))
         });
         read.collect()
     };
+
     let credentials = read(given.credentials)?;
-    let mut several = match given.refresh {
+    let mut declared_refreshes = match given.refresh {
         None => Vec::new(),
         Some(Refreshes::One(one)) => vec![*one],
-        Some(Refreshes::Several(several)) => several,
+        Some(Refreshes::Several(declared_refreshes)) => declared_refreshes,
     };
+
+    // `identity` is a shorthand for the material of that name in the first refresh.
     if !given.identity.is_empty() {
-        several.resize_with(several.len().max(1), Refresh::default);
-        several[0]
+        declared_refreshes.resize_with(declared_refreshes.len().max(1), Refresh::default);
+        declared_refreshes[0]
             .material
             .insert("identity".to_owned(), given.identity);
     }
+
     let mut refreshes = Vec::new();
-    for mut given in several {
+    for mut given in declared_refreshes {
         let secrets = read(std::mem::take(&mut given.secret_material))?;
         refreshes.push(refresh(given, secrets)?);
     }
+
     let provider = Some(v1::DeclaredProvider {
         name: given.name,
         r#type: given.r#type,
@@ -121,7 +146,7 @@ pub(super) fn webhook(
     };
     let webhook = Some(v1::CreateWebhookRequest {
         name: given.name,
-        url: url.map_err(|error| ("url".to_owned(), format!("{error:#}")))?,
+        url: url.map_err(|error| ConversionError::new("url", format!("{error:#}")))?,
         events: given.events,
         ..Default::default()
     });
@@ -143,7 +168,7 @@ fn refresh(
         scopes: given.scopes,
         material: given.material,
         outputs: given.outputs,
-        replay: parsed("replay_policy", &given.replay_policy, replay_policy)?,
+        replay: parse_optional("replay_policy", &given.replay_policy, replay_policy)?,
         refresh_before_ms: millis("refresh_before", &given.refresh_before)?,
         not_before_ms: millis("not_before", &given.not_before)?,
         max_lifetime_ms: millis("max_lifetime", &given.max_lifetime)?,
@@ -151,7 +176,7 @@ fn refresh(
         ..Default::default()
     };
     for (name, at) in given.material_expires_at {
-        let at = date(&format!("material_expires_at.{name}"), &at)?;
+        let at = parse_date(&format!("material_expires_at.{name}"), &at)?;
         request
             .material_expires_at_ms
             .extend(at.map(|at| (name, at)));
@@ -228,10 +253,11 @@ pub(super) fn sandbox(given: Sandbox) -> v1::Resource {
 
 pub(super) fn client(given: Client) -> Converted<v1::Resource> {
     let (keys, audience, name) = (given.public_keys, given.audience, given.certificate_name);
-    let wrong = |field: &str, problem: &str| Err((field.to_owned(), problem.to_owned()));
+    let wrong = |field: &str, problem: &str| Err(ConversionError::new(field, problem));
     if !audience.is_empty() && keys.is_empty() {
         return wrong("audience", "audience needs public_keys");
     }
+
     let logins = [
         given.identity.map(identity).map(Login::Identity),
         (!keys.is_empty()).then_some(Login::PublicKey(v1::PublicKeyLogin { keys, audience })),
@@ -245,6 +271,7 @@ pub(super) fn client(given: Client) -> Converted<v1::Resource> {
             "takes only one of identity, public_keys, certificate_name and secret_file",
         );
     }
+
     let client = Some(v1::CreateClientRequest {
         min_lifetime_ms: millis("min_lifetime", &given.min_lifetime)?.unwrap_or(0),
         name: given.name,
@@ -254,8 +281,9 @@ pub(super) fn client(given: Client) -> Converted<v1::Resource> {
         networks: given.networks,
         connector: given.connector,
         expires_at_ms: match given.expires_at.as_str() {
+            // In the API, 0 removes the expiry, so a real date has to be at least 1.
             "never" => Some(0),
-            end => date("expires_at", end)?.map(|end| end.max(1)),
+            end => parse_date("expires_at", end)?.map(|end| end.max(1)),
         },
         narrowings: given
             .narrow

@@ -19,7 +19,8 @@ const ENDPOINT_RESTRICTIONS: [&str; 4] = ["access", "rules", "deny_rules", "path
 /// A mistake with its line. It never repeats a value, which may be a misplaced secret.
 pub(super) type Mistake = (usize, String);
 
-/// Converts a document, or with the name of a `list` one of its entries. Profiles become texts, which the cluster reads.
+/// Converts a whole document, or one entry of the top-level list named `list`. Profiles stay YAML text, because the
+/// cluster validates them.
 pub(super) fn read<T: DeserializeOwned>(
     node: &YamlNode,
     list: Option<&str>,
@@ -40,32 +41,38 @@ pub(super) fn read<T: DeserializeOwned>(
     Ok(serde_json::from_value(value).expect("the schema describes the format"))
 }
 
-fn resolved(schema: &Value) -> &Value {
+/// Follows the `$ref` of a schema, if it has one.
+fn resolve_ref(schema: &Value) -> &Value {
     let target = schema["$ref"]
         .as_str()
         .and_then(|r| SCHEMA.pointer(&r[1..]));
     target.unwrap_or(schema)
 }
 
-fn fits(node: &YamlNode, schema: &Value) -> bool {
-    match (&node.value, resolved(schema)["type"].as_str()) {
+/// Whether the node is a mapping, a list or a scalar, as the schema requires.
+fn has_shape_of(node: &YamlNode, schema: &Value) -> bool {
+    match (&node.value, resolve_ref(schema)["type"].as_str()) {
         (YamlValue::Map(_), kind) => kind == Some("object"),
         (YamlValue::List(_), kind) => kind == Some("array"),
         (YamlValue::Scalar { .. }, kind) => !matches!(kind, Some("object" | "array")),
     }
 }
 
+/// Converts a node to JSON, and collects all mistakes instead of stopping at the first. `name` is what messages call
+/// the node.
 fn convert(node: &YamlNode, schema: &Value, name: &str, mistakes: &mut Vec<Mistake>) -> Value {
-    let mut schema = resolved(schema);
+    let mut schema = resolve_ref(schema);
     if let Some(choices) = schema["anyOf"].as_array() {
-        let fitting = choices.iter().find(|choice| fits(node, choice));
-        schema = resolved(fitting.unwrap_or(&choices[0]));
+        let fitting = choices.iter().find(|choice| has_shape_of(node, choice));
+        schema = resolve_ref(fitting.unwrap_or(&choices[0]));
     }
+
     let mut wrong = |expected: &str| {
         mistakes.push((node.line, format!("{name} must be {expected}")));
         Value::Null
     };
     match (&node.value, schema["type"].as_str()) {
+        // Only the schema of a profile lacks `additionalProperties`.
         (YamlValue::Map(_), Some("object")) if schema.get("additionalProperties").is_none() => {
             for endpoint in node.get("endpoints").map_or(&[][..], YamlNode::items) {
                 let restrictions = endpoint
@@ -74,11 +81,11 @@ fn convert(node: &YamlNode, schema: &Value, name: &str, mistakes: &mut Vec<Mista
                     .filter(|(key, _)| ENDPOINT_RESTRICTIONS.contains(&key.text.as_str()));
                 let blank =
                     restrictions.filter(|(_, value)| value.is_null() || value.text() == Some(""));
-                mistakes.extend(blank.map(|(key, _)| is_blank(key)));
+                mistakes.extend(blank.map(|(key, _)| blank_restriction(key)));
             }
             flow(node).into()
         }
-        (YamlValue::Map(_), Some("object")) => object(node, schema, name, mistakes),
+        (YamlValue::Map(_), Some("object")) => convert_object(node, schema, name, mistakes),
         (YamlValue::List(items), Some("array")) => {
             let name = format!("each entry of {name}");
             let convert = |item| convert(item, &schema["items"], &name, mistakes);
@@ -107,37 +114,43 @@ fn convert(node: &YamlNode, schema: &Value, name: &str, mistakes: &mut Vec<Mista
     }
 }
 
-fn object(node: &YamlNode, schema: &Value, name: &str, mistakes: &mut Vec<Mistake>) -> Value {
+fn convert_object(
+    node: &YamlNode,
+    schema: &Value,
+    name: &str,
+    mistakes: &mut Vec<Mistake>,
+) -> Value {
     let mut object = Map::new();
     let known = schema["properties"].as_object();
     for (key, value) in node.entries() {
-        let inner = match known {
+        let field_schema = match known {
             _ if schema.get("patternProperties").is_some() && key.text.starts_with("x-") => {
                 continue;
             }
             Some(known) if known.contains_key(&key.text) => &known[&key.text],
             Some(known) => {
                 let names: Vec<&str> = known.keys().map(String::as_str).collect();
-                let told = format!(
+                let message = format!(
                     "{name} has an unknown field; there are {}",
                     names.join(", ")
                 );
-                mistakes.push((key.line, told));
+                mistakes.push((key.line, message));
                 continue;
             }
             None => &schema["additionalProperties"],
         };
-        if is_empty_restriction(value, resolved(inner)) {
-            mistakes.push(is_blank(key));
+        if is_empty_restriction(value, resolve_ref(field_schema)) {
+            mistakes.push(blank_restriction(key));
             continue;
         }
         // `routes:` without entries says nothing.
         if known.is_some() && value.is_null() {
             continue;
         }
-        let value = convert(value, inner, &key.text, mistakes);
+        let value = convert(value, field_schema, &key.text, mistakes);
         object.insert(key.text.clone(), value);
     }
+
     let required = schema["required"].as_array().into_iter().flatten();
     for missing in required
         .filter_map(Value::as_str)
@@ -148,7 +161,7 @@ fn object(node: &YamlNode, schema: &Value, name: &str, mistakes: &mut Vec<Mistak
     object.into()
 }
 
-fn is_blank(key: &YamlKey) -> Mistake {
+fn blank_restriction(key: &YamlKey) -> Mistake {
     (
         key.line,
         format!(
@@ -158,8 +171,10 @@ fn is_blank(key: &YamlKey) -> Mistake {
     )
 }
 
-/// A template with a missing value must not give a sandbox the whole token. The schema has a minimum size for such fields.
-/// With a minimum of 0, `[]` is refused only if it lifts a stored restriction.
+/// Whether a field that restricts access is present but empty.
+///
+/// A template with a missing value must not give a sandbox the unrestricted token. The schema marks such fields with a
+/// minimum size. With a minimum of 0, `[]` passes here, and is refused later only if it lifts a stored restriction.
 fn is_empty_restriction(node: &YamlNode, schema: &Value) -> bool {
     let is_empty = match &node.value {
         YamlValue::Scalar { text, .. } => node.is_null() || text.trim().is_empty(),

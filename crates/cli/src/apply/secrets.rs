@@ -1,4 +1,4 @@
-//! Reads the secrets to which files refer.
+//! Resolves the secret references in the files of `apply`: `{file: …}`, `{env: …}` and `{command: […]}`.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -9,14 +9,16 @@ use anyhow::{Context, Result, bail};
 use super::format::SecretRef;
 use crate::common::value::KeyValue;
 
-/// Runs each command once, also if many providers name it.
+/// Reads secrets, and runs each command only once, even if many providers refer to it.
 #[derive(Default)]
 pub(super) struct Secrets {
+    /// The output of each command, by its working directory and its arguments.
     printed: BTreeMap<(PathBuf, Vec<String>), String>,
 }
 
 impl Secrets {
-    /// The secret `key` of a file in `dir`; empty for an optional one that does not exist.
+    /// Reads the secret `key`, which is declared in a file in `dir`. Returns an empty text for an optional secret that
+    /// does not exist.
     pub(super) fn read(&mut self, key: &str, secret: &SecretRef, dir: &Path) -> Result<String> {
         let source = match (&*secret.file, &*secret.env, &*secret.command) {
             (file, "", []) if !file.is_empty() => {
@@ -35,7 +37,7 @@ impl Secrets {
             ("", "", [program, arguments @ ..]) => {
                 let command = (dir.to_owned(), secret.command.clone());
                 if !self.printed.contains_key(&command) {
-                    let printed = run(key, program, arguments, dir)?;
+                    let printed = run_command(key, program, arguments, dir)?;
                     self.printed.insert(command.clone(), printed);
                 }
                 return Ok(self.printed[&command].clone());
@@ -46,7 +48,7 @@ impl Secrets {
     }
 }
 
-/// A path of a file in `dir`.
+/// Resolves a path relative to `dir`, and expands a leading `~/`.
 pub(super) fn resolve(dir: &Path, path: &str) -> PathBuf {
     match (path.strip_prefix("~/"), std::env::home_dir()) {
         (Some(rest), Some(home)) => home.join(rest),
@@ -54,11 +56,14 @@ pub(super) fn resolve(dir: &Path, path: &str) -> PathBuf {
     }
 }
 
-fn run(key: &str, program: &str, arguments: &[String], dir: &Path) -> Result<String> {
-    let path = match program.contains('/') {
-        true => resolve(&std::path::absolute(dir)?, program),
-        false => program.into(),
+/// Runs a program in `dir`, and returns the secret that it prints.
+fn run_command(key: &str, program: &str, arguments: &[String], dir: &Path) -> Result<String> {
+    let path = if program.contains('/') {
+        resolve(&std::path::absolute(dir)?, program)
+    } else {
+        program.into()
     };
+
     let mut command = Command::new(path);
     let command = command
         .args(arguments)
@@ -67,6 +72,7 @@ fn run(key: &str, program: &str, arguments: &[String], dir: &Path) -> Result<Str
     let mut child = command
         .spawn()
         .with_context(|| format!("{key}: cannot run {program}"))?;
+
     let output = child.stdout.take().expect("it is piped");
     let printed = KeyValue::printed(key, program, output);
     let status = child.wait()?;

@@ -1,4 +1,4 @@
-//! Sends the objects to the cluster in batches: first to learn what would change, then to change it.
+//! Sends the objects to the cluster in batches: first as a dry run, to learn what would change, and then to change it.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -13,14 +13,15 @@ use crate::common::context::ClientContext;
 use crate::common::prompt::ProgressLine;
 use crate::common::release::require_current_replica;
 
-/// Objects of one call, with those that they need.
+/// The most objects in one call, including the dependencies that a dry run repeats.
 const BATCH_MAX: usize = 250;
 /// Bytes of one call, well below the limit of the API.
-const BATCH_BYTES: usize = 1 << 20;
+const BATCH_BYTES_MAX: usize = 1 << 20;
 /// How long objects are sent again while the cluster has no leader.
-const RETRY_FOR: Duration = Duration::from_secs(30);
-const RETRY_EVERY: Duration = Duration::from_millis(500);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
+/// Sends the objects of one run of `apply` or `diff`.
 pub(super) struct Sender<'f> {
     pub(super) files: &'f Files,
     pub(super) set: &'f str,
@@ -47,7 +48,7 @@ fn needs_current_replica(resource: &v1::Resource) -> bool {
 }
 
 impl<'f> Sender<'f> {
-    /// What a run would do with each object. Fails with all problems that it would meet.
+    /// Finds out in a dry run what would happen to each object. Fails with all problems that a real run would meet.
     pub(super) async fn plan(&self) -> Result<Results<'f>> {
         if self
             .files
@@ -68,11 +69,12 @@ impl<'f> Sender<'f> {
         let mut room = Room::new();
         while let Some(first) = pending.last().copied() {
             line.bar("comparing", results.len(), self.files.objects.len());
-            // A dry run leaves nothing, so each call repeats the changes that its objects depend on.
+
+            // A dry run stores nothing, so each call has to repeat the changed objects that its own objects depend on.
             let mut batch = self.changed_profiles(first, &results);
             let mut bytes = 0;
             while let Some(name) = pending.pop_if(|name| {
-                is_with(first, name) && batch.len() < BATCH_MAX && bytes < BATCH_BYTES
+                can_share_call(first, name) && batch.len() < BATCH_MAX && bytes < BATCH_BYTES_MAX
             }) {
                 for needed in self.changed_providers(name, &results).chain([name]) {
                     if batch.insert(needed) {
@@ -80,7 +82,8 @@ impl<'f> Sender<'f> {
                     }
                 }
             }
-            // More profiles than a batch holds must not stop the run.
+
+            // Always include `first`, so that the loop advances even if the profiles alone fill a batch.
             batch.extend(pending.pop_if(|name| *name == first));
             for (name, result) in self
                 .send(batch.into_iter().collect(), Some(&mut room))
@@ -89,6 +92,7 @@ impl<'f> Sender<'f> {
                 results.entry(name).or_insert(result);
             }
         }
+
         let mut problems = self.problems(&results);
         problems.extend(conflicts::shared_grants(self.files, &results));
         problems.extend(conflicts::shared_names(self.files, &results));
@@ -100,10 +104,15 @@ impl<'f> Sender<'f> {
         }
     }
 
-    fn changed_profiles(&self, of: &ObjectName, results: &Results<'f>) -> BTreeSet<&'f ObjectName> {
+    /// The new or changed profiles that `object` may use.
+    fn changed_profiles(
+        &self,
+        object: &ObjectName,
+        results: &Results<'f>,
+    ) -> BTreeSet<&'f ObjectName> {
         let is_needed = |name: &ObjectName| {
             name.kind == Kind::PlatformProfile
-                || (name.kind == Kind::Profile && name.workspace == of.workspace)
+                || (name.kind == Kind::Profile && name.workspace == object.workspace)
         };
         let changed = results
             .iter()
@@ -111,13 +120,14 @@ impl<'f> Sender<'f> {
         changed.map(|(name, _)| *name).collect()
     }
 
+    /// The new or changed providers and connectors that `object` refers to.
     fn changed_providers<'r>(
         &self,
-        of: &'f ObjectName,
+        object: &'f ObjectName,
         results: &'r Results<'f>,
     ) -> impl Iterator<Item = &'f ObjectName> + use<'f, 'r> {
-        let sources =
-            (of.kind > Kind::Connector).then(|| of.sources(&self.files.objects[of].resource()));
+        let sources = (object.kind > Kind::Connector)
+            .then(|| object.sources(&self.files.objects[object].resource()));
         sources.into_iter().flatten().filter_map(move |name| {
             let (name, result) = results.get_key_value(&name)?;
             is_change(result).then_some(*name)
@@ -139,16 +149,18 @@ impl<'f> Sender<'f> {
         let (total, mut line) = (pending.len(), ProgressLine::default());
         while let Some(first) = pending.last().copied() {
             line.bar("applying", total - pending.len(), total);
-            // A lost answer loses the secrets of the new clients in it.
+
+            // A generated secret is returned only once. Sending such objects one by one limits what a lost response can
+            // lose.
             let room = if first.kind.has_secret() {
                 1
             } else {
                 BATCH_MAX
             };
             let (mut batch, mut bytes) = (Vec::new(), 0);
-            while let Some(name) = pending
-                .pop_if(|name| is_with(first, name) && batch.len() < room && bytes < BATCH_BYTES)
-            {
+            while let Some(name) = pending.pop_if(|name| {
+                can_share_call(first, name) && batch.len() < room && bytes < BATCH_BYTES_MAX
+            }) {
                 bytes += self.files.objects[name].encoded.len();
                 batch.push(name);
             }
@@ -171,15 +183,17 @@ impl<'f> Sender<'f> {
         let problems = results
             .iter()
             .flat_map(|(name, result)| result.problems.iter().map(move |p| (*name, p)));
-        let told = problems.map(|(name, problem)| {
+        let messages = problems.map(|(name, problem)| {
             let place = self.files.objects[name].place(&problem.field);
             let problem = format!("{} {}", problem.field, problem.message);
             format!("{place}: {name}: {}", problem.trim_start())
         });
-        told.collect()
+        messages.collect()
     }
 
-    /// With `dry_run`, nothing changes, and it gets the room of the workspace.
+    /// Sends one batch, and resends to the next gateway those objects that the cluster asks to retry.
+    ///
+    /// With `dry_run`, nothing is changed, and the remaining quota of the workspace is stored in it.
     async fn send(
         &self,
         mut batch: Vec<&'f ObjectName>,
@@ -190,7 +204,7 @@ impl<'f> Sender<'f> {
             .map(|name| name.workspace.as_str())
             .find(|w| !w.is_empty());
         let workspace = workspace.unwrap_or(&self.client.workspace).to_owned();
-        let (mut results, until) = (Results::new(), Instant::now() + RETRY_FOR);
+        let (mut results, deadline) = (Results::new(), Instant::now() + RETRY_TIMEOUT);
         loop {
             let request = v1::ApplyResourcesRequest {
                 workspace: workspace.clone(),
@@ -219,16 +233,16 @@ impl<'f> Sender<'f> {
                     .get(name)
                     .is_none_or(|r| r.action() == Action::Retry && !r.pending)
             });
-            if batch.is_empty() || Instant::now() > until {
+            if batch.is_empty() || Instant::now() > deadline {
                 return Ok(results);
             }
-            self.client.gateways.turn();
-            tokio::time::sleep(RETRY_EVERY).await;
+            self.client.gateways.advance();
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
 }
 
 /// Whether two objects can share a call: neither depends on the other.
-fn is_with(first: &ObjectName, other: &ObjectName) -> bool {
+fn can_share_call(first: &ObjectName, other: &ObjectName) -> bool {
     (&first.workspace, first.kind) == (&other.workspace, other.kind)
 }

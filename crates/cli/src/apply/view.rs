@@ -1,4 +1,4 @@
-//! The answer of `apply` and `diff`.
+//! The report of `apply` and `diff`: one entry per changed object, and a summary line.
 
 use std::path::PathBuf;
 
@@ -25,9 +25,9 @@ pub(super) struct Changed {
     pub(super) object: ObjectName,
     pub(super) action: Change,
     pub(super) fields: Vec<v1::ResourceChange>,
-    /// It is a provider whose grant is deleted.
+    /// Whether deleting the object also deletes a grant.
     pub(super) has_grant: bool,
-    /// The change applies when its new material has minted.
+    /// Whether the change takes effect only after its new material has minted a token.
     pub(super) pending: bool,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(super) client_id: String,
@@ -71,14 +71,18 @@ impl Render for Report {
                 Change::Update => ('~', Tone::Warn),
                 Change::Delete => ('-', Tone::Bad),
             };
-            let grant = if changed.has_grant {
+            let remark = if changed.has_grant {
                 ", with its grant"
             } else if changed.pending {
                 " (pending until its new material has minted)"
             } else {
                 ""
             };
-            page.line(Cell::new(format!("{sign} {}{grant}", changed.object), tone));
+            page.line(Cell::new(
+                format!("{sign} {}{remark}", changed.object),
+                tone,
+            ));
+
             for v1::ResourceChange {
                 field,
                 from,
@@ -94,6 +98,7 @@ impl Render for Report {
                     page.line(line);
                 }
             }
+
             let secret = if changed.object.kind == Kind::Client {
                 "client_secret"
             } else {
@@ -110,30 +115,32 @@ impl Render for Report {
                 page.line(format!("    {secret}: in {}", path.display()));
             }
         }
+
         let count = |action| {
             self.changes
                 .iter()
                 .filter(|c| c.action == action && !c.pending)
                 .count()
         };
-        let (new, other, gone) = (
+        let (new, updated, deleted) = (
             count(Change::Create),
             count(Change::Update),
             count(Change::Delete),
         );
-        let same = self.unchanged;
+        let unchanged = self.unchanged;
         let pending = match self.changes.iter().filter(|change| change.pending).count() {
             0 => String::new(),
             count => format!(", {count} pending"),
         };
+
         match self.applied {
             true => page.line(format!(
-                "{new} created, {other} updated, {gone} deleted, {same} unchanged{pending}"
+                "{new} created, {updated} updated, {deleted} deleted, {unchanged} unchanged{pending}"
             )),
             // As with diff(1), no difference is no output.
             false if self.changes.is_empty() => {}
             false => page.line(format!(
-                "{new} to create, {other} to update, {gone} to delete, {same} unchanged"
+                "{new} to create, {updated} to update, {deleted} to delete, {unchanged} unchanged"
             )),
         }
     }

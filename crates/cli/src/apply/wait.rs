@@ -18,36 +18,40 @@ use crate::refresh::mint_outcome::has_cause;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
-/// Covers unchanged providers too, so that a second run does not pass where the first one failed.
+/// Waits until each declared credential has a token or was refused, at most for `bound`, and returns the exit code.
+///
+/// Unchanged providers count too, so that a second run does not pass where the first one failed.
 pub(super) async fn for_mints(
     files: &Files,
     bound: Time,
     client: &ClientContext,
 ) -> Result<ExitCode> {
-    let until = Instant::now() + bound.get();
+    let deadline = Instant::now() + bound.get();
     loop {
-        let open = without_token(files, client).await?;
+        let waiting = credentials_without_token(files, client).await?;
         let is_refused = |status: &v1::RefreshStatus| {
             matches!(
                 status.verdict(),
                 Verdict::Misconfigured | Verdict::NeedsReauthorization
             )
         };
-        if Instant::now() < until && !open.iter().all(|(_, status)| is_refused(status)) {
+        if Instant::now() < deadline && !waiting.iter().all(|(_, status)| is_refused(status)) {
             tokio::time::sleep(POLL_INTERVAL).await;
             continue;
         }
-        for (name, status) in &open {
+
+        for (name, status) in &waiting {
             let (place, key) = (files.objects[name].place(""), &status.credential_key);
             note(&format!(
                 "error: {place}: {name}: {key} does not mint: {}",
                 text_or(&status.cause, "no outcome in time")
             ));
         }
-        let has_failed = open
+
+        let has_failed = waiting
             .iter()
             .any(|(_, status)| is_refused(status) || status.failures > 0);
-        return Ok(if has_failed || open.is_empty() {
+        return Ok(if has_failed || waiting.is_empty() {
             success_if(!has_failed)
         } else {
             ExitCode::from(NO_OUTCOME)
@@ -55,12 +59,13 @@ pub(super) async fn for_mints(
     }
 }
 
-/// The credentials whose last mint has failed or not ended. Nobody can mint those that wait for a login or a push.
-async fn without_token(
+/// The declared credentials whose last mint has failed or is not finished. Those that wait for a login or for a pushed
+/// token are left out, because the cluster cannot mint them.
+async fn credentials_without_token(
     files: &Files,
     client: &ClientContext,
 ) -> Result<Vec<(ObjectName, v1::RefreshStatus)>> {
-    let mut open = Vec::new();
+    let mut waiting = Vec::new();
     for workspace in files.workspaces.iter().filter(|name| !name.is_empty()) {
         let request = |page_token| v1::ListRefreshesRequest {
             workspace: workspace.clone(),
@@ -83,9 +88,9 @@ async fn without_token(
                 || has_cause(&status, FailureKind::NoLogin)
                 || status.strategy == "external";
             if !is_done && files.objects.contains_key(&name) {
-                open.push((name, status));
+                waiting.push((name, status));
             }
         }
     }
-    Ok(open)
+    Ok(waiting)
 }

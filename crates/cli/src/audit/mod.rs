@@ -1,4 +1,7 @@
-//! `evermint audit`
+//! `evermint audit`: lists, exports and verifies the audit trail.
+//!
+//! The trail consists of two hash chains, one of security records and one of routine records. Each record includes the
+//! digest of its predecessor, so verification detects a changed, removed or inserted record.
 
 pub mod view;
 
@@ -113,7 +116,7 @@ impl AuditArgs {
             Some(AuditCommand::Verify { files }) => {
                 let mut chains = Chains::default();
                 for file in &files {
-                    read(file, &mut chains).with_context(|| file.display().to_string())?;
+                    verify_file(file, &mut chains).with_context(|| file.display().to_string())?;
                 }
                 client.output.show(&chains)
             }
@@ -149,6 +152,7 @@ impl AuditListArgs {
             };
             return client.out.say(hint);
         }
+
         let mut records = answer.records;
         request.newest = false;
         loop {
@@ -162,8 +166,8 @@ impl AuditListArgs {
     }
 }
 
-/// Reads every record after number `after`, page by page. Returns the end of the chain.
-async fn all(
+/// Passes each record after number `after` to `take`. Returns the last page, which says where the chains end.
+async fn for_each_record(
     client: &ClientContext,
     after: u64,
     mut take: impl FnMut(ExportedRecord) -> Result<()>,
@@ -187,7 +191,12 @@ async fn all(
 
 async fn verify(client: &ClientContext) -> Result<()> {
     let mut chains = Chains::default();
-    let end = all(client, 0, |line| chains.add(&line).map_err(broken)).await?;
+    let end = for_each_record(client, 0, |line| {
+        chains
+            .add(&line)
+            .map_err(|problem| tampering_error(problem.to_string()))
+    })
+    .await?;
     check_end(&chains.security, end.head, end.anchor)?;
     check_end(&chains.routine, end.routine_head, end.routine_anchor)?;
     client.out.show(&chains)
@@ -205,11 +214,11 @@ fn check_end(
         // Another replica, which is behind or ahead, may have answered the last page.
         _ => chain.last < head.number || chain.head == hex::encode(&head.digest),
     };
-    let problem = || broken(format!("the trail does not end at record {}", head.number));
+    let problem = || tampering_error(format!("the trail does not end at record {}", head.number));
     is_whole.then_some(()).ok_or_else(problem)
 }
 
-fn broken(problem: String) -> anyhow::Error {
+fn tampering_error(problem: String) -> anyhow::Error {
     advised(
         format!("the audit trail is not as it was written: {problem}"),
         "to find the original records, compare with an earlier export or with another \
@@ -221,22 +230,22 @@ async fn export(path: Option<PathBuf>, after: u64, client: &ClientContext) -> Re
     let Some(path) = &path else {
         let write =
             |line: ExportedRecord| stdio::write(&format!("{}\n", serde_json::to_string(&line)?));
-        return all(client, after, write).await.map(drop);
+        return for_each_record(client, after, write).await.map(drop);
     };
-    let cannot = || format!("cannot write {}", path.display());
-    let mut file = BufWriter::new(File::create_new(path).with_context(cannot)?);
+    let write_failed = || format!("cannot write {}", path.display());
+    let mut file = BufWriter::new(File::create_new(path).with_context(write_failed)?);
     let write = |line: ExportedRecord| {
         serde_json::to_writer(&mut file, &line)?;
-        file.write_all(b"\n").with_context(cannot)
+        file.write_all(b"\n").with_context(write_failed)
     };
-    all(client, after, write).await?;
+    for_each_record(client, after, write).await?;
     let file = file
         .into_inner()
-        .map_err(|e| anyhow!("{}: {e}", cannot()))?;
-    file.sync_all().with_context(cannot)
+        .map_err(|e| anyhow!("{}: {e}", write_failed()))?;
+    file.sync_all().with_context(write_failed)
 }
 
-fn read(path: &Path, chains: &mut Chains) -> Result<()> {
+fn verify_file(path: &Path, chains: &mut Chains) -> Result<()> {
     let mut file = BufReader::new(File::open(path)?);
     for number in 1_u64.. {
         let mut text = Vec::new();
@@ -245,10 +254,10 @@ fn read(path: &Path, chains: &mut Chains) -> Result<()> {
             break;
         }
         let line: ExportedRecord = serde_json::from_slice(&text)
-            .map_err(|error| broken(format!("line {number} is not a record: {error}")))?;
+            .map_err(|error| tampering_error(format!("line {number} is not a record: {error}")))?;
         chains
             .add(&line)
-            .map_err(|problem| broken(format!("line {number}: {problem}")))?;
+            .map_err(|problem| tampering_error(format!("line {number}: {problem}")))?;
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! The audit trail.
+//! The output of `evermint audit`: a table row per record, and the result of a verification.
 
 use evermint_proto::v1;
 use evermint_report::audit::{caller, summary};
@@ -34,12 +34,12 @@ impl Render for v1::AuditRecord {
 /// The answer of `audit verify`.
 impl Render for Chains {
     fn render(&self, page: &mut Page) {
-        show(page, "security", &self.security);
-        show(page, "routine", &self.routine);
+        render_chain(page, "security", &self.security);
+        render_chain(page, "routine", &self.routine);
     }
 }
 
-fn show(page: &mut Page, kind: &str, chain: &RecordChain) {
+fn render_chain(page: &mut Page, kind: &str, chain: &RecordChain) {
     if chain.records == 0 {
         return page.line(Cell::new(format!("there are no {kind} records"), Tone::Dim));
     }

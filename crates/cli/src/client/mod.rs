@@ -1,4 +1,4 @@
-//! `evermint client …`
+//! `evermint client`: manages the OAuth clients with which services and agents read tokens from the cluster.
 
 mod update;
 pub mod view;
@@ -177,6 +177,7 @@ impl ClientCommand {
 }
 
 impl ClientCreateArgs {
+    /// The credentials that the client may read, each as `PROVIDER` or `PROVIDER/KEY`.
     fn credentials(&self) -> Result<Vec<String>> {
         match (&self.key, self.provider.as_slice()) {
             (None, providers) => Ok(providers.to_vec()),
@@ -227,6 +228,7 @@ async fn create(args: ClientCreateArgs, client: &ClientContext) -> Result<()> {
         narrow: narrow.clone(),
     };
     let narrowings = narrowed.map(narrowing).collect();
+
     let wanted = unique(args.label.clone())?;
     let request = v1::CreateClientRequest {
         workspace: client.workspace.clone(),
@@ -243,6 +245,8 @@ async fn create(args: ClientCreateArgs, client: &ClientContext) -> Result<()> {
         expires_at_ms: None,
     };
     let answer = client.gateways.write(request).await?;
+
+    // An older gateway ignores the narrowing. The client would then get unrestricted tokens, so it must not stay.
     if !narrow.is_empty() && answer.client.iter().any(|c| c.narrowings.is_empty()) {
         let (workspace, name) = (client.workspace.clone(), args.name);
         let request = v1::DeleteClientRequest { workspace, name };
@@ -250,6 +254,7 @@ async fn create(args: ClientCreateArgs, client: &ClientContext) -> Result<()> {
         let problem = "this gateway does not know --narrow, so the client was deleted again";
         return Err(advised(problem, "upgrade the cluster"));
     }
+
     for warning in &answer.warnings {
         evermint_process::stdio::note(&format!("warning: {warning}"));
     }
@@ -295,6 +300,7 @@ async fn rotate(args: ClientRotateArgs, client: &ClientContext) -> Result<()> {
         keep_old_ms: args.keep_old.as_millis(),
     };
     let answer = client.gateways.write(request).await?;
+
     let old = match args.keep_old.as_millis() {
         0 => "invalid".to_owned(),
         _ => format!("valid for {}", args.keep_old),

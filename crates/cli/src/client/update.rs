@@ -1,4 +1,4 @@
-//! `evermint client update`
+//! `evermint client update`: changes what a client may read, and from where.
 
 use anyhow::Result;
 use clap::Args;
@@ -37,11 +37,12 @@ pub struct ClientUpdateArgs {
     #[arg(long = "min-ttl", alias = "min-lifetime", value_name = "TIME")]
     min_lifetime: Option<Time>,
     /// How long the client stays valid from now, or `never` to remove its expiry.
-    #[arg(long = "ttl", alias = "expires", value_parser = lifetime, value_name = "TIME")]
+    #[arg(long = "ttl", alias = "expires", value_parser = parse_lifetime_ms, value_name = "TIME")]
     expires: Option<u64>,
 }
 
-fn lifetime(text: &str) -> Result<u64> {
+/// Parses `--ttl`. In the API, 0 removes the expiry, so any real duration is at least 1.
+fn parse_lifetime_ms(text: &str) -> Result<u64> {
     match text {
         "never" => Ok(0),
         time => Ok(time.parse::<Time>()?.as_millis().max(1)),
@@ -66,8 +67,10 @@ impl ClientUpdateArgs {
                 "nothing to change: give --provider, --remove-provider, --label, …",
             ));
         }
+
         (request.workspace, request.name) = (client.workspace.clone(), self.name.clone());
         let answer = client.gateways.write_again(request).await?;
+
         let done = if answer.changed {
             "updated"
         } else {

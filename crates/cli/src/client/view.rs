@@ -1,4 +1,4 @@
-//! OAuth clients.
+//! The output of `evermint client`: a table row per OAuth client, and the details of one.
 
 use std::path::PathBuf;
 
@@ -11,18 +11,19 @@ use serde::Serialize;
 use crate::common::out::Render;
 use crate::common::view::text_cell;
 
-pub(crate) fn row(c: &v1::Client, page: &Page) -> Row {
+pub(crate) fn row(client: &v1::Client, page: &Page) -> Row {
     vec![
-        ("NAME", c.name.as_str().into()),
-        ("WORKSPACE", c.workspace.as_str().into()),
-        ("MAY READ", readable(c, ",")),
-        ("AUTH METHOD", login(c)),
-        ("EXPIRES", page.end(c.expires_at_ms)),
-        ("CLIENT ID", c.id.as_str().into()),
+        ("NAME", client.name.as_str().into()),
+        ("WORKSPACE", client.workspace.as_str().into()),
+        ("MAY READ", readable_cell(client, ",")),
+        ("AUTH METHOD", auth_method_cell(client)),
+        ("EXPIRES", page.end(client.expires_at_ms)),
+        ("CLIENT ID", client.id.as_str().into()),
     ]
 }
 
-fn readable(client: &v1::Client, separator: &str) -> Cell {
+/// Describes whose tokens the client may read.
+fn readable_cell(client: &v1::Client, separator: &str) -> Cell {
     if client.agent {
         return "sandboxes, with their secrets".into();
     }
@@ -35,7 +36,7 @@ fn readable(client: &v1::Client, separator: &str) -> Cell {
     text_cell(&all.join(separator))
 }
 
-fn login(client: &v1::Client) -> Cell {
+fn auth_method_cell(client: &v1::Client) -> Cell {
     match &client.login {
         None => Cell::none(),
         Some(Login::Secret(v1::SecretLogin { secrets: 1 })) => "a secret".into(),
@@ -51,9 +52,10 @@ pub(crate) fn identity(login: &v1::IdentityLogin) -> String {
     let claims = login.claims.iter();
     let claims = claims.map(|(claim, value)| format!("{claim}={value}"));
     let claims = claims.collect::<Vec<_>>().join(", ");
-    let condition = match login.require_workspace {
-        true => "; requests have to name the workspace",
-        false => "",
+    let condition = if login.require_workspace {
+        "; requests have to name the workspace"
+    } else {
+        ""
     };
     format!("identity token of {}: {claims}{condition}", login.issuer)
 }
@@ -96,7 +98,7 @@ impl ClientView {
 
 impl Render for ClientView {
     fn render(&self, page: &mut Page) {
-        let c = &self.client;
+        let client = &self.client;
         let mut fields: Vec<(&str, Cell)> = vec![("client_id", self.client_id.as_str().into())];
         if !self.client_secret.is_empty() {
             fields.push(("client_secret", self.client_secret.as_str().into()));
@@ -104,19 +106,22 @@ impl Render for ClientView {
         if let Some(path) = &self.client_secret_file {
             fields.push(("client_secret", format!("in {}", path.display()).into()));
         }
-        let min_lifetime = Some(c.min_lifetime_ms).filter(|ms| *ms > 0);
-        let expires = c.expires_at_ms.map_or("never".to_owned(), absolute);
+        let min_lifetime = Some(client.min_lifetime_ms).filter(|ms| *ms > 0);
+        let expires = client.expires_at_ms.map_or("never".to_owned(), absolute);
         fields.extend([
-            ("name", Cell::from(c.name.as_str())),
-            ("workspace", c.workspace.as_str().into()),
-            ("may read", readable(c, ", ")),
-            ("auth method", login(c)),
-            ("networks", text_or(&c.networks.join(", "), "all").into()),
+            ("name", Cell::from(client.name.as_str())),
+            ("workspace", client.workspace.as_str().into()),
+            ("may read", readable_cell(client, ", ")),
+            ("auth method", auth_method_cell(client)),
+            (
+                "networks",
+                text_or(&client.networks.join(", "), "all").into(),
+            ),
             ("min lifetime", min_lifetime.map(span).into()),
             ("expires", expires.into()),
-            ("created", absolute(c.created_at_ms).into()),
+            ("created", absolute(client.created_at_ms).into()),
         ]);
-        for narrowing in &c.narrowings {
+        for narrowing in &client.narrowings {
             let line = |(key, value)| format!("{}: {key}={value}", narrowing.provider);
             let lines = narrowing.narrow.iter().map(line);
             fields.extend(lines.map(|line| ("narrowed", Cell::from(line))));

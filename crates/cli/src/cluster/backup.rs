@@ -1,4 +1,4 @@
-//! `evermint cluster backup`
+//! `evermint cluster backup`: streams an encrypted backup from a replica to a file or to standard output.
 
 use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
@@ -29,31 +29,40 @@ pub async fn backup(args: BackupArgs, client: &ClientContext) -> Result<()> {
             "a backup is binary data: add --out FILE, or redirect standard output",
         ));
     }
-    let pieces = client
+
+    let chunks = client
         .gateways
-        .open(async |wire| ClusterClient::new(wire).backup(v1::BackupRequest {}).await)
+        .open(async |connection| {
+            ClusterClient::new(connection)
+                .backup(v1::BackupRequest {})
+                .await
+        })
         .await?;
     let Some(path) = args.out else {
-        copy(pieces, &mut io::stdout().lock()).await?;
+        copy(chunks, &mut io::stdout().lock()).await?;
         return Ok(());
     };
-    let cannot = || format!("cannot write {}", path.display());
+
+    // Write to a temporary file first, so that a failed backup does not replace a good one.
+    let write_failed = || format!("cannot write {}", path.display());
     let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
     let file = NamedTempFile::new_in(dir.unwrap_or(Path::new(".")));
-    let mut file = file.with_context(cannot)?;
-    let bytes = copy(pieces, &mut file).await.with_context(cannot)?;
-    file.as_file().sync_all().with_context(cannot)?;
-    file.persist(&path).with_context(cannot)?;
+    let mut file = file.with_context(write_failed)?;
+    let bytes = copy(chunks, &mut file).await.with_context(write_failed)?;
+    file.as_file().sync_all().with_context(write_failed)?;
+    file.persist(&path).with_context(write_failed)?;
+
     let text = format!("backup of {bytes} bytes written to {}", path.display());
     let result = json!({ "file": path, "bytes": bytes });
     client.out.show_as(&result, |page| page.line(text))
 }
 
-async fn copy(mut pieces: Streaming<v1::BackupResponse>, to: &mut impl Write) -> Result<u64> {
+/// Writes the stream to `to`, and returns its length in bytes.
+async fn copy(mut chunks: Streaming<v1::BackupResponse>, to: &mut impl Write) -> Result<u64> {
     let mut bytes = 0;
-    while let Some(piece) = pieces.message().await.context("the backup was cut off")? {
-        to.write_all(&piece.data)?;
-        bytes += piece.data.len() as u64;
+    while let Some(chunk) = chunks.message().await.context("the backup was cut off")? {
+        to.write_all(&chunk.data)?;
+        bytes += chunk.data.len() as u64;
     }
     to.flush()?;
     Ok(bytes)

@@ -1,4 +1,4 @@
-//! `evermint health`
+//! `evermint health`: calls the standard gRPC health check of a gateway.
 
 use anyhow::Result;
 use evermint_process::exit::advised;
@@ -29,7 +29,7 @@ impl HealthArgs {
 pub async fn check(gateways: &Gateways, service: String) -> Result<()> {
     let request = HealthCheckRequest { service };
     let answer = gateways
-        .open(async |wire| HealthClient::new(wire).check(request.clone()).await)
+        .open(async |connection| HealthClient::new(connection).check(request.clone()).await)
         .await?;
     let url = gateways.first();
     match answer.status() {

@@ -1,4 +1,8 @@
-//! `evermint cluster identity …`
+//! `evermint cluster identity`: manages the cluster's own OpenID issuer.
+//!
+//! The cluster signs identity tokens, which providers exchange for cloud credentials. A *verifier* is the service that
+//! checks these tokens. It reads the public keys either from the replicas, or from exported files that the operator
+//! hosts. In the second case, a new key may sign only after the operator has uploaded it.
 
 use std::path::{Path, PathBuf};
 
@@ -104,6 +108,7 @@ impl IdentityCommand {
     }
 }
 
+/// Reads the cluster identity. Fails with advice if none is configured.
 pub(crate) async fn get(consistent: bool, client: &ClientContext) -> Result<v1::ClusterIdentity> {
     let workspace = client.workspace.clone();
     let advice = format!(
@@ -133,10 +138,12 @@ async fn set(args: SetArgs, client: &ClientContext) -> Result<Option<v1::Cluster
     Ok(client.gateways.write(request).await?.identity)
 }
 
+/// Writes the JWKS and the discovery document below `out`, and records in the cluster that its keys are exported.
 async fn export(out: &Path, client: &ClientContext) -> Result<v1::ClusterIdentity> {
     let mut identity = get(true, client).await?;
-    let unwritten = || format!("cannot write to {}", out.display());
-    std::fs::create_dir_all(out.join(".well-known")).with_context(unwritten)?;
+    let write_failed = || format!("cannot write to {}", out.display());
+    std::fs::create_dir_all(out.join(".well-known")).with_context(write_failed)?;
+
     if !identity.exported {
         let request = v1::SetClusterIdentityRequest {
             exported: Some(true),
@@ -149,16 +156,17 @@ async fn export(out: &Path, client: &ClientContext) -> Result<v1::ClusterIdentit
             .identity
             .unwrap_or(identity);
     }
+
     for (path, text) in [
         (JWKS_PATH, &identity.jwks),
         (DISCOVERY_PATH, &identity.discovery),
     ] {
-        // A web server may be reading the directory.
+        // Replace each file atomically, because a web server may be serving the directory.
         let file = out.join(path.trim_start_matches('/'));
-        let draft = file.with_extension("new");
-        std::fs::write(&draft, format!("{text}\n"))
-            .and_then(|()| std::fs::rename(&draft, &file))
-            .with_context(unwritten)?;
+        let temporary = file.with_extension("new");
+        std::fs::write(&temporary, format!("{text}\n"))
+            .and_then(|()| std::fs::rename(&temporary, &file))
+            .with_context(write_failed)?;
         note(&format!(
             "wrote {} for {}{path}",
             file.display(),

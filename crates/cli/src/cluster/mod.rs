@@ -1,4 +1,4 @@
-//! `evermint cluster …`
+//! `evermint cluster`: the status, members, settings and backups of a running cluster.
 
 pub mod backup;
 pub mod health;
@@ -26,7 +26,8 @@ use crate::common::out::Render as _;
 use crate::common::prompt::{ProgressLine, confirm};
 use crate::sandbox::token::view::IssuedToken;
 
-/// Each call of `remove` waits 15 seconds for mints. Together they outlast the longest ticket.
+/// How often the removal of a replica is requested. The cluster waits 15 seconds for running mints in each call, so all
+/// calls together outlast the longest ticket.
 const REMOVE_CALLS_MAX: u32 = 42;
 
 #[derive(Debug, Subcommand)]
@@ -111,11 +112,13 @@ async fn status(args: ClusterStatusArgs, client: &ClientContext) -> Result<()> {
     client.out.show_as(&answer, |page| status.render(page))
 }
 
+/// Removes a replica, and repeats the request while the replica still has mints in flight.
 async fn remove(args: RemoveArgs, client: &ClientContext) -> Result<()> {
     let replica = args.replica;
     if !args.yes {
         confirm(&format!("Remove replica {replica} permanently?"))?;
     }
+
     let request = v1::RemoveReplicaRequest { replica };
     let mut calls = 1;
     let removed = loop {
@@ -131,11 +134,13 @@ async fn remove(args: RemoveArgs, client: &ClientContext) -> Result<()> {
             answer => break answer?.removed,
         }
     };
-    let text = match removed {
-        true => Cell::from(format!(
+
+    let text = if removed {
+        Cell::from(format!(
             "replica {replica} removed; its id and its data directory cannot be used again"
-        )),
-        false => Cell::new(format!("there was no replica {replica}"), Tone::Dim),
+        ))
+    } else {
+        Cell::new(format!("there was no replica {replica}"), Tone::Dim)
     };
     let result = json!({ "replica": replica, "removed": removed });
     client.out.show_as(&result, |page| page.line(text))

@@ -1,4 +1,4 @@
-//! `evermint cluster settings …`
+//! `evermint cluster settings`: shows and changes the settings that all replicas share.
 
 use std::collections::BTreeMap;
 
@@ -33,7 +33,7 @@ impl SettingsCommand {
                 client.gateways.read(request).await?.settings
             }
             Self::Set(args) => {
-                let changes = changes(&args.changes)?;
+                let changes = parse_changes(&args.changes)?;
                 let request = v1::ChangeSettingsRequest { changes };
                 client.gateways.write(request).await?.settings
             }
@@ -43,7 +43,8 @@ impl SettingsCommand {
     }
 }
 
-fn changes(given: &[String]) -> Result<BTreeMap<String, u64>> {
+/// Parses `SETTING=VALUE` arguments into the names and numbers of the API.
+fn parse_changes(given: &[String]) -> Result<BTreeMap<String, u64>> {
     let mut changes = BTreeMap::new();
     for change in given {
         let wrong = || usage(format!("{change:?} is not in the form SETTING=VALUE"));
@@ -63,11 +64,11 @@ mod tests {
     #[test]
     fn times_and_numbers_are_told_apart() {
         let given = ["ticket_margin=20s", "audit_retention=500"].map(str::to_owned);
-        let changes = changes(&given).unwrap();
+        let changes = parse_changes(&given).unwrap();
         assert_eq!(changes["ticket_margin_ms"], 20_000);
         assert_eq!(changes["audit_retention"], 500);
         for wrong in ["ticket_margin", "ticket_margin=soon"] {
-            assert!(super::changes(&[wrong.to_owned()]).is_err(), "{wrong}");
+            assert!(parse_changes(&[wrong.to_owned()]).is_err(), "{wrong}");
         }
     }
 }

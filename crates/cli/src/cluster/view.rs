@@ -1,4 +1,4 @@
-//! The status of the cluster.
+//! The output of `evermint cluster status` and `evermint cluster settings`.
 
 use evermint_proto::v1;
 use evermint_report::cluster::warnings;
@@ -8,27 +8,31 @@ use evermint_report::words::name;
 use crate::common::out::Render;
 use crate::common::view::text_cell;
 
-fn row(status: &v1::GetClusterStatusResponse, r: &v1::Replica) -> Row {
-    let role = match r.voter {
-        _ if status.leader == Some(r.id) => Cell::new("leader", Tone::Good),
+fn replica_row(status: &v1::GetClusterStatusResponse, replica: &v1::Replica) -> Row {
+    let role = match replica.voter {
+        _ if status.leader == Some(replica.id) => Cell::new("leader", Tone::Good),
         true => "voter".into(),
         false => "standby".into(),
     };
-    let heartbeat = r.last_heard_ms.map(|ms| format!("{} ago", span(ms)));
+    let heartbeat = replica.last_heard_ms.map(|ms| format!("{} ago", span(ms)));
     vec![
-        ("REPLICA", r.id.into()),
+        ("REPLICA", replica.id.into()),
         ("ROLE", role),
-        ("SHARDS", u64::from(r.shards).into()),
-        ("LAG", r.lag.into()),
+        ("SHARDS", u64::from(replica.shards).into()),
+        ("LAG", replica.lag.into()),
         ("HEARTBEAT", heartbeat.into()),
-        ("API", text_cell(&r.api_address)),
-        ("PEER", text_cell(&r.peer_address)),
+        ("API", text_cell(&replica.api_address)),
+        ("PEER", text_cell(&replica.peer_address)),
     ]
 }
 
 /// The number of voters that can fail without stopping writes.
 fn tolerance(status: &v1::GetClusterStatusResponse) -> Cell {
-    let voters = status.replicas.iter().filter(|r| r.voter).count();
+    let voters = status
+        .replicas
+        .iter()
+        .filter(|replica| replica.voter)
+        .count();
     match status.tolerated_failures {
         None => Cell::new(
             format!(
@@ -51,7 +55,8 @@ impl Render for v1::GetClusterStatusResponse {
             Some(ms) => Cell::from(span(ms)),
             None => Cell::new("unknown; no leader was reached yet", Tone::Bad),
         };
-        let c = self.counts.unwrap_or_default();
+        let counts = self.counts.unwrap_or_default();
+
         let answered_by = format!(
             "replica {} ({}), evermint {}",
             self.replica,
@@ -64,7 +69,7 @@ impl Render for v1::GetClusterStatusResponse {
         );
         let objects = format!(
             "providers {}, credentials {} ({} minting), routes {}, sandboxes {}",
-            c.providers, c.credentials, c.tickets, c.routes, c.sandboxes
+            counts.providers, counts.credentials, counts.tickets, counts.routes, counts.sandboxes
         );
         page.fields(&[
             ("answered by", answered_by.into()),
@@ -78,7 +83,11 @@ impl Render for v1::GetClusterStatusResponse {
         if !self.state_hash.is_empty() {
             page.fields(&[("state hash", self.state_hash.as_str().into())]);
         }
-        let backups = self.replicas.iter().filter_map(|r| r.last_backup_ms);
+
+        let backups = self
+            .replicas
+            .iter()
+            .filter_map(|replica| replica.last_backup_ms);
         if let Some(newest) = backups.max() {
             page.fields(&[("last backup", page.when(newest).into())]);
         }
@@ -89,7 +98,7 @@ impl Render for v1::GetClusterStatusResponse {
         page.table(
             &self.replicas,
             "no members; this replica is not in a cluster",
-            |replica, _| row(self, replica),
+            |replica, _| replica_row(self, replica),
         );
     }
 }

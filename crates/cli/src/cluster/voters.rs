@@ -1,4 +1,4 @@
-//! `evermint cluster voters …`
+//! `evermint cluster voters`: fixes the set of Raft voters, or lets the cluster choose them.
 
 use std::collections::BTreeSet;
 
@@ -36,20 +36,23 @@ impl VotersCommand {
             Self::Auto => BTreeSet::new(),
             Self::Set(args) => {
                 let voters: BTreeSet<u64> = args.replicas.into_iter().collect();
-                note(&format!("warning: {}", warning(voters.len())));
+                note(&format!("warning: {}", fixed_voters_warning(voters.len())));
                 if !args.yes {
                     confirm("Let exactly these replicas vote?")?;
                 }
                 voters
             }
         };
+
+        // An empty list selects automatic choice.
         let request = v1::ChooseVotersRequest {
             replicas: voters.iter().copied().collect(),
         };
         client.gateways.write(request).await?;
-        let text = match voters.is_empty() {
-            true => "the cluster chooses the voters".to_owned(),
-            false => format!("voters: {}", list(&voters)),
+        let text = if voters.is_empty() {
+            "the cluster chooses the voters".to_owned()
+        } else {
+            format!("voters: {}", list(&voters))
         };
         let result = json!({ "voters": voters });
         client.out.show_as(&result, |page| page.line(text))
@@ -57,7 +60,7 @@ impl VotersCommand {
 }
 
 /// The consequences of a fixed number of voters.
-fn warning(voters: usize) -> String {
+fn fixed_voters_warning(voters: usize) -> String {
     let tolerated = (voters - 1) / 2;
     let failures = match (voters, tolerated) {
         (1, _) => {
@@ -93,7 +96,7 @@ mod tests {
             (4, "; 3 voters tolerate as many failures"),
             (5, "if more than 2 of 5 voters fail"),
         ] {
-            let warning = warning(voters);
+            let warning = fixed_voters_warning(voters);
             assert!(warning.contains(expected), "{voters}: {warning}");
             assert!(warning.contains("cluster voters auto"), "{warning}");
         }

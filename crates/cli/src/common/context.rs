@@ -5,18 +5,19 @@ use anyhow::Result;
 use crate::common::gateways::{ClientArgs, Gateways};
 use crate::common::out::OutputFormat;
 
-/// The context of client commands.
+/// The cluster, the workspace and the output format of one command, from its global options.
 pub struct ClientContext {
     /// The replicas that the command may call.
     pub gateways: Gateways,
-    /// The workspace of names.
+    /// The workspace in which the command looks up names.
     pub workspace: String,
     /// The format of results.
     pub out: OutputFormat,
 }
 
 impl ClientContext {
-    /// Fails at a gateway before 0.1.3, which would ignore `option` and make the change without it.
+    /// Fails if the gateway is older than release 0.1.3, because it would ignore `option` and make the change without
+    /// it. The test is a call to a method that was added in that release.
     pub(crate) async fn require_option(&self, option: &str) -> Result<()> {
         let request = evermint_proto::v1::GetClusterIdentityRequest {
             workspace: self.workspace.clone(),

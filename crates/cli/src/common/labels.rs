@@ -16,12 +16,13 @@ pub fn label(text: &str) -> Result<(String, String)> {
 ///
 /// The values are not compared, because a concurrent command may already have changed them again.
 pub fn check_stored(stored: Option<&Labels>, wanted: &Labels) -> Result<()> {
-    match stored.is_none_or(|stored| wanted.is_empty() || !stored.is_empty()) {
-        true => Ok(()),
-        false => Err(advised(
+    if stored.is_none_or(|stored| wanted.is_empty() || !stored.is_empty()) {
+        Ok(())
+    } else {
+        Err(advised(
             "the other changes were saved, but the replica does not support labels",
             "upgrade all replicas, then set the labels with `update`",
-        )),
+        ))
     }
 }
 

@@ -1,4 +1,5 @@
-//! Answers with one object or a list show the views of their objects.
+//! [`Render`] implementations for API responses that only wrap one object or one list. They delegate to the view of
+//! that kind of object.
 
 use evermint_proto::v1;
 use evermint_report::page::Page;
@@ -12,10 +13,10 @@ use crate::profile::view as profile;
 use crate::provider::view as provider;
 use crate::sandbox::view as sandbox;
 
-/// An answer with one object shows this object.
+/// For each `Response: field`, renders the response as the object in that field.
 macro_rules! show_object {
-    ($($answer:ident: $object:ident,)*) => {$(
-        impl Render for v1::$answer {
+    ($($response:ident: $object:ident,)*) => {$(
+        impl Render for v1::$response {
             fn render(&self, page: &mut Page) {
                 if let Some(object) = &self.$object {
                     object.render(page);
@@ -43,10 +44,10 @@ show_object! {
     DetachProviderResponse: sandbox,
 }
 
-/// An answer with a list shows a table of its entries.
+/// For each `Response: field, row function, text for an empty list`, renders the response as a table.
 macro_rules! show_list {
-    ($($answer:ident: $entries:ident, $row:path, $empty:literal;)*) => {$(
-        impl Render for v1::$answer {
+    ($($response:ident: $entries:ident, $row:path, $empty:literal;)*) => {$(
+        impl Render for v1::$response {
             fn render(&self, page: &mut Page) {
                 page.table(&self.$entries, $empty, $row);
             }

@@ -9,6 +9,7 @@ pub mod out;
 pub(crate) mod prompt;
 pub mod queries;
 pub(crate) mod release;
+pub(crate) mod rotation;
 pub mod value;
 pub mod view;
 
@@ -27,7 +28,7 @@ pub use crate::common::deletion::delete_all;
 /// Interval between checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
-/// Entries of a page.
+/// The number of entries to request per page of a list.
 pub const PAGE: u32 = 1000;
 
 /// One object.
@@ -56,9 +57,10 @@ pub struct ListArgs {
 impl ListArgs {
     /// The workspace of a request; empty for all.
     pub fn workspace(&self, client: &ClientContext) -> String {
-        match self.all_workspaces {
-            true => String::new(),
-            false => client.workspace.clone(),
+        if self.all_workspaces {
+            String::new()
+        } else {
+            client.workspace.clone()
         }
     }
 }
@@ -91,17 +93,17 @@ pub async fn all_pages<M: Method, T>(
     }
 }
 
-/// Waits until `missing` returns `None`, at most for `bound`. `late` makes the error from the last thing that was
-/// missing.
+/// Polls `missing` until it returns `None`, for at most `time_limit`. After that, `timeout_error` builds the error from
+/// what was still missing.
 pub async fn wait_until_none<T>(
-    bound: Time,
+    time_limit: Time,
     missing: impl AsyncFn() -> Result<Option<T>>,
-    late: impl FnOnce(T) -> anyhow::Error,
+    timeout_error: impl FnOnce(T) -> anyhow::Error,
 ) -> Result<()> {
-    let deadline = Instant::now() + bound.get();
+    let deadline = Instant::now() + time_limit.get();
     while let Some(missing) = missing().await? {
         if Instant::now() >= deadline {
-            return Err(late(missing));
+            return Err(timeout_error(missing));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }

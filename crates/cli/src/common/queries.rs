@@ -7,6 +7,7 @@ use evermint_proto::v1;
 use super::context::ClientContext;
 use super::{ListArgs, PAGE, all_pages};
 
+/// Returns the refresh status of one credential of a provider, or of all of them if `key` is empty.
 pub async fn statuses(
     client: &ClientContext,
     provider: &str,
@@ -57,7 +58,8 @@ pub async fn labelled(
         (page.providers, page.next_page_token)
     });
     let mut providers = listed.await?;
-    // A replica of release 0.1.1 lists all.
+
+    // A replica of release 0.1.1 ignores the labels in the request, so filter here as well.
     providers.retain(|provider| has_all(&provider.labels, labels));
     Ok(providers)
 }

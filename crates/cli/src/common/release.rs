@@ -1,4 +1,4 @@
-//! Keeps a request from a cluster that would silently ignore some of its fields.
+//! Protects against replicas of older releases, which would silently ignore unknown fields of a request.
 
 use anyhow::Result;
 use evermint_core::version::LEVEL_5;

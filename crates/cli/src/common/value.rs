@@ -1,4 +1,5 @@
-//! Values of options: keys with values or references to them, and dates.
+//! Parses option values that several commands share: `KEY=VALUE` pairs, whose value may come from a file, a variable or
+//! standard input, and points in time.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -19,7 +20,7 @@ const MOMENT_MIN: u64 = 100_000_000_000;
 
 /// Variables with the path of a file, as the tools of Google, Microsoft and GitHub use them. The value is the
 /// file's content.
-const PATHS: [&str; 3] = [
+const PATH_VARIABLES: [&str; 3] = [
     "GOOGLE_APPLICATION_CREDENTIALS",
     "AZURE_CLIENT_CERTIFICATE_PATH",
     "GITHUB_APP_PRIVATE_KEY_PATH",
@@ -65,13 +66,13 @@ impl KeyValue {
     /// Reads the value of `key` from the output of `program`.
     pub(crate) fn printed(key: &str, program: &str, output: impl Read) -> Result<String> {
         let origin = PathBuf::from(format!("the output of {program}"));
-        Self::from_file(key, origin.clone()).take(output, Some(&origin))
+        Self::from_file(key, origin.clone()).read_value(output, Some(&origin))
     }
 
     /// Whether `value` is the path of a file whose content is the real value.
     fn is_path(&self, value: &str) -> bool {
         let is_content = value.trim_start().starts_with(['{', '-']) || value.contains('\n');
-        PATHS.contains(&self.key.as_str()) && !value.is_empty() && !is_content
+        PATH_VARIABLES.contains(&self.key.as_str()) && !value.is_empty() && !is_content
     }
 
     pub(crate) fn read(&self, stdin: &mut dyn Read) -> Result<String> {
@@ -96,19 +97,19 @@ impl KeyValue {
                         "{key}: type the value, then press Enter and Ctrl-D"
                     ));
                 }
-                self.take(stdin, None)
+                self.read_value(stdin, None)
             }
         }
     }
 
     fn read_file(&self, path: &Path) -> Result<String> {
         let cannot = || format!("{}: cannot read {}", self.key, shown(path));
-        self.take(std::fs::File::open(path).with_context(cannot)?, Some(path))
+        self.read_value(std::fs::File::open(path).with_context(cannot)?, Some(path))
     }
 
     /// Reads a value, without the space and the empty lines that editors and `echo` add. A key or a certificate
     /// in DER becomes PEM.
-    fn take(&self, from: impl Read, path: Option<&Path>) -> Result<String> {
+    fn read_value(&self, from: impl Read, path: Option<&Path>) -> Result<String> {
         let (key, origin) = (&self.key, path.map_or("standard input".to_owned(), shown));
         let bytes = read_from(from, TEXT_MAX);
         let bytes = bytes.with_context(|| format!("{key}: cannot read {origin}"))?;
@@ -132,8 +133,8 @@ impl KeyValue {
     }
 }
 
-/// A variable of one line, without the line break of the file from which it was set. Spaces stay, so a variable
-/// can give a secret that ends in one.
+/// Removes the trailing line break that a one-line variable has if it was set from a file. Spaces are kept, so that a
+/// variable can hold a secret that ends in one.
 fn without_line_break(value: &str) -> &str {
     let line = value.trim_start_matches('\u{feff}');
     match line.trim_end_matches(['\r', '\n']) {
@@ -179,7 +180,9 @@ impl fmt::Debug for KeyValue {
 /// Reads the values of one command, and collects the secrets that are visible on its command line.
 #[derive(Debug, Default)]
 pub struct ValueReader {
+    /// The key whose value comes from standard input.
     stdin: Option<String>,
+    /// The keys of the secrets that were typed on the command line.
     exposed: Vec<String>,
 }
 
@@ -232,7 +235,7 @@ impl ValueReader {
     }
 }
 
-/// Collects pairs into a map.
+/// Collects pairs into a map, and fails if a key is repeated.
 pub fn unique<V>(pairs: impl IntoIterator<Item = (String, V)>) -> Result<BTreeMap<String, V>> {
     let mut map = BTreeMap::new();
     for (key, value) in pairs {
@@ -277,9 +280,10 @@ pub fn end(text: &str) -> Result<(String, u64)> {
 
 /// Parses the id of a user. In a request, an empty one would mean no user.
 pub fn user_id(text: &str) -> Result<String> {
-    match text.is_empty() {
-        true => bail!("expected your app's id for the user, such as u-1042"),
-        false => Ok(text.to_owned()),
+    if text.is_empty() {
+        bail!("expected your app's id for the user, such as u-1042")
+    } else {
+        Ok(text.to_owned())
     }
 }
 

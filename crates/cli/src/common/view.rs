@@ -1,7 +1,8 @@
-//! Answers as text. Most of them are messages of `evermint.v1`, and the crate `proto` defines their JSON.
+//! Helpers for the text output of commands, and the view that all delete commands share.
 //!
-//! Field names in JSON are stable. Dates are in RFC 3339, or `null`; durations are in milliseconds, and their names end
-//! in `_ms`. Only bundles and environments, with `--reveal`, and new tokens and clients contain secrets.
+//! Most results are messages of `evermint.v1`, whose JSON form is defined in the crate `proto`. Field names in JSON are
+//! stable. Dates are in RFC 3339, or `null`; durations are in milliseconds, and their names end in `_ms`. Secrets
+//! appear only in new tokens and clients, and with `--reveal` in bundles and environments.
 
 use evermint_proto::v1;
 use evermint_report::page::{Cell, Page, Tone};
@@ -40,6 +41,7 @@ pub struct Deletion {
     pub name: String,
     /// False if the object did not exist.
     pub deleted: bool,
+    /// The log position of the deletion.
     pub position: u64,
     /// The revocations that `--revoke` requested.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -51,9 +53,10 @@ impl Render for Deletions {
         for deletion in &self.deletions {
             let Deletion { name, deleted, .. } = deletion;
             let kind = self.kind;
-            page.line(match deleted {
-                true => Cell::from(format!("{kind} {name} deleted")),
-                false => Cell::new(format!("there was no {kind} {name}"), Tone::Dim),
+            page.line(if *deleted {
+                Cell::from(format!("{kind} {name} deleted"))
+            } else {
+                Cell::new(format!("there was no {kind} {name}"), Tone::Dim)
             });
             for revocation in &deletion.revocations {
                 revocation::summary(revocation, page);

@@ -15,7 +15,7 @@ use crate::common::view::{Deletion, Deletions};
 use crate::common::{GetArgs, PAGE, all_pages};
 use crate::provider::consent::ConsentArgs;
 use crate::refresh::mint_outcome::MintOutcome;
-use crate::refresh::revocation::{ended, exit_code, of_earlier_deletion};
+use crate::refresh::revocation::{ended, exit_code, find_for_earlier_deletion};
 
 /// How long the gateway waits for a mint. It is shorter than the default of --deadline.
 const MINT_WAIT: Time = Time::secs(20);
@@ -127,7 +127,7 @@ pub(super) async fn disconnect(args: DisconnectArgs, client: &ClientContext) -> 
     let revocations = if answer.deleted && answer.revoking {
         ended(answer.position, bound, client).await?
     } else if !answer.deleted && !args.no_revoke && args.wait.is_some() {
-        of_earlier_deletion(&connector, |r| r.user == user, bound, client).await?
+        find_for_earlier_deletion(&connector, |r| r.user == user, bound, client).await?
     } else {
         Vec::new()
     };

@@ -1,4 +1,7 @@
-//! `evermint connector import`
+//! `evermint connector import`: takes over the grants of a connector's users from another system.
+//!
+//! The whole file is validated first, and then sent in batches. It contains refresh tokens, so errors report line
+//! numbers and field names, but never values.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -9,7 +12,7 @@ use evermint_core::cluster_ca::sha256;
 use evermint_core::connector::UserId;
 use evermint_core::field::FieldError;
 use evermint_core::login_material::{LoginAccessToken, LoginMaterial};
-use evermint_core::time::UnixMs;
+use evermint_core::time::CalendarMs;
 use evermint_process::exit::usage;
 use evermint_proto::v1;
 use evermint_report::page::absolute;
@@ -43,7 +46,7 @@ pub struct ImportArgs {
 }
 
 /// The fields of a [`Line`] that are texts.
-const TEXTS: [&str; 8] = [
+const TEXT_FIELDS: [&str; 8] = [
     "user",
     "refresh_token",
     "access_token",
@@ -77,9 +80,20 @@ pub struct Line {
     pub config: BTreeMap<String, String>,
 }
 
+/// Why a [`Line`] has no usable token. The text continues "line N ".
+#[derive(Debug, thiserror::Error)]
+enum TokenFieldError {
+    #[error("has no refresh_token")]
+    NoToken,
+    #[error("has an access_token with invalid characters")]
+    InvalidAccessToken,
+    #[error("needs an expires_at such as 2026-07-16T00:00:00Z")]
+    InvalidExpiry,
+}
+
 impl Line {
     /// A line with the stored material of a grant.
-    pub fn of_material(material: &str) -> Self {
+    pub fn from_material(material: &str) -> Self {
         match LoginMaterial::parse(&material.into()) {
             LoginMaterial::AccessToken(LoginAccessToken { token, expires_at }) => Self {
                 access_token: token.expose_str().map(str::to_owned),
@@ -93,18 +107,18 @@ impl Line {
         }
     }
 
-    /// The reverse of [`of_material`](Self::of_material).
-    fn material(&self) -> Result<String, &'static str> {
+    /// The reverse of [`from_material`](Self::from_material).
+    fn material(&self) -> Result<String, TokenFieldError> {
         let [refresh, access] = [&self.refresh_token, &self.access_token]
             .map(|token| token.as_ref().filter(|t| !t.is_empty()));
         match (refresh, access) {
             (Some(token), _) => Ok(token.clone()),
             (None, Some(token)) if token.bytes().all(|b| b.is_ascii_graphic()) => {
                 let end = self.expires_at.as_deref().map(moment).transpose();
-                let end = end.map_err(|_| "needs an expires_at such as 2026-07-16T00:00:00Z")?;
+                let end = end.map_err(|_| TokenFieldError::InvalidExpiry)?;
                 let material = LoginMaterial::AccessToken(LoginAccessToken {
                     token: token.as_str().into(),
-                    expires_at: end.map(UnixMs),
+                    expires_at: end.map(CalendarMs),
                 });
                 Ok(material
                     .encode()
@@ -112,31 +126,33 @@ impl Line {
                     .unwrap_or_default()
                     .to_owned())
             }
-            (None, Some(_)) => Err("has an access_token with invalid characters"),
-            (None, None) => Err("has no refresh_token"),
+            (None, Some(_)) => Err(TokenFieldError::InvalidAccessToken),
+            (None, None) => Err(TokenFieldError::NoToken),
         }
     }
 }
 
 pub(super) async fn import(args: ImportArgs, client: &ClientContext) -> Result<()> {
-    let bytes = match args.file.as_os_str() == "-" {
-        true => evermint_files::read_from(std::io::stdin().lock(), FILE_MAX),
-        false => evermint_files::read(&args.file, FILE_MAX),
+    let bytes = if args.file.as_os_str() == "-" {
+        evermint_files::read_from(std::io::stdin().lock(), FILE_MAX)
+    } else {
+        evermint_files::read(&args.file, FILE_MAX)
     };
     let bytes =
         bytes.with_context(|| format!("cannot read {}", evermint_files::shown(&args.file)))?;
     let text =
         evermint_files::decode(&bytes).map_err(|problem| usage(problem.with_path(&args.file)))?;
     drop(bytes);
-    let (numbers, grants): (Vec<_>, Vec<_>) = parse(&text)?.into_iter().unzip();
+    let (line_numbers, grants): (Vec<_>, Vec<_>) = parse(&text)?.into_iter().unzip();
     drop(text);
+
     let (count, mut done) = (grants.len(), 0);
     let mut total = v1::ImportConnectionsResponse::default();
     let mut line = ProgressLine::default();
-    for grants in batches(grants) {
+    for grants in split_into_batches(grants) {
         line.bar("users", done, count);
         let stopped = format!("the import stopped after {done} of {count} users");
-        let numbers = &numbers[done..];
+        let line_numbers = &line_numbers[done..];
         done += grants.len();
         let request = v1::ImportConnectionsRequest {
             workspace: client.workspace.clone(),
@@ -145,13 +161,14 @@ pub(super) async fn import(args: ImportArgs, client: &ClientContext) -> Result<(
         };
         let answer = client.gateways.checked(request).await;
         let answer = answer
-            .and_then(|answer| answer.map_err(|errors| at_lines(&errors, numbers)))
+            .and_then(|answer| answer.map_err(|errors| at_lines(&errors, line_numbers)))
             .context(stopped)?;
         total.imported += answer.imported;
         total.skipped += answer.skipped;
         total.position = answer.position;
     }
     drop(line);
+
     let (imported, skipped) = (total.imported, total.skipped);
     client.out.show_as(&total, |page| {
         page.line(format!(
@@ -161,25 +178,25 @@ pub(super) async fn import(args: ImportArgs, client: &ClientContext) -> Result<(
     })
 }
 
-/// The cluster's problems with a batch whose grants are from these lines.
-fn at_lines(errors: &[FieldError], numbers: &[usize]) -> anyhow::Error {
-    let placed = |error: &FieldError| {
+/// Converts the cluster's errors about a batch, such as `grants[3].user`, to errors about lines of the file.
+fn at_lines(errors: &[FieldError], line_numbers: &[usize]) -> anyhow::Error {
+    let with_line_number = |error: &FieldError| {
         let (index, field) = error.field.strip_prefix("grants[")?.split_once("].")?;
         Some(format!(
             "line {}: {field} {}",
-            numbers.get(index.parse::<usize>().ok()?)?,
+            line_numbers.get(index.parse::<usize>().ok()?)?,
             error.problem
         ))
     };
     let problems: Vec<_> = errors
         .iter()
-        .map(|error| placed(error).unwrap_or_else(|| error.to_string()))
+        .map(|error| with_line_number(error).unwrap_or_else(|| error.to_string()))
         .collect();
     anyhow::anyhow!(problems.join("\n  "))
 }
 
-/// Why a line cannot be read. The messages of serde may quote a value.
-fn cause(text: &str) -> String {
+/// Says why a line cannot be parsed. The messages of serde are not used, because they may quote a secret.
+fn explain_invalid_line(text: &str) -> String {
     let fields = match serde_json::from_str(text) {
         Ok(Value::Object(fields)) => fields,
         Ok(_) => return "is not a JSON object".to_owned(),
@@ -188,7 +205,7 @@ fn cause(text: &str) -> String {
     let wrong = fields
         .iter()
         .find_map(|(name, value)| match (name.as_str(), value) {
-            (known, value) if TEXTS.contains(&known) => {
+            (known, value) if TEXT_FIELDS.contains(&known) => {
                 let fits = value.is_string() || (value.is_null() && known != "user");
                 (!fits).then(|| format!("has a {name} that is not a text in quotes"))
             }
@@ -206,10 +223,11 @@ fn cause(text: &str) -> String {
                 };
                 Some(format!(
                     "has an unknown field{shown}; there are {} and config",
-                    TEXTS.join(", ")
+                    TEXT_FIELDS.join(", ")
                 ))
             }
         });
+
     let missing = ["user", "refresh_token"]
         .into_iter()
         .find(|name| !fields.contains_key(*name));
@@ -226,18 +244,21 @@ fn parse(text: &str) -> Result<Vec<(usize, v1::ImportedGrant)>> {
         .filter(|(_, t)| !t.trim().is_empty())
     {
         let wrong = |problem: &str| usage(format!("line {number} {problem}; nothing was imported"));
-        let line: Line = serde_json::from_str(text).map_err(|_| wrong(&cause(text)))?;
-        let refresh_token = line.material().map_err(wrong)?;
+        let line: Line =
+            serde_json::from_str(text).map_err(|_| wrong(&explain_invalid_line(text)))?;
+        let refresh_token = line.material().map_err(|error| wrong(&error.to_string()))?;
         if !users.insert(line.user.clone()) {
             return Err(wrong("repeats the user of an earlier line"));
         }
         if let Err(problem) = line.user.parse::<UserId>() {
             return Err(wrong(&format!("has a user that {problem}")));
         }
-        // The cluster compares only the tokens of one request.
+
+        // The cluster finds duplicates only within one request, so check the whole file here.
         if !tokens.insert(sha256(refresh_token.as_bytes())) {
             return Err(wrong("repeats the refresh token of an earlier line"));
         }
+
         let last_used = line.last_used_at.as_deref().map(moment).transpose();
         grants.push((
             number,
@@ -258,13 +279,15 @@ fn parse(text: &str) -> Result<Vec<(usize, v1::ImportedGrant)>> {
             },
         ));
     }
-    match grants.is_empty() {
-        true => Err(usage("the file has no grants")),
-        false => Ok(grants),
+    if grants.is_empty() {
+        Err(usage("the file has no grants"))
+    } else {
+        Ok(grants)
     }
 }
 
-fn batches(grants: Vec<v1::ImportedGrant>) -> Vec<Vec<v1::ImportedGrant>> {
+/// Splits the grants into requests that stay within [`BATCH_MAX`] and [`BATCH_BYTES_MAX`].
+fn split_into_batches(grants: Vec<v1::ImportedGrant>) -> Vec<Vec<v1::ImportedGrant>> {
     let (mut batches, mut bytes) = (Vec::<Vec<_>>::new(), 0);
     for grant in grants {
         let size = grant.encoded_len();

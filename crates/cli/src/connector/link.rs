@@ -1,4 +1,7 @@
-//! `evermint connector link` and `confirm`: the two ends of a user's login.
+//! `evermint connector link` and `confirm`: the start and the end of a user's login.
+//!
+//! `link` creates a URL at which the user logs in at the issuer. The browser then returns to the app with a
+//! confirmation code. `confirm` presents this code, which connects the account to the user.
 
 use std::process::ExitCode;
 
@@ -48,7 +51,7 @@ pub struct ConfirmArgs {
     confirmation: String,
 }
 
-/// The JSON form of the answer lacks the URL, as it lacks all secrets.
+/// The response together with its URL. The response's own JSON form omits the URL, because it is a secret.
 #[derive(Serialize)]
 struct LinkView<'a> {
     url: &'a str,
@@ -56,7 +59,7 @@ struct LinkView<'a> {
     link: &'a v1::CreateLinkResponse,
 }
 
-/// Standard output has only the link, for scripts.
+/// Creates a link. Standard output has only the link, so that scripts can use it.
 pub(super) async fn create(args: LinkArgs, client: &ClientContext) -> Result<()> {
     let UserArgs { connector, user } = args.of;
     let request = v1::CreateLinkRequest {
@@ -70,12 +73,14 @@ pub(super) async fn create(args: LinkArgs, client: &ClientContext) -> Result<()>
         show_page: args.show_page,
     };
     let link = &client.gateways.write_again(request).await?;
+
     if link.return_to_added {
         note(&format!(
             "logins of connector {connector} may return to {}; `evermint connector update` allows more addresses",
             link.return_to
         ));
     }
+
     let url = link.url.as_str();
     client
         .out
@@ -94,28 +99,32 @@ pub(super) async fn create(args: LinkArgs, client: &ClientContext) -> Result<()>
 
 pub(super) async fn confirm(args: ConfirmArgs, client: &ClientContext) -> Result<ExitCode> {
     let UserArgs { connector, user } = args.of;
-    let in_address = Url::parse(&args.confirmation).ok().and_then(|url| {
+    let code_in_url = Url::parse(&args.confirmation).ok().and_then(|url| {
         let (_, value) = url.query_pairs().find(|(name, _)| name == "confirmation")?;
         Some(value.into_owned())
     });
+
     let request = v1::ConfirmLinkRequest {
         workspace: client.workspace.clone(),
         connector: connector.clone(),
         user: user.clone(),
-        confirmation: in_address.unwrap_or(args.confirmation),
+        confirmation: code_in_url.unwrap_or(args.confirmation),
     };
     let answer = client.gateways.write(request).await?;
-    let (done, code) = match answer.pending {
-        false => (
-            format!("user {user} has connected {connector}"),
-            ExitCode::SUCCESS,
-        ),
-        true => (
+
+    let (done, code) = if answer.pending {
+        (
             "the login is confirmed, and the issuer has not answered yet".to_owned(),
             ExitCode::from(NO_OUTCOME),
-        ),
+        )
+    } else {
+        (
+            format!("user {user} has connected {connector}"),
+            ExitCode::SUCCESS,
+        )
     };
     client.out.report(&done, &answer)?;
+
     let missing = answer.connection.unwrap_or_default().missing_scopes;
     if !missing.is_empty() {
         note(&format!(

@@ -1,4 +1,7 @@
-//! `evermint connector …`
+//! `evermint connector`: manages connectors.
+//!
+//! A *connector* is an OAuth app to which many users connect their own accounts. The grant of one user is a
+//! *connection*. This file has the commands about the connector itself; the submodules have those about its users.
 
 mod connections;
 pub(crate) mod explain;
@@ -203,26 +206,28 @@ async fn create(args: CreateArgs, client: &ClientContext) -> Result<()> {
         keep_alive_ms: args.settings.keep_alive.map_or(0, Time::as_millis),
         ..args.app.request(client).await?
     };
-    let is_dynamic = request.config.get("client_registration");
-    let is_dynamic = is_dynamic.is_some_and(|kind| kind == "dynamic");
+    let is_registered_dynamically = request.config.get("client_registration");
+    let is_registered_dynamically = is_registered_dynamically.is_some_and(|kind| kind == "dynamic");
     let answer = client.gateways.write(request).await?;
     client.out.report(&done, &answer)?;
+
     let connector = answer.connector.unwrap_or_default();
-    for open in connector
+    for setting in connector
         .tenant_settings
         .iter()
-        .filter(|open| open.required)
+        .filter(|setting| setting.required)
     {
         note(&format!(
             "it serves users of any tenant, so the first link of each user needs --config {}=VALUE",
-            open.name
+            setting.name
         ));
     }
+
     match connector.redirect_uri.as_str() {
         "" => note(
             "warning: users cannot log in yet: set login.public_url on each replica to the HTTPS address at which browsers reach the cluster",
         ),
-        _ if is_dynamic => {}
+        _ if is_registered_dynamically => {}
         uri => note(&format!(
             "register this redirect URI for the client at the issuer: {uri}"
         )),
@@ -325,6 +330,8 @@ async fn delete(
             name: name.clone(),
             delete_connections,
         };
+
+        // The cluster deletes only some connections per call, so repeat it until none is left.
         let mut line = ProgressLine::default();
         loop {
             let answer = client.gateways.write(request.clone()).await?;
@@ -338,7 +345,7 @@ async fn delete(
     client.out.show(&attempted.into_result(client)?)
 }
 
-/// The cluster refuses too, but cannot name the option.
+/// Fails if the connector has users. The cluster would refuse too, but its error cannot mention `--delete-connections`.
 async fn refuse_if_connected(name: &str, client: &ClientContext) -> Result<()> {
     let request = v1::GetConnectorRequest {
         workspace: client.workspace.clone(),

@@ -1,4 +1,4 @@
-//! Connectors and connections.
+//! The output of `evermint connector`: table rows and details of connectors, and of their users' connections.
 
 use evermint_proto::v1;
 use evermint_report::connectors::{account, of_connector, remark, state};
@@ -13,12 +13,15 @@ pub(crate) fn row(c: &v1::Connector, _: &Page) -> Row {
         ("WORKSPACE", c.workspace.as_str().into()),
         ("TYPE", c.r#type.as_str().into()),
         ("USERS", c.connections.into()),
-        ("ENDED", problems(c.needs_reauthorization, Tone::Bad)),
-        ("FAILING", problems(c.failing, Tone::Warn)),
+        (
+            "ENDED",
+            problem_count_cell(c.needs_reauthorization, Tone::Bad),
+        ),
+        ("FAILING", problem_count_cell(c.failing, Tone::Warn)),
     ]
 }
 
-fn problems(count: u64, tone: Tone) -> Cell {
+fn problem_count_cell(count: u64, tone: Tone) -> Cell {
     Cell::new(
         count.to_string(),
         if count == 0 { Tone::Plain } else { tone },
@@ -49,15 +52,15 @@ impl Render for v1::Connector {
         fields.extend(
             self.tenant_settings
                 .iter()
-                .map(|open| ("for each user", open.name.as_str().into())),
+                .map(|tenant_setting| ("for each user", tenant_setting.name.as_str().into())),
         );
         fields.extend([
             ("users", self.connections.into()),
             (
                 "need a login",
-                problems(self.needs_reauthorization, Tone::Bad),
+                problem_count_cell(self.needs_reauthorization, Tone::Bad),
             ),
-            ("failing", problems(self.failing, Tone::Warn)),
+            ("failing", problem_count_cell(self.failing, Tone::Warn)),
             ("version", self.version.into()),
             ("created", absolute(self.created_at_ms).into()),
         ]);

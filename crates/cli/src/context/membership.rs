@@ -33,7 +33,7 @@ pub(super) enum Membership {
     Unknown,
 }
 
-/// Checks the gateways of `target` against the cluster that `home` reaches.
+/// Checks whether the gateways of `target` belong to the cluster that `home` points to.
 pub(super) async fn check(home: &ClientArgs, target: &ClientArgs) -> Membership {
     if target.gateway.iter().all(|url| lists(&home.gateway, url)) {
         return Membership::Same(target.gateway.clone());
@@ -41,7 +41,7 @@ pub(super) async fn check(home: &ClientArgs, target: &ClientArgs) -> Membership 
 
     let (mut members, reported) = tokio::join!(members_of(home), probe_all(target));
     if members.is_empty() {
-        members = remembered(home).unwrap_or_default();
+        members = cached_members(home).unwrap_or_default();
     }
 
     // A replica that is down, or runs a release before 0.1.4, is recognized by its advertised address.
@@ -90,11 +90,12 @@ pub(super) fn lists(gateways: &[String], url: &str) -> bool {
         .any(|known| known.trim_end_matches('/') == url.trim_end_matches('/'))
 }
 
-fn remembered(home: &ClientArgs) -> Option<Members> {
-    parse(&std::fs::read_to_string(cache_path(home)?).ok()?)
+fn cached_members(home: &ClientArgs) -> Option<Members> {
+    parse_members(&std::fs::read_to_string(cache_path(home)?).ok()?)
 }
 
-/// The cache is separate from the contexts, because earlier releases refuse unknown fields there.
+/// The file with the cached members of a cluster. It is separate from the file of the contexts, because earlier
+/// releases refuse unknown fields there.
 fn cache_path(home: &ClientArgs) -> Option<PathBuf> {
     let name = hex::encode(sha256(home.gateway.join(",").as_bytes()));
     Some(store::path()?.with_file_name("members").join(name))
@@ -113,6 +114,7 @@ async fn probe_all(args: &ClientArgs) -> Vec<Option<Members>> {
     join_all(args.gateway.iter().map(|url| probe(args, url))).await
 }
 
+/// Asks one gateway for the members of its cluster, without a token. `None` if it does not respond or lists none.
 async fn probe(args: &ClientArgs, url: &str) -> Option<Members> {
     let anonymous = ClientArgs {
         gateway: vec![url.to_owned()],
@@ -130,13 +132,14 @@ async fn probe(args: &ClientArgs, url: &str) -> Option<Members> {
         ))
     });
     let header = timeout(PROBE_TIMEOUT, call).await.ok()?.ok()??;
-    parse(header.to_str().ok()?)
+    parse_members(header.to_str().ok()?)
 }
 
-fn parse(list: &str) -> Option<Members> {
+fn parse_members(list: &str) -> Option<Members> {
     (!list.is_empty()).then(|| list.split(',').map(str::to_owned).collect())
 }
 
+/// The API addresses of all replicas, according to the cluster's status.
 async fn advertised_addresses(home: &ClientArgs) -> Option<Vec<String>> {
     let gateways = Gateways::new(home).ok()?;
     let call = gateways.read(v1::GetClusterStatusRequest::default());

@@ -1,4 +1,7 @@
-//! `evermint context` and `evermint whoami`: gateway, CA, login and workspace under a name.
+//! `evermint context` and `evermint whoami`.
+//!
+//! As in kubectl, a *context* stores the options for one cluster under a name: its gateways, its CA, the paths of the
+//! operator's credentials, and a workspace. `choice` decides how a context combines with flags and variables.
 
 mod choice;
 mod given;
@@ -116,7 +119,7 @@ async fn set(name: String, mut client: ClientArgs, mut given: GivenOptions) -> R
         let workspace = client.workspace.parse::<Workspace>();
         workspace.map_err(|problem| usage(format!("--workspace {problem}")))?;
 
-        all.contexts.insert(name, settings(&client)?);
+        all.contexts.insert(name, to_stored_context(&client)?);
         Ok(())
     })?;
 
@@ -126,7 +129,7 @@ async fn set(name: String, mut client: ClientArgs, mut given: GivenOptions) -> R
 }
 
 /// The options, with paths that are valid in any directory.
-fn settings(client: &ClientArgs) -> Result<StoredContext> {
+fn to_stored_context(client: &ClientArgs) -> Result<StoredContext> {
     let absolute = |path: &Option<PathBuf>| path.as_ref().map(std::path::absolute).transpose();
     Ok(StoredContext {
         gateway: client.gateway.clone(),
@@ -138,7 +141,8 @@ fn settings(client: &ClientArgs) -> Result<StoredContext> {
     })
 }
 
-/// Shows the settings also if the cluster refuses the login or cannot be reached, and then fails.
+/// Shows the settings and the caller's identity. If the cluster refuses the credentials or cannot be reached, it shows
+/// the settings anyway, and then fails.
 pub async fn whoami(client: &ClientArgs) -> Result<()> {
     let gateways = Gateways::new(client)?;
     // Replicas before 0.1.3 lack the method.
@@ -147,7 +151,7 @@ pub async fn whoami(client: &ClientArgs) -> Result<()> {
         .await;
     client.output.show(&view::Identity {
         context: client.context.clone(),
-        settings: settings(client)?,
+        settings: to_stored_context(client)?,
         caller: caller.as_ref().ok().cloned().flatten(),
     })?;
     caller.map(drop)

@@ -1,4 +1,4 @@
-//! The context of the personal replica.
+//! Keeps a context that points to the *personal replica*: the single local replica that `evermint up` runs.
 
 use anyhow::Result;
 

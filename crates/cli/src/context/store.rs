@@ -1,4 +1,4 @@
-//! The file of contexts. It holds the paths of secrets, not the secrets.
+//! Reads and writes `contexts.toml`. The file holds the paths of secrets, never the secrets themselves.
 
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File};
@@ -42,7 +42,7 @@ impl StoredContext {
     }
 }
 
-/// By the XDG Base Directory Specification, which ignores a relative path.
+/// The file's path, according to the XDG Base Directory Specification. That ignores a relative `XDG_CONFIG_HOME`.
 pub(super) fn path() -> Option<PathBuf> {
     let named = std::env::var_os("XDG_CONFIG_HOME").map(PathBuf::from);
     let config = named.filter(|dir| dir.is_absolute());
@@ -80,25 +80,29 @@ impl Contexts {
     /// Changes the file under a lock, and replaces it in one step.
     pub(super) fn change(change: impl FnOnce(&mut Self) -> Result<()>) -> Result<Self> {
         let path = path().context("cannot find the home directory; set HOME or XDG_CONFIG_HOME")?;
-        // A symbolic link stays one.
+
+        // If the file is a symbolic link, replace its target and keep the link.
         let path = fs::canonicalize(&path).unwrap_or(path);
-        let cannot = || format!("cannot write {}", path.display());
-        let dir = path.parent().with_context(cannot)?;
+        let write_failed = || format!("cannot write {}", path.display());
+        let dir = path.parent().with_context(write_failed)?;
+
         let lock = || {
             DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
             let dir = File::open(dir)?;
             dir.lock().map(|()| dir)
         };
-        let _locked = lock().with_context(cannot)?;
+        let _locked = lock().with_context(write_failed)?;
+
         let mut contexts = Self::read(&path)?;
         change(&mut contexts)?;
+
         let write = || {
             let mut file = tempfile::NamedTempFile::new_in(dir)?;
             file.write_all(toml::to_string(&contexts)?.as_bytes())?;
             file.as_file().sync_all()?;
             anyhow::Ok(file.persist(&path)?)
         };
-        write().with_context(cannot)?;
+        write().with_context(write_failed)?;
         Ok(contexts)
     }
 

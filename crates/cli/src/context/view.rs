@@ -1,4 +1,4 @@
-//! Contexts, and the identity of the caller.
+//! The output of `evermint context`: the stored contexts, and who the caller is in the current one.
 
 use std::path::PathBuf;
 
@@ -18,12 +18,12 @@ pub(super) struct Identity {
     pub(super) caller: Option<v1::GetCallerResponse>,
 }
 
-fn file(path: Option<&PathBuf>) -> Cell {
+fn path_cell(path: Option<&PathBuf>) -> Cell {
     path.map(|path| path.display().to_string()).into()
 }
 
-fn login(context: &StoredContext) -> Cell {
-    file(
+fn auth_file_cell(context: &StoredContext) -> Cell {
+    path_cell(
         context
             .admin_token_file
             .as_ref()
@@ -36,8 +36,8 @@ impl Render for Identity {
         let mut fields = vec![
             ("context", self.context.clone().into()),
             ("gateway", self.settings.gateway.join(",").into()),
-            ("CA", file(self.settings.tls_ca.as_ref())),
-            ("auth file", login(&self.settings)),
+            ("CA", path_cell(self.settings.tls_ca.as_ref())),
+            ("auth file", auth_file_cell(&self.settings)),
             ("workspace", self.settings.workspace.clone().into()),
         ];
         if let Some(caller) = &self.caller {
@@ -73,7 +73,7 @@ impl Render for Contexts {
                     ("NAME", name.as_str().into()),
                     ("GATEWAY", context.gateway.join(",").into()),
                     ("WORKSPACE", context.workspace.clone().into()),
-                    ("AUTH FILE", login(context)),
+                    ("AUTH FILE", auth_file_cell(context)),
                 ]
             },
         );

@@ -8,9 +8,9 @@ use crate::common::context::ClientContext;
 use crate::doctor::view::CheckResults;
 
 /// Accepted difference between clocks, in milliseconds.
-const CLOCK_MAX_MS: u64 = 1_000;
+const CLOCK_OFFSET_MAX_MS: u64 = 1_000;
 
-/// Returns whether a replica answered.
+/// Adds the findings about the cluster. Returns whether a replica responded.
 pub async fn check(client: &ClientContext, findings: &mut CheckResults) -> bool {
     let asked = wall_ms();
     let request = v1::GetClusterStatusRequest {
@@ -20,47 +20,49 @@ pub async fn check(client: &ClientContext, findings: &mut CheckResults) -> bool 
     let status = client.gateways.read(request).await;
     match &status {
         Ok(status) => {
-            quorum(status, findings);
-            clocks(status, (asked, wall_ms()), findings);
-            background(status, findings);
+            check_quorum(status, findings);
+            check_clocks(status, (asked, wall_ms()), findings);
+            report_replica_checks(status, findings);
         }
         Err(error) => findings.error("quorum", error, "start the replicas, or set --gateway"),
     }
     status.is_ok()
 }
 
-fn quorum(status: &v1::GetClusterStatusResponse, findings: &mut CheckResults) {
+/// Reports how many voters may fail, and the replicas that are unhealthy, with the remedy that fits the cause.
+fn check_quorum(status: &v1::GetClusterStatusResponse, findings: &mut CheckResults) {
     let voters = status.replicas.iter().filter(|r| r.voter).count();
-    let missing: Vec<_> = status
+    let unstable: Vec<_> = status
         .replicas
         .iter()
         .filter(|r| r.health() != v1::Health::Stable)
         .collect();
-    let names: Vec<_> = missing
+    let names: Vec<_> = unstable
         .iter()
         .filter(|r| r.id != status.replica && r.health() != v1::Health::Settling)
         .map(|r| format!("replica {} ({})", r.id, r.peer_address))
         .collect();
-    let start = match names.is_empty() {
-        true => "start the replicas that do not answer".to_owned(),
-        false => format!("start or reconnect {}", names.join(" and ")),
+    let start_remedy = if names.is_empty() {
+        "start the replicas that do not answer".to_owned()
+    } else {
+        format!("start or reconnect {}", names.join(" and "))
     };
     // Without a majority, nothing can be written, so no replica can be removed.
-    let recover = format!(
-        "{start}. If they are lost for good, stop replica {}, and make a new cluster of its data: \
+    let recover_remedy = format!(
+        "{start_remedy}. If they are lost for good, stop replica {}, and make a new cluster of its data: \
          `evermint cluster recover DATA_DIR --kek-file KEK --data-dir NEW_DIR`",
         status.replica
     );
     // An impaired replica runs and has its data, so neither a restart nor a recovery helps it.
-    let impaired: Vec<_> = missing
+    let impaired: Vec<_> = unstable
         .iter()
         .filter(|replica| replica.voter && !replica.problem.is_empty())
         .map(|replica| format!("replica {}: {}", replica.id, replica.problem))
         .collect();
-    let are_all_running = missing
+    let are_all_running = unstable
         .iter()
         .all(|replica| !replica.problem.is_empty() || replica.health() == v1::Health::Settling);
-    let repair = format!(
+    let repair_remedy = format!(
         "fix the impaired replicas, which then recover without a restart ({})",
         impaired.join("; ")
     );
@@ -71,12 +73,12 @@ fn quorum(status: &v1::GetClusterStatusResponse, findings: &mut CheckResults) {
         (_, None) if needs_repair => findings.problem(
             "quorum",
             "no majority of the voters is healthy, so no token is refreshed",
-            &repair,
+            &repair_remedy,
         ),
         (_, Some(0)) if voters > 1 && needs_repair => findings.problem(
             "quorum",
             "the loss of one more voter stops all refreshes",
-            &repair,
+            &repair_remedy,
         ),
         (_, None) => findings.problem(
             "quorum",
@@ -84,18 +86,18 @@ fn quorum(status: &v1::GetClusterStatusResponse, findings: &mut CheckResults) {
                 "replica {} reaches no majority of the voters, so it refreshes no token",
                 status.replica
             ),
-            &recover,
+            &recover_remedy,
         ),
         (None, _) => findings.problem(
             "quorum",
             "there is no leader, so no token is refreshed",
-            &format!("an election takes a few seconds; if this continues, {recover}"),
+            &format!("an election takes a few seconds; if this continues, {recover_remedy}"),
         ),
         (_, Some(0)) if voters > 1 => findings.problem(
             "quorum",
             "the loss of one more voter stops all refreshes",
             &format!(
-                "{start}; if a replica has stopped, read its log and keep its data directory; \
+                "{start_remedy}; if a replica has stopped, read its log and keep its data directory; \
                  replace a lost replica with a new one, and remove it with `evermint cluster \
                  remove ID`"
             ),
@@ -107,51 +109,54 @@ fn quorum(status: &v1::GetClusterStatusResponse, findings: &mut CheckResults) {
         ),
         (_, Some(n)) => findings.ok("quorum", format!("{n} of {voters} voters can fail")),
     }
-    for replica in missing {
+
+    for replica in unstable {
         let state = match replica.problem.as_str() {
             "" => name(replica.health()),
             problem => format!("impaired: {problem}"),
         };
-        let told = format!(
+        let finding = format!(
             "replica {} ({}) is {state}",
             replica.id, replica.peer_address
         );
-        findings.warning("peers", told, "check its log, its disk and its network");
+        findings.warning("peers", finding, "check its log, its disk and its network");
     }
+
     if status.unowned_shards > 0 {
-        let told = format!("{} shards have no owner", status.unowned_shards);
+        let finding = format!("{} shards have no owner", status.unowned_shards);
         findings.warning(
             "quorum",
-            told,
+            finding,
             "wait a few seconds; if this continues, check the leader's log",
         );
     }
+
     for replica in status
         .replicas
         .iter()
         .filter(|r| !r.backup_problem.is_empty())
     {
-        let told = format!(
+        let finding = format!(
             "replica {} cannot make backups: {}",
             replica.id, replica.backup_problem
         );
-        findings.problem("backups", told, "correct its setting backup_directory");
+        findings.problem("backups", finding, "correct its setting backup_directory");
     }
 }
 
-/// The replica's own checks.
-fn background(status: &v1::GetClusterStatusResponse, findings: &mut CheckResults) {
+/// Reports the results of the health checks that the responding replica runs in the background.
+fn report_replica_checks(status: &v1::GetClusterStatusResponse, findings: &mut CheckResults) {
     let (passed, failed): (Vec<_>, Vec<_>) =
         status.checks.iter().partition(|c| c.finding.is_empty());
     for check in failed {
-        let told = format!(
+        let finding = format!(
             "replica {}, {}: {}",
             status.replica, check.name, check.finding
         );
         if check.critical {
-            findings.problem("monitor", told, &check.remedy);
+            findings.problem("monitor", finding, &check.remedy);
         } else {
-            findings.warning("monitor", told, &check.remedy);
+            findings.warning("monitor", finding, &check.remedy);
         }
     }
     if !passed.is_empty() {
@@ -164,30 +169,36 @@ fn background(status: &v1::GetClusterStatusResponse, findings: &mut CheckResults
 }
 
 /// `asked` has the times of this host before and after the request.
-fn clocks(status: &v1::GetClusterStatusResponse, asked: (u64, u64), findings: &mut CheckResults) {
+fn check_clocks(
+    status: &v1::GetClusterStatusResponse,
+    asked: (u64, u64),
+    findings: &mut CheckResults,
+) {
     let remedy = "run NTP on its host";
-    let before = findings.0.len();
+    let findings_before = findings.0.len();
     for replica in &status.replicas {
         let ahead = replica.clock_ahead_ms.unwrap_or(0);
-        if ahead.unsigned_abs() > CLOCK_MAX_MS {
-            let told = format!(
+        if ahead.unsigned_abs() > CLOCK_OFFSET_MAX_MS {
+            let finding = format!(
                 "the clock of replica {} is off by {}",
                 replica.id,
                 span(ahead.unsigned_abs())
             );
-            findings.problem("clocks", told, remedy);
+            findings.problem("clocks", finding, remedy);
         }
     }
+
+    // The cluster read its clock during the request. If this host's clock is right, that time lies between the two.
     let time = status.server_time_ms;
-    let off = asked
+    let offset_ms = asked
         .0
         .saturating_sub(time)
         .max(time.saturating_sub(asked.1));
-    if off > CLOCK_MAX_MS {
-        let told = format!("the clock of this host is off by {}", span(off));
-        findings.warning("clocks", told, remedy);
+    if offset_ms > CLOCK_OFFSET_MAX_MS {
+        let finding = format!("the clock of this host is off by {}", span(offset_ms));
+        findings.warning("clocks", finding, remedy);
     }
-    if findings.0.len() == before {
+    if findings.0.len() == findings_before {
         findings.ok("clocks", "all clocks agree");
     }
 }
@@ -230,7 +241,7 @@ mod tests {
         });
 
         let mut findings = CheckResults::default();
-        quorum(&status, &mut findings);
+        check_quorum(&status, &mut findings);
 
         let quorum = serde_json::to_string(&findings.0[0]).unwrap();
         assert!(quorum.contains("its disk is full"), "{quorum}");
@@ -255,7 +266,7 @@ mod tests {
             ),
         ] {
             assert_eq!(
-                CheckResults::worst_of(|found| quorum(&status, found)),
+                CheckResults::worst_of(|found| check_quorum(&status, found)),
                 Some(level),
                 "{status:?}"
             );
@@ -271,7 +282,7 @@ mod tests {
             ),
         ] {
             assert_eq!(
-                CheckResults::worst_of(|found| clocks(&status, asked, found)),
+                CheckResults::worst_of(|found| check_clocks(&status, asked, found)),
                 Some(level),
                 "{asked:?}"
             );

@@ -1,4 +1,4 @@
-//! Checks of connectors, and of the webhooks that tell their apps.
+//! Checks of connectors, and of the webhooks that notify their apps.
 
 use std::collections::BTreeSet;
 
@@ -26,6 +26,7 @@ pub(super) async fn check(
         (page.connectors, page.next_page_token)
     })
     .await?;
+
     if !connectors.is_empty()
         && connectors
             .iter()
@@ -40,8 +41,9 @@ pub(super) async fn check(
             ),
         );
     }
+
     for finding in connectors.iter().flat_map(of_connector) {
-        add(findings, "connectors", finding);
+        add_finding(findings, "connectors", finding);
     }
     if connectors.iter().any(|c| c.redirect_uri.is_empty()) {
         findings.warning(
@@ -51,25 +53,25 @@ pub(super) async fn check(
         );
     }
     // The replica's own check counts the webhooks of the other workspaces.
-    let places: BTreeSet<_> = connectors
+    let webhook_workspaces: BTreeSet<_> = connectors
         .iter()
         .map(|c| &c.workspace)
         .chain([&client.workspace])
         .collect();
-    for workspace in places {
+    for workspace in webhook_workspaces {
         for finding in webhooks(workspace, client)
             .await?
             .iter()
             .flatten()
             .filter_map(of_webhook)
         {
-            add(findings, "webhooks", finding);
+            add_finding(findings, "webhooks", finding);
         }
     }
     Ok(())
 }
 
-/// `None` if the caller may not list them.
+/// The webhooks of a workspace; `None` if the caller may not list them.
 pub(crate) async fn webhooks(
     workspace: &str,
     client: &ClientContext,
@@ -85,7 +87,7 @@ pub(crate) async fn webhooks(
     Ok(list.map(|list| list.webhooks))
 }
 
-fn add(findings: &mut CheckResults, check: &'static str, finding: Finding) {
+fn add_finding(findings: &mut CheckResults, check: &'static str, finding: Finding) {
     let level = if finding.is_serious {
         CheckLevel::Problem
     } else {

@@ -17,7 +17,7 @@ use crate::doctor::view::{CheckLevel, CheckResults};
 use crate::refresh::refresh_status::{self, RefreshQuery};
 
 /// Up to this number, credentials with the same verdict get a finding each; more share one.
-const SINGLE_MAX: usize = 10;
+const SEPARATE_FINDINGS_MAX: usize = 10;
 /// Number of connections to issuers that are tested at the same time.
 const CONNECTIONS_MAX: usize = 64;
 
@@ -31,9 +31,9 @@ pub async fn check(
     match refresh_status::list(workspaces, RefreshQuery::default(), client).await {
         Ok(list) => {
             let workspace = (!workspaces.all_workspaces).then_some(client.workspace.as_str());
-            credentials(&list, workspace, findings);
-            failovers(&list.refreshes, findings);
-            issuers(&list.refreshes, proxies, overrides, findings).await;
+            report_credentials(&list, workspace, findings);
+            report_failovers(&list.refreshes, findings);
+            check_issuer_connections(&list.refreshes, proxies, overrides, findings).await;
         }
         Err(error) => findings.error("issuers", &error, "check the roles of your token"),
     }
@@ -44,7 +44,7 @@ pub async fn check(
             "check the roles of your token, and the version of the replica",
         );
     }
-    identity_issuers(workspaces, client, findings).await;
+    check_identity_issuers(workspaces, client, findings).await;
 }
 
 /// A credential is a problem if it has no token or will get none without an operator.
@@ -58,8 +58,8 @@ fn level(refresh: &v1::RefreshStatus) -> CheckLevel {
     }
 }
 
-/// The option with which a command reaches a workspace, or with `None` all.
-fn option(workspace: Option<&str>) -> String {
+/// The option to put into a suggested command, so that it reaches a workspace, or all of them for `None`.
+fn workspace_option(workspace: Option<&str>) -> String {
     match workspace {
         None => " --all-workspaces".to_owned(),
         Some("default") => String::new(),
@@ -67,7 +67,8 @@ fn option(workspace: Option<&str>) -> String {
     }
 }
 
-fn credentials(
+/// Reports the credentials that have a problem, grouped by verdict.
+fn report_credentials(
     list: &v1::ListRefreshesResponse,
     workspace: Option<&str>,
     findings: &mut CheckResults,
@@ -85,31 +86,34 @@ fn credentials(
             format!("refreshes in {place}: {count}, none with a problem"),
         );
     }
-    let scope = option(workspace);
+
+    let scope = workspace_option(workspace);
     for ((is_restored, level, _), group) in groups {
         let (count, example) = (group.len(), describe(group[0]));
         if is_restored {
             let subject = counted(count, "credential was", "credentials were");
-            let told = format!("{subject} stopped by a restore; for example, {example}");
+            let finding = format!("{subject} stopped by a restore; for example, {example}");
             let remedy = format!(
                 "if nothing has refreshed them since the state was saved, `evermint provider rotate --restored{scope} \
                  --wait` uses their tokens; otherwise authorize them again"
             );
-            findings.add("credentials", level, told, &remedy);
-        } else if count > SINGLE_MAX {
-            let told = format!("{count} credentials have the same verdict; for example, {example}");
+            findings.add("credentials", level, finding, &remedy);
+        } else if count > SEPARATE_FINDINGS_MAX {
+            let finding =
+                format!("{count} credentials have the same verdict; for example, {example}");
             let remedy = format!(
                 "{}; `evermint provider refresh status --problems{scope}` shows how to fix \
                  each one",
                 remedy(group[0])
             );
-            findings.add("credentials", level, told, &remedy);
+            findings.add("credentials", level, finding, &remedy);
         } else {
             for refresh in group {
                 findings.add("credentials", level, describe(refresh), &remedy(refresh));
             }
         }
     }
+
     if let Some(example) = list.expired_static.first() {
         let count = list.expired_static.len();
         let subject = counted(count, "static credential has", "static credentials have");
@@ -123,7 +127,7 @@ fn credentials(
 }
 
 /// Reports each replica that has failed to mint credentials which another replica then minted.
-fn failovers(refreshes: &[v1::RefreshStatus], findings: &mut CheckResults) {
+fn report_failovers(refreshes: &[v1::RefreshStatus], findings: &mut CheckResults) {
     let mut by_replica: BTreeMap<u64, Vec<_>> = BTreeMap::new();
     for refresh in refreshes {
         // If no replica has succeeded, the fault is probably the issuer's, and the credential has its own finding.
@@ -166,7 +170,10 @@ fn describe(refresh: &v1::RefreshStatus) -> String {
 }
 
 fn remedy(refresh: &v1::RefreshStatus) -> String {
-    let (provider, scope) = (&refresh.provider, option(Some(&refresh.workspace)));
+    let (provider, scope) = (
+        &refresh.provider,
+        workspace_option(Some(&refresh.workspace)),
+    );
     let fallback = match changes::untested(refresh) {
         Some(change) => format!("{}; {}", change.remedy(), change.description()),
         None => format!("`evermint explain {provider}{scope}` shows the next steps"),
@@ -174,7 +181,8 @@ fn remedy(refresh: &v1::RefreshStatus) -> String {
     text_or(&refresh.remedy, &fallback).to_owned()
 }
 
-async fn issuers(
+/// Tests whether this host can open a TCP connection to each issuer, or to its proxy.
+async fn check_issuer_connections(
     refreshes: &[v1::RefreshStatus],
     proxies: &Proxies,
     overrides: &[EndpointOverride],
@@ -183,7 +191,10 @@ async fn issuers(
     let urls: BTreeSet<&str> = refreshes.iter().map(|r| r.token_url.as_str()).collect();
     let target = |url: &str| {
         let url = reqwest::Url::parse(url).ok()?;
-        let url = overrides.iter().find_map(|o| o.of(&url)).unwrap_or(&url);
+        let url = overrides
+            .iter()
+            .find_map(|o| o.replacement_for(&url))
+            .unwrap_or(&url);
         let host = url.host_str()?;
         let issuer = format!("{host}:{}", url.port_or_known_default()?);
         Some(match proxies.for_host(host) {
@@ -191,6 +202,7 @@ async fn issuers(
             None => (issuer, "an issuer".to_owned()),
         })
     };
+
     let targets: BTreeSet<_> = urls.into_iter().filter_map(target).collect();
     let tests = futures::stream::iter(targets).map(|(address, what)| async move {
         let result = connect(&address).await;
@@ -212,7 +224,9 @@ async fn issuers(
     }
 }
 
-async fn identity_issuers(
+/// Lets a replica test whether it can fetch the keys of the OpenID issuers that clients and sandboxes authenticate
+/// with.
+async fn check_identity_issuers(
     workspaces: &ListArgs,
     client: &ClientContext,
     findings: &mut CheckResults,
@@ -224,9 +238,9 @@ async fn identity_issuers(
     let answer = match client.gateways.read(request).await {
         Ok(answer) => answer,
         Err(error) => {
-            let told = format!("the issuers of identity rules were not tested: {error:#}");
+            let finding = format!("the issuers of identity rules were not tested: {error:#}");
             let remedy = "run doctor as an editor, against a replica of this version";
-            return findings.warning("identity", told, remedy);
+            return findings.warning("identity", finding, remedy);
         }
     };
     for tested in answer.issuers {
@@ -246,7 +260,7 @@ async fn identity_issuers(
         }
     }
     if answer.untested > 0 {
-        let told = format!("{} more issuers were not tested", answer.untested);
-        findings.warning("identity", told, "check one --workspace at a time");
+        let finding = format!("{} more issuers were not tested", answer.untested);
+        findings.warning("identity", finding, "check one --workspace at a time");
     }
 }

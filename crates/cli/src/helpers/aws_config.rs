@@ -7,10 +7,12 @@ use std::ops::Range;
 
 const SETTING: &str = "credential_process";
 
-/// A section with its settings. Numbers are indexes of lines.
+/// A section of the file, from its `[title]` to the next one.
 struct Section<'a> {
     title: &'a str,
+    /// The index of the title's line.
     line: usize,
+    /// The name of each setting in lower case, with the indexes of its lines.
     settings: Vec<(String, Range<usize>)>,
 }
 
@@ -27,13 +29,14 @@ fn indentation(line: &str) -> &str {
     &line[..line.len() - line.trim_start().len()]
 }
 
+/// Whether a line is neither blank nor a comment.
 fn has_content(line: &str) -> bool {
     !line.trim().is_empty() && !line.trim_start().starts_with(['#', ';'])
 }
 
-fn sections<'a>(lines: &[&'a str]) -> Vec<Section<'a>> {
+fn parse_sections<'a>(lines: &[&'a str]) -> Vec<Section<'a>> {
     let mut sections: Vec<Section<'a>> = Vec::new();
-    for (at, line) in lines.iter().enumerate().filter(|(_, l)| has_content(l)) {
+    for (index, line) in lines.iter().enumerate().filter(|(_, l)| has_content(l)) {
         let last = sections.last_mut().and_then(|s| s.settings.last_mut());
         let title = line
             .trim()
@@ -42,17 +45,17 @@ fn sections<'a>(lines: &[&'a str]) -> Vec<Section<'a>> {
         if let Some((_, range)) = last
             && indentation(line).len() > indentation(lines[range.start]).len()
         {
-            range.end = at + 1;
+            range.end = index + 1;
         } else if let Some((title, _)) = title {
             sections.push(Section {
                 title,
-                line: at,
+                line: index,
                 settings: Vec::new(),
             });
         } else if let Some(section) = sections.last_mut() {
             let name = line.split(['=', ':']).next().unwrap_or_default();
             let name = name.trim().to_ascii_lowercase();
-            section.settings.push((name, at..at + 1));
+            section.settings.push((name, index..index + 1));
         }
     }
     sections
@@ -64,18 +67,20 @@ pub(super) fn is_name(profile: &str) -> bool {
     !profile.is_empty() && profile.trim() == profile && !profile.contains(is_special)
 }
 
-/// The configuration with `credential_process` in a profile.
-pub(super) fn with_process(present: &str, profile: &str, process: &str) -> String {
-    let end = match present.contains("\r\n") {
-        true => "\r\n",
-        false => "\n",
+/// Returns `config` with `credential_process` set in a profile. Adds the profile if it is missing.
+pub(super) fn with_process(config: &str, profile: &str, process: &str) -> String {
+    let line_end = if config.contains("\r\n") {
+        "\r\n"
+    } else {
+        "\n"
     };
-    let mut text = present.to_owned();
+    let mut text = config.to_owned();
     if !text.is_empty() && !text.ends_with('\n') {
-        text.push_str(end);
+        text.push_str(line_end);
     }
+
     let lines: Vec<&str> = text.split_inclusive('\n').collect();
-    let sections = sections(&lines);
+    let sections = parse_sections(&lines);
     // Of two sections for one profile, botocore uses the last.
     let Some(section) = sections.iter().rfind(|s| s.is_profile(profile)) else {
         let title = match profile {
@@ -83,25 +88,28 @@ pub(super) fn with_process(present: &str, profile: &str, process: &str) -> Strin
             name if name.contains(' ') => format!("profile \"{name}\""),
             name => format!("profile {name}"),
         };
-        let gap = if text.is_empty() { "" } else { end };
-        return format!("{text}{gap}[{title}]{end}{SETTING} = {process}{end}");
+        let gap = if text.is_empty() { "" } else { line_end };
+        return format!("{text}{gap}[{title}]{line_end}{SETTING} = {process}{line_end}");
     };
-    let former = section.settings.iter().find(|(name, _)| name == SETTING);
-    let replaced = former.map_or(section.line + 1..section.line + 1, |(_, at)| at.clone());
+
+    let existing = section.settings.iter().find(|(name, _)| name == SETTING);
+    let replaced = existing.map_or(section.line + 1..section.line + 1, |(_, index)| {
+        index.clone()
+    });
     // With less indentation, the next line would become a part of the command.
     let next = lines[replaced.start..].iter().find(|l| has_content(l));
     let indentation = next.map_or("", |line| indentation(line));
     let (before, after) = (&lines[..replaced.start], &lines[replaced.end..]);
     let (before, after) = (before.concat(), after.concat());
-    format!("{before}{indentation}{SETTING} = {process}{end}{after}")
+    format!("{before}{indentation}{SETTING} = {process}{line_end}{after}")
 }
 
-/// A setting of the profile that the AWS tools prefer to `credential_process`, from the configuration or from
-/// the file with credentials.
+/// Finds a setting of the profile that takes precedence over `credential_process`, so that the AWS tools would never
+/// call the helper. It may be in the configuration or in the credentials file.
 pub(super) fn preferred(config: &str, credentials: &str, profile: &str) -> Option<String> {
-    let find = |text: &str, is_it: &dyn Fn(&Section<'_>) -> bool, names: &[&str]| {
+    let find = |text: &str, is_wanted: &dyn Fn(&Section<'_>) -> bool, names: &[&str]| {
         let lines: Vec<&str> = text.lines().collect();
-        let section = sections(&lines).into_iter().rfind(is_it)?;
+        let section = parse_sections(&lines).into_iter().rfind(is_wanted)?;
         let mut settings = section.settings.into_iter().map(|(name, _)| name);
         settings.find(|name| names.contains(&name.as_str()))
     };
@@ -117,7 +125,7 @@ mod tests {
     #[test]
     fn the_setting_is_added_or_replaced_and_every_other_byte_stays() {
         // `+` marks the place of the new line.
-        for (present, expected) in [
+        for (config, expected) in [
             ("", "[profile p]\n+\n"),
             ("[p]\na = 1", "[p]\na = 1\n\n[profile p]\n+\n"),
             ("[profile p]\r\na=1\r\n", "[profile p]\r\n+\r\na=1\r\n"),
@@ -133,7 +141,7 @@ mod tests {
             ),
         ] {
             let expected = expected.replace('+', "credential_process = new");
-            assert_eq!(with_process(present, "p", "new"), expected);
+            assert_eq!(with_process(config, "p", "new"), expected);
             assert_eq!(with_process(&expected, "p", "new"), expected);
         }
         assert!(with_process("", "default", "new").starts_with("[default]\n"));

@@ -49,12 +49,13 @@ impl DockerArgs {
         }
     }
 
+    /// Carries out docker's operation, and returns what to write to standard output.
     async fn answer(&self, client: &ClientArgs) -> Result<String> {
         let name = self.username.as_deref();
         let name = name.unwrap_or_else(|| username(&registry(&self.host)));
         match self.operation.as_str() {
             "get" => {
-                let server = server()?;
+                let server = read_server()?;
                 if registry(&server) != registry(&self.host) {
                     return Err(anyhow!(NOT_FOUND));
                 }
@@ -65,7 +66,7 @@ impl DockerArgs {
             }
             // `docker login` stores the password that `get` gave it, `docker logout` erases it. Evermint keeps the
             // credential itself.
-            "store" | "erase" => server().map(|_| String::new()),
+            "store" | "erase" => read_server().map(|_| String::new()),
             "list" => Ok(format!(
                 "{}\n",
                 json!({ keys(&registry(&self.host))[0]: name })
@@ -77,7 +78,7 @@ impl DockerArgs {
 }
 
 /// The request: the address of a registry, or a JSON object for `store`.
-fn server() -> Result<String> {
+fn read_server() -> Result<String> {
     match read_request("docker")?.trim() {
         "" => Err(anyhow!(NO_SERVER)),
         server => Ok(server.to_owned()),

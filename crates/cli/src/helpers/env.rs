@@ -55,7 +55,7 @@ impl EnvArgs {
             return stdio::write(&values(&token).map(line).collect::<String>());
         }
         if self.format.is_none() {
-            warn(&token);
+            warn_of_misreading_programs(&token);
         }
         stdio::write(&variables(self.format.unwrap_or(EnvFormat::Shell), &token)?)
     }
@@ -81,28 +81,39 @@ pub(super) fn variables(format: EnvFormat, token: &FetchedToken) -> Result<Strin
     values(token).map(line).collect()
 }
 
-/// Names the programs that would misread the format of a shell.
-pub(super) fn warn(token: &FetchedToken) {
+/// Warns if a value needs shell quoting, which docker or python-dotenv would misread.
+pub(super) fn warn_of_misreading_programs(token: &FetchedToken) {
     for (name, value) in values(token).filter(|(_, value)| !is_bare(value)) {
-        let is_alike = !value.contains("${")
+        let dotenv_reads_it_correctly = !value.contains("${")
             && !value.contains('\r')
             && (fits_single_quotes(value) || !value.contains(['$', '`']));
-        let readers = match is_alike {
-            true => "`docker run --env-file` would keep; for docker, use --format docker",
-            false => {
-                "docker and python-dotenv would misread; for them, use --format docker or dotenv"
-            }
+        let readers = if dotenv_reads_it_correctly {
+            "`docker run --env-file` would keep; for docker, use --format docker"
+        } else {
+            "docker and python-dotenv would misread; for them, use --format docker or dotenv"
         };
         note(&format!("warning: {name} needs quotes, which {readers}"));
     }
 }
 
+/// Why a format cannot express a value.
+#[derive(Debug, thiserror::Error)]
+enum EncodeError {
+    #[error("it contains a zero byte")]
+    ZeroByte,
+    #[error("it has several lines")]
+    SeveralLines,
+    #[error("dotenv would expand the ${{ in it")]
+    Expansion,
+}
+
 impl EnvFormat {
-    fn encode(self, value: &str) -> Result<String, &'static str> {
+    /// Quotes and escapes a value, so that the reader of this format gets it back unchanged.
+    fn encode(self, value: &str) -> Result<String, EncodeError> {
         match self {
-            _ if value.contains('\0') => Err("it contains a zero byte"),
-            Self::Docker if value.contains(['\n', '\r']) => Err("it has several lines"),
-            Self::Dotenv if value.contains("${") => Err("dotenv would expand the ${ in it"),
+            _ if value.contains('\0') => Err(EncodeError::ZeroByte),
+            Self::Docker if value.contains(['\n', '\r']) => Err(EncodeError::SeveralLines),
+            Self::Dotenv if value.contains("${") => Err(EncodeError::Expansion),
             Self::Docker => Ok(value.to_owned()),
             _ if is_bare(value) => Ok(value.to_owned()),
             _ if fits_single_quotes(value) => Ok(format!("'{value}'")),

@@ -102,50 +102,57 @@ impl FileArgs {
         }
     }
 
+    /// Writes the current token, and then each newer one that long polling finds.
     async fn follow(&self, reader: &TokenReader) -> Result<()> {
         let mut last = reader.read().await?;
         if matches!(self.format, FileFormat::Env) {
-            env::warn(&last);
+            env::warn_of_misreading_programs(&last);
         }
-        self.put(&last).await?;
+        self.write_token(&last).await?;
         if self.once {
             return Ok(());
         }
-        let (mut confirmed, mut misses) = (Instant::now(), 0);
+
+        let (mut confirmed, mut failures_in_a_row) = (Instant::now(), 0);
         loop {
-            let asked = Instant::now();
-            let answer = reader.next(&last, wait(&last)).await;
+            let requested_at = Instant::now();
+            let answer = reader.next(&last, long_poll_time(&last)).await;
             let file = self.out.display();
+
+            // Report an outage only when every replica has failed once, and only once per outage.
             match &answer {
                 Ok(_) => {
-                    if misses >= reader.replicas() {
+                    if failures_in_a_row >= reader.replicas() {
                         note(&format!("{file} is renewed again"));
                     }
-                    misses = 0;
+                    failures_in_a_row = 0;
                 }
-                Err(miss) => {
-                    misses += 1;
-                    if misses == reader.replicas() {
-                        note(&format!("no replica renews {file} ({miss}); trying again"));
+                Err(failure) => {
+                    failures_in_a_row += 1;
+                    if failures_in_a_row == reader.replicas() {
+                        note(&format!(
+                            "no replica renews {file} ({failure}); trying again"
+                        ));
                     }
                 }
             }
+
             match answer {
                 Ok(Some(token)) if is_newer(&token, &last, confirmed.elapsed()) => {
-                    self.put(&token).await?;
+                    self.write_token(&token).await?;
                     (last, confirmed) = (token, Instant::now());
                     continue;
                 }
-                Ok(Some(token)) if token.generation < last.generation => reader.turn(),
+                Ok(Some(token)) if token.generation < last.generation => reader.advance(),
                 Ok(_) => confirmed = Instant::now(),
                 Err(_) => {}
             }
-            sleep(RETRY_INTERVAL.saturating_sub(asked.elapsed())).await;
+            sleep(RETRY_INTERVAL.saturating_sub(requested_at.elapsed())).await;
         }
     }
 
     /// Writes the file if its content differs, and notifies the program that uses it.
-    async fn put(&self, token: &FetchedToken) -> Result<()> {
+    async fn write_token(&self, token: &FetchedToken) -> Result<()> {
         let content = match self.format {
             FileFormat::Value => Secret::from(token.value()),
             FileFormat::Env => Secret::from(env::variables(EnvFormat::Shell, token)?),
@@ -160,7 +167,7 @@ impl FileArgs {
             .replace(&content)
             .with_context(|| format!("cannot write {}", self.out.display()))?;
         // The file is valid even if the notification failed. The next change repeats it.
-        if let Err(error) = self.tell().await {
+        if let Err(error) = self.notify_program().await {
             note(&format!(
                 "{} was renewed, but {error:#}",
                 self.out.display()
@@ -169,7 +176,7 @@ impl FileArgs {
         Ok(())
     }
 
-    async fn tell(&self) -> Result<()> {
+    async fn notify_program(&self) -> Result<()> {
         if let (Some(signal), Some(path)) = (self.signal, &self.pid_file) {
             let pid = read_file(path)?.trim().parse::<u32>().ok();
             let pid = pid.and_then(|pid| Pid::from_raw(i32::try_from(pid).ok()?));
@@ -202,7 +209,7 @@ fn is_newer(token: &FetchedToken, last: &FetchedToken, confirmed: Duration) -> b
 }
 
 /// How long a replica may wait for a change: at most half of the token's remaining lifetime.
-fn wait(token: &FetchedToken) -> Duration {
+fn long_poll_time(token: &FetchedToken) -> Duration {
     let left = token.expires_at.map_or(WAIT_MAX, |end| {
         Duration::try_from(end.duration_since(Timestamp::now())).unwrap_or_default()
     });

@@ -16,19 +16,25 @@ use crate::common::gateways::ClientArgs;
 use crate::helpers::tokens::FetchedToken;
 
 /// The kind of token that the configuration of the external account names.
-const TOKEN_TYPE: &str = "GOOGLE_EXTERNAL_ACCOUNT_TOKEN_TYPE";
+const TOKEN_TYPE_VARIABLE: &str = "GOOGLE_EXTERNAL_ACCOUNT_TOKEN_TYPE";
 /// The file in which the libraries look for a response before they run the executable.
-const OUTPUT_FILE: &str = "GOOGLE_EXTERNAL_ACCOUNT_OUTPUT_FILE";
-const JWT: &str = "urn:ietf:params:oauth:token-type:jwt";
-const SAML2: &str = "urn:ietf:params:oauth:token-type:saml2";
+const OUTPUT_FILE_VARIABLE: &str = "GOOGLE_EXTERNAL_ACCOUNT_OUTPUT_FILE";
+const JWT_TOKEN_TYPE: &str = "urn:ietf:params:oauth:token-type:jwt";
+const SAML2_TOKEN_TYPE: &str = "urn:ietf:params:oauth:token-type:saml2";
 
 pub async fn run(source: &CredentialSource, client: &ClientArgs) -> Result<()> {
-    let token_type = std::env::var(TOKEN_TYPE).unwrap_or_else(|_| JWT.to_owned());
+    let token_type =
+        std::env::var(TOKEN_TYPE_VARIABLE).unwrap_or_else(|_| JWT_TOKEN_TYPE.to_owned());
     let answer = match source.token(client).await {
         Ok(token) => response(&token_type, &token),
         Err(error) => failure(&error),
     };
-    let answer = match (std::env::var_os(OUTPUT_FILE), answer["success"] == true) {
+
+    // If the library asks for it, cache a successful response in its output file.
+    let answer = match (
+        std::env::var_os(OUTPUT_FILE_VARIABLE),
+        answer["success"] == true,
+    ) {
         (Some(path), true) => match save(PathBuf::from(path), &answer) {
             Ok(()) => answer,
             Err(error) => failure(&error),
@@ -40,7 +46,7 @@ pub async fn run(source: &CredentialSource, client: &ClientArgs) -> Result<()> {
 
 fn response(token_type: &str, token: &FetchedToken) -> Value {
     let field = match token_type {
-        SAML2 => "saml_response",
+        SAML2_TOKEN_TYPE => "saml_response",
         _ => "id_token",
     };
     let mut response = json!({ "version": 1, "success": true, "token_type": token_type });

@@ -64,6 +64,7 @@ impl GitArgs {
         if self.operation != "get" || !request.is_for(&self.host) {
             return Ok(());
         }
+
         let token = self.source.token(client).await?;
         let name = self.username.or(request.username);
         let name = name
@@ -73,7 +74,8 @@ impl GitArgs {
     }
 }
 
-/// Whether an address names a part of a host. Git does not tell helpers the path, so they cannot keep to it.
+/// Whether an address has a path after its host. Git does not pass the path to helpers, so a helper cannot limit a
+/// token to it.
 pub(super) fn has_path(address: &str) -> bool {
     let rest = address.split_once("://").map_or(address, |(_, rest)| rest);
     rest.trim_end_matches('/').contains('/')

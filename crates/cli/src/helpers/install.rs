@@ -141,7 +141,7 @@ impl InstallCommand {
             } => {
                 let host = checked_host(docker::registry(host))?;
                 let words = helper_for("docker", &host, username)?;
-                installer.docker(&words, &host, &bin(bin_dir.as_deref())?)?;
+                installer.docker(&words, &host, &bin_directory(bin_dir.as_deref())?)?;
                 if host == docker::HUB && username.is_none() {
                     note(
                         "warning: Docker Hub takes a token only with the name of its account: install again with --username",
@@ -184,13 +184,13 @@ impl InstallCommand {
         }
         let is_complete = !needs_variable || std::env::var_os(SECRET).is_some();
         if is_complete && !common.dry_run {
-            self.warn(client).await;
+            self.warn_if_no_token(client).await;
         }
         Ok(())
     }
 
     /// Asks for the token once, as the program will do, and tells why there is none.
-    async fn warn(&self, client: &ClientArgs) {
+    async fn warn_if_no_token(&self, client: &ClientArgs) {
         let token = match self.common().source.reader(client) {
             Ok(reader) => reader.within(FIRST_TOKEN_TIMEOUT).read().await,
             Err(error) => Err(error),
@@ -216,7 +216,8 @@ impl InstallCommand {
     }
 }
 
-/// Makes changes, or only prints them.
+/// Changes the configuration of other programs, or in a dry run only prints the changes. In its methods, `words` is the
+/// command line of the helper.
 struct Installer {
     dry_run: bool,
 }
@@ -224,11 +225,11 @@ struct Installer {
 impl Installer {
     /// Writes a file if its text differs. Shows `added`, and no other part of the file, which may contain secrets.
     fn write(&self, path: &Path, text: &str, added: &str, mode: u32) -> Result<()> {
-        let present = match fs::read(path) {
+        let existing = match fs::read(path) {
             Ok(bytes) => String::from_utf8(bytes).unwrap_or_default(),
             Err(_) => String::new(),
         };
-        if present == text {
+        if existing == text {
             return stdio::write(&format!("{} is already configured\n", path.display()));
         }
         let verb = if self.dry_run {
@@ -236,15 +237,15 @@ impl Installer {
         } else {
             "changed"
         };
-        let mut told = format!("{verb} {}\n", path.display());
+        let mut report_text = format!("{verb} {}\n", path.display());
         for line in added.lines() {
-            told.push_str(&format!("  + {line}\n"));
+            report_text.push_str(&format!("  + {line}\n"));
         }
         if !self.dry_run {
-            replace(path, text, mode)
+            replace_atomically(path, text, mode)
                 .with_context(|| format!("cannot write {}", path.display()))?;
         }
-        stdio::write(&told)
+        stdio::write(&report_text)
     }
 
     /// Writes a program that runs a command with more arguments.
@@ -263,7 +264,7 @@ impl Installer {
         if self.dry_run {
             return Ok(());
         }
-        let output = output(words)?;
+        let output = run_for_output(words)?;
         if !output.status.success() {
             let problem = String::from_utf8_lossy(&output.stderr);
             bail!("{} failed: {}", words[0], problem.trim());
@@ -276,13 +277,13 @@ impl Installer {
     fn git(&self, words: &[String], url: &str) -> Result<()> {
         let helper = format!("!{}", command_line(words));
         let key = format!("credential.{url}.helper");
-        let present = output(&["git", "config", "--global", "--get-all", &key])?;
-        let present = String::from_utf8_lossy(&present.stdout).into_owned();
-        let former = present
+        let existing = run_for_output(&["git", "config", "--global", "--get-all", &key])?;
+        let existing = String::from_utf8_lossy(&existing.stdout).into_owned();
+        let installed = existing
             .lines()
             .find(|line| line.starts_with('!') && line.contains(" credential git --provider "));
         let git = ["git", "config", "--global"];
-        match former {
+        match installed {
             Some(line) if line == helper => stdio::write(&format!("git has {key} already\n")),
             Some(line) => self.run(
                 &[
@@ -311,6 +312,7 @@ impl Installer {
             })?,
             None => Map::new(),
         };
+
         let helpers = config.entry("credHelpers").or_insert(Value::Null);
         if !helpers.is_object() && !helpers.is_null() {
             bail!("credHelpers in {} is not an object", path.display());
@@ -320,6 +322,7 @@ impl Installer {
             helpers[key] = suffix.as_str().into();
             added.push_str(&format!("credHelpers: {}\n", json!({ key: suffix })));
         }
+
         let program = dir.join(format!("docker-credential-{suffix}"));
         self.launcher(&program, "docker", words)?;
         // Docker indents with tabs, too.
@@ -327,6 +330,7 @@ impl Installer {
         let tabs = PrettyFormatter::with_indent(b"\t");
         config.serialize(&mut serde_json::Serializer::with_formatter(&mut text, tabs))?;
         self.write(&path, &(String::from_utf8(text)? + "\n"), &added, 0o600)?;
+
         let search = std::env::var_os("PATH").unwrap_or_default();
         if !std::env::split_paths(&search).any(|entry| entry == dir) {
             note(&format!(
@@ -348,6 +352,7 @@ impl Installer {
         let text = aws_config::with_process(&read(&path)?.unwrap_or_default(), profile, &process);
         let added = format!("profile {profile}: credential_process = {process}");
         self.write(&path, &text, &added, 0o600)?;
+
         let keys = configured_path("AWS_SHARED_CREDENTIALS_FILE", ".aws/credentials");
         let keys = keys.and_then(|path| read(&path)).ok().flatten();
         if let Some(name) = aws_config::preferred(&text, &keys.unwrap_or_default(), profile) {
@@ -375,7 +380,7 @@ impl Installer {
         self.run(&set)?;
         match context {
             Some(context) => {
-                let is_known = || output(&["kubectl", "config", "get-contexts", context]);
+                let is_known = || run_for_output(&["kubectl", "config", "get-contexts", context]);
                 if is_known().is_ok_and(|known| !known.status.success()) {
                     note(&format!(
                         "warning: the context {context} is new and has no cluster: `kubectl config get-contexts` lists the others"
@@ -401,7 +406,7 @@ impl Installer {
             return Ok(line);
         }
         let id = hex::encode(&sha256(file.as_os_str().as_encoded_bytes())[..4]);
-        let program = bin(dir)?.join(format!("{GOOGLE_LAUNCHER}{id}"));
+        let program = bin_directory(dir)?.join(format!("{GOOGLE_LAUNCHER}{id}"));
         let name = program.display().to_string();
         if name.contains(|c: char| c.is_whitespace() || "\"'\\".contains(c)) {
             note(
@@ -425,11 +430,11 @@ impl Installer {
 
 /// Refuses a file of Google's credentials that this command has not written.
 fn check_replaceable(path: &Path) -> Result<()> {
-    let Some(present) = read(path)?.filter(|text| !text.trim().is_empty()) else {
+    let Some(existing) = read(path)?.filter(|text| !text.trim().is_empty()) else {
         return Ok(());
     };
-    let present: Value = serde_json::from_str(&present).unwrap_or_default();
-    let command = present["credential_source"]["executable"]["command"].as_str();
+    let existing: Value = serde_json::from_str(&existing).unwrap_or_default();
+    let command = existing["credential_source"]["executable"]["command"].as_str();
     match command.is_some_and(|c| c.contains(" credential gcloud ") || c.contains(GOOGLE_LAUNCHER))
     {
         true => Ok(()),
@@ -467,9 +472,10 @@ fn checked_host(host: String) -> Result<String> {
 
 /// kubectl reads each `--exec-arg` as a line of CSV.
 fn csv_field(word: &str) -> String {
-    match word.contains([',', '"']) {
-        true => format!("\"{}\"", word.replace('"', "\"\"")),
-        false => word.to_owned(),
+    if word.contains([',', '"']) {
+        format!("\"{}\"", word.replace('"', "\"\""))
+    } else {
+        word.to_owned()
     }
 }
 
@@ -500,7 +506,7 @@ fn home() -> Result<PathBuf> {
 }
 
 /// The directory for small programs.
-fn bin(given: Option<&Path>) -> Result<PathBuf> {
+fn bin_directory(given: Option<&Path>) -> Result<PathBuf> {
     match given {
         Some(dir) => Ok(absolute(dir)?.into()),
         None => Ok(home()?.join(".local/bin")),
@@ -527,18 +533,18 @@ fn read(path: &Path) -> Result<Option<String>> {
     }
 }
 
-/// Replaces a file as a whole. A file that is there keeps its mode, and a link its target.
-fn replace(path: &Path, text: &str, mode: u32) -> Result<()> {
+/// Replaces a file atomically. An existing file keeps its mode, and a symbolic link stays a link to the same target.
+fn replace_atomically(path: &Path, text: &str, mode: u32) -> Result<()> {
     // The target of a link may be missing.
     let target = || Some(path.parent()?.join(fs::read_link(path).ok()?));
     let path = (fs::canonicalize(path).ok().or_else(target)).unwrap_or_else(|| path.to_owned());
     let dir = path.parent().context("the path has no directory")?;
     fs::create_dir_all(dir)?;
-    let present = fs::metadata(&path).ok();
-    if present.as_ref().is_some_and(|meta| !meta.is_file()) {
+    let existing = fs::metadata(&path).ok();
+    if existing.as_ref().is_some_and(|meta| !meta.is_file()) {
         bail!("it is not a regular file");
     }
-    let mode = present.map_or(mode, |meta| meta.permissions().mode() | (mode & 0o100));
+    let mode = existing.map_or(mode, |meta| meta.permissions().mode() | (mode & 0o100));
     let mut file = tempfile::NamedTempFile::new_in(dir)?;
     file.write_all(text.as_bytes())?;
     file.as_file()
@@ -548,7 +554,7 @@ fn replace(path: &Path, text: &str, mode: u32) -> Result<()> {
     Ok(())
 }
 
-fn output(words: &[&str]) -> Result<std::process::Output> {
+fn run_for_output(words: &[&str]) -> Result<std::process::Output> {
     let output = Process::new(words[0]).args(&words[1..]).output();
     output.map_err(|error| {
         advised(

@@ -1,4 +1,5 @@
-//! What the credential helpers share: the credential to read, and the spelling of hosts, times and commands.
+//! What the credential helpers share: the options that select a credential, and functions that format hosts, times and
+//! shell commands.
 
 use std::borrow::Cow;
 use std::io::Read;
@@ -46,6 +47,8 @@ pub struct CredentialSource {
 }
 
 impl CredentialSource {
+    /// Creates a reader that authenticates with the first of these that is given: a token file, a client id with its
+    /// secret, or the operator's credentials.
     pub(super) fn reader(&self, client: &ClientArgs) -> Result<TokenReader> {
         let bearer = |file: &PathBuf, client| TokenLogin::Bearer {
             file: file.clone(),
@@ -64,7 +67,7 @@ impl CredentialSource {
         };
         let credential = (self.provider.as_str(), self.credential_key.as_deref());
         let reader = TokenReader::new(client, credential, login)?;
-        Ok(reader.of_user(self.for_user.as_deref()))
+        Ok(reader.for_user(self.for_user.as_deref()))
     }
 
     pub(super) fn secret(&self) -> Result<Secret> {
@@ -93,6 +96,7 @@ impl CredentialSource {
         let mut words = vec![program.display().to_string()];
         words.extend(["credential", tool, "--provider", &self.provider].map(str::to_owned));
         let mut option = |name: &str, value: String| words.extend([name.to_owned(), value]);
+
         if let Some(key) = &self.credential_key {
             option("--credential-key", key.clone());
         }
@@ -110,6 +114,7 @@ impl CredentialSource {
                 option(name, absolute(path)?);
             }
         }
+
         words.extend(client.options()?);
         for (name, value) in more {
             words.extend(
@@ -136,6 +141,7 @@ impl CredentialSource {
     }
 }
 
+/// Reads the request that the calling program writes to standard input. `program` is its name, for errors.
 pub(super) fn read_request(program: &str) -> Result<String> {
     let text = std::io::read_to_string(std::io::stdin().lock().take(REQUEST_MAX));
     text.with_context(|| format!("cannot read {program}'s request from standard input"))

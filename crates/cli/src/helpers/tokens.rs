@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -19,18 +18,19 @@ use serde::Deserialize;
 use tokio::time::{Instant, sleep};
 
 use crate::common::gateways::ClientArgs;
+use crate::common::rotation::Rotation;
 
 /// Time to connect to one replica.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time for one request to one replica, without the time that it may wait for a change.
-const ATTEMPT: Duration = Duration::from_secs(3);
-/// Backoffs after no replica had a token; each is twice as long as the one before.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
+/// The first pause after a round in which no replica had a token. It doubles up to [`BACKOFF_MAX`].
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
-/// Longest answer in bytes.
-const ANSWER_MAX: usize = 256 << 10;
+/// The largest response body, in bytes.
+const RESPONSE_MAX: usize = 256 << 10;
 
-/// Proof of identity for a replica.
+/// How the helper authenticates to a replica.
 pub enum TokenLogin {
     /// A client and its secret.
     Client {
@@ -60,7 +60,7 @@ pub struct FetchedToken {
     pub expires_at: Option<Timestamp>,
     /// Counts the tokens of the credential.
     pub generation: u64,
-    /// The `ETag` of the answer.
+    /// The `ETag` of the response, with which the next request waits for a different token.
     tag: Option<HeaderValue>,
 }
 
@@ -80,9 +80,7 @@ struct TokenJson {
 pub struct TokenReader {
     http: reqwest::Client,
     /// The address of the credential on each replica.
-    urls: Vec<Url>,
-    /// The replica that is asked next.
-    current: AtomicUsize,
+    urls: Rotation<Url>,
     login: TokenLogin,
     /// Time for all attempts of one [`read`](Self::read).
     deadline: Duration,
@@ -198,6 +196,7 @@ impl TokenReader {
             Ok(url)
         });
         let urls = urls.collect::<Result<Vec<_>>>()?;
+
         let mut http = reqwest::Client::builder()
             .no_proxy()
             .redirect(reqwest::redirect::Policy::none())
@@ -209,41 +208,53 @@ impl TokenReader {
         }
         Ok(Self {
             http: http.build().context("cannot set up HTTP")?,
-            urls,
-            current: AtomicUsize::new(0),
+            urls: Rotation::new(urls),
             login,
             deadline: args.deadline.get(),
         })
     }
 
-    /// Reads the token from one replica after the other, until one has it or the deadline has passed.
+    /// Tries all replicas in rounds, with a growing pause between rounds, until one returns the token.
+    ///
+    /// Gives up at the deadline, or when all replicas that respond have refused the request in two rounds in a row.
     pub async fn read(&self) -> Result<FetchedToken> {
-        let end = Instant::now() + self.deadline;
-        let (mut backoff, mut refused) = (BACKOFF_MIN, false);
+        let deadline = Instant::now() + self.deadline;
+        let (mut backoff, mut refused_last_round) = (BACKOFF_MIN, false);
         loop {
-            let mut misses = Vec::new();
-            for _ in &self.urls {
-                let left = end.saturating_duration_since(Instant::now());
-                match self.ask(None, Duration::ZERO, left.min(ATTEMPT)).await {
+            let mut failures = Vec::new();
+            for _ in self.urls.all() {
+                let left = deadline.saturating_duration_since(Instant::now());
+                match self
+                    .request_token(None, Duration::ZERO, left.min(ATTEMPT_TIMEOUT))
+                    .await
+                {
                     Ok(Some(token)) => return Ok(token),
                     Ok(None) => {}
-                    Err(miss) => misses.push(miss),
+                    Err(failure) => failures.push(failure),
                 }
-                self.turn();
+                self.advance();
             }
-            let is_late = Instant::now() + backoff >= end;
-            let unread = misses.iter().find(|miss| miss.is_token_file);
-            if let Some(miss) = unread.filter(|_| is_late || !self.awaits_token_file()) {
+
+            let is_late = Instant::now() + backoff >= deadline;
+
+            // A missing token file may still appear, but any other problem with the file is final.
+            let token_file_failure = failures.iter().find(|failure| failure.is_token_file);
+            if let Some(failure) =
+                token_file_failure.filter(|_| is_late || !self.awaits_token_file())
+            {
                 let advice = "correct the file of --token-file or --admin-token-file";
-                return Err(advised(&miss.problem, advice));
+                return Err(advised(&failure.problem, advice));
             }
-            let answered = misses.iter().filter(|miss| miss.status.is_some());
+
+            // One round of refusals is not enough: a replica may not have caught up with a new client or provider yet.
+            let answered = failures.iter().filter(|failure| failure.status.is_some());
             let mut answered = answered.peekable();
             let all_refuse = answered.peek().is_some() && answered.all(TokenReadError::is_refusal);
-            if (all_refuse && refused) || is_late {
-                return Err(explained(&misses));
+            if (all_refuse && refused_last_round) || is_late {
+                return Err(no_token_error(&failures));
             }
-            refused = all_refuse;
+
+            refused_last_round = all_refuse;
             sleep(backoff).await;
             backoff = (backoff * 2).min(BACKOFF_MAX);
         }
@@ -255,24 +266,26 @@ impl TokenReader {
         matches!(&self.login, TokenLogin::Bearer { file, .. } if !has_content(file))
     }
 
-    /// Asks one replica for a token that differs from `last`, for which the replica may wait. `None` if
-    /// there is none yet. After a miss, the next call asks another replica.
+    /// Waits up to `wait` at one replica for a token that differs from `last` (long polling). Returns `None` if the
+    /// token has not changed. After a failure, the next call goes to another replica.
     pub async fn next(
         &self,
         last: &FetchedToken,
         wait: Duration,
     ) -> Result<Option<FetchedToken>, TokenReadError> {
-        let answer = self.ask(Some(last), wait, wait + ATTEMPT).await;
+        let answer = self
+            .request_token(Some(last), wait, wait + ATTEMPT_TIMEOUT)
+            .await;
         if answer.is_err() {
-            self.turn();
+            self.advance();
         }
         answer
     }
 
     /// Reads the token of this user of a connector.
-    pub fn of_user(mut self, user: Option<&str>) -> Self {
+    pub fn for_user(mut self, user: Option<&str>) -> Self {
         if let Some(user) = user {
-            for url in &mut self.urls {
+            for url in self.urls.all_mut() {
                 url.query_pairs_mut().append_pair("user", user);
             }
         }
@@ -286,29 +299,31 @@ impl TokenReader {
 
     /// The number of replicas.
     pub fn replicas(&self) -> usize {
-        self.urls.len()
+        self.urls.all().len()
     }
 
-    /// Asks another replica from now on.
-    pub fn turn(&self) {
-        self.current.fetch_add(1, Ordering::Relaxed);
+    /// Sends the following requests to the next replica.
+    pub fn advance(&self) {
+        self.urls.advance();
     }
 
-    async fn ask(
+    /// Sends one request to the current replica. Returns `None` if its token is still `last`.
+    async fn request_token(
         &self,
         last: Option<&FetchedToken>,
         wait: Duration,
         timeout: Duration,
     ) -> Result<Option<FetchedToken>, TokenReadError> {
-        let mut url = self.urls[self.current.load(Ordering::Relaxed) % self.urls.len()].clone();
+        let mut url = self.urls.current().clone();
         let replica = url.origin().ascii_serialization();
-        let miss = |status, problem| TokenReadError {
+        let failure = |status, problem| TokenReadError {
             replica: replica.clone(),
             status,
             problem,
             reason: String::new(),
             is_token_file: false,
         };
+
         if !wait.is_zero() {
             url.query_pairs_mut()
                 .append_pair("wait", &wait.as_secs().to_string());
@@ -326,36 +341,39 @@ impl TokenReader {
         }
         let request = self.authorize(request).map_err(|error| TokenReadError {
             is_token_file: true,
-            ..miss(None, format!("{error:#}"))
+            ..failure(None, format!("{error:#}"))
         })?;
-        let lost = |error: reqwest::Error| miss(None, cause(&error));
-        let response = request.send().await.map_err(lost)?;
+
+        let network_failure = |error: reqwest::Error| failure(None, root_cause(&error));
+        let response = request.send().await.map_err(network_failure)?;
         let status = response.status();
         if status == StatusCode::NOT_MODIFIED {
             return Ok(None);
         }
+
         let tag = response.headers().get(ETAG).cloned();
-        let body = Secret::new(body(response).await.map_err(lost)?);
+        let body = Secret::new(read_body(response).await.map_err(network_failure)?);
         if !status.is_success() {
-            let (reason, problem) = refusal(status, body.expose());
+            let (reason, problem) = parse_refusal(status, body.expose());
             return Err(TokenReadError {
                 reason,
-                ..miss(Some(status), problem)
+                ..failure(Some(status), problem)
             });
         }
-        // The position of an error is shown, not the text: it contains the token.
+
+        // Report only the position of a syntax error, because serde's message may quote the token.
         let answer = serde_json::from_slice::<TokenJson>(body.expose()).map_err(|error| {
             let problem = format!(
                 "the answer is not a token in JSON (line {}, column {})",
                 error.line(),
                 error.column()
             );
-            miss(None, problem)
+            failure(None, problem)
         })?;
         let token = FetchedToken::new(answer, tag);
         token
             .map(Some)
-            .map_err(|error| miss(None, error.to_string()))
+            .map_err(|error| failure(None, error.to_string()))
     }
 
     fn authorize(&self, request: RequestBuilder) -> Result<RequestBuilder> {
@@ -393,12 +411,12 @@ fn credential_url(
     Some(url)
 }
 
-/// The body of a response, up to [`ANSWER_MAX`]. The rest is left out, and the JSON is incomplete then.
-async fn body(mut response: Response) -> Result<Vec<u8>, reqwest::Error> {
+/// Reads a response body, and stops after [`RESPONSE_MAX`] bytes. A longer body then fails to parse as JSON.
+async fn read_body(mut response: Response) -> Result<Vec<u8>, reqwest::Error> {
     let mut body = Vec::new();
     while let Some(chunk) = response.chunk().await? {
         body.extend_from_slice(&chunk);
-        if body.len() > ANSWER_MAX {
+        if body.len() > RESPONSE_MAX {
             break;
         }
     }
@@ -406,15 +424,15 @@ async fn body(mut response: Response) -> Result<Vec<u8>, reqwest::Error> {
 }
 
 /// The reason and the description in a replica's error response.
-fn refusal(status: StatusCode, body: &[u8]) -> (String, String) {
+fn parse_refusal(status: StatusCode, body: &[u8]) -> (String, String) {
     #[derive(Deserialize)]
     struct Refusal {
         error: Option<String>,
         error_description: Option<String>,
     }
-    let told = serde_json::from_slice::<Refusal>(body).ok();
-    let reason = told.as_ref().and_then(|r| r.error.clone());
-    let problem = match told.and_then(|r| r.error_description.or(r.error)) {
+    let details = serde_json::from_slice::<Refusal>(body).ok();
+    let reason = details.as_ref().and_then(|r| r.error.clone());
+    let problem = match details.and_then(|r| r.error_description.or(r.error)) {
         Some(text) => text.chars().filter(|c| !c.is_control()).collect(),
         None => status.to_string(),
     };
@@ -422,7 +440,7 @@ fn refusal(status: StatusCode, body: &[u8]) -> (String, String) {
 }
 
 /// The innermost cause of an error: the outer ones repeat the address.
-fn cause(error: &reqwest::Error) -> String {
+fn root_cause(error: &reqwest::Error) -> String {
     if error.is_timeout() {
         return "no answer in time".to_owned();
     }
@@ -430,25 +448,29 @@ fn cause(error: &reqwest::Error) -> String {
 }
 
 /// The error after the last attempt. Its advice is for a refusal, if there was one.
-fn explained(misses: &[TokenReadError]) -> anyhow::Error {
-    let told = match misses {
-        [first, others @ ..] if others.iter().all(|miss| miss.problem == first.problem) => {
+fn no_token_error(failures: &[TokenReadError]) -> anyhow::Error {
+    let details = match failures {
+        [first, others @ ..]
+            if others
+                .iter()
+                .all(|failure| failure.problem == first.problem) =>
+        {
             first.problem.clone()
         }
-        _ => misses
+        _ => failures
             .iter()
             .map(TokenReadError::to_string)
             .collect::<Vec<_>>()
             .join("; "),
     };
-    let telling = misses
+    let most_relevant = failures
         .iter()
-        .find(|miss| miss.is_refusal())
-        .or_else(|| misses.iter().find(|miss| miss.status.is_some()))
-        .or(misses.first());
+        .find(|failure| failure.is_refusal())
+        .or_else(|| failures.iter().find(|failure| failure.status.is_some()))
+        .or(failures.first());
     advised(
-        format!("no replica gave a token: {told}"),
-        telling.map_or("give more time with --deadline", TokenReadError::advice),
+        format!("no replica gave a token: {details}"),
+        most_relevant.map_or("give more time with --deadline", TokenReadError::advice),
     )
 }
 

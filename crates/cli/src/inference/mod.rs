@@ -1,4 +1,5 @@
-//! `evermint inference …`
+//! `evermint inference`: manages routes. A *route* tells the agent which provider and model serve a sandbox's model
+//! calls.
 
 pub mod route_check;
 pub mod view;
@@ -32,7 +33,7 @@ Examples:
       --header 'Ocp-Apim-Subscription-Key: {SUBSCRIPTION_KEY}'";
 
 /// Name of the default route.
-const LOCAL: &str = "inference.local";
+const DEFAULT_ROUTE: &str = "inference.local";
 
 #[derive(Debug, Subcommand)]
 pub enum InferenceCommand {
@@ -42,7 +43,7 @@ pub enum InferenceCommand {
     /// Show a route.
     Get {
         /// The route's name.
-        #[arg(default_value = LOCAL)]
+        #[arg(default_value = DEFAULT_ROUTE)]
         name: String,
         #[command(flatten)]
         read: ReadArgs,
@@ -58,7 +59,7 @@ pub enum InferenceCommand {
 #[derive(Args, Debug)]
 pub struct InferenceSetArgs {
     /// The route's name.
-    #[arg(default_value = LOCAL)]
+    #[arg(default_value = DEFAULT_ROUTE)]
     name: String,
     /// The provider whose credential it uses.
     #[arg(long, value_name = "NAME")]
@@ -127,7 +128,7 @@ async fn set(args: InferenceSetArgs, client: &ClientContext) -> Result<()> {
         limit_models: args.limit_models,
         url: url.clone(),
         protocol: args.protocol.unwrap_or_default(),
-        headers: headers(&args.header)?,
+        headers: parse_headers(&args.header)?,
     };
     if !request.url.is_empty() || !request.headers.is_empty() {
         require_current_replica(client, "--url and --header").await?;
@@ -147,6 +148,7 @@ async fn set(args: InferenceSetArgs, client: &ClientContext) -> Result<()> {
             "upgrade all replicas, and repeat the command",
         ));
     }
+
     client.out.report(&format!("route {name} set"), &answer)?;
     if !answer.problem.is_empty() {
         note(&format!(
@@ -161,7 +163,7 @@ async fn set(args: InferenceSetArgs, client: &ClientContext) -> Result<()> {
 }
 
 /// Splits each `NAME: VALUE` or `NAME=VALUE`. This is not a parser for clap, whose errors would repeat a secret value.
-fn headers(lines: &[String]) -> Result<BTreeMap<String, String>> {
+fn parse_headers(lines: &[String]) -> Result<BTreeMap<String, String>> {
     let mut headers = BTreeMap::new();
     for line in lines {
         let (name, value) = line

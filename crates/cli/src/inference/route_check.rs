@@ -19,13 +19,17 @@ pub async fn report(
 ) -> Result<()> {
     let problem = match Box::pin(check(name, url, authorities, client)).await {
         Ok(answer) if (200..300).contains(&answer.status) => {
-            let line = format!("check: {}", said(&answer));
+            let line = format!("check: {}", describe_response(&answer));
             if client.out.is_for_programs() {
                 note(&line);
             }
             return client.out.say(&line);
         }
-        Ok(answer) => format!("failed: {}; {}", said(&answer), advice(answer.status, url)),
+        Ok(answer) => format!(
+            "failed: {}; {}",
+            describe_response(&answer),
+            advice(answer.status, url)
+        ),
         Err(CheckError::Failed(cause)) => {
             format!("failed: {cause}; if only the sandboxes can reach the API, use --no-check")
         }
@@ -37,6 +41,7 @@ pub async fn report(
     Ok(())
 }
 
+/// Fetches the route with its live token, and calls the model the way an agent would.
 async fn check(
     name: &str,
     url: &str,
@@ -44,6 +49,8 @@ async fn check(
     client: &ClientContext,
 ) -> Result<CheckAnswer, CheckError> {
     let not_possible = |error: anyhow::Error| CheckError::NotPossible(in_one_line(&error));
+
+    // This process is about to hold a token.
     memory::no_core_dumps().map_err(not_possible)?;
     let request = v1::ResolveRouteRequest {
         workspace: client.workspace.clone(),
@@ -52,10 +59,10 @@ async fn check(
     let resolved = client.gateways.read(request).await.map_err(not_possible)?;
     let snapshot = Snapshot::of_resolved(resolved);
     note("checking the route with one small call to its model (--no-check skips this)");
-    check_route(&snapshot, url, proxies::of_environment(), authorities).await
+    check_route(&snapshot, url, proxies::from_environment(), authorities).await
 }
 
-fn said(answer: &CheckAnswer) -> String {
+fn describe_response(answer: &CheckAnswer) -> String {
     let CheckAnswer { host, status, text } = answer;
     match text.as_str() {
         "" => format!("{host} answered {status}"),

@@ -1,4 +1,4 @@
-//! Inference routes.
+//! The output of `evermint inference`: a table row per route, and the details of one.
 
 use evermint_proto::v1;
 use evermint_report::page::{Cell, Page, Row};
@@ -7,29 +7,30 @@ use evermint_report::words::text_or;
 use crate::common::out::Render;
 use crate::common::view::text_cell;
 
-pub(crate) fn row(r: &v1::Route, _: &Page) -> Row {
+pub(crate) fn row(route: &v1::Route, _: &Page) -> Row {
     vec![
-        ("NAME", r.name.as_str().into()),
-        ("PROVIDER", r.provider.as_str().into()),
-        ("CREDENTIAL", key(&r.credential_key)),
-        ("MODEL", model(r)),
-        ("TIMEOUT", timeout(r.timeout_secs)),
-        ("VERSION", r.version.into()),
+        ("NAME", route.name.as_str().into()),
+        ("PROVIDER", route.provider.as_str().into()),
+        ("CREDENTIAL", credential_cell(&route.credential_key)),
+        ("MODEL", model_cell(route)),
+        ("TIMEOUT", timeout_cell(route.timeout_secs)),
+        ("VERSION", route.version.into()),
     ]
 }
 
-fn model(route: &v1::Route) -> Cell {
-    match route.limit_models {
-        true => format!("{} (limited)", route.model).into(),
-        false => text_cell(&route.model),
+fn model_cell(route: &v1::Route) -> Cell {
+    if route.limit_models {
+        format!("{} (limited)", route.model).into()
+    } else {
+        text_cell(&route.model)
     }
 }
 
-fn timeout(secs: u64) -> Cell {
+fn timeout_cell(secs: u64) -> Cell {
     (secs > 0).then(|| format!("{secs} s")).into()
 }
 
-fn key(key: &str) -> Cell {
+fn credential_cell(key: &str) -> Cell {
     text_or(key, "(first)").into()
 }
 
@@ -39,9 +40,9 @@ impl Render for v1::Route {
             ("name", self.name.as_str().into()),
             ("workspace", self.workspace.as_str().into()),
             ("provider", self.provider.as_str().into()),
-            ("credential", key(&self.credential_key)),
-            ("model", model(self)),
-            ("timeout", timeout(self.timeout_secs)),
+            ("credential", credential_cell(&self.credential_key)),
+            ("model", model_cell(self)),
+            ("timeout", timeout_cell(self.timeout_secs)),
             ("version", self.version.into()),
         ];
 

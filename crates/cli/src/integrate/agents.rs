@@ -1,10 +1,11 @@
-//! Configuration of coding agents that run under `evermint agent run`, for what variables cannot set.
+//! Generates the configuration files of coding agents that run under `evermint agent run`. These files hold the
+//! settings that environment variables cannot provide.
 
 use anyhow::Result;
 use serde_json::{Value, json};
 
-/// The agent's name for its routes. Unlike its address, it is the same in each run.
-const ROUTES: &str = "https://inference.local/v1";
+/// The URL at which the Evermint agent serves model calls. Unlike its IP address and port, it is the same in each run.
+const INFERENCE_URL: &str = "https://inference.local/v1";
 
 /// A coding agent. Each has a page in `docs/guides/agents`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,7 +41,7 @@ impl CodingAgent {
             Self::Codex => json!({
                 "model_provider": "evermint",
                 "model_providers": {
-                    "evermint": {"name": "Evermint", "base_url": ROUTES, "wire_api": "responses"},
+                    "evermint": {"name": "Evermint", "base_url": INFERENCE_URL, "wire_api": "responses"},
                 },
             }),
             Self::GeminiCli => json!({"security": {"auth": {"selectedType": "gemini-api-key"}}}),
@@ -52,7 +53,7 @@ impl CodingAgent {
                     "provider": {"evermint": {
                         "name": "Evermint",
                         "npm": "@ai-sdk/openai-compatible",
-                        "options": {"baseURL": ROUTES},
+                        "options": {"baseURL": INFERENCE_URL},
                         "models": {model: {}},
                     }},
                 })

@@ -1,4 +1,4 @@
-//! Puts the API that accepts a provider's token into the configurations that name one.
+//! Replaces the example API in a configuration from the manual with the API that accepts the provider's token.
 
 use anyhow::{Context, Result};
 use evermint_core::profile::binding::Binding;
@@ -7,14 +7,14 @@ use evermint_proto::v1;
 use super::template::scalar;
 use crate::common::context::ClientContext;
 
-/// The API in the pages of OpenShell.
-const ENDPOINT: &str = "host: api.example.com, port: 443";
-/// The MCP server in the page of LiteLLM.
-const MCP_URL: &str = "https://mcp.example.com/mcp";
+/// The example API in the manual's pages about OpenShell.
+const EXAMPLE_ENDPOINT: &str = "host: api.example.com, port: 443";
+/// The example MCP server in the manual's page about LiteLLM.
+const EXAMPLE_MCP_URL: &str = "https://mcp.example.com/mcp";
 
-/// Whether a configuration names the API.
+/// Whether a configuration contains one of the example APIs.
 pub(super) fn is_in(text: &str) -> bool {
-    text.contains(ENDPOINT) || text.contains(MCP_URL)
+    text.contains(EXAMPLE_ENDPOINT) || text.contains(EXAMPLE_MCP_URL)
 }
 
 /// The endpoints of a provider, by its profile and its settings.
@@ -33,28 +33,30 @@ pub(super) async fn endpoints(
     Ok(profile.bindings(&provider.config))
 }
 
-/// Replaces the API of the example by `url`, or else by `endpoints`. `None` if they name none.
+/// Replaces the example API with `url`, or else with `endpoints`. Returns `None` if neither provides an API.
 pub(super) fn fill(text: &str, url: Option<&url::Url>, endpoints: &[Binding]) -> Option<String> {
-    if text.contains(MCP_URL) {
+    if text.contains(EXAMPLE_MCP_URL) {
         let first = endpoints.iter().find(|e| !e.host.contains('*'));
-        let of_provider = first.map(|endpoint| match endpoint.port {
+        let provider_url = first.map(|endpoint| match endpoint.port {
             443 => format!("https://{}/mcp", endpoint.host),
             port => format!("https://{}:{port}/mcp", endpoint.host),
         });
-        let url = url.map(ToString::to_string).or(of_provider)?;
-        return Some(text.replacen(MCP_URL, &scalar(&url), 1));
+        let url = url.map(ToString::to_string).or(provider_url)?;
+        return Some(text.replacen(EXAMPLE_MCP_URL, &scalar(&url), 1));
     }
+
+    // The example's line is repeated for each endpoint.
     let endpoints = match url {
         Some(url) => vec![Binding::of_url(url.as_str())?],
         None => endpoints.to_vec(),
     };
-    let example = text.lines().find(|line| line.contains(ENDPOINT))?;
+    let example = text.lines().find(|line| line.contains(EXAMPLE_ENDPOINT))?;
     let line = |endpoint: &Binding| {
-        let mut own = format!("host: {}, port: {}", scalar(&endpoint.host), endpoint.port);
+        let mut fields = format!("host: {}, port: {}", scalar(&endpoint.host), endpoint.port);
         if !endpoint.path.is_empty() {
-            own += &format!(", path: {}", scalar(&endpoint.path));
+            fields += &format!(", path: {}", scalar(&endpoint.path));
         }
-        example.replace(ENDPOINT, &own)
+        example.replace(EXAMPLE_ENDPOINT, &fields)
     };
     let lines: Vec<_> = endpoints.iter().map(line).collect();
     (!lines.is_empty()).then(|| text.replacen(example, &lines.join("\n"), 1))

@@ -170,9 +170,9 @@ impl IntegrateArgs {
         }
         match self.system.kind() {
             Kind::Service(_) if self.token_grant => {
-                stdio::write(&self.of_service(TOKEN_GRANT, client).await?)
+                stdio::write(&self.service_config(TOKEN_GRANT, client).await?)
             }
-            Kind::Service(page) => stdio::write(&self.of_service(page, client).await?),
+            Kind::Service(page) => stdio::write(&self.service_config(page, client).await?),
             Kind::Verifier(verifier) => {
                 let provider = self
                     .provider
@@ -184,21 +184,23 @@ impl IntegrateArgs {
                 )
             }
             Kind::Agent(agent) => {
-                stdio::write(&agent.serialize(&self.of_agent(agent, client).await?)?)?;
+                stdio::write(&agent.serialize(&self.agent_settings(agent, client).await?)?)?;
                 stdio::note(&format!("These settings belong in {}.", agent.file()));
                 Ok(())
             }
         }
     }
 
-    async fn of_service(&self, page: &str, client: &ClientArgs) -> Result<String> {
+    /// Fills the example configuration in `page` with the caller's gateway, provider and client.
+    async fn service_config(&self, page: &str, client: &ClientArgs) -> Result<String> {
         let (Some(provider), Some(client_id)) = (&self.provider, &self.client_id) else {
             return Err(usage("a service takes --provider and --client-id"));
         };
         let key = match &self.credential_key {
             Some(key) => key.clone(),
-            None => only_credential(&read(provider, client).await?)?,
+            None => only_credential(&read_provider(provider, client).await?)?,
         };
+
         let gateway = client.gateway.first().context("no gateway is given")?;
         let gateway = gateway.trim_end_matches('/');
         let url: reqwest::Url = gateway.parse().map_err(|_| {
@@ -208,7 +210,10 @@ impl IntegrateArgs {
         })?;
         let port = url.port_or_known_default().unwrap_or_default().to_string();
         let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
+
         let mut text = template::fill(page, [gateway, host, &port, provider, &key, client_id]);
+
+        // Envoy has to match an IP address against the certificate differently from a name.
         if host.parse::<IpAddr>().is_ok() {
             text = text.replace("san_type: DNS", "san_type: IP_ADDRESS");
         }
@@ -218,6 +223,7 @@ impl IntegrateArgs {
         {
             text.truncate(tls + 1);
         }
+
         if client.gateway.len() > 1 {
             stdio::note(&format!(
                 "This system takes one token URL, so it uses only {gateway}, not {}. Unless that name leads to \
@@ -239,6 +245,7 @@ impl IntegrateArgs {
             }
             (true, None) => {}
         }
+
         let found = tokio::time::timeout(ENDPOINTS_TIMEOUT, endpoints(provider, client)).await;
         let problem = match found {
             Ok(Ok(endpoints)) => match api::fill(&text, None, &endpoints) {
@@ -255,7 +262,11 @@ impl IntegrateArgs {
     }
 
     /// The settings for an MCP server if the options name one, else those for models.
-    async fn of_agent(&self, agent: CodingAgent, client: &ClientArgs) -> Result<serde_json::Value> {
+    async fn agent_settings(
+        &self,
+        agent: CodingAgent,
+        client: &ClientArgs,
+    ) -> Result<serde_json::Value> {
         if self.provider.is_none() && self.url.is_none() {
             match (agent.models(self.model.as_deref()), &self.model) {
                 (Some(settings), _) => return Ok(settings),
@@ -267,7 +278,7 @@ impl IntegrateArgs {
         }
         let provider = match &self.provider {
             Some(name) if self.url.is_none() || self.credential_key.is_none() => {
-                Some(read(name, client).await?)
+                Some(read_provider(name, client).await?)
             }
             _ => None,
         };
@@ -292,14 +303,14 @@ impl IntegrateArgs {
     }
 }
 
-async fn read(provider: &str, client: &ClientArgs) -> Result<v1::Provider> {
+async fn read_provider(provider: &str, client: &ClientArgs) -> Result<v1::Provider> {
     let found =
         crate::common::queries::provider(provider, false, &ClientContext::new(client)?).await?;
     Ok(found.provider.unwrap_or_default())
 }
 
 async fn endpoints(provider: &str, client: &ClientArgs) -> Result<Vec<Binding>> {
-    let provider = read(provider, client).await?;
+    let provider = read_provider(provider, client).await?;
     api::endpoints(&provider, &ClientContext::new(client)?).await
 }
 

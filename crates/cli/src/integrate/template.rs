@@ -1,14 +1,17 @@
-//! Puts the caller's names into the configuration of an example. A name stays text in YAML and in a shell.
+//! Turns an example from the manual into the user's own configuration, for `evermint integrate`.
+//!
+//! The example is the first code block of a page. Its gateway, provider, key and client are replaced with the user's
+//! values, which are quoted as YAML or the shell requires.
 
 use saphyr_parser::{Event, Parser};
 use serde_saphyr::DoubleQuoted;
 
 use crate::helpers::source::quoted;
 
-/// The names in a configuration: address, host and port of the gateway, provider, key and client.
+/// The values to replace, in this order: gateway URL, gateway host, gateway port, provider, credential key, client id.
 pub(super) type TemplateValues<'a> = [&'a str; 6];
 
-/// The names in the pages.
+/// The values that the examples in the manual use.
 pub(super) const EXAMPLE: TemplateValues<'static> = [
     "https://evermint.example.com:7443",
     "evermint.example.com",
@@ -21,7 +24,7 @@ pub(super) const EXAMPLE: TemplateValues<'static> = [
 const PROFILE_ID: &str = "evermint-my-crm";
 /// OpenShell's longest type of a provider, in bytes.
 const PROFILE_ID_MAX: usize = 64;
-/// The only name that is a number.
+/// The only example value that is a number, and therefore must not be quoted.
 const PORT: &str = "7443";
 /// The lines around YAML in a shell script.
 const HERE_DOCUMENT: (&str, &str) = ("<<'EOF_PROFILE'\n", "EOF_PROFILE\n");
@@ -31,16 +34,20 @@ pub(super) fn fill(page: &str, names: TemplateValues<'_>) -> String {
     let id = profile_id(names[3]);
     let [gateway, host, port, provider, key, client] = names;
     let names = [gateway, host, port, provider, key, client, &id];
+
     let block = page.split("\n```").nth(1).unwrap_or_default();
     let text = format!("{}\n", block.split_once('\n').unwrap_or_default().1);
+
     let (open, close) = HERE_DOCUMENT;
     let Some((before, rest)) = text.split_once(open) else {
-        return yaml(&text, names);
+        return fill_yaml(&text, names);
     };
+
+    // A script with a here-document needs shell quoting around it, and YAML quoting inside.
     let (document, after) = rest.split_once(close).unwrap_or_default();
     let words = names.map(quoted);
-    let shell = |text: &str| replace(text, words.each_ref().map(|word| &**word));
-    let (before, document, after) = (shell(before), yaml(document, names), shell(after));
+    let shell = |text: &str| replace_names(text, words.each_ref().map(|word| &**word));
+    let (before, document, after) = (shell(before), fill_yaml(document, names), shell(after));
     format!("{before}{open}{document}{close}{after}")
 }
 
@@ -53,27 +60,29 @@ fn profile_id(provider: &str) -> String {
     id.trim_end_matches('-').to_owned()
 }
 
-/// Serializes each scalar with a name again, and keeps layout and comments. The names of an example are in
-/// unquoted scalars of one line, in ASCII text.
-fn yaml(text: &str, names: [&str; 7]) -> String {
+/// Replaces the example's names in YAML, and keeps its layout and comments.
+///
+/// Each scalar that contains a name is serialized again, so that it is quoted if necessary. This relies on the examples
+/// being ASCII, with the names in unquoted scalars of one line.
+fn fill_yaml(text: &str, names: [&str; 7]) -> String {
     let escaped = names.map(|name| name.escape_default().to_string());
-    let comments = |text: &str| replace(text, escaped.each_ref().map(String::as_str));
-    let (mut filled, mut done) = (String::new(), 0);
+    let comments = |text: &str| replace_names(text, escaped.each_ref().map(String::as_str));
+    let (mut filled, mut copied_until) = (String::new(), 0);
     for parsed in Parser::new_from_str(text) {
         let (event, span) = parsed.expect("the pages contain valid YAML");
         if let Event::Scalar(example, ..) = event
             && example != PORT
-            && replace(&example, names) != example
+            && replace_names(&example, names) != example
         {
-            filled += &comments(&text[done..span.start.index()]);
-            filled += &scalar(&replace(&example, names));
-            done = span.start.index() + example.len();
+            filled += &comments(&text[copied_until..span.start.index()]);
+            filled += &scalar(&replace_names(&example, names));
+            copied_until = span.start.index() + example.len();
         }
     }
-    filled + &comments(&text[done..])
+    filled + &comments(&text[copied_until..])
 }
 
-/// A scalar that is text in YAML 1.1 and 1.2, also inside of `[…]` and `{…}`.
+/// Writes a scalar that YAML 1.1 and 1.2 both read as this text, also inside `[…]` and `{…}`.
 pub(super) fn scalar(text: &str) -> String {
     let is_word = text.starts_with(|c: char| c.is_ascii_alphabetic())
         && text.ends_with(|c: char| c.is_ascii_alphanumeric())
@@ -88,7 +97,7 @@ pub(super) fn scalar(text: &str) -> String {
 }
 
 /// Replaces in one pass, so that a new name may contain an example's name.
-fn replace(mut text: &str, names: [&str; 7]) -> String {
+fn replace_names(mut text: &str, names: [&str; 7]) -> String {
     let mut replaced = String::new();
     loop {
         let found = EXAMPLE.iter().chain([&PROFILE_ID]).zip(names);

@@ -1,7 +1,7 @@
-//! The commands that make a cloud trust the assertions of one provider.
+//! Prints the shell commands that make a cloud trust the cluster's identity tokens for one provider.
 //!
-//! An admin of the cloud runs them, and an editor has chosen the values, so each one is quoted. A value that the
-//! provider lacks comes from a variable of the shell.
+//! A cloud administrator runs these commands, but any editor of the workspace may have chosen the values in them, so
+//! every value is quoted. A value that the provider lacks is taken from a shell variable.
 
 use std::collections::BTreeMap;
 
@@ -29,6 +29,7 @@ pub(super) enum Verifier {
     Openai,
 }
 
+/// The values that a verifier has to be configured with.
 struct Trust {
     identity: v1::ClusterIdentity,
     subject: String,
@@ -65,6 +66,7 @@ pub(super) async fn commands(
              with that name."
         ));
     }
+
     let refreshes = found.unwrap_or_default().refreshes;
     let refresh = refreshes
         .into_iter()
@@ -81,6 +83,7 @@ pub(super) async fn commands(
         token_url: refresh.token_url,
         material: refresh.public_material,
     };
+
     match verifier {
         Some(Verifier::Aws) => trust.aws(),
         Some(Verifier::Google) => {
@@ -189,7 +192,7 @@ impl Trust {
         let (url, audience, policy) = (
             quoted(url),
             quoted(audience),
-            filled(&policy, "${ROLE_ARN%%:role/*}"),
+            json_shell_word(&policy, "${ROLE_ARN%%:role/*}"),
         );
         Ok(format!(
             r#"{role}
@@ -277,7 +280,7 @@ gcloud iam workload-identity-pools providers create-oidc "${{AUDIENCE##*/}}" --p
         let rule = json!({"subject_prefix": self.subject, "audience": self.audience(audience_at("https://api.anthropic.com"))});
         let target = json!({"type": "service_account", "service_account_id": SLOT});
         let [jwks, rule, target] =
-            [jwks, rule, target].map(|value| filled(&value, "$SERVICE_ACCOUNT_ID"));
+            [jwks, rule, target].map(|value| json_shell_word(&value, "$SERVICE_ACCOUNT_ID"));
         let account = self.variable(
             "SERVICE_ACCOUNT_ID",
             "param.service_account_id",
@@ -307,7 +310,8 @@ ant beta:organization:federation:rules create --name {name} --issuer-id "${{ISSU
         ))
     }
 
-    /// For an issuer without a command line.
+    /// Prints the claims as plain values, for a verifier that has no command line tool. `step` says where to enter
+    /// them.
     fn values(&self, step: &str, audience: &str) -> String {
         let values = [
             ("iss", self.identity.issuer.as_str()),
@@ -337,6 +341,6 @@ const GOOGLE_KEY_REPLACEMENT: &str = r#"# Google uses this copy of the keys inst
 const SLOT: &str = "\x7f";
 
 /// JSON as one word of a shell, with `expansion` in place of [`SLOT`].
-fn filled(value: &Value, expansion: &str) -> String {
+fn json_shell_word(value: &Value, expansion: &str) -> String {
     Vec::from_iter(value.to_string().split(SLOT).map(quoted)).join(&format!("\"{expansion}\""))
 }

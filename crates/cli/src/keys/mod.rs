@@ -1,4 +1,7 @@
-//! `evermint keys …`
+//! `evermint keys`: shows and rotates the cluster's keys.
+//!
+//! *Data keys* encrypt the secrets, and are themselves encrypted with the *key-encryption key* (KEK). The *signing key*
+//! signs sandbox tokens, and the *certificate authority* issues the certificates of the replicas.
 
 pub mod view;
 
@@ -66,9 +69,10 @@ async fn rotate_signing_key(revoke: bool, client: &ClientContext) -> Result<()> 
     let request = v1::RotateSigningKeyRequest { revoke };
     let answer = client.gateways.write(request).await?;
     let (key, position) = (answer.signing_key, answer.position);
-    let older = match revoke {
-        true => "all older tokens are invalid",
-        false => "older tokens are valid until they expire",
+    let older = if revoke {
+        "all older tokens are invalid"
+    } else {
+        "older tokens are valid until they expire"
     };
     let text = format!("key {key} signs sandbox tokens; {older}");
     let result = json!({ "signing_key": key, "position": position, "revoked": revoke });
@@ -78,20 +82,21 @@ async fn rotate_signing_key(revoke: bool, client: &ClientContext) -> Result<()> 
 async fn replace_authority(wait: Option<Time>, client: &ClientContext) -> Result<()> {
     let request = v1::ReplaceAuthorityRequest {};
     client.gateways.write(request).await?;
+
     let authority = async || anyhow::Ok(status(client, true).await?.authority.unwrap_or_default());
     if let Some(bound) = wait {
         let waits_for = async || {
             let waits_for = authority().await?.waits_for;
             anyhow::Ok((!waits_for.is_empty()).then_some(waits_for))
         };
-        let late = |waits_for| {
+        let timeout_error = |waits_for| {
             advised(
                 format!("the old certificate authority is still trusted: waits for {waits_for}"),
                 "the change continues; start the replicas that are missing, or remove those that \
                  will not return: `evermint cluster remove`",
             )
         };
-        wait_until_none(bound, waits_for, late).await?;
+        wait_until_none(bound, waits_for, timeout_error).await?;
     }
     client.out.show(&authority().await?)
 }
@@ -105,20 +110,22 @@ async fn rotate(wait: Option<Time>, client: &ClientContext) -> Result<()> {
     let request = v1::RotateDataKeyRequest {};
     let v1::RotateDataKeyResponse { data_key, position } = client.gateways.write(request).await?;
     if let Some(bound) = wait {
-        let left = async || {
+        let secrets_left = async || {
             let now = status(client, false).await?;
+            // A replica that has not applied the rotation yet would report that nothing is left.
             let is_done = now.position >= position && now.secrets_to_reseal == 0;
             anyhow::Ok((!is_done).then_some(now.secrets_to_reseal))
         };
-        let late = |left| {
+        let timeout_error = |secrets_left| {
             advised(
-                format!("{left} secrets are still encrypted with older keys"),
+                format!("{secrets_left} secrets are still encrypted with older keys"),
                 "the rotation continues; `evermint keys status` shows its progress, and the \
                  leader's log shows errors",
             )
         };
-        wait_until_none(bound, left, late).await?;
+        wait_until_none(bound, secrets_left, timeout_error).await?;
     }
+
     let text = match wait {
         Some(_) => format!("all secrets are encrypted with data key {data_key}"),
         None => format!(
@@ -127,7 +134,8 @@ async fn rotate(wait: Option<Time>, client: &ClientContext) -> Result<()> {
         ),
     };
     // Without --wait, the number of secrets under older keys is unknown.
-    let left = wait.map(|_| 0);
-    let result = json!({ "data_key": data_key, "position": position, "secrets_to_reseal": left });
+    let secrets_left = wait.map(|_| 0);
+    let result =
+        json!({ "data_key": data_key, "position": position, "secrets_to_reseal": secrets_left });
     client.out.show_as(&result, |page| page.line(text))
 }

@@ -1,4 +1,4 @@
-//! Key-encryption keys (KEKs) and data keys.
+//! The output of `evermint keys status`: tables of key-encryption keys (KEKs), data keys and signing keys.
 
 use evermint_proto::v1;
 use evermint_report::page::{Cell, Page, Row, Tone, absolute};
@@ -53,6 +53,7 @@ impl Render for v1::Authority {
     }
 }
 
+/// Whether the cluster uses a KEK, and whether the operator still has to keep it.
 fn kek_status(kek: &v1::KeyEncryptionKey) -> Cell {
     if !kek.waits_for.is_empty() {
         return Cell::new(format!("waits for {}", kek.waits_for), Tone::Warn);

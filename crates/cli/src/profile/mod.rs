@@ -1,4 +1,4 @@
-//! `evermint provider profile …`
+//! `evermint provider profile`: manages profiles, the YAML documents that describe a type of provider.
 
 pub mod view;
 
@@ -130,7 +130,7 @@ async fn list(word: &str, scope: ScopeArgs, client: &ClientContext) -> Result<()
     })
 }
 
-/// Returns the profile with priority for an id or alias.
+/// Returns the profile for an id or alias. If several have that name, this is the one that shadows the others.
 pub async fn one(id: String, client: &ClientContext) -> Result<v1::GetProfileResponse> {
     let request = v1::GetProfileRequest {
         workspace: client.workspace.clone(),
@@ -156,7 +156,7 @@ async fn import(args: TextArgs, client: &ClientContext) -> Result<ExitCode> {
     let request = v1::ImportProfilesRequest {
         workspace: client.workspace.clone(),
         platform: args.scope.platform,
-        texts: texts(args)?,
+        texts: read_profile_files(args)?,
     };
     let answer = client.gateways.write(request).await?;
     client.out.show(&answer)?;
@@ -167,7 +167,7 @@ async fn lint(args: TextArgs, client: &ClientContext) -> Result<ExitCode> {
     let request = v1::LintProfilesRequest {
         workspace: client.workspace.clone(),
         platform: args.scope.platform,
-        texts: texts(args)?,
+        texts: read_profile_files(args)?,
     };
     let answer = client.gateways.read(request).await?;
     client.out.show(&answer)?;
@@ -178,7 +178,7 @@ async fn update(args: ProfileUpdateArgs, client: &ClientContext) -> Result<ExitC
     let request = v1::UpdateProfileRequest {
         workspace: client.workspace.clone(),
         platform: args.scope.platform,
-        text: Some(text(&args.file)?),
+        text: Some(read_profile_file(&args.file)?),
         expected_version: args.if_version,
     };
     let answer = client.gateways.write(request).await?;
@@ -199,7 +199,7 @@ async fn delete(ids: Vec<String>, scope: ScopeArgs, client: &ClientContext) -> R
 }
 
 /// Reads the files from the arguments.
-fn texts(args: TextArgs) -> Result<Vec<v1::ProfileText>> {
+fn read_profile_files(args: TextArgs) -> Result<Vec<v1::ProfileText>> {
     let mut named: Vec<PathBuf> = args.files.into_iter().chain(args.more).collect();
     if named.is_empty() {
         if std::io::stdin().is_terminal() {
@@ -210,16 +210,16 @@ fn texts(args: TextArgs) -> Result<Vec<v1::ProfileText>> {
     let mut files = Vec::new();
     for path in named {
         if path.is_dir() {
-            files.extend(within(&path)?);
+            files.extend(yaml_files_in(&path)?);
         } else {
             files.push(path);
         }
     }
-    files.iter().map(|path| text(path)).collect()
+    files.iter().map(|path| read_profile_file(path)).collect()
 }
 
 /// The YAML files of a directory, in order.
-fn within(directory: &Path) -> Result<Vec<PathBuf>> {
+fn yaml_files_in(directory: &Path) -> Result<Vec<PathBuf>> {
     let reading = || format!("reading {}", directory.display());
     let mut files = Vec::new();
     for entry in std::fs::read_dir(directory).with_context(reading)? {
@@ -236,7 +236,8 @@ fn within(directory: &Path) -> Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-fn text(path: &Path) -> Result<v1::ProfileText> {
+/// Reads one file, or standard input for `-`.
+fn read_profile_file(path: &Path) -> Result<v1::ProfileText> {
     if path == Path::new("-") {
         let bytes = evermint_files::read_from(std::io::stdin(), evermint_files::TEXT_MAX);
         let yaml = bytes.and_then(|bytes| Ok(evermint_files::decode(&bytes)?));

@@ -1,4 +1,4 @@
-//! Profiles and their errors.
+//! The output of `evermint provider profile`: profiles, and the problems that their validation has found.
 
 use evermint_proto::v1;
 use evermint_report::page::{Page, Row};
@@ -52,7 +52,7 @@ impl Render for v1::Profile {
 }
 
 /// Adds one line for each problem in the format of compilers, which editors can parse. The lines are never cut.
-fn findings(page: &mut Page, findings: &[v1::ProfileFinding]) {
+fn render_findings(page: &mut Page, findings: &[v1::ProfileFinding]) {
     for p in findings {
         let position = match p.line {
             0 => p.source.clone(),
@@ -69,7 +69,7 @@ fn findings(page: &mut Page, findings: &[v1::ProfileFinding]) {
 
 impl Render for v1::LintProfilesResponse {
     fn render(&self, page: &mut Page) {
-        findings(page, &self.findings);
+        render_findings(page, &self.findings);
         let errors = self.findings.iter().filter(|p| !p.warning);
         match (self.valid, errors.count()) {
             (true, _) if self.findings.is_empty() => page.line("valid"),
@@ -81,7 +81,7 @@ impl Render for v1::LintProfilesResponse {
 }
 
 /// Shows changed profiles. `done` is `None` if a text has an error.
-fn changed(page: &mut Page, done: Option<&str>, profiles: &[v1::Profile]) {
+fn render_changed(page: &mut Page, done: Option<&str>, profiles: &[v1::Profile]) {
     let Some(done) = done else {
         return page.line("nothing was changed");
     };
@@ -96,16 +96,16 @@ fn changed(page: &mut Page, done: Option<&str>, profiles: &[v1::Profile]) {
 
 impl Render for v1::ImportProfilesResponse {
     fn render(&self, page: &mut Page) {
-        findings(page, &self.findings);
-        changed(page, self.imported.then_some("imported"), &self.profiles);
+        render_findings(page, &self.findings);
+        render_changed(page, self.imported.then_some("imported"), &self.profiles);
     }
 }
 
 impl Render for v1::UpdateProfileResponse {
     fn render(&self, page: &mut Page) {
-        findings(page, &self.findings);
+        render_findings(page, &self.findings);
         let done = self.updated.then_some("updated");
-        changed(page, done, self.profile.as_slice());
+        render_changed(page, done, self.profile.as_slice());
     }
 }
 

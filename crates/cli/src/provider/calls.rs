@@ -1,4 +1,4 @@
-//! The calls that registrations and logins share.
+//! The calls that `provider create`, `update` and `login` share.
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;

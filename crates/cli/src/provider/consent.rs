@@ -1,4 +1,4 @@
-//! The question before a command destroys a grant.
+//! Asks the operator for confirmation before a command deletes a grant, which only a new login can bring back.
 
 use anyhow::Result;
 use clap::Args;

@@ -1,4 +1,4 @@
-//! `evermint provider create`
+//! `evermint provider create`: registers a provider with credentials from the command line or from this machine.
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -200,6 +200,6 @@ async fn find_on_this_machine(
     Ok(args
         .google
         .find()?
-        .map(Existing::of_grant)
+        .map(Existing::from_grant)
         .unwrap_or_default())
 }

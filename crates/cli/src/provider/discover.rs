@@ -118,8 +118,8 @@ fn gcloud_adc(machine: &dyn SearchedHost) -> Result<DiscoveredGrant> {
         path: "~/.config/gcloud/application_default_credentials.json".to_owned(),
         kind: GCLOUD_ADC.to_owned(),
     };
-    match look(machine, &file)? {
-        Some((path, text)) => google(&path, &text),
+    match find_file(machine, &file)? {
+        Some((path, text)) => parse_google_file(&path, &text),
         None => Err(advised(
             "there are no application default credentials: GOOGLE_APPLICATION_CREDENTIALS names no file, and gcloud has written none",
             "`gcloud auth application-default login`, or name a key file with --from-service-account",
@@ -132,7 +132,7 @@ fn service_account(machine: &dyn SearchedHost, path: &Path) -> Result<Discovered
     let text = machine
         .file(path)?
         .ok_or_else(|| usage(format!("there is no file {}", path.display())))?;
-    let grant = google(path, &text)?;
+    let grant = parse_google_file(path, &text)?;
     let (origin, strategy) = (&grant.origin, grant.strategy);
     if strategy != Strategy::GoogleServiceAccountJwt {
         return Err(advised(
@@ -174,12 +174,12 @@ pub fn existing(machine: &dyn SearchedHost, profile: &Profile) -> Result<Discove
         found
             .searched
             .push(format!("{} ({})", file.path, file.kind));
-        let Some((path, text)) = look(machine, file)? else {
+        let Some((path, text)) = find_file(machine, file)? else {
             continue;
         };
         match file.kind.as_str() {
             GCLOUD_ADC | "google-service-account" => {
-                found.take_grant(profile, google(&path, &text)?);
+                found.take_grant(profile, parse_google_file(&path, &text)?);
             }
             "aws-credentials" => {
                 let section = machine.variable("AWS_PROFILE");
@@ -227,7 +227,10 @@ impl Discovered {
 }
 
 /// Returns the file from the path in its variable, or from its usual path.
-fn look(machine: &dyn SearchedHost, file: &DiscoveryFile) -> Result<Option<(PathBuf, String)>> {
+fn find_file(
+    machine: &dyn SearchedHost,
+    file: &DiscoveryFile,
+) -> Result<Option<(PathBuf, String)>> {
     let named = Some(&file.env_var).filter(|name| !name.is_empty());
     if let Some(path) = named.and_then(|name| machine.variable(name)) {
         let shown = evermint_files::shown(path.as_ref());
@@ -262,7 +265,7 @@ fn usual_path(machine: &dyn SearchedHost, file: &DiscoveryFile) -> Option<PathBu
 }
 
 /// Returns the grant in one of Google's credential files.
-fn google(path: &Path, text: &str) -> Result<DiscoveredGrant> {
+fn parse_google_file(path: &Path, text: &str) -> Result<DiscoveredGrant> {
     let origin = path.display().to_string();
     // The parser's error could quote the file.
     let json: Value = serde_json::from_str(text).map_err(|e| {
@@ -275,9 +278,10 @@ fn google(path: &Path, text: &str) -> Result<DiscoveredGrant> {
 
     // With an impersonated service account, gcloud nests the credentials.
     let is_impersonating = json["type"] == google_file::IMPERSONATED;
-    let json = match is_impersonating {
-        true => &json["source_credentials"],
-        false => &json,
+    let json = if is_impersonating {
+        &json["source_credentials"]
+    } else {
+        &json
     };
     let field = |name: &str| {
         json[name]

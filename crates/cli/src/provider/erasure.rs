@@ -24,33 +24,42 @@ impl ErasureArgs {
     /// Waits, if requested, until the deleted data is purged everywhere.
     pub async fn wait(&self, done: &Deletions, client: &ClientContext) -> Result<()> {
         let deleted = done.deletions.iter().filter(|d| d.deleted);
-        // A revocation needs its data until it has ended.
-        let ends = |d: &Deletion| d.revocations.iter().map(|r| r.ended_position).max();
-        let newest = deleted.map(|d| d.position.max(ends(d).unwrap_or(0))).max();
+
+        // A revocation keeps its secrets until it has finished, so the log has to be erased up to that position.
+        let revocations_end = |d: &Deletion| d.revocations.iter().map(|r| r.ended_position).max();
+        let newest = deleted
+            .map(|d| d.position.max(revocations_end(d).unwrap_or(0)))
+            .max();
         let (Some(bound), Some(position)) = (self.wait_erased, newest) else {
             return Ok(());
         };
-        let late = |replicas| {
+
+        let timeout_error = |replicas| {
             advised(
                 format!("not erased yet from the log of {replicas}"),
                 "the deletion is committed; a replica that is down purges its log when it returns \
                  (`evermint cluster status`), or is removed (`evermint cluster remove`)",
             )
         };
-        wait_until_none(bound, async || lacking(position, client).await, late).await?;
+        wait_until_none(
+            bound,
+            async || replicas_not_erased(position, client).await,
+            timeout_error,
+        )
+        .await?;
         note("erased from the logs of all replicas");
         Ok(())
     }
 }
 
 /// Returns the replicas whose logs may contain entries up to `position`.
-async fn lacking(position: u64, client: &ClientContext) -> Result<Option<String>> {
+async fn replicas_not_erased(position: u64, client: &ClientContext) -> Result<Option<String>> {
     let request = evermint_proto::v1::GetClusterStatusRequest {
         erase_up_to: position,
         ..Default::default()
     };
     let replicas = client.gateways.read(request).await?.replicas.into_iter();
-    let lacks = replicas.filter(|r| r.erased_position.is_none_or(|erased| erased < position));
-    let lacks: Vec<String> = lacks.map(|r| format!("replica {}", r.id)).collect();
-    Ok((!lacks.is_empty()).then(|| lacks.join(", ")))
+    let remaining = replicas.filter(|r| r.erased_position.is_none_or(|erased| erased < position));
+    let remaining: Vec<String> = remaining.map(|r| format!("replica {}", r.id)).collect();
+    Ok((!remaining.is_empty()).then(|| remaining.join(", ")))
 }

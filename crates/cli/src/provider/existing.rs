@@ -29,7 +29,7 @@ pub(super) struct Existing {
 
 impl Existing {
     /// The material in one of Google's credential files.
-    pub(super) fn of_grant(grant: DiscoveredGrant) -> Self {
+    pub(super) fn from_grant(grant: DiscoveredGrant) -> Self {
         note(&format!("found {}", grant.origin));
         Self {
             credentials: grant.secret,

@@ -24,12 +24,12 @@ pub async fn show_minted(
     let provider = written.provider.get_or_insert_default();
     let name = provider.name.clone();
 
-    let mut missed = Vec::new();
+    let mut unminted = Vec::new();
     for status in minting {
         let Some(wait) = wait else { break };
-        let (end, newest) = wait_for_mint(client, &status, written.position, wait).await?;
-        if end != MintOutcome::Minted {
-            missed.push((end, newest));
+        let (outcome, newest) = wait_for_mint(client, &status, written.position, wait).await?;
+        if outcome != MintOutcome::Minted {
+            unminted.push((outcome, newest));
         }
 
         // A consistent read includes the new token, whichever gateway responds.
@@ -39,7 +39,7 @@ pub async fn show_minted(
             .unwrap_or_default();
     }
 
-    let has = |outcome| missed.iter().any(|(end, _)| *end == outcome);
+    let has = |wanted| unminted.iter().any(|(outcome, _)| *outcome == wanted);
     let done = if has(MintOutcome::Rejected) {
         format!("provider {name} keeps its previous, working material")
     } else if has(MintOutcome::Pending) {
@@ -50,34 +50,34 @@ pub async fn show_minted(
     client.out.report(&done, &written)?;
 
     let mut code = ExitCode::SUCCESS;
-    for (end, status) in missed {
+    for (outcome, status) in unminted {
         // New material that is stored, and that the issuer could not be asked about, has not been refused.
         let is_outage = matches!(
             status.verdict(),
             v1::Verdict::Retrying | v1::Verdict::Throttled
         );
-        code = match end {
+        code = match outcome {
             MintOutcome::Failed if is_outage && status.issued_at_ms.is_some() => {
                 MintOutcome::Due.code()
             }
-            end => end.code(),
+            outcome => outcome.code(),
         };
-        warn_of_missing_token(&name, end, &status, wait.unwrap_or_default());
+        warn_of_missing_token(&name, outcome, &status, wait.unwrap_or_default());
     }
     Ok(code)
 }
 
 /// Explains why a credential of provider `name` got no new token, and what to do about it.
-fn warn_of_missing_token(name: &str, end: MintOutcome, status: &v1::RefreshStatus, wait: Time) {
+fn warn_of_missing_token(name: &str, outcome: MintOutcome, status: &v1::RefreshStatus, wait: Time) {
     let what = format!("{name}/{}", status.credential_key);
-    let outcome = end.told(&what, wait);
-    let cause = match (end, &status.rejected_change) {
+    let summary = outcome.told(&what, wait);
+    let cause = match (outcome, &status.rejected_change) {
         (MintOutcome::Rejected, Some(change)) => &change.cause,
         _ => &status.cause,
     };
-    note(&format!("warning: {outcome}: {cause}"));
+    note(&format!("warning: {summary}: {cause}"));
 
-    if end == MintOutcome::Pending {
+    if outcome == MintOutcome::Pending {
         note(&format!("try: {}", ChangeState::Pending.remedy()));
         return;
     }

@@ -1,4 +1,4 @@
-//! `evermint provider update` and `rename`.
+//! `evermint provider update` and `rename`: change an existing provider.
 
 use std::process::ExitCode;
 
@@ -134,7 +134,7 @@ async fn find_on_this_machine(
     Ok(args
         .google
         .find()?
-        .map(Existing::of_grant)
+        .map(Existing::from_grant)
         .unwrap_or_default())
 }
 

@@ -1,4 +1,4 @@
-//! Providers.
+//! The output of `evermint provider`: a table row per provider, and the details of one with its credentials.
 
 use evermint_proto::v1;
 use evermint_report::page::{Cell, Page, Row, absolute};
@@ -11,9 +11,10 @@ fn credential(c: &v1::Credential, page: &Page) -> Row {
     let names = std::iter::once(&c.key).chain(&c.outputs);
     let names: Vec<&str> = names.map(String::as_str).collect();
     let kind = if c.refreshed { "refreshed" } else { "static" };
-    let expires = match c.live || c.expires_at_ms.is_some() {
-        true => page.end(c.expires_at_ms),
-        false => Cell::none(),
+    let expires = if c.live || c.expires_at_ms.is_some() {
+        page.end(c.expires_at_ms)
+    } else {
+        Cell::none()
     };
     vec![
         ("CREDENTIAL", names.join(", ").into()),

@@ -1,4 +1,6 @@
 //! Waits for the outcome of a mint that an operator requested.
+//!
+//! The cluster mints in the background, so the outcome is derived by polling the status of the refresh.
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -130,6 +132,7 @@ pub(crate) async fn wait_for_mint(
             if rejected.any(|change| asked.contains(&change.position)) {
                 return Ok((MintOutcome::Rejected, status));
             }
+
             let end = MintOutcome::from_status(&status, requested.authorization_epoch);
             if requested.change_pending
                 && status.change_pending
@@ -145,6 +148,7 @@ pub(crate) async fn wait_for_mint(
             }
             newest = Some(status);
         }
+
         let elapsed = started.elapsed();
         if elapsed >= bound.get() {
             break MintOutcome::Due;
@@ -178,7 +182,7 @@ pub(crate) fn warn_if_failing(status: &v1::RefreshStatus) {
 
 /// Whether a status has this cause. Replicas before 0.1.4 send only its text.
 pub(crate) fn has_cause(status: &v1::RefreshStatus, kind: FailureKind) -> bool {
-    status.cause_kind == kind.as_str() || legacy_causes::of_status(&status.cause) == kind
+    status.cause_kind == kind.as_str() || legacy_causes::status_kind(&status.cause) == kind
 }
 
 fn progress(status: Option<&v1::RefreshStatus>, elapsed: Duration) -> String {

@@ -1,4 +1,5 @@
-//! `evermint provider refresh …`
+//! `evermint provider refresh`: configures and rotates credentials. A *refresh* is the configuration with which the
+//! cluster mints a credential: its strategy, its material and its timing.
 
 pub mod dry_run;
 pub mod explain;
@@ -236,7 +237,7 @@ impl RefreshCommand {
             Self::Status(args) => status(args, client).await?,
             Self::Rotate(args) => return rotate(args, client).await,
             Self::Delete(args) => return delete(args, client).await,
-            Self::Response(args) => response(args, client).await?,
+            Self::Response(args) => show_unread_response(args, client).await?,
             Self::Revocations { provider } => revocation::show(provider, client).await?,
         }
         Ok(ExitCode::SUCCESS)
@@ -247,6 +248,7 @@ impl RefreshCommand {
 type EnteredMaterial = (BTreeMap<String, String>, BTreeMap<String, String>);
 
 impl ConfigureArgs {
+    /// Reads the material from the options, and splits it into public and secret items.
     fn material(&self, strategy: &str) -> Result<EnteredMaterial> {
         let mut reader = ValueReader::default();
         let is_secret = |key: &str| {
@@ -255,12 +257,14 @@ impl ConfigureArgs {
         };
         reader.record_exposed(&self.material, is_secret);
         let mut public = reader.plain(&self.material)?;
+
         let mut secrets = self.secret_material.clone();
         for given in &self.secret_material_env {
             let (key, variable) = given.split_once('=').unwrap_or((given, given));
             secrets.push(KeyValue::from_env(key, variable));
         }
         let mut secret = reader.secret(&secrets)?;
+
         for key in &self.secret_material_key {
             if secret.contains_key(key) {
                 continue;
@@ -343,6 +347,7 @@ pub async fn configure(args: ConfigureArgs, client: &ClientContext) -> Result<Ex
     if answer.known_refresh_token {
         note(KNOWN_TOKEN);
     }
+
     let view = RefreshView::new(answer.status, answer.position);
     if answer.unchanged_material {
         client
@@ -453,14 +458,15 @@ pub async fn rotate(args: RefreshRotateArgs, client: &ClientContext) -> Result<E
     Ok(ExitCode::SUCCESS)
 }
 
-/// Asks one gateway after the other: only the replica that received the response has it.
-async fn response(args: ResponseArgs, client: &ClientContext) -> Result<()> {
+/// Shows an issuer's response that the cluster could not parse. Only the replica that received it has it, so every
+/// gateway is asked, whatever error the previous one returned.
+async fn show_unread_response(args: ResponseArgs, client: &ClientContext) -> Result<()> {
     let request = v1::GetUnreadResponseRequest {
         workspace: client.workspace.clone(),
         credential_key: key_or_only(client, &args.name).await?,
         provider: args.name.provider,
     };
-    let mut missed = None;
+    let mut last_error = None;
     for _ in 0..client.gateways.count() {
         match client.gateways.read(request.clone()).await {
             Ok(answer) => {
@@ -473,13 +479,13 @@ async fn response(args: ResponseArgs, client: &ClientContext) -> Result<()> {
                 let text = response.map_or_else(hidden, Into::into);
                 return client.out.show_as(&result, |page| page.line(text));
             }
-            Err(error) => missed = Some(error),
+            Err(error) => last_error = Some(error),
         }
-        client.gateways.turn();
+        client.gateways.advance();
     }
-    let missed = missed.unwrap_or_else(|| anyhow!("no gateway answers"));
+    let last_error = last_error.unwrap_or_else(|| anyhow!("no gateway answers"));
     Err(advised(
-        format!("{missed:#}"),
+        format!("{last_error:#}"),
         "`evermint provider refresh status` names the replica with the response: give its address as --gateway",
     ))
 }

@@ -48,22 +48,22 @@ pub struct RefreshStatusArgs {
 }
 
 pub async fn status(args: RefreshStatusArgs, client: &ClientContext) -> Result<()> {
-    let Some(every) = args.watch else {
-        return client.out.show(&gather(&args, client).await?);
+    let Some(interval) = args.watch else {
+        return client.out.show(&read_statuses(&args, client).await?);
     };
-    let every = every.get().max(Duration::from_millis(100));
+    let interval = interval.get().max(Duration::from_millis(100));
     loop {
-        let all = gather(&args, client).await?;
+        let all = read_statuses(&args, client).await?;
         if Style::of_stdout().width.is_some() && !client.out.is_for_programs() {
             // Move the cursor to the start, and clear the screen.
             evermint_process::stdio::write("\x1b[H\x1b[2J")?;
         }
         client.out.show_next(&all)?;
-        tokio::time::sleep(every).await;
+        tokio::time::sleep(interval).await;
     }
 }
 
-async fn gather(args: &RefreshStatusArgs, client: &ClientContext) -> Result<RefreshList> {
+async fn read_statuses(args: &RefreshStatusArgs, client: &ClientContext) -> Result<RefreshList> {
     let consistent = args.read.consistent;
     let mut answer = match &args.provider {
         Some(provider) => {
@@ -133,7 +133,7 @@ pub async fn list(
         let gateways = &client.gateways;
         let page = gateways.read_unless(Code::Unimplemented, request.clone());
         let Some(mut page) = page.await? else {
-            return one_by_one(workspaces, &query, client).await;
+            return list_per_provider(workspaces, &query, client).await;
         };
 
         refreshes.append(&mut page.refreshes);
@@ -156,7 +156,7 @@ pub async fn list(
 }
 
 /// Asks for each provider, because replicas of release 0.1.1 have no list.
-async fn one_by_one(
+async fn list_per_provider(
     workspaces: &ListArgs,
     query: &RefreshQuery,
     client: &ClientContext,
@@ -178,7 +178,8 @@ async fn one_by_one(
         let wanted = answer.refreshes.into_iter();
         for mut refresh in wanted.filter(|refresh| !query.problems || refresh.has_problem()) {
             refresh.workspace.clone_from(&provider.workspace);
-            // That release has no field for it.
+
+            // Release 0.1.1 does not send this field, so derive it from the cause.
             refresh.stopped_by_restore = refresh.verdict() == v1::Verdict::NeedsReauthorization
                 && has_cause(&refresh, FailureKind::Restored);
             all.refreshes.push(refresh);

@@ -1,4 +1,5 @@
-//! `evermint provider rotate` for a selection of credentials.
+//! `evermint provider rotate --all`, `--problems` and `--restored`: requests a mint for many credentials, and
+//! optionally waits for all outcomes.
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -23,7 +24,7 @@ use crate::common::out::Render;
 use crate::common::prompt::{ProgressLine, confirm};
 
 /// Number of requests that are sent together.
-const BATCH: usize = 50;
+const BATCH_SIZE: usize = 50;
 /// Shortest time of a batch, which keeps the command at half of a caller's default rate limit.
 const BATCH_TIME: Duration = Duration::from_millis(100);
 /// Interval between checks of the outcomes.
@@ -66,6 +67,7 @@ struct Rotation {
     outcome: MintOutcome,
     /// Why there is no new token; empty if it is not known.
     cause: String,
+    /// The authorization epoch at the time of the request. If it changes, the refresh was reconfigured.
     #[serde(skip)]
     epoch: u64,
 }
@@ -79,11 +81,12 @@ pub async fn run(
     let workspaces = ListArgs {
         all_workspaces: args.all_workspaces,
     };
-    let selected = select(args, &workspaces, client).await?;
+    let selected = select_credentials(args, &workspaces, client).await?;
     let mut rotations = request(&selected, client).await?;
     if let Some(wait) = wait {
-        follow(&mut rotations, &workspaces, wait, client).await?;
+        wait_for_outcomes(&mut rotations, &workspaces, wait, client).await?;
     }
+
     let any = |outcome| rotations.iter().any(|r| r.outcome == outcome);
     let code = if any(MintOutcome::Failed) || any(MintOutcome::Voided) {
         ExitCode::FAILURE
@@ -96,7 +99,7 @@ pub async fn run(
     Ok(code)
 }
 
-async fn select(
+async fn select_credentials(
     args: &SelectionArgs,
     workspaces: &ListArgs,
     client: &ClientContext,
@@ -126,7 +129,7 @@ async fn select(
 async fn request(selected: &[v1::RefreshStatus], client: &ClientContext) -> Result<Vec<Rotation>> {
     let mut rotations = Vec::new();
     let mut line = ProgressLine::default();
-    for batch in selected.chunks(BATCH) {
+    for batch in selected.chunks(BATCH_SIZE) {
         let next = Instant::now() + BATCH_TIME;
         line.bar("requested", rotations.len(), selected.len());
         let request = |refresh: &v1::RefreshStatus| v1::RotateCredentialRequest {
@@ -136,6 +139,7 @@ async fn request(selected: &[v1::RefreshStatus], client: &ClientContext) -> Resu
             ..Default::default()
         };
         let requests: Vec<_> = batch.iter().map(request).collect();
+
         let answers = client.gateways.write_each(&requests).await?;
         for ((request, refresh), answer) in requests.into_iter().zip(batch).zip(answers) {
             let (outcome, cause) = match answer {
@@ -157,7 +161,7 @@ async fn request(selected: &[v1::RefreshStatus], client: &ClientContext) -> Resu
 }
 
 /// Waits for the outcomes. Issuers' rate limits can make a large selection take long, so each outcome extends the wait.
-async fn follow(
+async fn wait_for_outcomes(
     rotations: &mut [Rotation],
     workspaces: &ListArgs,
     wait: Time,
@@ -165,14 +169,15 @@ async fn follow(
 ) -> Result<()> {
     let total = rotations.len();
     let mut line = ProgressLine::default();
-    let mut until = Instant::now() + wait.get();
+    let mut deadline = Instant::now() + wait.get();
     loop {
         let listed = refresh_status::list(workspaces, RefreshQuery::default(), client).await?;
         let listed = listed.refreshes.iter();
         let statuses: BTreeMap<_, _> = listed
             .map(|s| ((&s.workspace, &s.provider, &s.credential_key), s))
             .collect();
-        let mut open = 0;
+
+        let mut unfinished = 0;
         for rotation in rotations.iter_mut() {
             if rotation.outcome != MintOutcome::Due {
                 continue;
@@ -190,19 +195,19 @@ async fn follow(
                 None => (Some(MintOutcome::Voided), String::new()),
             };
             let Some(outcome) = end else {
-                open += 1;
+                unfinished += 1;
                 continue;
             };
             if outcome != MintOutcome::Minted {
                 rotation.cause = cause;
             }
             rotation.outcome = outcome;
-            until = Instant::now() + wait.get();
+            deadline = Instant::now() + wait.get();
         }
-        if open == 0 || Instant::now() >= until {
+        if unfinished == 0 || Instant::now() >= deadline {
             return Ok(());
         }
-        line.bar("done", total - open, total);
+        line.bar("done", total - unfinished, total);
         sleep(POLL_INTERVAL).await;
     }
 }

@@ -1,4 +1,4 @@
-//! Refreshes: the settings and the state of minted credentials.
+//! The output of `evermint provider refresh`: the settings and the state of minted credentials.
 
 use evermint_core::strategy::Strategy;
 use evermint_proto::v1;
@@ -39,7 +39,7 @@ fn expires(refresh: &v1::RefreshStatus, page: &Page) -> Cell {
 }
 
 /// Adds the cause or else the end of the login, the lost mint and the remedy, if there are any.
-fn notes(refresh: &v1::RefreshStatus, page: &mut Page) {
+fn render_notes(refresh: &v1::RefreshStatus, page: &mut Page) {
     let (provider, key, cause) = (
         &refresh.provider,
         &refresh.credential_key,
@@ -79,7 +79,7 @@ impl Render for v1::RefreshStatus {
             ("verdict", verdict_cell(&name(self.verdict()))),
             ("since", page.when(self.since_ms).into()),
         ];
-        fields.extend(settings(self, page));
+        fields.extend(setting_fields(self, page));
         fields.extend([
             ("generation", self.generation.into()),
             ("issued", page.when_any(self.issued_at_ms)),
@@ -94,20 +94,20 @@ impl Render for v1::RefreshStatus {
             fields.push(("in doubt", ticket.into()));
         }
         page.fields(&fields);
-        notes(self, page);
+        render_notes(self, page);
     }
 }
 
-fn settings(refresh: &v1::RefreshStatus, page: &Page) -> Vec<(&'static str, Cell)> {
+fn setting_fields(refresh: &v1::RefreshStatus, page: &Page) -> Vec<(&'static str, Cell)> {
     let mut fields = vec![
         ("strategy", refresh.strategy.as_str().into()),
         ("token endpoint", text_cell(&refresh.token_url)),
         ("revocation endpoint", text_cell(&refresh.revoke_url)),
         ("scopes", text_cell(&refresh.scopes.join(" "))),
         ("replay policy", replay_cell(refresh)),
-        ("refresh before", time(refresh.refresh_before_ms)),
-        ("not before", time(refresh.not_before_ms)),
-        ("max lifetime", time(refresh.max_lifetime_ms)),
+        ("refresh before", duration_cell(refresh.refresh_before_ms)),
+        ("not before", duration_cell(refresh.not_before_ms)),
+        ("max lifetime", duration_cell(refresh.max_lifetime_ms)),
         ("material", text_cell(&refresh.material.join(", "))),
     ];
     if !refresh.identity_subject.is_empty() {
@@ -126,7 +126,7 @@ fn settings(refresh: &v1::RefreshStatus, page: &Page) -> Vec<(&'static str, Cell
     fields
 }
 
-fn time(ms: Option<u64>) -> Cell {
+fn duration_cell(ms: Option<u64>) -> Cell {
     ms.map_or_else(Cell::none, |ms| span(ms).into())
 }
 
@@ -163,7 +163,7 @@ impl Render for v1::GetRefreshStatusResponse {
             row,
         );
         for refresh in &self.refreshes {
-            notes(refresh, page);
+            render_notes(refresh, page);
         }
         // One provider has few refreshes, so there is room for their settings.
         let providers = self.refreshes.iter().map(|refresh| &refresh.provider);
@@ -171,7 +171,7 @@ impl Render for v1::GetRefreshStatusResponse {
             for refresh in &self.refreshes {
                 page.line("");
                 let mut fields = vec![("credential", refresh.credential_key.as_str().into())];
-                fields.extend(settings(refresh, page));
+                fields.extend(setting_fields(refresh, page));
                 page.fields(&fields);
             }
         }
@@ -209,7 +209,7 @@ impl Render for RefreshList {
                 provider: format!("{}/{}", refresh.workspace, refresh.provider),
                 ..refresh.clone()
             };
-            notes(&named, page);
+            render_notes(&named, page);
         }
     }
 }

@@ -1,4 +1,6 @@
-//! `evermint sandbox attach`
+//! `evermint sandbox attach`: gives a sandbox the tokens of a provider.
+//!
+//! The *terms* of an attachment are its optional restrictions: a narrowed token, access rules, and renamed variables.
 
 use std::time::Duration;
 
@@ -38,18 +40,20 @@ pub(crate) async fn attach(args: AttachArgs, client: &ClientContext) -> Result<(
         let already = if is_changed { "" } else { " already" };
         format!("provider {provider} is{already} attached to sandbox {sandbox}")
     };
+
     let terms = args
         .terms
         .messages(std::slice::from_ref(&provider))?
         .remove(0);
-    let none = v1::Attachment {
+    let without_terms = v1::Attachment {
         provider: provider.clone(),
         ..v1::Attachment::default()
     };
-    if terms != none {
+    if terms != without_terms {
         let answer = set(client, &sandbox, terms, args.if_version).await?;
         return client.out.report(&done(answer.changed), &answer);
     }
+
     let request = v1::AttachProviderRequest {
         workspace: client.workspace.clone(),
         sandbox: sandbox.clone(),
@@ -60,7 +64,7 @@ pub(crate) async fn attach(args: AttachArgs, client: &ClientContext) -> Result<(
     client.out.report(&done(answer.attached), &answer)
 }
 
-/// Attaches a provider on these terms, and waits for its narrowed token. The cluster takes back a narrowing that the
+/// Attaches a provider on these terms, and waits for its narrowed token. The cluster rolls back a narrowing that the
 /// issuer refuses.
 pub(crate) async fn set(
     client: &ClientContext,
@@ -80,6 +84,8 @@ pub(crate) async fn set(
     for warning in &answer.warnings {
         evermint_process::stdio::note(&format!("warning: {warning}"));
     }
+
+    // Only a narrowed attachment has a token of its own, whose first mint may be unfinished or may have failed.
     let mut attachments = answer
         .sandbox
         .iter()
@@ -94,6 +100,7 @@ pub(crate) async fn set(
     if has_token {
         return Ok(answer);
     }
+
     let cause = match status.cause.as_str() {
         "" => "its mint has not finished yet",
         cause => cause,

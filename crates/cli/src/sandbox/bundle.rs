@@ -1,4 +1,5 @@
-//! Bundles. They contain secrets only with `--reveal`.
+//! The output of `evermint sandbox bundle` and `watch`: the routes, tokens and variables that a sandbox receives.
+//! Tokens are shown only with `--reveal`.
 
 use std::collections::BTreeMap;
 
@@ -65,7 +66,8 @@ impl Serialize for Bundle {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let bundle = self.answer.bundle.as_ref();
         let mut json = serde_json::to_value(bundle).map_err(S::Error::custom)?;
-        // Messages have no secrets in JSON.
+
+        // The JSON form of API messages omits secrets, so their lengths and values are added here.
         let add = |json: &mut Value, token: &Option<v1::Token>| {
             if let Some(token) = token {
                 let values = token.values.iter();

@@ -1,4 +1,4 @@
-//! `evermint sandbox calls`
+//! `evermint sandbox calls`: lists the API calls that agents have reported for a sandbox.
 
 use anyhow::Result;
 use clap::Args;

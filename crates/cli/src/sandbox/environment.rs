@@ -10,14 +10,14 @@ use serde::Serialize;
 use crate::common::out::Render;
 use crate::common::view::{paragraph, text_cell};
 
-fn row(v: &VariableView, page: &Page) -> Row {
-    let expires = v.expires_at.map(|at| page.end(Some(at.0)));
+fn row(variable: &VariableView, page: &Page) -> Row {
+    let expires = variable.expires_at.map(|at| page.end(Some(at.0)));
     vec![
-        ("VARIABLE", v.name.as_str().into()),
-        ("PROVIDER", v.provider.as_str().into()),
-        ("VALUE", v.value_cell()),
+        ("VARIABLE", variable.name.as_str().into()),
+        ("PROVIDER", variable.provider.as_str().into()),
+        ("VALUE", variable.value_cell()),
         ("EXPIRES", expires.into()),
-        ("ENDPOINTS", text_cell(&v.endpoints.join(", "))),
+        ("ENDPOINTS", text_cell(&variable.endpoints.join(", "))),
     ]
 }
 
@@ -32,17 +32,20 @@ pub struct EnvironmentView {
     pub server_time: Date,
 }
 
-/// One row of the output.
+/// One variable of the environment. Its `Debug` output omits the value.
 #[derive(Default, Serialize)]
 pub struct VariableView {
     pub name: String,
     pub provider: String,
     pub secret: bool,
+    /// The length of the value in bytes; `None` if the cluster serves no value.
     pub length: Option<usize>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub value: Option<String>,
     pub expires_at: Option<Date>,
+    /// Identifies the source of a secret value: provider, key and configuration.
     pub identity: String,
+    /// The stable part of the placeholder for a minted value.
     pub handle: String,
     pub endpoints: Vec<String>,
     pub unavailable: Option<v1::Unavailable>,
@@ -135,8 +138,9 @@ impl Render for EnvironmentView {
         );
         problems(&self.problems, page);
         // Revealed values have separate lines, because tables cut long texts.
-        let secret = self.variables.iter().filter(|v| v.secret);
-        let revealed = secret.filter_map(|v| Some(format!("{}={}", v.name, v.value.as_ref()?)));
+        let secret = self.variables.iter().filter(|variable| variable.secret);
+        let revealed = secret
+            .filter_map(|variable| Some(format!("{}={}", variable.name, variable.value.as_ref()?)));
         paragraph(revealed, page);
     }
 }

@@ -1,4 +1,5 @@
-//! `evermint sandbox …`
+//! `evermint sandbox`: manages sandboxes. A *sandbox* is a workload that may use the tokens of its attached providers.
+//! It reads them as one *bundle*.
 
 pub mod attach;
 pub mod bundle;
@@ -266,9 +267,10 @@ async fn detach(args: DetachArgs, client: &ClientContext) -> Result<()> {
         expected_version: args.if_version,
     };
     let answer = client.gateways.write(request).await?;
-    let done = match answer.detached {
-        true => format!("provider {provider} is detached from sandbox {sandbox}"),
-        false => format!("provider {provider} was not attached to sandbox {sandbox}"),
+    let done = if answer.detached {
+        format!("provider {provider} is detached from sandbox {sandbox}")
+    } else {
+        format!("provider {provider} was not attached to sandbox {sandbox}")
     };
     client.out.report(&done, &answer)
 }
@@ -343,6 +345,8 @@ async fn environment(args: EnvironmentArgs, client: &ClientContext) -> Result<()
     client.out.show(&shown)
 }
 
+/// Prints each new bundle of a sandbox. When a stream ends, it continues at the next replica, and asks for at least the
+/// newest generation seen, so that it never goes back in time.
 async fn watch(args: WatchArgs, client: &ClientContext) -> Result<()> {
     let mut request = v1::WatchBundleRequest {
         sandbox: args.sandbox,
@@ -351,34 +355,39 @@ async fn watch(args: WatchArgs, client: &ClientContext) -> Result<()> {
         known_revision: String::new(),
     };
     let mut left = args.count.unwrap_or(u64::MAX);
-    let mut followed: Option<Instant> = None;
+    let mut last_message_at: Option<Instant> = None;
     // The token that opened the stream has expired, and the file may contain the next one.
-    let mut spent = false;
+    let mut token_expired = false;
     loop {
         let opened = client
             .gateways
-            .open(async |wire| BundlesClient::new(wire).watch_bundle(request.clone()).await)
+            .open(async |connection| {
+                BundlesClient::new(connection)
+                    .watch_bundle(request.clone())
+                    .await
+            })
             .await;
-        let mut stream = match (opened, followed) {
+        let mut stream = match (opened, last_message_at) {
             (Ok(stream), _) => stream,
             // The cluster may be restarting.
-            (Err(error), Some(at)) if !spent && at.elapsed() < RECONNECT_TIMEOUT => {
+            (Err(error), Some(at)) if !token_expired && at.elapsed() < RECONNECT_TIMEOUT => {
                 note(&format!("{error:#}; trying again"));
                 tokio::time::sleep(RECONNECT_DELAY).await;
                 continue;
             }
             (Err(error), _) => return Err(error),
         };
-        spent = false;
+        token_expired = false;
         let mut received = false;
         let url = client.gateways.first().to_owned();
+
         let ended = loop {
             let answer = match stream.message().await {
                 Ok(Some(answer)) => answer,
                 Ok(None) => break None,
                 Err(status) => break Some(status),
             };
-            followed = Some(Instant::now());
+            last_message_at = Some(Instant::now());
             received = true;
             request.min_generation = request.min_generation.max(answer.generation);
             let Some(bundle) = answer.bundle else {
@@ -399,9 +408,10 @@ async fn watch(args: WatchArgs, client: &ClientContext) -> Result<()> {
                 return Ok(());
             }
         };
+
         match ended.as_ref().map(|status| (status.code(), status)) {
             Some((Code::Unauthenticated, _)) if received => {
-                spent = true;
+                token_expired = true;
                 continue;
             }
             // The sandbox or its permission is gone.
@@ -415,7 +425,7 @@ async fn watch(args: WatchArgs, client: &ClientContext) -> Result<()> {
             )),
             None => note(&format!("{url} closed the stream; trying another replica")),
         }
-        client.gateways.turn();
+        client.gateways.advance();
         tokio::time::sleep(RECONNECT_DELAY).await;
     }
 }

@@ -1,4 +1,6 @@
-//! The options for the terms of attachments. `PROVIDER:` before a value limits it to one provider.
+//! The options that restrict how a sandbox uses a provider: narrowing, renamed variables and access rules.
+//!
+//! A value applies to all providers of the command, or to one if it begins with `PROVIDER:`.
 
 use std::ffi::OsStr;
 use std::fmt::Display;
@@ -108,7 +110,8 @@ impl AttachmentArgs {
         self.scopes().next().is_none()
     }
 
-    /// The terms of each provider. Its own level, narrowing or name replaces that for all, and its rules are added.
+    /// Builds the attachment of each provider. A provider's own access level, narrowing or variable name overrides the
+    /// one given for all providers, while its own rules are added to theirs.
     pub(crate) fn messages(&self, providers: &[String]) -> Result<Vec<v1::Attachment>> {
         if let Some(unknown) = self
             .scopes()

@@ -1,4 +1,4 @@
-//! Sandboxes.
+//! The output of `evermint sandbox`: a table row per sandbox, and the details of one.
 
 use evermint_proto::v1;
 use evermint_report::page::{Cell, Page, Row, absolute};
@@ -7,14 +7,14 @@ use crate::client::view::identity;
 use crate::common::out::Render;
 use crate::common::view::text_cell;
 
-pub(crate) fn row(s: &v1::Sandbox, page: &Page) -> Row {
+pub(crate) fn row(sandbox: &v1::Sandbox, page: &Page) -> Row {
     vec![
-        ("NAME", s.name.as_str().into()),
-        ("WORKSPACE", s.workspace.as_str().into()),
-        ("PROVIDERS", text_cell(&s.providers.join(","))),
-        ("CREATED", page.when(s.created_at_ms).into()),
-        ("EXPIRES", page.end(s.expires_at_ms)),
-        ("ID", s.id.as_str().into()),
+        ("NAME", sandbox.name.as_str().into()),
+        ("WORKSPACE", sandbox.workspace.as_str().into()),
+        ("PROVIDERS", text_cell(&sandbox.providers.join(","))),
+        ("CREATED", page.when(sandbox.created_at_ms).into()),
+        ("EXPIRES", page.end(sandbox.expires_at_ms)),
+        ("ID", sandbox.id.as_str().into()),
     ]
 }
 
@@ -39,14 +39,14 @@ impl Render for v1::Sandbox {
         let end = self.expires_at_ms.map(absolute);
         fields.extend(end.map(|end| ("expires", end.into())));
         for attachment in &self.attachments {
-            fields.extend(terms(attachment));
+            fields.extend(attachment_fields(attachment));
         }
         page.fields(&fields);
     }
 }
 
-/// The terms of one provider, as fields of its sandbox.
-fn terms(attachment: &v1::Attachment) -> Vec<(&'static str, Cell)> {
+/// The restrictions and the narrowed token of one attached provider, as fields of its sandbox.
+fn attachment_fields(attachment: &v1::Attachment) -> Vec<(&'static str, Cell)> {
     let provider = &attachment.provider;
     let line = |text: String| Cell::from(format!("{provider}: {text}"));
     let mut fields = Vec::new();

@@ -1,4 +1,4 @@
-//! `evermint webhook …`
+//! `evermint webhook`: manages the URLs to which the cluster posts the events of a workspace.
 
 mod view;
 

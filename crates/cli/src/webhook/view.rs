@@ -1,4 +1,4 @@
-//! Webhooks.
+//! The output of `evermint webhook`: one webhook with its new secret, or all of them with their delivery problems.
 
 use evermint_proto::v1;
 use evermint_report::page::{Cell, Page, Tone};

@@ -1,4 +1,7 @@
-//! The content of a bundle: messages of the cluster, whose secrets, places and endpoints are parsed.
+//! Converts a bundle from its API messages to the form that readers use, with secrets wrapped in [`Secret`].
+//!
+//! The cluster sends a token with access rules in a separate field, `restricted_token` or `confined_token`, so that a
+//! reader which cannot enforce these rules never uses it. [`Enforcement`] says which fields this reader accepts.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -270,7 +273,7 @@ fn refusal(rule: &v1::RefusalRule) -> Option<RefusalRule> {
     })
 }
 
-/// A value counts only if there is no reason against it.
+/// The token, or the reason why there is none. If the cluster sends both, the reason wins.
 fn slot(token: Option<v1::Token>, unavailable: Option<v1::Unavailable>) -> TokenSlot {
     match (token, unavailable) {
         (_, Some(unavailable)) => Err(Unavailable {

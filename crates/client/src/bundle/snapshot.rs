@@ -78,7 +78,7 @@ impl Snapshot {
     /// A snapshot with only this route, as `Inference/ResolveRoute` returns it. Its token never becomes
     /// unusable, so use it at once.
     pub fn of_route(route: evermint_proto::v1::ResolvedRoute) -> Self {
-        Self::of_content(BundleContent {
+        Self::from_content(BundleContent {
             routes: vec![route.into()],
             ..BundleContent::default()
         })
@@ -86,7 +86,7 @@ impl Snapshot {
 
     /// Like [`of_route`](Self::of_route), with the credentials for the route's headers.
     pub fn of_resolved(resolved: evermint_proto::v1::ResolveRouteResponse) -> Self {
-        Self::of_content(BundleContent {
+        Self::from_content(BundleContent {
             routes: Vec::from_iter(resolved.route.map(Into::into)),
             credentials: resolved.credentials.into_iter().map(Into::into).collect(),
             ..BundleContent::default()
@@ -97,10 +97,10 @@ impl Snapshot {
     pub fn without_tokens(bundle: evermint_proto::v1::Bundle) -> Self {
         let mut content = BundleContent::new(bundle, Enforcement::Destinations);
         content.bundle.expires_at_ms = Some(0);
-        Self::of_content(content)
+        Self::from_content(content)
     }
 
-    fn of_content(content: BundleContent) -> Self {
+    fn from_content(content: BundleContent) -> Self {
         let clock = Arc::new(SystemClock);
         let placeholders = Arc::new(content.placeholders(&Placeholders::default()));
         let held = CachedBundle {

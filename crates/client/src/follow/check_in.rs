@@ -166,7 +166,8 @@ impl CheckIns {
         }
     }
 
-    /// Tries one replica after the other until one has a leader. Returns the best response.
+    /// Tries the replica of the last check-in, and then all others, until one of them has a leader. Returns the most
+    /// informative result.
     async fn send_to_any(
         &mut self,
         request: &v1::CheckInRequest,
@@ -246,7 +247,7 @@ impl CheckIns {
                     refused: (0..).take(message.reports.len()).collect(),
                 })
             }
-            Err(status) => Err(CallFailure::of_call(&status)),
+            Err(status) => Err(CallFailure::from_call(&status)),
         }
     }
 
@@ -259,7 +260,7 @@ impl CheckIns {
         let request = authenticated(Some(&source), v1::GetBundleRequest::default()).await?;
         match BundlesClient::new(channel).get_bundle(request).await {
             Err(status) if status.code() != Code::InvalidArgument => {
-                Err(CallFailure::of_call(&status))
+                Err(CallFailure::from_call(&status))
             }
             _ => Ok(()),
         }
@@ -315,6 +316,7 @@ fn batch(
     (request, confirmations)
 }
 
+/// The result for the report at `index` of a check-in.
 fn outcome_of_report(
     response: &Result<v1::CheckInResponse, Error>,
     index: u32,

@@ -17,6 +17,7 @@ use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::{Certificate, Channel, Endpoint};
 use tonic::{Request, Streaming};
 
+use crate::error::Error;
 use crate::follow::endpoints::EndpointAddress;
 use crate::follow::failure::CallFailure;
 use crate::follow::pool::Group;
@@ -61,7 +62,7 @@ impl Connections {
             let request = authenticated(self.source.as_deref(), request).await?;
             let sent = self.clock.read().boot;
             let answer = client.get_bundle(request).await;
-            let message = answer.map_err(|s| CallFailure::of_call(&s))?.into_inner();
+            let message = answer.map_err(|s| CallFailure::from_call(&s))?.into_inner();
             Ok((sent, message))
         };
         let outcome = timeout(bound, attempt).await;
@@ -86,7 +87,7 @@ impl Connections {
             let sent = self.clock.read().boot;
             let answer = client.watch_bundle(request).await;
             let mut stream = answer
-                .map_err(|s| CallFailure::of_stream(&s, false))?
+                .map_err(|s| CallFailure::from_stream(&s, false))?
                 .into_inner();
             let message = next(&mut stream, bound).await?;
             Ok((sent, message, stream))
@@ -176,11 +177,14 @@ pub(crate) fn header(prefix: &str, secret: &Secret) -> Result<MetadataValue<Asci
 }
 
 /// Checks the CA certificate when the client is built, not at the first connection.
-pub(crate) fn check_ca(ca: &Certificate) -> Result<(), String> {
+pub(crate) fn check_ca(ca: &Certificate) -> Result<(), Error> {
     match evermint_tls::trusting(Some(ca.as_ref()), None) {
         Ok(_) => Ok(()),
-        Err(evermint_tls::Error::Authorities(problem)) => Err(problem),
-        Err(error) => Err(error.to_string()),
+        // The name of the setting already says that the problem is in the CA certificates.
+        Err(evermint_tls::Error::Authorities(problem)) => {
+            Err(Error::setting("ca_certificate", problem))
+        }
+        Err(error) => Err(Error::setting("ca_certificate", error)),
     }
 }
 
@@ -192,7 +196,7 @@ pub(crate) async fn next(
     match timeout(bound, stream.message()).await {
         Ok(Ok(Some(message))) => Ok(message),
         Ok(Ok(None)) => Err(CallFailure::cut("it ended without a status")),
-        Ok(Err(status)) => Err(CallFailure::of_stream(&status, true)),
+        Ok(Err(status)) => Err(CallFailure::from_stream(&status, true)),
         Err(_) => Err(CallFailure::silent(bound)),
     }
 }

@@ -1,5 +1,7 @@
-//! Selects the endpoint for the next request: the one that served last; after a failure another
-//! one immediately; a failed one again only after its backoff.
+//! Selects the endpoint for the next request.
+//!
+//! The client stays with the endpoint that served it last. After a failure it moves to another one immediately, and
+//! uses the failed one again only after an exponential backoff.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -96,6 +98,8 @@ impl Endpoints {
 
     /// Selects the endpoint for a request at `now`.
     pub(crate) fn pick(&self, now: MonoMs) -> Selection {
+        // Among the endpoints without a running backoff, prefer few failures, then the current one, then the preferred
+        // URL.
         let best = self
             .known
             .iter()
@@ -114,7 +118,8 @@ impl Endpoints {
         }
     }
 
-    /// The preferred endpoint, if another one is in use and its backoff is over.
+    /// The preferred endpoint, if the client should try to fail back to it: another endpoint is in use, and the backoff
+    /// of the preferred one is over.
     pub(crate) fn better(&self, now: MonoMs) -> Option<EndpointAddress> {
         let preferred = self.preferred?;
         if self.current.is_none_or(|current| current.url == preferred) {

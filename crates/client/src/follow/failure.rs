@@ -14,8 +14,9 @@ pub(crate) const REASON: &str = "evermint-reason";
 pub(crate) const RETRY: &str = "grpc-retry-pushback-ms";
 /// The gateway's reason code for an expired token.
 const TOKEN_EXPIRED: &str = "token-expired";
-/// The reasons that only a replica gives which has applied the end of a sandbox or of its login.
-const ENDED: [&str; 2] = ["token-revoked", "token-unknown"];
+/// Reasons that prove that the sandbox was deleted or its token revoked. A replica that lags behind never gives them by
+/// mistake.
+const ACCESS_ENDED_REASONS: [&str; 2] = ["token-revoked", "token-unknown"];
 /// Upper limit of the retry delay that a server can set.
 const RETRY_MAX: Duration = Duration::from_secs(60);
 
@@ -71,7 +72,7 @@ impl CallFailure {
     }
 
     /// Classifies the status of a call.
-    pub(crate) fn of_call(status: &Status) -> Self {
+    pub(crate) fn from_call(status: &Status) -> Self {
         let reason = reason(status.metadata());
         let refusal = || PermanentError {
             code: status.code(),
@@ -96,17 +97,18 @@ impl CallFailure {
     }
 
     /// Classifies the status that ended a stream (`began`) or prevented it.
-    pub(crate) fn of_stream(status: &Status, began: bool) -> Self {
-        // A failed connection is UNAVAILABLE without a reason.
-        let spoken =
+    pub(crate) fn from_stream(status: &Status, began: bool) -> Self {
+        // A status with a reason comes from a gateway. UNAVAILABLE before the stream began is a failed connection.
+        // Neither is a stream that a proxy has cut.
+        let is_classified_as_call =
             reason(status.metadata()).is_some() || (!began && status.code() == Code::Unavailable);
         // These codes may come from a proxy that authenticates by HTTP.
-        let identity = matches!(
+        let is_auth_error = matches!(
             status.code(),
             Code::Unauthenticated | Code::PermissionDenied
         );
-        if spoken || identity {
-            Self::of_call(status)
+        if is_classified_as_call || is_auth_error {
+            Self::from_call(status)
         } else {
             Self::cut(format!("{:?}: {}", status.code(), status.message()))
         }
@@ -122,17 +124,17 @@ impl CallFailureKind {
         }
     }
 
-    /// The response, if it proves that the sandbox or its login has ended.
+    /// The response, if it proves that the sandbox was deleted or its token revoked.
     pub(crate) fn end_of_access(&self) -> Option<&PermanentError> {
         match self {
             Self::SandboxNotFound(refusal) => Some(refusal),
-            _ => self
-                .refused_login()
-                .filter(|r| ENDED.contains(&r.reason.as_deref().unwrap_or_default())),
+            _ => self.refused_login().filter(|r| {
+                ACCESS_ENDED_REASONS.contains(&r.reason.as_deref().unwrap_or_default())
+            }),
         }
     }
 
-    /// The response, if a gateway, and not a proxy in front of it, refuses the login.
+    /// The response, if a gateway has rejected the credentials. A proxy's rejection has no reason, and does not count.
     pub(crate) fn refused_login(&self) -> Option<&PermanentError> {
         self.refusal().filter(|refusal| {
             refusal.reason.is_some()
@@ -230,9 +232,9 @@ mod tests {
         ] {
             let status = status(code, reason, None);
             let found = [
-                word(&CallFailure::of_call(&status)),
-                word(&CallFailure::of_stream(&status, false)),
-                word(&CallFailure::of_stream(&status, true)),
+                word(&CallFailure::from_call(&status)),
+                word(&CallFailure::from_stream(&status, false)),
+                word(&CallFailure::from_stream(&status, true)),
             ];
             assert_eq!(found, [call, opening, streaming], "{code:?} {reason:?}");
         }
@@ -247,7 +249,11 @@ mod tests {
             (None, None),
         ] {
             let status = status(Code::Unavailable, Some("behind"), text);
-            assert_eq!(CallFailure::of_call(&status).pushback, expected, "{text:?}");
+            assert_eq!(
+                CallFailure::from_call(&status).pushback,
+                expected,
+                "{text:?}"
+            );
         }
     }
 }

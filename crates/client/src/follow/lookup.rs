@@ -16,9 +16,9 @@ use crate::state::ClientState;
 pub(crate) type Addresses = Vec<Vec<SocketAddr>>;
 
 /// Timeout of one lookup.
-const BOUND: Duration = Duration::from_secs(5);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Minimum interval between lookups of one name.
-const GAP: Duration = Duration::from_secs(1);
+const INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// Maximum number of addresses used for one name.
 const ADDRESSES_MAX: usize = 64;
 
@@ -41,18 +41,21 @@ impl PeriodicLookup {
     /// Runs until the task is aborted.
     pub(crate) async fn run(mut self) {
         loop {
-            self.once().await;
+            self.look_up().await;
+
+            // An early lookup can be requested only after the minimum interval.
             let every = self.jitter.interval(self.every);
-            sleep(GAP.min(every)).await;
+            sleep(INTERVAL_MIN.min(every)).await;
             tokio::select! {
-                () = sleep(every.saturating_sub(GAP)) => {}
+                () = sleep(every.saturating_sub(INTERVAL_MIN)) => {}
                 () = self.wanted.notified() => {}
             }
         }
     }
 
-    async fn once(&self) {
-        let answer = timeout(BOUND, self.resolver.resolve(&self.host, self.port)).await;
+    /// Resolves the name once. After a failure, the previous addresses stay in use.
+    async fn look_up(&self) {
+        let answer = timeout(LOOKUP_TIMEOUT, self.resolver.resolve(&self.host, self.port)).await;
         let cause = match answer {
             Ok(Ok(found)) if !found.is_empty() => {
                 self.state.counters.resolutions.inc();
@@ -71,6 +74,7 @@ impl PeriodicLookup {
         );
     }
 
+    /// Passes the addresses to the driver, and wakes it only if they have changed.
     fn publish(&self, mut found: Vec<SocketAddr>) {
         found.sort_unstable();
         found.dedup();

@@ -1,4 +1,8 @@
-//! Follows the bundle at one replica after the other.
+//! Keeps the sandbox's bundle up to date, with failover between replicas.
+//!
+//! [`driver`] is the background task. It lets [`endpoints`] choose a replica, and [`scheduler`] choose between
+//! streaming and polling, and sends the requests through [`connections`]. [`failure`] classifies the errors. An
+//! *endpoint* is one IP address of one configured URL; [`lookup`] finds these addresses.
 
 pub(crate) mod check_in;
 pub(crate) mod connections;

@@ -1,4 +1,7 @@
 //! Connections and DNS lookups that the clients of many sandboxes share.
+//!
+//! A shared agent runs one client per sandbox. These clients form groups, and each group multiplexes its calls over one
+//! HTTP/2 connection per endpoint.
 
 use std::collections::HashMap;
 use std::io;
@@ -15,13 +18,17 @@ use crate::follow::endpoints::EndpointAddress;
 use crate::follow::failure::CallFailure;
 use crate::follow::resolve::{Resolve, SystemResolver};
 
-/// Clients on one connection. Each has a watch and at times a report, and a gateway allows 512 streams.
+/// The most clients in a group. Each has one stream open and sometimes sends a report, and a gateway allows 512
+/// concurrent streams per connection.
 const GROUP_MAX: usize = 128;
 /// How long the result of a lookup is used.
 const LOOKUP_AGE_MAX: Duration = Duration::from_secs(2);
 
-/// When a lookup began, and its result.
-type Lookup = (Instant, Arc<OnceCell<Result<Vec<SocketAddr>, String>>>);
+/// When a lookup began, and its result. All clients that wait for it share its error.
+type Lookup = (
+    Instant,
+    Arc<OnceCell<Result<Vec<SocketAddr>, Arc<io::Error>>>>,
+);
 
 #[derive(Default)]
 pub(crate) struct Pool {
@@ -34,7 +41,7 @@ pub(crate) struct Pool {
 pub(crate) struct Group(Mutex<HashMap<EndpointAddress, Channel>>);
 
 impl Pool {
-    /// A group with room for one more client.
+    /// Returns a group with room for one more client. Each client holds one `Arc`, so the strong count is its size.
     pub(crate) fn join(&self) -> Arc<Group> {
         let mut groups = self.groups.lock().unwrap_or_else(PoisonError::into_inner);
         groups.retain(|group| group.strong_count() > 0);
@@ -48,7 +55,8 @@ impl Pool {
 }
 
 impl Group {
-    /// A channel is never replaced: its pings find a dead connection, and it connects again.
+    /// Returns the group's channel to `target`, and creates it at first use. A channel is never replaced, because its
+    /// keep-alive pings detect a broken connection, and it then reconnects by itself.
     pub(crate) fn channel(
         &self,
         target: EndpointAddress,
@@ -64,6 +72,7 @@ impl Group {
 
 #[async_trait]
 impl Resolve for Pool {
+    /// Clients that ask for the same name at about the same time share one lookup.
     async fn resolve(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
         let (_, lookup) = {
             let mut lookups = self.lookups.lock().unwrap_or_else(PoisonError::into_inner);
@@ -73,12 +82,7 @@ impl Resolve for Pool {
                 .or_insert_with(|| (Instant::now(), Arc::default()))
                 .clone()
         };
-        let look_up = || async {
-            SystemResolver
-                .resolve(host, port)
-                .await
-                .map_err(|e| e.to_string())
-        };
+        let look_up = || async { SystemResolver.resolve(host, port).await.map_err(Arc::new) };
         lookup
             .get_or_init(look_up)
             .await

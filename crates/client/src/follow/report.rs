@@ -1,4 +1,4 @@
-//! Reports to the cluster: that an API rejected a token, and the calls of programs.
+//! Sends reports to the cluster: that an API has rejected a token, and which calls a program has made.
 
 use std::fmt;
 use std::sync::Arc;
@@ -34,13 +34,15 @@ pub enum Report {
     Stuck,
 }
 
-/// The endpoint that serves now, for calls outside of the driver.
+/// The endpoint that currently serves the bundle. The driver publishes it, so that reports and token renewals use a
+/// replica that is known to work.
 #[derive(Clone)]
 pub(crate) struct ActiveEndpoint {
     pub(crate) channel: Channel,
     pub(crate) source: Option<Arc<dyn TokenSource>>,
     pub(crate) sandbox: String,
     pub(crate) workspace: String,
+    /// The timeout of one call.
     pub(crate) bound: Duration,
 }
 
@@ -63,9 +65,9 @@ impl ActiveEndpoint {
             let answer = BundlesClient::new(self.channel.clone())
                 .report_token(request)
                 .await;
-            answer.map_err(|status| CallFailure::of_call(&status))
+            answer.map_err(|status| CallFailure::from_call(&status))
         };
-        let answer = self.in_time(attempt).await?;
+        let answer = self.with_timeout(attempt).await?;
         Ok(match answer.outcome() {
             Outcome::Due => Report::Due,
             Outcome::Superseded => Report::Superseded,
@@ -87,12 +89,13 @@ impl ActiveEndpoint {
             let answer = CallsClient::new(self.channel.clone())
                 .report_calls(request)
                 .await;
-            answer.map_err(|status| CallFailure::of_call(&status))
+            answer.map_err(|status| CallFailure::from_call(&status))
         };
-        self.in_time(attempt).await.map(drop)
+        self.with_timeout(attempt).await.map(drop)
     }
 
-    async fn in_time<T>(
+    /// Runs one call without retries, and converts its failure to the library's error.
+    async fn with_timeout<T>(
         &self,
         attempt: impl Future<Output = Result<tonic::Response<T>, CallFailure>>,
     ) -> Result<T, Error> {

@@ -48,7 +48,11 @@ pub(crate) struct Scheduler {
 enum SchedulerState {
     Call,
     Watch,
-    Poll { next: MonoMs, rewatch: MonoMs },
+    /// Streams keep being cut: call at `next`, and try a stream again at `rewatch`.
+    Poll {
+        next: MonoMs,
+        rewatch: MonoMs,
+    },
 }
 
 impl Scheduler {
@@ -63,6 +67,7 @@ impl Scheduler {
         }
     }
 
+    /// What the driver should do at `now`.
     pub(crate) fn step(&self, now: MonoMs) -> SchedulerStep {
         match self.state {
             SchedulerState::Call => SchedulerStep::Call,
@@ -79,15 +84,18 @@ impl Scheduler {
         matches!(self.state, SchedulerState::Poll { .. })
     }
 
+    /// A call succeeded. If a stream to the endpoint had just ended early, that confirms that a proxy cut it.
     pub(crate) fn answered(&mut self, now: MonoMs) {
         if self.suspect {
             self.suspect = false;
             self.cuts = self.cuts.saturating_add(1);
         }
+
         if self.cuts < CUTS_MAX {
             self.state = SchedulerState::Watch;
             return;
         }
+
         let rewatch = match self.state {
             SchedulerState::Poll { rewatch, .. } => rewatch,
             SchedulerState::Call | SchedulerState::Watch => {
@@ -98,7 +106,7 @@ impl Scheduler {
         self.state = SchedulerState::Poll { next, rewatch };
     }
 
-    /// A call failed: the endpoint failed, not its streams.
+    /// A call failed. So the endpoint itself is down, and a stream that had just ended early was not cut by a proxy.
     pub(crate) fn unanswered(&mut self) {
         if self.suspect {
             self.suspect = false;
@@ -106,11 +114,11 @@ impl Scheduler {
         }
     }
 
-    /// A stream ended without a status of a gateway after `lived`. Returns whether a proxy may have
-    /// cut it; the caller then calls the same endpoint.
-    pub(crate) fn cut(&mut self, lived: Duration) -> bool {
-        if lived >= self.timing.stream_min_lifetime {
-            self.ended(lived);
+    /// A stream ended after `lifetime` without a status from a gateway. Returns whether a proxy may have cut it; the
+    /// driver then tests this with a call to the same endpoint.
+    pub(crate) fn cut(&mut self, lifetime: Duration) -> bool {
+        if lifetime >= self.timing.stream_min_lifetime {
+            self.ended(lifetime);
             false
         } else {
             self.suspect = true;
@@ -119,16 +127,16 @@ impl Scheduler {
         }
     }
 
-    /// A stream ended with a status of a gateway after `lived`.
-    pub(crate) fn ended(&mut self, lived: Duration) {
-        if lived >= self.timing.stream_min_lifetime {
+    /// A stream ended after `lifetime` with a status from a gateway. A long-lived stream shows that streaming works.
+    pub(crate) fn ended(&mut self, lifetime: Duration) {
+        if lifetime >= self.timing.stream_min_lifetime {
             self.cuts = 0;
             self.state = SchedulerState::Watch;
         }
     }
 
-    /// No endpoint is available. Calls fail too, so earlier cuts prove nothing, except for a stream
-    /// whose test by a call is still open.
+    /// No endpoint is available. Earlier cuts may then have been outages too, so they are forgotten, unless the call
+    /// that tests the last cut is still to come.
     pub(crate) fn unreachable(&mut self) {
         if !self.suspect {
             self.cuts = 0;

@@ -1,4 +1,4 @@
-//! URLs of endpoints.
+//! Parses and validates the URLs of the replicas.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -27,16 +27,18 @@ const SETTING: &str = "endpoints";
 impl Url {
     /// Parses a URL. Plain `http` is allowed to this machine only, unless `plaintext` is set: the
     /// responses contain secrets.
-    pub(crate) fn parse(text: &str, plaintext: bool) -> Result<Self, Error> {
+    pub(crate) fn parse(text: &str, allow_plaintext: bool) -> Result<Self, Error> {
         let wrong = |problem: &str| Error::setting(SETTING, format!("{text:?} {problem}"));
         let origin: Uri = text
             .parse()
             .map_err(|e| wrong(&format!("is not a URL: {e}")))?;
+
         let secure = match origin.scheme() {
             Some(scheme) if *scheme == Scheme::HTTPS => true,
             Some(scheme) if *scheme == Scheme::HTTP => false,
             _ => return Err(wrong("must begin with https:// or http://")),
         };
+
         if !matches!(origin.path(), "" | "/") || origin.query().is_some() {
             return Err(wrong("must not have a path"));
         }
@@ -45,6 +47,7 @@ impl Url {
         if host.is_empty() || authority.contains('@') {
             return Err(wrong("must have a host and no user"));
         }
+
         let bare = host.trim_start_matches('[').trim_end_matches(']');
         let host = bare
             .parse()
@@ -55,7 +58,8 @@ impl Url {
             host,
             secure,
         };
-        if !secure && !plaintext && !url.is_local() {
+
+        if !secure && !allow_plaintext && !url.is_local() {
             return Err(wrong(
                 "must begin with https://, because it is not on this machine; allow_plaintext permits http://",
             ));
@@ -106,7 +110,7 @@ mod tests {
 
     #[test]
     fn urls_are_checked_when_parsed() {
-        for (text, plaintext, good) in [
+        for (text, allow_plaintext, good) in [
             ("https://evermint.example:7600", false, true),
             ("https://evermint.example", false, true),
             ("https://10.0.0.1:7600/", false, true),
@@ -126,7 +130,7 @@ mod tests {
             ("https://", false, false),
             ("", false, false),
         ] {
-            assert_eq!(Url::parse(text, plaintext).is_ok(), good, "{text}");
+            assert_eq!(Url::parse(text, allow_plaintext).is_ok(), good, "{text}");
         }
     }
 

@@ -1,4 +1,4 @@
-//! The login of an agent that serves many sandboxes.
+//! The credentials of a shared agent, which serves many sandboxes.
 
 use std::sync::Arc;
 
@@ -8,7 +8,8 @@ use evermint_core::secret::Secret;
 use crate::login::token_file::TokenFile;
 use crate::login::token_source::{BoxError, TokenSource};
 
-/// A client of `evermint client create --agent`. The default is for a cluster without a login.
+/// The credentials of a client from `evermint client create --agent`. The default value is for a cluster without
+/// authentication.
 #[derive(Clone, Debug, Default)]
 pub struct AgentLogin {
     /// Not needed with an identity token that only one client accepts.
@@ -29,7 +30,8 @@ impl AgentLogin {
     }
 }
 
-/// The secret of a sandbox, together with the login of the agent to which a program has shown it.
+/// A sandbox's secret that a program has presented to the agent, together with the agent's own credentials. The cluster
+/// requires both before it sends that sandbox's bundle.
 pub(crate) struct ShownSecret {
     pub(crate) secret: Secret,
     pub(crate) agent: Arc<AgentLogin>,

@@ -57,7 +57,9 @@ pub(crate) enum InitialToken {
 #[derive(Debug, Default)]
 pub(crate) struct CurrentToken {
     token: ArcSwapOption<Secret>,
+    /// Set when the cluster rejects the token, so that the renewer reads the file again.
     refused: AtomicBool,
+    /// Set when the token has expired, so that the renewer asks the issuer for a new one.
     expired: AtomicBool,
 }
 
@@ -91,7 +93,7 @@ pub(crate) struct TokenRenewer {
     renewal_timeout: Duration,
     clock: Arc<dyn Clock>,
     jitter: Jitter,
-    /// On this machine's boot-time clock.
+    /// When to renew the token next, on this machine's boot-time clock. Zero means as soon as possible.
     renew_at: MonoMs,
     /// When to write the current token to the file; `None` if it is written.
     write_at: Option<MonoMs>,
@@ -122,7 +124,7 @@ impl TokenRenewer {
             logged: None,
         };
         match origin {
-            InitialToken::Given(token) => renewer.hold(token),
+            InitialToken::Given(token) => renewer.set_current(token),
             InitialToken::File(file, renewals) => {
                 let read = file.read();
                 renewer.file = Some((file, renewals));
@@ -148,10 +150,11 @@ impl TokenRenewer {
         }
     }
 
+    /// Gets a new token from `issuer`, because an expired one cannot be renewed.
     async fn replace(&mut self, issuer: &dyn TokenSource) {
         match issuer.token().await {
             Ok(token) => {
-                self.hold(token);
+                self.set_current(token);
                 self.renew_at = MonoMs(0);
             }
             Err(error) => self.log_once(
@@ -177,7 +180,7 @@ impl TokenRenewer {
             Ok(token) if self.seen.as_ref().map(Secret::expose) == Some(token.expose()) => {}
             Ok(token) => {
                 self.seen = Some(token.clone());
-                self.hold(token);
+                self.set_current(token);
                 self.renew_at = MonoMs(0);
                 self.write_at = None;
             }
@@ -190,7 +193,7 @@ impl TokenRenewer {
         }
     }
 
-    fn hold(&self, token: Secret) {
+    fn set_current(&self, token: Secret) {
         self.current.token.store(Some(Arc::new(token)));
         self.current.refused.store(false, Ordering::Release);
         self.current.expired.store(false, Ordering::Release);
@@ -198,25 +201,27 @@ impl TokenRenewer {
 
     /// Renews the token after 80 % of its lifetime, if an endpoint serves.
     async fn renew(&mut self) {
-        let asked = self.now();
+        let requested_at = self.now();
         let state = self.state.upgrade();
         let active_endpoint = state.as_ref().and_then(|s| s.active_endpoint.load_full());
-        let held = self.current.token.load_full();
-        let (Some(state), Some(active_endpoint), Some(held)) = (state, active_endpoint, held)
+        let token_in_use = self.current.token.load_full();
+        let (Some(state), Some(active_endpoint), Some(token_in_use)) =
+            (state, active_endpoint, token_in_use)
         else {
             return;
         };
-        if asked < self.renew_at {
+        if requested_at < self.renew_at {
             return;
         }
-        let renewing = renewed(active_endpoint.channel.clone(), &held);
+
+        let renewing = request_renewal(active_endpoint.channel.clone(), &token_in_use);
         let problem = match timeout(self.renewal_timeout, renewing).await {
             Ok(Ok((token, lifetime))) => {
                 state.counters.renewals.inc();
-                self.hold(token);
-                self.renew_at = asked + lifetime * 4 / 5;
+                self.set_current(token);
+                self.renew_at = requested_at + lifetime * 4 / 5;
                 let in_file = matches!(self.file, Some((_, Renewals::InFile)));
-                self.write_at = in_file.then_some(asked);
+                self.write_at = in_file.then_some(requested_at);
                 self.logged = None;
                 tracing::debug!("renewed the sandbox token");
                 return;
@@ -224,6 +229,7 @@ impl TokenRenewer {
             Ok(Err(problem)) => problem,
             Err(_) => RenewalProblem::Transient("no answer in time".to_owned()),
         };
+
         state.counters.renewals_failed.inc();
         self.renew_at = self.now() + self.jitter.backoff(BACKOFF_MAX);
         match problem {
@@ -243,16 +249,17 @@ impl TokenRenewer {
     /// Writes the current token to the file if that is due.
     async fn write(&mut self) {
         let due = self.write_at.is_some_and(|at| at <= self.now());
-        let held = self.current.token.load_full().filter(|_| due);
-        let (Some(held), Some((file, _))) = (held, self.file.clone()) else {
+        let token_in_use = self.current.token.load_full().filter(|_| due);
+        let (Some(token_in_use), Some((file, _))) = (token_in_use, self.file.clone()) else {
             return;
         };
+
         let path = file.path().to_owned();
-        let writing = Arc::clone(&held);
+        let writing = Arc::clone(&token_in_use);
         let written = spawn_blocking(move || file.replace(&writing)).await;
         match written.unwrap_or_else(|error| Err(error.into())) {
             Ok(()) => {
-                self.seen = Some((*held).clone());
+                self.seen = Some((*token_in_use).clone());
                 self.write_at = None;
             }
             Err(error) => {
@@ -288,8 +295,11 @@ enum RenewalProblem {
 }
 
 /// Returns the next token, and its lifetime from the time of the request.
-async fn renewed(channel: Channel, held: &Secret) -> Result<(Secret, Duration), RenewalProblem> {
-    let request = authenticated(Some(held), v1::RenewSandboxTokenRequest {}).await;
+async fn request_renewal(
+    channel: Channel,
+    token_in_use: &Secret,
+) -> Result<(Secret, Duration), RenewalProblem> {
+    let request = authenticated(Some(token_in_use), v1::RenewSandboxTokenRequest {}).await;
     let request = request.map_err(|failure| RenewalProblem::Transient(failure.kind.to_string()))?;
     let mut client = SandboxTokensClient::new(channel);
     let answer = client.renew_sandbox_token(request).await.map_err(|s| {

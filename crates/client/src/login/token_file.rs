@@ -1,4 +1,4 @@
-//! A token in a file.
+//! Reads a token from a file, and replaces that file atomically.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -44,32 +44,35 @@ impl TokenFile {
     /// # Errors
     /// If the file cannot be written; its content is unchanged.
     pub fn replace(&self, token: &Secret) -> io::Result<()> {
-        let mut beside = self.0.clone().into_os_string();
-        beside.push(format!(".new-{}", std::process::id()));
-        let beside = PathBuf::from(beside);
+        let mut temporary = self.0.clone().into_os_string();
+        temporary.push(format!(".new-{}", std::process::id()));
+        let temporary = PathBuf::from(temporary);
         // A crashed process may have left the file: in a container, all processes have the same id.
-        match fs::remove_file(&beside) {
+        match fs::remove_file(&temporary) {
             Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(e),
             _ => {}
         }
-        let written = new(&beside)
+
+        let written = create_private(&temporary)
             .and_then(|mut file| {
                 file.write_all(token.expose())?;
                 file.sync_all()
             })
-            .and_then(|()| fs::rename(&beside, &self.0));
+            .and_then(|()| fs::rename(&temporary, &self.0));
         if written.is_err() {
             // The first error is the one to report.
-            let _ = fs::remove_file(&beside);
+            let _ = fs::remove_file(&temporary);
             return written;
         }
+
+        // The rename is durable only when the directory is synced too.
         let dir = self.0.parent().filter(|dir| !dir.as_os_str().is_empty());
         File::open(dir.unwrap_or(Path::new(".")))?.sync_all()
     }
 }
 
 /// Creates a file that only its owner can read.
-fn new(path: &Path) -> io::Result<File> {
+fn create_private(path: &Path) -> io::Result<File> {
     OpenOptions::new()
         .write(true)
         .create_new(true)

@@ -1,4 +1,5 @@
-//! Matches requests against the host and path patterns of bindings.
+//! Matches requests against the host and path patterns of bindings. A *binding* is an endpoint to which a secret may be
+//! sent.
 
 use evermint_core::profile::binding::Binding;
 use glob::Pattern;
@@ -48,10 +49,10 @@ impl Destination {
             return false;
         }
         match pattern.strip_suffix("/**") {
-            Some(above) if !has_wildcard(above) => self
+            Some(prefix) if !has_wildcard(prefix) => self
                 .path
-                .strip_prefix(above)
-                .is_some_and(|below| below.is_empty() || below.starts_with('/')),
+                .strip_prefix(prefix)
+                .is_some_and(|rest| rest.is_empty() || rest.starts_with('/')),
             _ => glob_matches(pattern, &self.path),
         }
     }
@@ -62,6 +63,7 @@ pub(crate) fn fits(endpoint: &Binding, host: &str, port: u16) -> bool {
     Destination::new(host, port, String::new()).matches_host(endpoint)
 }
 
+/// Whether a segment cannot change the structure of the path, even after a server has decoded it once.
 fn is_plain_segment(segment: &str) -> bool {
     let decoded: Vec<u8> = percent_decode(segment.as_bytes()).collect();
     !matches!(&*decoded, b"." | b"..")
@@ -72,12 +74,14 @@ fn is_plain_segment(segment: &str) -> bool {
 
 /// Whether a host in lower case matches the pattern of an endpoint, label by label; `**` stands for one or more labels.
 pub fn host_matches(pattern: &str, host: &str) -> bool {
-    fn labels(pattern: &[&str], host: &[&str]) -> bool {
+    fn labels_match(pattern: &[&str], host: &[&str]) -> bool {
         match (pattern, host) {
             ([], []) => true,
-            (["**", rest @ ..], [_, tail @ ..]) => labels(rest, tail) || labels(pattern, tail),
+            (["**", rest @ ..], [_, tail @ ..]) => {
+                labels_match(rest, tail) || labels_match(pattern, tail)
+            }
             ([label, rest @ ..], [first, tail @ ..]) => {
-                !first.is_empty() && glob_matches(label, first) && labels(rest, tail)
+                !first.is_empty() && glob_matches(label, first) && labels_match(rest, tail)
             }
             _ => false,
         }
@@ -86,15 +90,15 @@ pub fn host_matches(pattern: &str, host: &str) -> bool {
     let pattern: Vec<&str> = pattern.split('.').collect();
     let host: Vec<&str> = host.split('.').collect();
     // More wildcards take exponentially long to match, and no real pattern needs them.
-    let many = pattern.iter().filter(|label| **label == "**").count() > 2;
-    !many && host.len() <= LABELS_MAX && labels(&pattern, &host)
+    let has_too_many_wildcards = pattern.iter().filter(|label| **label == "**").count() > 2;
+    !has_too_many_wildcards && host.len() <= LABELS_MAX && labels_match(&pattern, &host)
 }
 
 /// Maximum number of labels of a host name
 /// ([RFC 1035 §2.3.4](https://www.rfc-editor.org/rfc/rfc1035#section-2.3.4): 255 octets).
 const LABELS_MAX: usize = 127;
 
-/// An invalid pattern matches itself.
+/// Matches a shell-style pattern. An invalid pattern is compared literally.
 fn glob_matches(pattern: &str, text: &str) -> bool {
     if !has_wildcard(pattern) {
         return pattern == text;

@@ -147,8 +147,10 @@ impl<'a> Resolver<'a> {
         place: RequestPart<'_>,
     ) -> Result<Option<ResolvedValue>, ResolveError> {
         let text = std::str::from_utf8(text).ok();
-        let form = text.and_then(Placeholder::parse);
-        form.map(|form| self.resolve(form, place)).transpose()
+        let placeholder = text.and_then(Placeholder::parse);
+        placeholder
+            .map(|placeholder| self.resolve(placeholder, place))
+            .transpose()
     }
 
     /// Replaces every placeholder inside `text`; `write` encodes the values.
@@ -173,19 +175,23 @@ impl<'a> Resolver<'a> {
     /// The only function that decides whether a secret is released.
     fn resolve(
         &self,
-        form: Placeholder<'_>,
+        placeholder: Placeholder<'_>,
         place: RequestPart<'_>,
     ) -> Result<ResolvedValue, ResolveError> {
-        let key = form.key();
+        let key = placeholder.key();
         let unresolved = || ResolveError::Unresolved { key: key.into() };
         let value = match self.placeholders.match_bindings(key, &self.destination) {
-            None => Secret::from(self.placeholders.plain(form).ok_or_else(unresolved)?),
+            None => Secret::from(
+                self.placeholders
+                    .plain(placeholder)
+                    .ok_or_else(unresolved)?,
+            ),
             Some(BindingMatch::Bound { body }) if body || place != RequestPart::Body => {
                 if !self.placeholders.belongs(key, place) {
                     return Err(ResolveError::WrongPlace { key: key.into() });
                 }
                 let now = self.now.ok_or_else(unresolved)?;
-                let secret = self.placeholders.secret(form, now, self.newest);
+                let secret = self.placeholders.secret(placeholder, now, self.newest);
                 let secret = secret.ok_or_else(unresolved)?;
                 let released = (key.to_owned(), secret.clone());
                 self.released.borrow_mut().push(released);
@@ -195,12 +201,12 @@ impl<'a> Resolver<'a> {
                 return Err(ResolveError::WrongEndpoint { key: key.into() });
             }
         };
-        let is_line = !value
+        let is_single_line = !value
             .expose()
             .iter()
             .any(|b| matches!(b, b'\r' | b'\n' | 0));
         // The result is scanned for placeholders, so a value must not look like one.
-        if !is_line || has_raw_marker(value.expose()) {
+        if !is_single_line || has_raw_marker(value.expose()) {
             return Err(unresolved());
         }
         Ok(ResolvedValue {
@@ -240,15 +246,15 @@ pub(super) fn redacted(target: &str) -> Result<String, ResolveError> {
         if !has_raw_marker(decoded) {
             return Ok(segment.to_owned());
         }
-        let is_form =
+        let is_placeholder =
             |text: &[u8]| std::str::from_utf8(text).is_ok_and(|t| Placeholder::parse(t).is_some());
-        if is_form(decoded) {
+        if is_placeholder(decoded) {
             return Ok(REDACTED.to_owned());
         }
         let mut rest = decoded;
         let mut text = Vec::new();
         while let Some((begin, end)) = first_within(rest) {
-            if !is_form(&rest[begin..end]) {
+            if !is_placeholder(&rest[begin..end]) {
                 return Err(ResolveError::Misplaced);
             }
             text.extend_from_slice(&rest[..begin]);
@@ -256,9 +262,10 @@ pub(super) fn redacted(target: &str) -> Result<String, ResolveError> {
             rest = &rest[end..];
         }
         text.extend_from_slice(rest);
-        match has_raw_marker(&text) {
-            true => Err(ResolveError::Misplaced),
-            false => String::from_utf8(text).map_err(|_| ResolveError::Misplaced),
+        if has_raw_marker(&text) {
+            Err(ResolveError::Misplaced)
+        } else {
+            String::from_utf8(text).map_err(|_| ResolveError::Misplaced)
         }
     });
     let segments: Vec<String> = segments.collect::<Result<_, _>>()?;

@@ -61,6 +61,7 @@ impl Resolver<'_> {
         if !has_marker(target.as_bytes()) {
             return Ok(None);
         }
+
         let (path, query) = match target.split_once('?') {
             Some((path, query)) => (path, Some(query)),
             None => (target, None),
@@ -76,7 +77,7 @@ impl Resolver<'_> {
             out.push(b'?');
             self.pairs(query.as_bytes(), RequestPart::Query, &mut out)?;
         }
-        clean(out).map(Some)
+        refuse_leftover_placeholders(out).map(Some)
     }
 
     /// Replaces the placeholder in the value of the header `name`: the whole value, the part after one word (as in
@@ -93,11 +94,12 @@ impl Resolver<'_> {
         if word.eq_ignore_ascii_case(b"basic")
             && let Some(credentials) = self.basic(name, rest)?
         {
-            return clean([word, b" ", &credentials].concat()).map(Some);
+            return refuse_leftover_placeholders([word, b" ", &credentials].concat()).map(Some);
         }
         if !has_marker(value) {
             return Ok(None);
         }
+
         let equals = rest.iter().position(|b| *b == b'=');
         let lead = equals.filter(|at| rest[..*at].iter().all(u8::is_ascii_alphabetic));
         let (lead, rest) = rest.split_at(lead.map_or(0, |at| at + 1));
@@ -105,7 +107,7 @@ impl Resolver<'_> {
             .whole(rest, RequestPart::Header(name))?
             .ok_or(ResolveError::Misplaced)?;
         let space: &[u8] = if word.is_empty() { b"" } else { b" " };
-        clean([word, space, lead, resolved.bytes()].concat()).map(Some)
+        refuse_leftover_placeholders([word, space, lead, resolved.bytes()].concat()).map(Some)
     }
 
     /// Checks a header name, or another part of the head that is never rewritten.
@@ -113,9 +115,10 @@ impl Resolver<'_> {
     /// # Errors
     /// [`ResolveError::Misplaced`] if it contains a placeholder.
     pub fn verbatim(&self, text: &[u8]) -> Result<(), ResolveError> {
-        match has_marker(text) {
-            true => Err(ResolveError::Misplaced),
-            false => Ok(()),
+        if has_marker(text) {
+            Err(ResolveError::Misplaced)
+        } else {
+            Ok(())
         }
     }
 
@@ -144,9 +147,10 @@ impl Resolver<'_> {
                 Ok(())
             })?,
         };
-        clean(out).map(Some)
+        refuse_leftover_placeholders(out).map(Some)
     }
 
+    /// Appends one path segment to `out`, with its placeholders replaced and percent-encoded.
     fn segment(&self, segment: &[u8], out: &mut Vec<u8>) -> Result<(), ResolveError> {
         let decoded: &[u8] = &Cow::from(percent_decode(segment));
         if !has_raw_marker(decoded) {
@@ -156,11 +160,11 @@ impl Resolver<'_> {
         let whole = self.whole(decoded, RequestPart::Path)?;
         let text = match whole {
             Some(resolved) => {
-                fit_for_path(&resolved)?;
+                check_fit_for_path(&resolved)?;
                 resolved.bytes().to_vec()
             }
             None => self.within(decoded, RequestPart::Path, |resolved, out| {
-                fit_for_path(resolved)?;
+                check_fit_for_path(resolved)?;
                 out.extend_from_slice(resolved.bytes());
                 Ok(())
             })?,
@@ -172,7 +176,7 @@ impl Resolver<'_> {
         Ok(())
     }
 
-    /// `name=value` pairs of a query or a form.
+    /// Appends the `name=value` pairs of a query or a form to `out`. A placeholder has to be a whole value.
     fn pairs<'p>(
         &self,
         pairs: &'p [u8],
@@ -212,7 +216,7 @@ impl Resolver<'_> {
             out.extend_from_slice(resolved.bytes());
             Ok(())
         })?;
-        let out = clean(out)?;
+        let out = refuse_leftover_placeholders(out)?;
         Ok(Some(STANDARD.encode(out.expose()).into_bytes()))
     }
 }
@@ -230,25 +234,27 @@ fn json_escape(text: &str, out: &mut Vec<u8>) {
 }
 
 /// Rejects values that change the structure of the path.
-fn fit_for_path(resolved: &ResolvedValue) -> Result<(), ResolveError> {
+fn check_fit_for_path(resolved: &ResolvedValue) -> Result<(), ResolveError> {
     let bytes = resolved.bytes();
     let leads_elsewhere = bytes.is_empty()
         || bytes
             .iter()
             .any(|b| matches!(b, b'/' | b'\\' | b'?' | b'#'))
         || bytes.windows(2).any(|w| w == b"..");
-    match leads_elsewhere {
-        true => Err(resolved.unfit()),
-        false => Ok(()),
+    if leads_elsewhere {
+        Err(resolved.unfit())
+    } else {
+        Ok(())
     }
 }
 
 /// Returns the rewritten text, unless it still contains a placeholder.
-fn clean(out: Vec<u8>) -> Result<Secret, ResolveError> {
+fn refuse_leftover_placeholders(out: Vec<u8>) -> Result<Secret, ResolveError> {
     let out = Secret::new(out);
-    match has_marker(out.expose()) {
-        true => Err(ResolveError::Misplaced),
-        false => Ok(out),
+    if has_marker(out.expose()) {
+        Err(ResolveError::Misplaced)
+    } else {
+        Ok(out)
     }
 }
 

@@ -1,4 +1,6 @@
 //! Placeholders in the shape of their token, for SDKs that inspect a token before they send it.
+//!
+//! Such a placeholder has a *lead* in front of it: the header and payload of a dummy JWT, or a vendor's prefix.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;

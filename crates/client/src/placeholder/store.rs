@@ -1,4 +1,8 @@
-//! Issued placeholders and their current values.
+//! Remembers which placeholders were issued, and which secret each of them stands for.
+//!
+//! A program gets placeholders instead of secrets, and keeps them while the secrets change. The placeholder of a minted
+//! credential contains a *handle*, and always resolves to the newest token. The placeholder of a static credential
+//! contains the *revision* of the environment in which its value first appeared.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -59,9 +63,10 @@ struct StoreEntry {
     identity: Arc<str>,
     /// `None` for a static value.
     handle: Option<Arc<str>>,
-    /// The handles that stand for the newest value as long as the provider is attached. Replicas before release 0.1.3 send only
-    /// its name, and a reader may move between releases.
+    /// A handle that stands for the newest value as long as the provider is attached.
     by_provider_id: Option<String>,
+    /// Like `by_provider_id`, but derived from the provider's name. Replicas before release 0.1.3 send no id, and a
+    /// reader may move between releases.
     by_provider_name: Option<String>,
     bindings: Arc<[Binding]>,
     auth: Auth,
@@ -104,6 +109,7 @@ impl Placeholders {
                 entries.insert(given.key.into(), StoreEntry::new(before, revision, given));
             }
         }
+
         let identities = |entries: &BTreeMap<Arc<str>, StoreEntry>| -> Vec<_> {
             let each = entries.iter();
             each.map(|(key, e)| (key.clone(), e.identity.clone()))
@@ -115,6 +121,7 @@ impl Placeholders {
                 entry.values.drain(..entry.values.len().saturating_sub(1));
             }
         }
+
         let mut known = self.known.clone();
         known.extend(entries.keys().cloned());
         let plain = plain
@@ -198,13 +205,16 @@ impl Placeholders {
         self.shaped(StoreEntry::placeholder)
     }
 
+    /// Like [`shaped_environment`](Self::shaped_environment), with placeholders that stay valid as long as their
+    /// provider is attached.
     pub(crate) fn lasting_environment(&self) -> BTreeMap<String, String> {
         self.shaped(|entry, key| match entry.lasting().next() {
-            Some(handle) => syntax::of_handle(handle, key),
+            Some(handle) => syntax::with_handle(handle, key),
             None => entry.placeholder(key),
         })
     }
 
+    /// Whether a secret was bound to this host and port when the sandbox lost its access.
     pub(crate) fn bound_until_end(&self, host: &str, port: u16) -> bool {
         self.former.iter().any(|binding| fits(binding, host, port))
     }
@@ -255,11 +265,11 @@ impl Placeholders {
         }
         let entry = self.entries.get(key);
         let bindings = entry.into_iter().flat_map(|e| e.bindings.iter());
-        let mut meant = bindings.filter(|b| destination.matches(b)).peekable();
-        Some(match meant.peek() {
+        let mut matching = bindings.filter(|b| destination.matches(b)).peekable();
+        Some(match matching.peek() {
             None => BindingMatch::NotBound,
             Some(_) => BindingMatch::Bound {
-                body: meant.any(|b| b.body_rewrite),
+                body: matching.any(|b| b.body_rewrite),
             },
         })
     }
@@ -361,24 +371,31 @@ pub(super) enum BindingMatch {
 }
 
 impl StoreEntry {
+    /// Creates the entry for a variable in a new bundle. It keeps the earlier values and revisions of `before`, unless
+    /// the value now comes from another source.
     fn new(before: Option<&Self>, revision: u64, given: SecretVariable<'_>) -> Self {
-        let same = before.filter(|before| {
+        let same_source = before.filter(|before| {
             *before.identity == *given.identity && before.handle.as_deref() == given.handle
         });
-        let mut values = same.map(|before| before.values.clone()).unwrap_or_default();
-        let mut issued = same.map(|before| before.issued.clone()).unwrap_or_default();
+        let mut values = same_source
+            .map(|before| before.values.clone())
+            .unwrap_or_default();
+        let mut issued = same_source
+            .map(|before| before.issued.clone())
+            .unwrap_or_default();
+
         if let Some((secret, generation)) = given.value {
             let newest = values.last().filter(|newest| {
                 newest.generation == generation && newest.secret.expose() == secret.expose()
             });
-            let first = newest.map_or(revision, |newest| newest.revision);
+            let first_revision = newest.map_or(revision, |newest| newest.revision);
             let value = Arc::new(StoredValue {
-                revision: first,
+                revision: first_revision,
                 generation,
                 secret: secret.clone(),
                 expires_at: given.expires_at,
             });
-            values.retain(|v| v.revision != first);
+            values.retain(|v| v.revision != first_revision);
             values.push(value);
             let kept = if given.handle.is_some() {
                 1
@@ -387,9 +404,10 @@ impl StoreEntry {
             };
             values.drain(..values.len().saturating_sub(kept));
         }
-        let named = values.last().map_or(revision, |newest| newest.revision);
-        if given.handle.is_none() && !issued.contains(&named) {
-            issued.push(named);
+
+        let placeholder_revision = values.last().map_or(revision, |newest| newest.revision);
+        if given.handle.is_none() && !issued.contains(&placeholder_revision) {
+            issued.push(placeholder_revision);
             issued.drain(..issued.len().saturating_sub(ISSUED_MAX));
         }
         Self {
@@ -406,6 +424,7 @@ impl StoreEntry {
         }
     }
 
+    /// The handles from [`Placeholders::with_lasting_handles`].
     fn lasting(&self) -> impl Iterator<Item = &str> {
         self.by_provider_id
             .iter()
@@ -415,8 +434,8 @@ impl StoreEntry {
 
     fn placeholder(&self, key: &str) -> String {
         match &self.handle {
-            Some(handle) => syntax::of_handle(handle, key),
-            None => syntax::of_revision(self.issued.last().copied().unwrap_or_default(), key),
+            Some(handle) => syntax::with_handle(handle, key),
+            None => syntax::with_revision(self.issued.last().copied().unwrap_or_default(), key),
         }
     }
 }

@@ -1,4 +1,7 @@
-//! Syntax of placeholders.
+//! Parses and writes placeholders. The syntax is that of OpenShell.
+//!
+//! A placeholder is [`PREFIX`] followed by `KEY`, by `vREVISION_KEY` for a static value, or by `sHANDLE_KEY` for a
+//! minted one. An *alias* has other text and [`ALIAS`] in place of the prefix, so that it can look like a real token.
 
 use std::borrow::Cow;
 
@@ -16,23 +19,14 @@ const HANDLE_LEN: usize = 64;
 /// A parsed placeholder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Placeholder<'a> {
-    Canonical {
-        key: &'a str,
-    },
+    /// A key alone. It resolves only to a value that is not secret.
+    Canonical { key: &'a str },
     /// A static value, identified by the revision in which it was issued.
-    Revisioned {
-        revision: u64,
-        key: &'a str,
-    },
+    Revisioned { revision: u64, key: &'a str },
     /// A minted value, identified by its handle.
-    Stable {
-        handle: &'a str,
-        key: &'a str,
-    },
+    Stable { handle: &'a str, key: &'a str },
     /// A key after other text.
-    Alias {
-        key: &'a str,
-    },
+    Alias { key: &'a str },
 }
 
 impl<'a> Placeholder<'a> {
@@ -51,10 +45,10 @@ impl<'a> Placeholder<'a> {
 
     /// Parses the text after the prefix. `None` if the revision is out of range.
     fn named(name: &'a str) -> Option<Self> {
-        if let Some((handle, key)) = stable(name) {
+        if let Some((handle, key)) = split_handle(name) {
             return Some(Self::Stable { handle, key });
         }
-        match revisioned(name) {
+        match split_revision(name) {
             Some((digits, key)) => Some(Self::Revisioned {
                 revision: digits.parse().ok()?,
                 key,
@@ -73,11 +67,11 @@ impl<'a> Placeholder<'a> {
     }
 }
 
-pub(super) fn of_revision(revision: u64, key: &str) -> String {
+pub(super) fn with_revision(revision: u64, key: &str) -> String {
     format!("{PREFIX}v{revision}_{key}")
 }
 
-pub(super) fn of_handle(handle: &str, key: &str) -> String {
+pub(super) fn with_handle(handle: &str, key: &str) -> String {
     format!("{PREFIX}s{handle}_{key}")
 }
 
@@ -93,7 +87,7 @@ pub(super) fn shaped(placeholder: String, key: &str, value: &[u8]) -> String {
 /// Whether a variable may have this name: a name that looks like a revision or a handle would make
 /// placeholders ambiguous.
 pub(super) fn is_usable_name(key: &str) -> bool {
-    is_key(key) && stable(key).is_none() && revisioned(key).is_none()
+    is_key(key) && split_handle(key).is_none() && split_revision(key).is_none()
 }
 
 pub(super) fn is_handle(text: &str) -> bool {
@@ -132,13 +126,13 @@ fn find(bytes: &[u8], marker: &str) -> Option<usize> {
     bytes.windows(marker.len()).position(|w| w == marker)
 }
 
-fn stable(name: &str) -> Option<(&str, &str)> {
+fn split_handle(name: &str) -> Option<(&str, &str)> {
     let (handle, key) = name.strip_prefix('s')?.split_at_checked(HANDLE_LEN)?;
     let key = key.strip_prefix('_')?;
     (is_handle(handle) && !key.is_empty()).then_some((handle, key))
 }
 
-fn revisioned(name: &str) -> Option<(&str, &str)> {
+fn split_revision(name: &str) -> Option<(&str, &str)> {
     let (digits, key) = name.strip_prefix('v')?.split_once('_')?;
     let is_number = !digits.is_empty() && digits.bytes().all(|b| b.is_ascii_digit());
     (is_number && !key.is_empty()).then_some((digits, key))
@@ -171,7 +165,7 @@ mod tests {
     #[test]
     fn every_form_is_told_from_the_others() {
         let handle = handle();
-        let stable = of_handle(&handle, "API_KEY");
+        let stable = with_handle(&handle, "API_KEY");
         let upper = stable.replace('a', "A");
         let short = format!("{PREFIX}s{}_K", &handle[1..]);
         let key_of_short = &short[PREFIX.len()..];

@@ -17,7 +17,7 @@ async fn about<M: Method>(
     let client = show::get(visit).await?;
     let back = show::page(visit, &client.name);
     let form = Form::new::<M>(visit, title(&client.name), submit, back);
-    Ok((form.of(&client.id), client))
+    Ok((form.for_object(&client.id), client))
 }
 
 pub(super) async fn form(visit: Visit) -> Result<Form, Status> {

@@ -51,7 +51,7 @@ pub(super) fn new_secret(visit: &Visit, client: v1::Client, secret: String) -> D
 
 pub(super) async fn list(visit: Visit) -> Result<Response, Refusal> {
     let page = |visit: &Visit| {
-        let (state, times) = (visit.view.state(), visit.clock());
+        let (state, dates) = (visit.view.state(), visit.calendar());
         let row = |c: &OAuthClient| {
             let providers = c.config.credentials.iter().map(|binding| binding.provider);
             let providers = providers.filter_map(|id| state.providers.get(&id));
@@ -65,8 +65,12 @@ pub(super) async fn list(visit: Visit) -> Result<Response, Refusal> {
                 ClientAuthMethod::Identity(_) => "identity token",
             };
             let link = link_in(&c.workspace, "/client", &[("client", c.name.as_str())]);
-            let end = times.end(c.config.expires_at.map(|end| end.0));
-            let cells = vec![login.into(), times.when(c.created_at.0).into(), end];
+            let end = dates.end(c.config.expires_at.map(|end| state.date(end).0));
+            let cells = vec![
+                login.into(),
+                dates.when(state.date(c.created_at).0).into(),
+                end,
+            ];
             Row::new(c.name.as_str(), link, cells).detail(reads.join(", "))
         };
         let table = list::table::<v1::ListClientsRequest, OAuthClient>(
@@ -76,7 +80,7 @@ pub(super) async fn list(visit: Visit) -> Result<Response, Refusal> {
                 workspace: &c.workspace,
                 name: &c.name,
                 more: "",
-                created_at: c.created_at,
+                created_at: state.date(c.created_at),
             },
             row,
         );

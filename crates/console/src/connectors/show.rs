@@ -47,7 +47,7 @@ pub(super) async fn about<M: Method>(
     let connector = get(visit).await?;
     let back = page(visit, &connector.name);
     let form = Form::new::<M>(visit, title(&connector.name), submit, back);
-    Ok((form.of(&connector.id), connector))
+    Ok((form.for_object(&connector.id), connector))
 }
 
 /// The connectors of all workspaces that the user may read.
@@ -78,7 +78,7 @@ pub(super) async fn all(visit: &Visit) -> Result<Vec<v1::Connector>, Status> {
 }
 
 pub(super) async fn list(visit: Visit) -> Result<Response, Refusal> {
-    let (words, mut connectors) = (Words::of(&visit), all(&visit).await?);
+    let (words, mut connectors) = (Words::from_query(&visit), all(&visit).await?);
     connectors.retain(|c| words.are_in(|| format!("{}/{} {}", c.workspace, c.name, c.r#type)));
     let count = |n: u64, tone| Cell::new(n.to_string(), if n > 0 { tone } else { Tone::Plain });
     let rows = connectors.iter().filter_map(|c| {
@@ -90,7 +90,7 @@ pub(super) async fn list(visit: Visit) -> Result<Response, Refusal> {
             count(c.failing, Tone::Warn),
         ];
         let row = Row::new(c.name.as_str(), link, cells);
-        Some(row.of(&workspace).detail(c.r#type.as_str()))
+        Some(row.in_workspace(&workspace).detail(c.r#type.as_str()))
     });
     let mut page = Sheet::new(visit.live_frame("Connectors"));
     if let Some(workspace) = visit.workspace_for::<v1::CreateConnectorRequest>() {

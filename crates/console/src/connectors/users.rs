@@ -107,7 +107,11 @@ pub(super) async fn ask_delete(visit: Visit) -> Result<Form, Status> {
     // A login since the question is another grant.
     let grant = format!("{} {}", connection.id, connection.connected_at_ms);
     let keep = Field::check("keep_grant", "Leave the grant valid at the issuer");
-    Ok(form.of(&grant).about(about).field(keep).destructive())
+    Ok(form
+        .for_object(&grant)
+        .about(about)
+        .field(keep)
+        .destructive())
 }
 
 pub(super) async fn delete(visit: Visit, typed: Typed) -> Result<Done, Rejected> {

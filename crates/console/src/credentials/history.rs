@@ -39,7 +39,7 @@ pub(super) async fn show(visit: Visit) -> Result<Response, Refusal> {
     });
     let missing = || Status::not_found("this credential does not exist");
     let (provider, credential) = found.ok_or_else(missing)?;
-    let (now, times) = (visit.view.now(), visit.clock());
+    let (now, times) = (visit.view.now(), visit.calendar());
     let link = |path| visit.link(path, &[("provider", name), ("key", key)]);
     let mut page = CredentialPage {
         frame: visit.live_frame(key),
@@ -70,8 +70,11 @@ pub(super) async fn show(visit: Visit) -> Result<Response, Refusal> {
             let kind = "static: to change its value, edit the provider's settings";
             page.fields.push(("kind", kind.to_owned()));
             if let Some(end) = credential.value.as_ref().and_then(|value| value.expires_at) {
-                page.next
-                    .push(step(&times, end.0, "its value expires".to_owned()));
+                page.next.push(step(
+                    &times,
+                    state.date(end).0,
+                    "its value expires".to_owned(),
+                ));
             }
         }
     }

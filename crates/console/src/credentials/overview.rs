@@ -40,7 +40,7 @@ pub(super) async fn show(Query(filter): Query<Filter>, visit: Visit) -> Result<R
     let page = move |visit: &Visit| {
         let state = visit.view.state();
         let found = filter.find(&state, visit.view.now(), &visit.caller);
-        let events = records.map(|records| events(records, &state, &visit.clock()));
+        let events = records.map(|records| events(records, &state, &visit.calendar()));
         let title = match found.problems + notices.len() {
             0 => "Credentials".to_owned(),
             n => format!("({n}) Credentials"),

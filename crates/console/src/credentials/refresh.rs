@@ -57,7 +57,7 @@ pub(super) async fn form(visit: Visit) -> Result<Form, Status> {
     };
     let has_scopes = !status.scopes.is_empty();
     let mut form = Form::new::<v1::ConfigureRefreshRequest>(&visit, title, "Save", history(&visit))
-        .of(&status.provider_created_at_ms.to_string())
+        .for_object(&status.provider_created_at_ms.to_string())
         .about("The grant and the secrets stay as they are. Write times as 30s, 10m or 1h30m.")
         .field(time(
             "refresh_before_ms",

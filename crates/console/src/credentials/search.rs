@@ -52,7 +52,7 @@ impl StateKind {
         Self::Static,
     ];
 
-    fn of(state: &str) -> Self {
+    fn from_verdict(state: &str) -> Self {
         match verdict_tone(state) {
             _ if state == STATIC => Self::Static,
             Tone::Bad => Self::Problems,
@@ -119,7 +119,7 @@ impl Filter {
             };
             let shown = state_of(credential, now);
             let verdict = shown.text();
-            let kind = StateKind::of(verdict);
+            let kind = StateKind::from_verdict(verdict);
             problems += usize::from(kind == StateKind::Problems);
             if !words.is_empty() {
                 let (name, key) = (&provider.name, &credential.id.key);
@@ -252,6 +252,7 @@ mod tests {
 
     use evermint_core::credential::{Phase, Value};
     use evermint_core::id::{Attempt, CredentialId, Generation, Position, ProviderId, ShardId};
+    use evermint_core::time::CalendarMs;
     use evermint_gateway::{AuthMethod, CallerRole, Operator, Roles};
 
     use super::*;
@@ -269,7 +270,7 @@ mod tests {
             config: BTreeMap::new(),
             credentials: vec!["KEY".parse().unwrap()],
             version: 1,
-            created_at: NOW,
+            created_at: CalendarMs(NOW.0),
             touched: Position(1),
             labels: Default::default(),
             connector: None,

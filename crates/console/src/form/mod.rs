@@ -167,7 +167,7 @@ async fn run(action: &Action, visit: &Visit, typed: &Typed) -> Result<Done, Resp
     let form = (action.form)(visit.clone()).await;
     let form = form.map_err(|status| Refusal::from(status).into_response());
     let mut form = form?.with_basis();
-    let values = typed.of(&form.fields);
+    let values = typed.restricted_to(&form.fields);
     let mut required = form.fields.iter().filter(|field| field.is_required);
     let result = if let Some(field) = required.find(|field| !values.is_on(&field.name)) {
         Err(Rejected::field(&field.name, "must not be empty"))

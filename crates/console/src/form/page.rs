@@ -80,7 +80,7 @@ impl Form {
     }
 
     /// Refuses the form if, since it was shown, another object has got the name or the values of its fields have changed.
-    pub(crate) fn of(mut self, id: &str) -> Self {
+    pub(crate) fn for_object(mut self, id: &str) -> Self {
         self.object = Some(id.to_owned());
         self
     }

@@ -63,7 +63,7 @@ impl Typed {
     }
 
     /// Only the values of these fields.
-    pub(super) fn of(&self, fields: &[Field]) -> Self {
+    pub(super) fn restricted_to(&self, fields: &[Field]) -> Self {
         let typed = |f: &Field| (f.name.clone(), self.get(&f.name).to_owned());
         let initial = |f: &Field| (f.name.clone(), f.value.trim().to_owned());
         Self {

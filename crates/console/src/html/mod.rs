@@ -64,7 +64,7 @@ impl Section {
         Self { name, path, pages }
     }
 
-    pub(crate) fn of(path: &str) -> Option<Self> {
+    pub(crate) fn for_path(path: &str) -> Option<Self> {
         let mut all = Self::ALL.into_iter();
         all.find(|s| s.path == path || s.pages.iter().any(|page| path.starts_with(page)))
     }

@@ -152,7 +152,7 @@ impl Row {
         }
     }
 
-    pub(crate) fn of(mut self, workspace: &Workspace) -> Self {
+    pub(crate) fn in_workspace(mut self, workspace: &Workspace) -> Self {
         if *workspace != Workspace::default_workspace() {
             self.workspace = workspace.to_string();
         }

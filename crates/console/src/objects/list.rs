@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use evermint_core::id::{Name, Workspace};
-use evermint_core::time::UnixMs;
+use evermint_core::time::CalendarMs;
 use evermint_proto::Method;
 
 use crate::html::field::Field;
@@ -20,14 +20,14 @@ pub(crate) struct Listed<'a> {
     pub(crate) name: &'a Name,
     /// More text for the search.
     pub(crate) more: &'a str,
-    pub(crate) created_at: UnixMs,
+    pub(crate) created_at: CalendarMs,
 }
 
 /// The words of the page's search.
 pub(crate) struct Words(Vec<String>);
 
 impl Words {
-    pub(crate) fn of(visit: &Visit) -> Self {
+    pub(crate) fn from_query(visit: &Visit) -> Self {
         let words = visit.param("q").split_whitespace();
         Self(words.map(str::to_lowercase).collect())
     }
@@ -48,7 +48,7 @@ pub(crate) fn table<'a, M: Method, T: 'a>(
     listed: impl Fn(&'a T) -> Listed<'a>,
     row: impl Fn(&'a T) -> Row,
 ) -> Table {
-    let (words, mut readable) = (Words::of(visit), BTreeMap::new());
+    let (words, mut readable) = (Words::from_query(visit), BTreeMap::new());
     let mut found: Vec<&T> = objects.collect();
     found.retain(|object| {
         let o = listed(*object);
@@ -63,7 +63,9 @@ pub(crate) fn table<'a, M: Method, T: 'a>(
     let last = found.len().saturating_sub(1) / PAGE * PAGE;
     let from = visit.param("from").parse().unwrap_or(0).min(last);
     let page = found.iter().skip(from).take(PAGE).copied();
-    let rows: Vec<Row> = page.map(|o| row(o).of(listed(o).workspace)).collect();
+    let rows: Vec<Row> = page
+        .map(|o| row(o).in_workspace(listed(o).workspace))
+        .collect();
     let end = from + rows.len();
     let link = |name, from: usize| (name, visit.with(&[("from", &from.to_string())]));
     let previous = (from > 0).then(|| link("Previous", from.saturating_sub(PAGE)));

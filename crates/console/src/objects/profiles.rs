@@ -48,7 +48,7 @@ pub(crate) fn catalogue(
 ) -> Result<Table, Status> {
     require_reader(visit)?;
     let entries = evermint_profiles::catalog().list(&visit.view.state(), Some(&visit.workspace));
-    let (words, mut seen) = (Words::of(visit), BTreeSet::new());
+    let (words, mut seen) = (Words::from_query(visit), BTreeSet::new());
     let mut profiles: Vec<&Profile> = entries.iter().map(CatalogEntry::profile).collect();
     profiles.retain(|p| {
         let aliases = p.aliases.iter().map(|alias| alias.as_str());

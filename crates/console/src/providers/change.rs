@@ -30,7 +30,7 @@ pub(super) async fn form(visit: Visit) -> Result<Form, Status> {
     let title = format!("Settings of {}", provider.name);
     let back = show::page(&visit, &provider.name);
     let mut form = Form::new::<v1::UpdateProviderRequest>(&visit, title, "Save", back)
-        .of(&provider.id)
+        .for_object(&provider.id)
         .about(
             "Leave a secret empty to keep its value. Changing settings or labels requires the \
              editor role.",
@@ -120,7 +120,7 @@ pub(super) async fn ask_delete(visit: Visit) -> Result<Form, Status> {
     let title = format!("Delete provider {}?", provider.name);
     let back = show::page(&visit, &provider.name);
     let mut form = Form::new::<v1::DeleteProviderRequest>(&visit, title, "Delete provider", back)
-        .of(&provider.id)
+        .for_object(&provider.id)
         .about("This destroys its credentials and their secrets. It cannot be undone.")
         .destructive();
     if refreshes.iter().any(|status| !status.revoke_url.is_empty()) {

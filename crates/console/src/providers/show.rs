@@ -31,7 +31,7 @@ pub(super) fn page(visit: &Visit, name: &str) -> String {
 
 pub(super) async fn list(visit: Visit) -> Result<Response, Refusal> {
     let page = |visit: &Visit| {
-        let (state, now, times) = (visit.view.state(), visit.view.now(), visit.clock());
+        let (state, now, dates) = (visit.view.state(), visit.view.now(), visit.calendar());
         let urgency = |state: &Cell| match state.tone() {
             Tone::Bad => 3,
             Tone::Warn => 2,
@@ -42,7 +42,7 @@ pub(super) async fn list(visit: Visit) -> Result<Response, Refusal> {
             let own = state.credentials_of(p).filter(|c| !c.is_derived());
             let worst = own.map(|c| state_of(c, now)).max_by_key(urgency);
             let link = link_in(&p.workspace, "/provider", &[("provider", p.name.as_str())]);
-            let created = times.when(p.created_at.0).into();
+            let created = dates.when(p.created_at.0).into();
             let cells = vec![worst.unwrap_or_default(), p.kind.as_str().into(), created];
             Row::new(p.name.as_str(), link, cells)
         };
@@ -85,11 +85,13 @@ pub(super) async fn one(visit: Visit) -> Result<Response, Refusal> {
     for (name, value) in &provider.config {
         page.field(name, value.as_str());
     }
-    let (state, now, times) = (visit.view.state(), visit.view.now(), visit.clock());
+    let (state, now, dates) = (visit.view.state(), visit.view.now(), visit.calendar());
     let row = |stored: &Provider, credential: &Credential| {
         let key = credential.id.key.as_str();
         let end = credential.value.as_ref().and_then(|value| value.expires_at);
-        let end = end.map(|end| times.when(end.0)).unwrap_or_default();
+        let end = end
+            .map(|end| dates.when(state.date(end).0))
+            .unwrap_or_default();
         let link = history_link(&visit.workspace, name, key);
         let cause = credential.refresh.as_ref().map(|r| r.health.cause.clone());
         let listed = provider.credentials.iter().find(|listed| listed.key == key);

@@ -25,9 +25,9 @@ pub(super) async fn show(visit: Visit) -> Result<Response, Refusal> {
         limit: 0,
     };
     let answer = visit.call(request).await?;
-    let times = visit.clock();
-    let totals = answer.totals.iter().map(|t| calls::totals_row(t, &times));
-    let newest = answer.calls.iter().rev().map(|c| calls::row(c, &times));
+    let dates = visit.calendar();
+    let totals = answer.totals.iter().map(|t| calls::totals_row(t, &dates));
+    let newest = answer.calls.iter().rev().map(|c| calls::row(c, &dates));
     Ok(html(&CallsPage {
         frame: visit.live_frame(visit.param("sandbox")),
         notes: calls::notes(&answer),

@@ -67,7 +67,7 @@ pub(super) async fn about<M: evermint_proto::Method>(
     let sandbox = show::get(visit).await?;
     let back = show::page(visit, &sandbox.name);
     let form = Form::new::<M>(visit, title(&sandbox.name), submit, back);
-    Ok((form.of(&sandbox.id), sandbox))
+    Ok((form.for_object(&sandbox.id), sandbox))
 }
 
 pub(super) async fn ask_token(visit: Visit) -> Result<Form, Status> {

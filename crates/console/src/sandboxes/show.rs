@@ -35,15 +35,15 @@ fn user(sandbox: &Sandbox) -> &str {
 
 pub(super) async fn list(visit: Visit) -> Result<Response, Refusal> {
     let page = |visit: &Visit| {
-        let (state, times) = (visit.view.state(), visit.clock());
+        let (state, dates) = (visit.view.state(), visit.calendar());
         let row = |s: &Sandbox| {
             let providers = s.providers.iter().filter_map(|id| state.providers.get(id));
             let providers: Vec<&str> = providers.map(|p| p.name.as_str()).collect();
             let link = link_in(&s.workspace, "/sandbox", &[("sandbox", s.name.as_str())]);
-            let end = s.expires_at.map(|end| times.when(end.0));
+            let end = s.expires_at.map(|end| dates.when(state.date(end).0));
             let cells = [
                 user(s).to_owned(),
-                times.when(s.created_at.0),
+                dates.when(s.created_at.0),
                 end.unwrap_or_default(),
             ];
             Row::new(s.name.as_str(), link, cells.map(Cell::from).into())

@@ -61,7 +61,8 @@ impl OpenId {
         redirect_uri: Url,
         to: String,
     ) -> Result<(Url, PendingLogin), String> {
-        let provider = self.web.openid_provider(&self.issuer).await?;
+        let provider = self.web.openid_provider(&self.issuer).await;
+        let provider = provider.map_err(|error| error.to_string())?;
         let request = LoginRequest {
             scopes: provider.identity_scopes(),
             ..LoginRequest::default()
@@ -69,7 +70,8 @@ impl OpenId {
         let login = BrowserLogin::start(redirect_uri, request);
         let login = login.map_err(|error| error.to_string())?;
         let page = &provider.authorization_endpoint;
-        let mut page = login.url(page, &self.client_id)?;
+        let page = login.url(page, &self.client_id);
+        let mut page = page.map_err(|error| error.to_string())?;
         let nonce = new_id();
         page.query_pairs_mut().append_pair("nonce", &nonce);
         let begun = PendingLogin {

@@ -48,7 +48,7 @@ pub(crate) async fn search(visit: Visit) -> Result<Response, Refusal> {
     let since = moment(&visit, "since")?.unwrap_or(0);
     let until = moment(&visit, "until")?.unwrap_or(u64::MAX);
     let page = move |visit: &Visit| {
-        let (state, words) = (visit.view.state(), Words::of(visit));
+        let (state, words) = (visit.view.state(), Words::from_query(visit));
         let kind = visit.param("kind").parse::<EventKind>().ok();
         let before = visit.param("before").parse().unwrap_or(u64::MAX);
         let newest = state.audit.range(..before).rev().map(|(_, record)| record);

@@ -6,7 +6,7 @@ use askama::Template;
 use axum::response::Response;
 use evermint_core::audit::{AuditEvent, MintEnd, Trail};
 use evermint_core::state::State;
-use evermint_core::time::UnixMs;
+use evermint_core::time::{UnixMs, millis};
 use evermint_process::duration::Time;
 use evermint_proto::{Method as _, v1};
 use evermint_report::page::span;
@@ -81,8 +81,9 @@ fn mints(state: &State, now: UnixMs, (period, length, step): (&str, u64, u64)) -
     // From the newest bar to the oldest: committed and failed mints.
     let mut counts = vec![[0_u64; 2]; (length / step) as usize];
     let mut oldest = None;
+    let date = state.date(now);
     for record in state.audit.values() {
-        let age = now.0.saturating_sub(record.at.0);
+        let age = millis(date.since(record.at));
         if record.trail == Trail::Routine {
             oldest.get_or_insert(age);
         }
@@ -184,5 +185,52 @@ fn expiry(visit: &Visit, state: &State, now: UnixMs) -> Chart {
     Chart {
         ticks: ticks.collect(),
         ..Chart::new("expiry", "Time to expiry", summary, values.collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use evermint_core::audit::{AuditDigest, AuditRecord};
+    use evermint_core::credential::Reason;
+    use evermint_core::id::{CredentialId, Position, ProviderId, ReplicaId, TicketId};
+
+    use super::*;
+
+    #[test]
+    fn a_recent_mint_is_plotted_while_the_cluster_clock_is_ahead() {
+        let mut state = State::default();
+        state.meta.clock_ahead_ms = DAY;
+        let now = UnixMs(100 * DAY);
+        let record = AuditRecord {
+            number: 1,
+            position: Position(1),
+            at: state.date(now),
+            by: None,
+            event: AuditEvent::Mint {
+                credential: CredentialId {
+                    provider: ProviderId(1),
+                    key: "TOKEN".parse().unwrap(),
+                },
+                ticket: TicketId(1),
+                replica: ReplicaId(1),
+                reason: Reason::Due,
+                granted_at: state.date(now),
+                end: MintEnd::InDoubt,
+                unrecorded: 0,
+            },
+            previous: AuditDigest::default(),
+            trail: Trail::Routine,
+        };
+        state.audit.insert(1, Arc::new(record));
+
+        let [_, failed] = mints(&state, now, PERIODS[DEFAULT_PERIOD]);
+
+        assert!(
+            failed.summary.starts_with("1 in the last 1 hour"),
+            "{}",
+            failed.summary
+        );
     }
 }

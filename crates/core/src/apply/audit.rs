@@ -39,7 +39,9 @@ impl Tx<'_> {
             if texts.iter().all(|text| text.len() <= TEXT_MAX) {
                 let refused = RefusedCalls {
                     since: self.state.date(refused.since),
-                    ..refused.clone()
+                    method: refused.method.clone(),
+                    reason: refused.reason.clone(),
+                    count: refused.count,
                 };
                 let event = AuditEvent::Refused(refused);
                 self.append(Trail::Security, Some(by.clone()), event);

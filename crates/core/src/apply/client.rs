@@ -1,4 +1,7 @@
-//! OAuth clients.
+//! Applies the commands that create, change and delete [OAuth clients](crate::client), and records their logins and reads.
+//!
+//! A client's *bindings* name the credentials that it may read. A narrowed binding uses a [derived credential](crate::derived),
+//! which these commands create and release together with the binding.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,16 +29,19 @@ impl Tx<'_> {
         if is_taken || self.state.clients.contains_key(&id) {
             return Err(Refusal::AlreadyExists(Kind::Client));
         }
+
         let others = self.state.clients.values();
         let others = others.filter(|c| c.workspace == *workspace).count();
         check_count("clients", others + 1, limit::CLIENTS)?;
         self.check_bindings(workspace, &command.config, 0)?;
+
         let mut config = command.config.clone();
         for binding in &mut config.credentials {
             if let Some(narrowed) = &mut binding.narrowed {
-                self.derive(binding.provider, narrowed)?;
+                self.acquire_derived(binding.provider, narrowed)?;
             }
         }
+
         self.audit_change("create-client", format_args!("{workspace}/{name}"));
         self.put_client(OAuthClient {
             id,
@@ -50,7 +56,7 @@ impl Tx<'_> {
         Ok(Done::Ok)
     }
 
-    /// Checks the bindings of a client, of which it has the first `kept` already.
+    /// Checks the bindings of a client. The first `kept` ones are already stored, so their credentials are not checked again.
     fn check_bindings(
         &self,
         workspace: &Workspace,
@@ -66,22 +72,26 @@ impl Tx<'_> {
                 0,
             )?;
         }
+
         for (i, binding) in bindings.iter().enumerate() {
             let provider = self.provider(binding.provider)?;
             if provider.workspace != *workspace {
                 return Err(Refusal::OtherWorkspace);
             }
+
             let is_alone = bindings.len() == 1 && config.labels.is_empty();
             if !(provider.is_plain() || (is_alone && provider.is_connector())) {
                 let rule = "its client can have no other credentials and no labels";
                 return Err(connector::refusal(&provider, rule));
             }
+
             let key = binding.key.as_ref();
             if i >= kept && key.is_some_and(|key| !provider.credentials.contains(key)) {
                 return Err(Refusal::NotFound(Kind::Credential));
             }
+
             if let Some(narrowed) = &binding.narrowed {
-                // A second binding could give it the parent.
+                // A second binding to the same provider could give the client the token that is not narrowed.
                 let same = bindings.iter().filter(|b| b.provider == binding.provider);
                 check_count("credentials of a narrowed provider", same.count(), 1)?;
                 if i >= kept {
@@ -96,11 +106,13 @@ impl Tx<'_> {
         let before = cloned(self.state.clients.get(&command.id), Kind::Client)?;
         let mut client = before.clone();
         let config = &mut client.config;
+
         for (provider, key) in &command.remove_credentials {
             config
                 .credentials
                 .retain(|b| b.provider != *provider || (key.is_some() && b.key != *key));
         }
+
         let kept = config.credentials.len();
         for binding in &command.add_credentials {
             // A narrowed provider that is named again stays narrowed.
@@ -110,6 +122,7 @@ impl Tx<'_> {
                 config.credentials.push(binding.clone());
             }
         }
+
         config
             .networks
             .retain(|network| !command.remove_networks.contains(network));
@@ -119,43 +132,54 @@ impl Tx<'_> {
             }
         }
         check_count("networks", config.networks.len(), limit::NETWORKS)?;
+
         config.labels = changed_labels(&config.labels, &command.labels)?;
+
+        // For both settings, zero removes the value.
         if let Some(ms) = command.min_lifetime_ms {
             config.min_lifetime_ms = (ms > 0).then_some(ms);
         }
         if let Some(end) = command.expires_at {
             config.expires_at = (end.0 > 0).then_some(end);
         }
+
         self.check_bindings(&client.workspace, config, kept)?;
         for binding in &mut config.credentials[kept..] {
             if let Some(narrowed) = &mut binding.narrowed {
-                self.derive(binding.provider, narrowed)?;
+                self.acquire_derived(binding.provider, narrowed)?;
             }
         }
+
         if client == before {
             return changed(false);
         }
+
+        // If a jump of the clock is undone, only lifetimes that began before the jump are extended.
         let has_new_expiry = client.config.expires_at != before.config.expires_at;
         if has_new_expiry && self.state.has(Feature::ClockChanges) {
             client.expiry_changed_at = self.stamp.at;
         }
+
         self.audit_change(
             "update-client",
             format_args!("{}/{}", client.workspace, client.name),
         );
         self.put_client(client);
+
+        // This affects only the derived credentials that have no user left.
         for binding in &before.config.credentials {
-            self.release(binding.provider, binding.narrowed.as_ref());
+            self.release_derived(binding.provider, binding.narrowed.as_ref());
         }
         changed(true)
     }
 
-    /// Adds a secret. The one before it stays valid for `keep_old_ms`, older ones end now.
+    /// Adds a secret. The previous one stays valid for `keep_old_ms`, and older ones expire immediately.
     pub(super) fn rotate_client_secret(&mut self, command: &RotateClientSecret) -> Outcome {
         let mut client = cloned(self.state.clients.get(&command.id), Kind::Client)?;
         let ClientAuthMethod::Secrets(secrets) = &mut client.config.login else {
             return Err(Refusal::NoClientSecret);
         };
+
         let now = self.stamp.at;
         let kept = now + Duration::from_millis(command.keep_old_ms);
         let newest = secrets.pop().map(|newest| ClientSecret {
@@ -164,6 +188,7 @@ impl Tx<'_> {
         });
         *secrets = Vec::from_iter(newest.filter(|old| old.is_valid(now)));
         secrets.push(command.secret);
+
         let object = format!("{}/{}", client.workspace, client.name);
         self.audit_change("rotate-client-secret", object);
         self.put_client(client);
@@ -178,18 +203,20 @@ impl Tx<'_> {
         self.touched.insert(Key::Client(id));
         let object = format!("{}/{}", client.workspace, client.name);
         self.audit_change("delete-client", object);
+
         for binding in &client.config.credentials {
-            self.release(binding.provider, binding.narrowed.as_ref());
+            self.release_derived(binding.provider, binding.narrowed.as_ref());
         }
         changed(true)
     }
 
-    /// An operator read a live token, or a response that can contain a refresh token.
+    /// Audits that an operator read a live token, or an issuer's response, which can contain a refresh token.
     pub(super) fn record_token_read(&mut self, command: &RecordTokenRead) -> Outcome {
         let provider = self.provider(command.credential.provider)?;
         let key = &command.credential.key;
         let mut object = format!("{}/{} {key}", provider.workspace, provider.name);
         object.extend(provider.user().map(|user| format!(" user={user}")));
+
         let name = match command.is_response {
             true => "read-issuer-response",
             false => "read-token",
@@ -198,6 +225,7 @@ impl Tx<'_> {
         Ok(Done::Ok)
     }
 
+    /// Marks a client assertion as used. `Changed(false)` means that it is a replay, and the login must be refused.
     pub(super) fn use_assertion(&mut self, command: &UseAssertion) -> Outcome {
         let mut client = cloned(self.state.clients.get(&command.client), Kind::Client)?;
         let is_new = client.assertions.insert(command.assertion, self.date());

@@ -1,11 +1,13 @@
-//! Idempotency keys. The write between claim and settlement has the audit record.
+//! Applies the commands behind the API's `Idempotency-Key` header ([`crate::idempotency`]).
+//!
+//! A call first *claims* its key, then makes its write, and then *settles* the key with the response. Only the write is audited.
 
 use super::{Tx, changed};
 use crate::command::{ClaimIdempotencyKey, Outcome, SettleIdempotencyKey};
 use crate::idempotency::KeyUse;
 use crate::record::Key;
 
-/// Most keys that one claim forgets, which bounds its work.
+/// Maximum number of old keys that one claim removes, to limit its duration.
 const FORGOTTEN_MAX: usize = 16;
 
 impl Tx<'_> {
@@ -15,6 +17,7 @@ impl Tx<'_> {
         if keys.get(&command.id).is_some_and(|u| !u.has_expired(now)) {
             return changed(false);
         }
+
         let used = KeyUse {
             request: command.request,
             attempt: command.attempt,
@@ -24,6 +27,7 @@ impl Tx<'_> {
         };
         keys.put(command.id, used);
         self.touched.insert(Key::Idempotency(command.id));
+
         for _ in 0..FORGOTTEN_MAX {
             let Some(id) = keys.surplus(now) else { break };
             keys.remove(&id);
@@ -39,10 +43,13 @@ impl Tx<'_> {
         let Some(used) = found.filter(|u| u.attempt == command.attempt && u.end.is_none()) else {
             return changed(false);
         };
+
         let settled = KeyUse {
             end: command.end.clone(),
             ..KeyUse::clone(used)
         };
+
+        // Without a response to store, the key is released, so that the call can be retried.
         match settled.end {
             Some(_) => keys.put(command.id, settled),
             None => keys.remove(&command.id),

@@ -1,4 +1,6 @@
-//! Labels, and the sets of files that created objects.
+//! Applies the commands for objects that are managed as code: their labels, and the *set* that they belong to.
+//!
+//! A set is the named group of files from which `evermint apply` created an object.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,6 +18,7 @@ impl Tx<'_> {
         if labels == provider.labels {
             return changed(false);
         }
+
         provider.labels = labels;
         provider.version += 1;
         self.audit_change(
@@ -26,6 +29,7 @@ impl Tx<'_> {
         changed(true)
     }
 
+    /// Runs a command that creates objects, and assigns the new objects to the set.
     pub(super) fn create_for_set(
         &mut self,
         CreateForSet { set, command }: &CreateForSet,
@@ -33,6 +37,7 @@ impl Tx<'_> {
         if !CreateForSet::takes(command) {
             return Err(Refusal::Internal);
         }
+
         let done = self.execute(command)?;
         let objects = match command {
             Command::CreateProvider(c) => vec![Key::Provider(c.id)],
@@ -46,6 +51,8 @@ impl Tx<'_> {
                     .state
                     .routes
                     .get(&(c.workspace.clone(), c.name.clone()));
+
+                // The same command also updates routes, and an existing route keeps its set.
                 let new = route.filter(|r| r.version == 1);
                 Vec::from_iter(new.map(|r| Key::Route(r.workspace.clone(), r.name.clone())))
             }
@@ -53,6 +60,7 @@ impl Tx<'_> {
             Command::CreateClient(c) => vec![Key::Client(c.id)],
             _ => Vec::new(),
         };
+
         for object in objects {
             self.put_set(object, set);
         }
@@ -67,7 +75,7 @@ impl Tx<'_> {
         changed(true)
     }
 
-    /// Returns the name of the object, if it exists.
+    /// Assigns an object to a set. Returns the object's name for the audit trail, or `None` if it does not exist.
     fn put_set(&mut self, object: Key, set: &str) -> Option<String> {
         macro_rules! put {
             ($map:expr, $id:expr, $scope:ident, $($name:ident).+) => {{
@@ -76,6 +84,7 @@ impl Tx<'_> {
                 format!("{}/{}", found.$scope, found.$($name).+)
             }};
         }
+
         let state = &mut *self.state;
         let name = match object.clone() {
             Key::Provider(id) => put!(state.providers, &id, workspace, name),

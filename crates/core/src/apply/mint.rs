@@ -29,7 +29,7 @@ use crate::id::{CredentialId, TicketId};
 use crate::legacy_causes;
 use crate::mint::{Failure, FailureClass, FailureKind, SealedMint};
 use crate::settings::Settings;
-use crate::time::{UnixMs, millis};
+use crate::time::{CalendarMs, UnixMs, millis};
 use crate::version::Feature;
 use crate::{material_expiry, refresh};
 
@@ -241,7 +241,7 @@ impl Tx<'_> {
 
         refresh.learn_granted(mint.granted.as_deref());
         self.finish_login(&credential, &mut refresh, mint);
-        self.rest(&credential, &mut refresh, ticket.granted_at);
+        self.schedule_keep_alive(&credential, &mut refresh, ticket.granted_at);
         self.record_success(&mut refresh, &ticket, mint);
 
         credential.refresh = Some(refresh);
@@ -541,7 +541,7 @@ impl Tx<'_> {
         if self.state.has(Feature::FailureKinds) {
             failure.kind
         } else {
-            legacy_causes::of_failure(failure)
+            legacy_causes::failure_kind(failure)
         }
     }
 
@@ -626,7 +626,7 @@ fn settled_before(credential: &Credential, ticket: TicketId) -> Option<Outcome> 
 
 /// The time until the new token or any of the material expires. If the refresh token expires before the access
 /// token, the next mint has to come before that.
-fn shortest_lifetime_ms(refresh: &Refresh, sent_at: UnixMs, token_lifetime_ms: u64) -> u64 {
+fn shortest_lifetime_ms(refresh: &Refresh, sent_at: CalendarMs, token_lifetime_ms: u64) -> u64 {
     refresh
         .learned_expiries
         .values()

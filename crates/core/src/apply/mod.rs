@@ -38,7 +38,7 @@ use crate::provider::{Provider, Sandbox};
 use crate::record::Key;
 use crate::settings::Settings;
 use crate::state::{ANSWERS_MAX, State};
-use crate::time::{Stamp, UnixMs};
+use crate::time::{CalendarMs, Stamp, UnixMs};
 use crate::version::Feature;
 
 /// Applies one proposal, stamped `at` by the leader. Returns its answer and the keys of the
@@ -311,13 +311,13 @@ impl Tx<'_> {
     }
 
     /// The real time of this command, for records of what happened.
-    fn date(&self) -> UnixMs {
+    fn date(&self) -> CalendarMs {
         self.state.date(self.stamp.at)
     }
 
     /// Sets the expiry of a value to a date that an operator gave.
-    fn expire_by_date(&self, value: &mut Value, date: Option<UnixMs>) {
-        value.expires_at = date.map(|end| end + self.state.clock_ahead());
+    fn expire_by_date(&self, value: &mut Value, date: Option<CalendarMs>) {
+        value.expires_at = date.map(|end| self.state.time_at(end));
         value.expires_by_date = true;
     }
 
@@ -341,8 +341,8 @@ impl Tx<'_> {
         let was = self.state.credentials.insert(id, Arc::clone(&credential));
 
         self.index_tokens(was.as_deref(), Some(&credential));
-        self.tell_webhooks(was.as_deref(), Some(&credential));
-        self.tell_family(was.as_deref(), &credential);
+        self.store_webhook_events(was.as_deref(), Some(&credential));
+        self.propagate_to_family(was.as_deref(), &credential);
         self.track_replaced(was.as_deref(), Some(&credential));
     }
 
@@ -352,7 +352,7 @@ impl Tx<'_> {
         let was = self.state.credentials.remove(id);
 
         self.index_tokens(was.as_deref(), None);
-        self.tell_webhooks(was.as_deref(), None);
+        self.store_webhook_events(was.as_deref(), None);
         self.track_replaced(was.as_deref(), None);
 
         if !id.key.is_derived() {

@@ -1,4 +1,9 @@
-//! Applies a plan whole or not at all (guarantee G13), and remembers refresh tokens.
+//! Applies a *plan*: several commands that the gateway prepared for one change, and that take effect atomically (guarantee G13).
+//!
+//! If a plan changes how a credential is minted, a mint has to test that first. The plan's other edits then *wait* in the
+//! credential, and are applied when that mint is committed.
+//!
+//! This module also maintains the index of [known refresh tokens](crate::spent).
 
 use std::collections::BTreeSet;
 
@@ -22,7 +27,7 @@ const EXPIRIES_MAX: usize = 16;
 
 impl Tx<'_> {
     pub(super) fn apply_plan(&mut self, plan: &ApplyPlan) -> Outcome {
-        // The state is restored after a refusal that names no record.
+        // Earlier steps may have changed the state. `apply` rolls it back after a refusal if `Meta` is the only marked key.
         self.try_plan(plan)
             .inspect_err(|_| self.touched = BTreeSet::from([Key::Meta]))
     }
@@ -32,33 +37,38 @@ impl Tx<'_> {
         if let Some(provider) = &provider {
             check_version(Kind::Provider, provider.version, plan.version)?;
         }
-        // Only the commands themselves tell whether a mint has to test them.
+
+        // Whether a mint has to test the change shows only when its commands run, so try them on a copy.
         let tested = plan.awaits.iter().find(|id| {
             self.rehearse(|tx| {
-                tx.run(plan, &plan.refreshes).is_ok()
+                tx.run_steps(plan, &plan.refreshes).is_ok()
                     && tx
                         .credential(id)
                         .is_ok_and(|c| c.pending_change().is_some())
             })
         });
+
         let done = if let Some(tested) = tested {
-            let done = self.run(plan, &plan.refreshes)?;
-            self.rehearse(|tx| tx.run(plan, &plan.edits))?;
-            self.wait(tested, &plan.edits)?;
+            let done = self.run_steps(plan, &plan.refreshes)?;
+            self.rehearse(|tx| tx.run_steps(plan, &plan.edits))?;
+            self.defer_edits(tested, &plan.edits)?;
             done
         } else {
-            let done = self.run(plan, plan.steps())?;
-            // An earlier edit that applies later must not take this one back.
+            let done = self.run_steps(plan, plan.steps())?;
+
+            // These edits also join any that are waiting, so that an earlier edit cannot undo them when it is applied later.
             let own = provider.iter().flat_map(|p| self.state.credentials_of(p));
             let holders = own.filter(|c| c.waiting().is_some()).map(|c| c.id.clone());
             for holder in Vec::from_iter(holders) {
-                self.wait(&holder, &plan.edits)?;
+                self.defer_edits(&holder, &plan.edits)?;
             }
             done
         };
+
         for (id, token) in &plan.tokens {
-            self.hold_token(id, *token)?;
+            self.record_unused_token(id, *token)?;
         }
+
         for id in &plan.without_login {
             let mut credential = self.credential(id)?;
             let refresh = credential.refresh.as_mut().ok_or(Refusal::NoRefresh)?;
@@ -72,8 +82,8 @@ impl Tx<'_> {
         Ok(done)
     }
 
-    /// Returns the outcome of the last step.
-    fn run<'c>(
+    /// Runs the steps until one is refused. Returns the outcome of the last one that ran.
+    fn run_steps<'c>(
         &mut self,
         plan: &ApplyPlan,
         steps: impl IntoIterator<Item = &'c Command>,
@@ -102,11 +112,12 @@ impl Tx<'_> {
         })
     }
 
-    /// Lets edits wait for the change that `holder` is testing. Those of a change that it has replaced are dropped.
-    fn wait(&mut self, holder: &CredentialId, edits: &[Command]) -> Result<(), Refusal> {
+    /// Stores edits in `holder` until the change that it is testing has minted. Drops the waiting edits of a replaced change.
+    fn defer_edits(&mut self, holder: &CredentialId, edits: &[Command]) -> Result<(), Refusal> {
         let mut credential = self.credential(holder)?;
         let pending = credential.pending_change();
         let changes = credential.changes_mut().ok_or(Refusal::NoRefresh)?;
+
         let earlier = changes.waiting.take();
         let asked = pending
             .or(earlier.as_ref().map(|w| w.asked))
@@ -116,6 +127,7 @@ impl Tx<'_> {
             .map(|w| w.edits)
             .unwrap_or_default();
         all.retain(|(_, edit)| !edits.contains(edit));
+
         // One command gives a credential at most one new value.
         for (_, earlier) in &mut all {
             for later in edits {
@@ -128,6 +140,7 @@ impl Tx<'_> {
                 }
             }
         }
+
         all.extend(edits.iter().map(|edit| (self.by.cloned(), edit.clone())));
         check_count("changes that wait for a mint", all.len(), WAITING_MAX)?;
         changes.waiting = (!all.is_empty()).then(|| Box::new(Waiting { asked, edits: all }));
@@ -142,6 +155,7 @@ impl Tx<'_> {
             .waiting()
             .filter(|w| !known.is_testing(w.asked))?
             .clone();
+
         let mut credential = Credential::clone(known);
         let refresh = credential.refresh.as_mut()?;
         refresh.changes.as_mut()?.waiting = None;
@@ -156,6 +170,8 @@ impl Tx<'_> {
             }
         }
         self.put_credential(credential);
+
+        // Each edit runs in the name of its original author, for the audit trail.
         for (by, edit) in &waiting.edits {
             let mut tx = Tx {
                 state: self.state,
@@ -164,6 +180,7 @@ impl Tx<'_> {
                 touched: BTreeSet::new(),
             };
             let outcome = tx.execute(edit);
+
             // A sandbox may have taken the name of a new credential. The new token still needs its settings.
             if let (Err(_), Command::UpdateProvider(update)) = (&outcome, edit) {
                 let mut settings = update.clone();
@@ -172,6 +189,7 @@ impl Tx<'_> {
                 drop(tx.update_provider(&settings));
             }
             self.touched.extend(tx.touched);
+
             if let Err(refusal) = outcome {
                 let cause =
                     format!("the issuer accepted it, but another change came between: {refusal}");
@@ -184,18 +202,24 @@ impl Tx<'_> {
     }
 
     /// Records the unused token of a refresh that this command has stored.
-    fn hold_token(&mut self, id: &CredentialId, token: Fingerprint) -> Result<(), Refusal> {
+    fn record_unused_token(
+        &mut self,
+        id: &CredentialId,
+        token: Fingerprint,
+    ) -> Result<(), Refusal> {
         // An import skips the users who have a connection.
         let Ok(mut credential) = self.credential(id) else {
             return Ok(());
         };
         let refresh = credential.refresh.as_mut().ok_or(Refusal::NoRefresh)?;
+
         let config = refresh
             .trial()
             .map_or(&refresh.config, |t| &t.refresh.config);
         if self.state.holder_of(&[token], config, id).is_some() {
             return Err(Refusal::TokenKnown);
         }
+
         if refresh.trial().is_none() {
             refresh.spent.get_or_insert_default().unused = Some(token);
             self.put_credential(credential);
@@ -221,6 +245,7 @@ impl Tx<'_> {
                 self.touched.insert(Key::RetiredTokens(id.0, id.1.clone()));
             }
         }
+
         index.set_retired((now + RETIRED_FOR, was.id.clone()), Some(retired));
         self.touched
             .insert(Key::RetiredTokens(now + RETIRED_FOR, was.id.clone()));
@@ -241,7 +266,7 @@ impl Tx<'_> {
         match is.and_then(|is| is.refresh.as_ref()) {
             None => RetiredTokens::from_credential(was, user()),
             Some(new) if new.epoch != was.refresh.as_ref()?.epoch => {
-                RetiredTokens::of_replaced_login(was, user()?)
+                RetiredTokens::from_replaced_login(was, user()?)
             }
             Some(_) => None,
         }
@@ -260,6 +285,7 @@ impl Tx<'_> {
         {
             return Err(Refusal::AlreadyExists(Kind::Provider));
         }
+
         let former = std::mem::replace(&mut provider.name, name.clone());
         self.audit_change(
             "rename-provider",

@@ -1,4 +1,5 @@
-//! Imported profiles.
+//! Applies the commands that import, update and delete custom [profiles](crate::profile). Built-in profiles are not part of
+//! the state.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,15 +16,18 @@ impl Tx<'_> {
     pub(super) fn import_profiles(&mut self, command: &ImportProfiles) -> Outcome {
         let ImportProfiles { scope, profiles } = command;
         check_count("profiles in one import", profiles.len(), limit::IMPORT)?;
-        let there = self.state.profiles_in(scope.clone()).count();
-        check_count("profiles", there + profiles.len(), limit::PROFILES)?;
+        let existing = self.state.profiles_in(scope.clone()).count();
+        check_count("profiles", existing + profiles.len(), limit::PROFILES)?;
+
         let mut names = BTreeSet::new();
+
         for profile in profiles {
             let key = (scope.clone(), profile.id.clone());
             if !names.insert(&profile.id) || self.state.profiles.contains_key(&key) {
                 return Err(Refusal::AlreadyExists(Kind::Profile));
             }
         }
+
         for profile in profiles {
             self.put_profile(CustomProfile {
                 scope: scope.clone(),
@@ -34,6 +38,7 @@ impl Tx<'_> {
                 set: String::new(),
             });
         }
+
         let names: Vec<&str> = profiles.iter().map(|p| p.id.as_str()).collect();
         self.audit_change(
             "import-profiles",
@@ -47,6 +52,7 @@ impl Tx<'_> {
         let key = (scope.clone(), profile.id.clone());
         let known = cloned(self.state.profiles.get(&key), Kind::Profile)?;
         check_version(Kind::Profile, known.version, command.expected_version)?;
+
         let version = known.version + 1;
         self.put_profile(CustomProfile {
             profile: profile.clone(),
@@ -64,10 +70,11 @@ impl Tx<'_> {
         if !self.state.profiles.contains_key(&key) {
             return changed(false);
         }
+
         let users: Vec<String> = self
             .state
             .named_providers()
-            .filter(|p| self.uses(p, scope, id))
+            .filter(|p| self.uses_profile(p, scope, id))
             .map(|p| format!("provider {}/{}", p.workspace, p.name))
             .collect();
         if !users.is_empty() {
@@ -76,6 +83,7 @@ impl Tx<'_> {
                 by: users.join(", "),
             });
         }
+
         self.touched.insert(Key::Profile(scope.clone(), id.clone()));
         self.state.profiles.remove(&key);
         self.audit_change("delete-profile", format_args!("{scope}/{id}"));
@@ -84,7 +92,7 @@ impl Tx<'_> {
 
     /// Whether the provider uses exactly this profile. A profile in use cannot be deleted, so a provider never
     /// falls back to an older one.
-    fn uses(&self, provider: &Provider, scope: &Scope, id: &ProfileId) -> bool {
+    fn uses_profile(&self, provider: &Provider, scope: &Scope, id: &ProfileId) -> bool {
         provider.kind.as_str() == id.as_str()
             && self
                 .state

@@ -1,4 +1,7 @@
-//! Providers and their static credentials.
+//! Applies the commands that create, update and delete providers, and that set their static values.
+//!
+//! Each credential appears in a sandbox as one or more environment variables. Several checks here make sure that no two
+//! credentials of a provider or of a sandbox use the same variable.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,7 +27,7 @@ impl Tx<'_> {
         self.create_provider_as("create-provider", command)
     }
 
-    /// `audited` is the name of the command in the audit trail.
+    /// Creates a provider with its static values and refreshes. `audited` is the name of the command in the audit trail.
     pub(super) fn create_provider_as(
         &mut self,
         audited: &str,
@@ -39,6 +42,7 @@ impl Tx<'_> {
             ref credentials,
             ref refreshes,
         } = *command;
+
         if self.state.provider_named(workspace, name).is_some()
             || self.state.providers.contains_key(&id)
         {
@@ -46,6 +50,7 @@ impl Tx<'_> {
         }
         check_count("config entries", config.len(), limit::CONFIG)?;
         check_count("credentials", credentials.len(), limit::CREDENTIALS)?;
+
         let provider = Provider {
             id,
             workspace: workspace.clone(),
@@ -61,7 +66,8 @@ impl Tx<'_> {
             connection: None,
             set: String::new(),
         };
-        // A refresh may be refused: then nothing of the provider may stay.
+
+        // A refresh can only be checked against the stored provider. If one is refused, this copy rolls everything back.
         let before = (self.state.clone(), self.touched.clone());
         self.put_provider(provider.clone());
         for (key, value) in credentials {
@@ -70,6 +76,7 @@ impl Tx<'_> {
             self.put_credential(credential);
         }
         self.audit_change(audited, format_args!("{workspace}/{name}"));
+
         for (key, refresh) in refreshes {
             let credential = CredentialId {
                 provider: id,
@@ -87,12 +94,15 @@ impl Tx<'_> {
                 return Err(refusal);
             }
         }
+
+        // Each refresh has incremented the version, but a new provider starts at 1.
         let mut provider = self.provider(id)?;
         provider.version = 1;
         self.put_provider(provider);
         Ok(Done::Version(1))
     }
 
+    /// Sets or deletes config entries and static values, and changes the expiry of static values.
     pub(super) fn update_provider(&mut self, command: &UpdateProvider) -> Outcome {
         let UpdateProvider {
             id,
@@ -103,6 +113,7 @@ impl Tx<'_> {
         } = *command;
         let mut provider = self.provider(id)?;
         check_version(Kind::Provider, provider.version, expected_version)?;
+
         for (key, value) in config {
             match value {
                 Some(value) => provider.config.insert(key.clone(), value.clone()),
@@ -152,6 +163,8 @@ impl Tx<'_> {
                 }
             }
         }
+
+        // A new expiry applies to the value that this command sets, or else to the stored one.
         for (key, end) in expires_at {
             let credential_id = CredentialId {
                 provider: id,
@@ -169,11 +182,13 @@ impl Tx<'_> {
             }
             put.push(credential);
         }
+
+        // The variables of the resulting credentials must be unique.
         let replaced = put.iter().map(|c| &c.id.key);
         let replaced: BTreeSet<_> = replaced.chain(credentials.keys()).collect();
         let stays = self.state.credentials_of(&provider).map(Arc::as_ref);
         let stays = stays.filter(|c| !replaced.contains(&c.id.key));
-        let names = names_once(stays.chain(&put))?;
+        let names = unique_variables(stays.chain(&put))?;
         if let Some((key, credential)) = credentials.keys().find_map(|k| {
             let given = names.get(k).filter(|giver| *giver != k)?;
             Some((k.clone(), given.clone()))
@@ -182,12 +197,14 @@ impl Tx<'_> {
         }
         check_count("credentials", names.len(), limit::CREDENTIALS)?;
 
+        // Older log entries still contain the secrets that are replaced or deleted here.
         let replaces = put
             .iter()
             .any(|new| self.state.credentials.contains_key(&new.id));
         if replaces || !remove.is_empty() {
             self.require_log_purge();
         }
+
         for mut credential in put {
             credential.touched = self.stamp.position;
             self.record_push(&mut credential);
@@ -196,6 +213,7 @@ impl Tx<'_> {
         for credential_id in remove {
             self.remove_credential(&credential_id);
         }
+
         provider.version += 1;
         provider.touched = self.stamp.position;
         let version = provider.version;
@@ -207,11 +225,13 @@ impl Tx<'_> {
         Ok(Done::Version(version))
     }
 
+    /// Deletes a provider or a connector with its credentials, unless something still uses it.
     pub(super) fn delete_provider(&mut self, command: &DeleteProvider) -> Outcome {
         let id = command.id;
         let Ok(provider) = self.provider(id) else {
             return changed(false);
         };
+
         let sandboxes = self
             .state
             .sandboxes
@@ -234,6 +254,7 @@ impl Tx<'_> {
         let connections = connection.map(|_| "the connections of its users".to_owned());
         let users = sandboxes.chain(routes).chain(clients).chain(connections);
         let users: Vec<String> = users.collect();
+
         let (kind, audited) = match provider.record_kind() {
             ProviderKind::Connector(_) => (Kind::Connector, "delete-connector"),
             ProviderKind::Plain | ProviderKind::Connection(_) => {
@@ -246,6 +267,7 @@ impl Tx<'_> {
                 by: users.join(", "),
             });
         }
+
         self.require_log_purge();
         for key in &provider.credentials {
             self.remove_credential(&CredentialId {
@@ -253,6 +275,7 @@ impl Tx<'_> {
                 key: key.clone(),
             });
         }
+
         self.touched.insert(Key::Provider(id));
         self.state
             .provider_names
@@ -265,7 +288,7 @@ impl Tx<'_> {
         changed(true)
     }
 
-    /// A credential without value and refresh.
+    /// Returns a new credential of `provider` that has neither a value nor a refresh.
     pub(super) fn blank_credential(&self, provider: &Provider, key: &CredentialKey) -> Credential {
         let id = CredentialId {
             provider: provider.id,
@@ -301,17 +324,20 @@ impl Tx<'_> {
         credential
     }
 
-    /// Updates status and due time after a value was pushed.
+    /// After an external program has pushed a value, marks the refresh as fresh and schedules when the next value is expected.
+    /// Does nothing for a credential without a refresh.
     fn record_push(&self, credential: &mut Credential) {
         let at = self.stamp.at;
         let (Some(refresh), Some(value)) = (&mut credential.refresh, &credential.value) else {
             return;
         };
+
         let left = value.expires_at.map_or(0, |end| millis(end.since(at)));
         let generation = credential.generation;
         let after = refresh::due_after_ms(&refresh.config, &credential.id, generation, left);
         refresh.due_at = at + Duration::from_millis(after);
         refresh.due_reason = Reason::Due;
+
         refresh.last_mint_at = Some(value.issued_at);
         refresh.health = Health {
             verdict: Verdict::Fresh,
@@ -348,6 +374,7 @@ impl Tx<'_> {
             let name = attachment.variable(key);
             let siblings = self.state.names_of(provider).filter(|other| *other != key);
             let mut siblings = siblings.map(|other| attachment.variable(other));
+
             if siblings.any(|other| other == name) {
                 return Err(Refusal::KeyCollision {
                     key: name,
@@ -360,7 +387,8 @@ impl Tx<'_> {
     }
 }
 
-/// Whether a refresh manages the credential, so that it cannot be set (`sets`) or deleted directly.
+/// Whether a refresh manages the credential, so that it cannot be set (`sets`) or deleted directly. A refresh whose values
+/// are pushed from outside allows setting them.
 fn is_managed(credential: &Credential, sets: bool) -> bool {
     let mut refreshes = credential.refresh.iter();
     refreshes.any(|r| !(sets && r.config.strategy.is_pushed()))
@@ -370,7 +398,7 @@ fn is_managed(credential: &Credential, sets: bool) -> bool {
 ///
 /// # Errors
 /// [`Refusal::OutputOf`] if two credentials have the same variable.
-pub(super) fn names_once<'a>(
+pub(super) fn unique_variables<'a>(
     credentials: impl Iterator<Item = &'a Credential>,
 ) -> Result<BTreeMap<CredentialKey, CredentialKey>, Refusal> {
     let mut names = BTreeMap::new();

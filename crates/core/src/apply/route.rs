@@ -1,4 +1,5 @@
-//! Inference routes.
+//! Applies the commands that set and delete inference routes. A route names the provider and the model to which a
+//! sandbox's agent sends requests for `inference.local`.
 
 use std::sync::Arc;
 
@@ -21,6 +22,7 @@ impl Tx<'_> {
             return Err(Refusal::NotFound(Kind::Credential));
         }
         check_count("bytes in the model", command.model.len(), limit::MODEL)?;
+
         let key = (workspace.clone(), name.clone());
         let version = self.state.routes.get(&key).map_or(1, |r| r.version + 1);
         let route = Route {
@@ -41,6 +43,7 @@ impl Tx<'_> {
                 .unwrap_or_default(),
             touched: self.stamp.position,
         };
+
         self.touched
             .insert(Key::Route(workspace.clone(), name.clone()));
         self.state.routes.insert(key, Arc::new(route));
@@ -54,8 +57,11 @@ impl Tx<'_> {
         if self.state.routes.remove(&key).is_none() {
             return changed(false);
         }
+
         self.touched
             .insert(Key::Route(workspace.clone(), name.clone()));
+
+        // A bundle's generation is the newest position among its inputs. The deleted route has none, so the workspace records it.
         self.touched.insert(Key::Workspace(workspace.clone()));
         let marks = WorkspaceMeta {
             route_deleted: self.stamp.position,

@@ -1,4 +1,5 @@
-//! Sandboxes and what is attached to them.
+//! Applies the commands for sandboxes: their creation, expiry and deletion, the providers that are attached to them, and the
+//! keys that sign their tokens.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,7 +21,7 @@ use crate::signing::{self, SIGNING_KEYS_MAX, SigningKey};
 use crate::time::UnixMs;
 use crate::version::Feature;
 
-/// Maximum number of sandboxes that one command ends, to limit its duration.
+/// Maximum number of expired sandboxes that one command deletes, to limit its duration.
 const EXPIRIES_MAX: usize = 128;
 
 impl Tx<'_> {
@@ -40,6 +41,7 @@ impl Tx<'_> {
         {
             return Err(Refusal::AlreadyExists(Kind::Sandbox));
         }
+
         let mut sandbox = Sandbox {
             id,
             workspace: workspace.clone(),
@@ -65,12 +67,14 @@ impl Tx<'_> {
             touched: self.stamp.position,
             set: String::new(),
         };
+
         for provider in &command.providers {
             self.check_attach(&sandbox, *provider, &Attachment::default())?;
             if !sandbox.providers.contains(provider) {
                 sandbox.providers.push(*provider);
             }
         }
+
         self.audit_change("create-sandbox", format_args!("{workspace}/{name}"));
         self.put_sandbox(sandbox);
         Ok(Done::Version(1))
@@ -80,19 +84,22 @@ impl Tx<'_> {
         changed(self.end_sandbox(command.id, "delete-sandbox"))
     }
 
+    /// Deletes the sandboxes whose lifetime is certainly over, which excludes time that only a jump of the clock claims.
     pub(super) fn expire_sandboxes(&mut self) -> Outcome {
         let expired = self.state.sandboxes.values().filter(|sandbox| {
             let deletable_from = self.state.deletable_from(sandbox);
             deletable_from.is_some_and(|from| from <= self.stamp.at)
         });
         let expired: Vec<_> = expired.map(|s| s.id).take(EXPIRIES_MAX).collect();
+
         for id in &expired {
             self.end_sandbox(*id, "expire-sandbox");
         }
         changed(!expired.is_empty())
     }
 
-    /// Removes a sandbox with its derived credentials. Returns whether it existed.
+    /// Removes a sandbox and releases its derived credentials. `command` is the name for the audit trail. Returns whether the
+    /// sandbox existed.
     fn end_sandbox(&mut self, id: SandboxId, command: &str) -> bool {
         let Some(sandbox) = self.state.sandboxes.remove(&id) else {
             return false;
@@ -101,6 +108,7 @@ impl Tx<'_> {
         let (workspace, name) = (sandbox.workspace.clone(), sandbox.name.clone());
         self.audit_change(command, format_args!("{workspace}/{name}"));
         self.state.sandbox_names.remove(&(workspace, name));
+
         for (provider, attachment) in &sandbox.attachments {
             self.release_attachment(*provider, attachment, sandbox.token_epoch);
         }
@@ -111,9 +119,12 @@ impl Tx<'_> {
     pub(super) fn revoke_sandbox_tokens(&mut self, command: &RevokeSandboxTokens) -> Outcome {
         let mut sandbox = self.sandbox(command.id)?;
         sandbox.token_epoch += 1;
+
+        // Identity tokens come from another issuer and carry no epoch, so they are revoked by their date of issue.
         if sandbox.identity.is_some() && self.state.has(Feature::IdentityGuards) {
             sandbox.revoked_at = Some(self.date());
         }
+
         self.audit_change(
             "revoke-sandbox-tokens",
             format_args!("{}/{}", sandbox.workspace, sandbox.name),
@@ -122,7 +133,8 @@ impl Tx<'_> {
         Ok(Done::Ok)
     }
 
-    /// Keeps replaced keys as long as their tokens can be valid; with `revoke`, removes them at once.
+    /// Adds the key that signs sandbox tokens from now on. Older keys stay while their tokens can be valid, unless the command
+    /// revokes them.
     pub(super) fn add_signing_key(&mut self, command: &AddSigningKey) -> Outcome {
         let AddSigningKey { id, revoke, .. } = *command;
         let newest = signing::newest(self.state).map(|key| key.id);
@@ -132,6 +144,7 @@ impl Tx<'_> {
         if newest != command.replaces || self.state.signing_keys.contains_key(&id) {
             return Err(Refusal::SigningKeyReplaced);
         }
+
         let now = self.stamp.at;
         let (kept, old): (Vec<_>, Vec<_>) = self
             .state
@@ -143,14 +156,18 @@ impl Tx<'_> {
             })
             .partition(|key| key.is_valid(now) && !revoke);
         check_count("signing keys", kept.len() + 1, SIGNING_KEYS_MAX)?;
+
         for key in old {
             self.state.signing_keys.remove(&key.id);
             self.touched.insert(Key::SigningKey(key.id));
             self.require_log_purge();
         }
+
+        // The secrets of sandboxes depend on this salt, so a new one revokes them too. `apply` has no randomness of its own.
         if revoke && self.state.has(Feature::SharedAgents) {
             self.state.meta.secret_salt.0 = sha256(&command.private.ciphertext);
         }
+
         let new = SigningKey {
             id,
             public: command.public.clone(),
@@ -163,6 +180,7 @@ impl Tx<'_> {
             self.touched.insert(Key::SigningKey(key.id));
             self.state.signing_keys.insert(key.id, Arc::new(key));
         }
+
         match revoke {
             true => self.audit_change("add-signing-key", format_args!("{id}, older ones revoked")),
             false => self.audit_change("add-signing-key", id),
@@ -176,6 +194,7 @@ impl Tx<'_> {
         let name = format!("{}/{}", sandbox.workspace, sandbox.name);
         let is_shared = renewal::record(&mut sandbox.renewals, &command.renewal);
         self.put_sandbox(sandbox);
+
         self.audit_routine_change("renew-sandbox-token", &name);
         if is_shared {
             self.audit_change("two-holders-of-a-sandbox-token", &name);
@@ -191,34 +210,42 @@ impl Tx<'_> {
         if sandbox.providers.contains(&provider) {
             return changed(false);
         }
+
         sandbox.providers.push(provider);
         self.touch_sandbox(sandbox, "attach-provider", &attached);
         changed(true)
     }
 
+    /// Attaches a provider with a narrowing, rules or other variable names, or changes these for an attached provider.
     pub(super) fn set_attachment(&mut self, command: &SetAttachment) -> Outcome {
         let (provider, mut attachment) = (command.provider, command.attachment.clone());
         let mut sandbox = self.sandbox(command.sandbox)?;
         check_version(Kind::Sandbox, sandbox.version, command.expected_version)?;
         let attached = self.check_attach(&sandbox, provider, &attachment)?;
+
         if let Some(narrowed) = &mut attachment.narrowed {
             self.check_narrowed(provider, narrowed)?;
-            self.derive(provider, narrowed)?;
+            self.acquire_derived(provider, narrowed)?;
         }
+
         let former = sandbox.attachment(provider);
         if !sandbox.providers.contains(&provider) {
             sandbox.providers.push(provider);
         } else if former == attachment {
             return changed(false);
         }
+
         let name = match attachment.narrowed {
             Some(_) => "attach-narrowed-provider",
             None => "attach-provider",
         };
+
+        // The default attachment is not stored.
         sandbox.attachments.remove(&provider);
         if attachment != Attachment::default() {
             sandbox.attachments.insert(provider, attachment);
         }
+
         let token_epoch = sandbox.token_epoch;
         self.touch_sandbox(sandbox, name, &attached);
         self.release_attachment(provider, &former, token_epoch);
@@ -233,6 +260,7 @@ impl Tx<'_> {
         if !sandbox.providers.contains(&provider) {
             return changed(false);
         }
+
         sandbox.providers.retain(|p| *p != provider);
         let former = sandbox.attachments.remove(&provider).unwrap_or_default();
         let token_epoch = sandbox.token_epoch;
@@ -245,6 +273,7 @@ impl Tx<'_> {
         cloned(self.state.sandboxes.get(&id), Kind::Sandbox)
     }
 
+    /// Stores and audits a change of the sandbox's providers, which gives its bundle a new generation.
     fn touch_sandbox(&mut self, mut sandbox: Sandbox, command: &str, provider: &Provider) {
         sandbox.version += 1;
         sandbox.touched = self.stamp.position;
@@ -270,8 +299,10 @@ impl Tx<'_> {
             let rule = "only the sandbox of a user gets its tokens; create one with --user";
             return Err(connector::refusal(&provider, rule));
         }
+
         let others = sandbox.providers.iter().filter(|other| **other != id);
         check_count("attached providers", others.count() + 1, limit::ATTACHED)?;
+
         let mut names = BTreeSet::new();
         for name in self.state.names_of(&provider) {
             let key = attachment.variable(name);
@@ -284,7 +315,7 @@ impl Tx<'_> {
         Ok(provider)
     }
 
-    /// Checks that no provider of the sandbox except `provider` has a variable of this name there.
+    /// Checks that no provider of the sandbox other than `provider` sets the variable `name` in it.
     pub(super) fn check_name_is_free(
         &self,
         sandbox: &Sandbox,

@@ -1,4 +1,7 @@
-//! Webhooks, their events, and the schedule of deliveries.
+//! Applies the commands for [webhooks](crate::webhook), and stores their events.
+//!
+//! The command that changes a credential also stores the resulting events, so none is lost. The leader delivers them, and
+//! reports the results with [`SettleDeliveries`], which removes the delivered events and schedules retries.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +18,8 @@ use crate::record::Key;
 use crate::time::UnixMs;
 use crate::version::Feature;
 use crate::webhook::{
-    Deliveries, Event, EventType, GIVE_UP, WAITING_MAX, WEBHOOKS_MAX, Webhook, end_of,
+    Deliveries, EVENT_CLOCK_OFFSET, Event, EventType, GIVE_UP, WAITING_MAX, WEBHOOKS_MAX, Webhook,
+    fixed_expiry,
 };
 
 /// The longest wait of an event for its next attempt.
@@ -77,6 +81,8 @@ impl Tx<'_> {
             webhook.former_key = (command.grace_ms > 0).then_some((former, until));
             self.require_log_purge();
         }
+
+        // The change may have repaired the receiver, so all waiting events are retried immediately.
         let deliveries = &mut webhook.deliveries;
         (deliveries.is_gone, deliveries.paused_until) = (false, UnixMs(0));
         let waiting = self.state.webhooks.waiting(webhook.id);
@@ -85,6 +91,7 @@ impl Tx<'_> {
             event.due_at = self.stamp.at;
             self.put_event(webhook.id, number, event);
         }
+
         let (workspace, name) = (&webhook.workspace, &webhook.name);
         self.audit_change("update-webhook", format_args!("{workspace}/{name}"));
         self.put_webhook(webhook);
@@ -95,10 +102,12 @@ impl Tx<'_> {
         let Ok(mut webhook) = self.webhook(command.id) else {
             return changed(false);
         };
+
         while self.drop_oldest_event(&mut webhook) {}
         self.touched.insert(Key::Webhook(webhook.id));
         self.state.webhooks.all.remove(&webhook.id);
         self.require_log_purge();
+
         let (workspace, name) = (&webhook.workspace, &webhook.name);
         self.audit_change("delete-webhook", format_args!("{workspace}/{name}"));
         changed(true)
@@ -113,6 +122,7 @@ impl Tx<'_> {
                 deliveries.cause.clear();
             }
         }
+
         if let Some(failed) = &command.failed {
             self.fail_delivery(&mut webhook, failed);
         }
@@ -120,11 +130,13 @@ impl Tx<'_> {
         Ok(Done::Ok)
     }
 
+    /// Backs off the failed event and its webhook, and drops the events that are too old. Ignores a repeated report.
     fn fail_delivery(&mut self, webhook: &mut Webhook, failed: &FailedDelivery) {
         let event = self.state.webhooks.events.get(&(webhook.id, failed.event));
         let Some(event) = event.filter(|event| event.failures == failed.failures) else {
             return;
         };
+
         let (mut event, now, seed) = (Event::clone(event), self.stamp.at, self.stamp.position.0);
         event.failures += 1;
         event.due_at = now + backoff(Duration::from_secs(5), BACKOFF_MAX, event.failures, seed);
@@ -141,11 +153,14 @@ impl Tx<'_> {
             } else {
                 pause.max(asked)
             };
+
         deliveries.is_gone = failed.is_gone;
         let name = format!("{}/{}", webhook.workspace, webhook.name);
         if failed.is_gone {
             self.audit_change("disable-webhook", &name);
         }
+
+        // Time from a jump of the clock does not count, because a dropped event cannot be restored.
         let waiting = self.state.webhooks.waiting(webhook.id);
         let changes = &self.state.meta.clock_changes;
         let too_old = waiting
@@ -159,6 +174,7 @@ impl Tx<'_> {
         }
     }
 
+    /// Stores an event for each credential whose expiry has come near since the webhook's last announcement.
     pub(super) fn announce_ends(&mut self, command: &AnnounceEnds) -> Outcome {
         let (mut webhook, now) = (self.webhook(command.id)?, self.stamp.at);
         if webhook.wants(EventType::EndsSoon) {
@@ -174,10 +190,15 @@ impl Tx<'_> {
     }
 
     /// Stores the events of a change of a credential. Its provider has to be in the state.
-    pub(super) fn tell_webhooks(&mut self, was: Option<&Credential>, is: Option<&Credential>) {
+    pub(super) fn store_webhook_events(
+        &mut self,
+        was: Option<&Credential>,
+        is: Option<&Credential>,
+    ) {
         let Some(credential) = is.or(was).filter(|c| !c.is_derived()) else {
             return;
         };
+
         let webhooks = self
             .state
             .webhooks
@@ -216,10 +237,11 @@ impl Tx<'_> {
             user: provider.user().cloned(),
             credential: credential.id.key.clone(),
             cause: refresh.map(|r| r.health.cause.clone()).unwrap_or_default(),
-            ends_at: end_of(credential),
+            ends_at: fixed_expiry(credential, EVENT_CLOCK_OFFSET),
             failures: 0,
             due_at: self.stamp.at,
         };
+
         if webhook.deliveries.waiting >= WAITING_MAX {
             self.drop_oldest_event(webhook);
         }
@@ -228,7 +250,7 @@ impl Tx<'_> {
         webhook.deliveries.waiting += 1;
     }
 
-    /// Returns whether an event was waiting.
+    /// Gives up the oldest waiting event. Returns whether there was one.
     fn drop_oldest_event(&mut self, webhook: &mut Webhook) -> bool {
         let oldest = self.state.webhooks.waiting(webhook.id).next();
         let oldest = oldest.map(|(number, _)| number);

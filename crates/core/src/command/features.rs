@@ -1,4 +1,4 @@
-//! The feature level that each command needs.
+//! The [feature level](crate::version) that each command needs. A command can need a higher level if it sets a newer field.
 
 use super::{Access, Command};
 use crate::access::AccessLevel;
@@ -107,8 +107,8 @@ impl Command {
                     !crate::encoding::is_default(&c.upstream),
                 ),
             ]),
-            Self::ImportProfiles(c) => c.profiles.iter().map(of_profile).fold(FIRST, u32::max),
-            Self::UpdateProfile(c) => of_profile(&c.profile),
+            Self::ImportProfiles(c) => c.profiles.iter().map(profile_level).fold(FIRST, u32::max),
+            Self::UpdateProfile(c) => profile_level(&c.profile),
             #[cfg(feature = "next-version")]
             Self::SetNext(_) => crate::version::FEATURE_LEVEL,
             Self::Bootstrap(_)
@@ -167,11 +167,12 @@ fn highest(features: &[(Feature, bool)]) -> u32 {
         .fold(FIRST, u32::max)
 }
 
+/// The level of `feature`, or of [`Feature::ConnectionDetails`] if the command has such details and that level is higher.
 fn with_details(feature: Feature, has_details: bool) -> u32 {
     highest(&[(feature, true), (Feature::ConnectionDetails, has_details)])
 }
 
-fn of_profile(profile: &Profile) -> u32 {
+fn profile_level(profile: &Profile) -> u32 {
     let has_rules = profile.can_narrow()
         || profile.has_issuer_behavior()
         || profile.has_api_rules()

@@ -29,7 +29,7 @@ use crate::revocation::RevocationId;
 use crate::secret::{DataKeyId, Sealed, WrappedKey};
 use crate::settings::Settings;
 use crate::spent::Fingerprint;
-use crate::time::UnixMs;
+use crate::time::{CalendarMs, UnixMs};
 use crate::upstream::RouteUpstream;
 
 /// The first command of a cluster.
@@ -114,7 +114,7 @@ pub struct Connect {
     /// Whether the user had no connection when the command was made. It is refused if that has changed.
     pub is_new: bool,
     pub refresh: NewRefresh,
-    pub login_ends_at: Option<UnixMs>,
+    pub login_ends_at: Option<CalendarMs>,
     /// What the login has asked for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub granted: Option<Box<Granted>>,
@@ -128,7 +128,7 @@ pub struct UpdateProvider {
     pub config: BTreeMap<String, Option<String>>,
     pub credentials: BTreeMap<CredentialKey, Option<StaticValue>>,
     /// Expiry of static values; `None` means no expiry.
-    pub expires_at: BTreeMap<CredentialKey, Option<UnixMs>>,
+    pub expires_at: BTreeMap<CredentialKey, Option<CalendarMs>>,
 }
 
 /// Refused while a sandbox, route or client uses the provider.
@@ -176,7 +176,7 @@ pub struct ReplaceMaterial {
     pub credential: CredentialId,
     pub material: BTreeMap<String, Sealed>,
     /// The expiries of all material.
-    pub material_ends: BTreeMap<String, UnixMs>,
+    pub material_ends: BTreeMap<String, CalendarMs>,
 }
 
 /// Configures a refresh. If the credential has a working grant, the new refresh is a [trial](crate::change::Trial).
@@ -492,7 +492,7 @@ pub struct Reseal {
 /// Records groups of denied calls.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordDeniedCalls {
-    pub calls: Vec<(Origin, RefusedCalls)>,
+    pub calls: Vec<(Origin, RefusedCalls<UnixMs>)>,
 }
 
 /// An operator received a secret.
@@ -634,7 +634,7 @@ pub struct StaticValue {
     /// The value.
     pub sealed: Sealed,
     /// The expiry, if there is one.
-    pub expires_at: Option<UnixMs>,
+    pub expires_at: Option<CalendarMs>,
 }
 
 /// The refresh of a credential of a new provider.
@@ -650,12 +650,12 @@ pub struct NewRefresh {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ValueEnd {
     Never,
-    At(UnixMs),
+    At(CalendarMs),
 }
 
 impl ValueEnd {
     /// `None` for a value that does not expire.
-    pub fn time(self) -> Option<UnixMs> {
+    pub fn time(self) -> Option<CalendarMs> {
         match self {
             Self::Never => None,
             Self::At(end) => Some(end),
@@ -663,8 +663,8 @@ impl ValueEnd {
     }
 }
 
-impl From<Option<UnixMs>> for ValueEnd {
-    fn from(end: Option<UnixMs>) -> Self {
+impl From<Option<CalendarMs>> for ValueEnd {
+    fn from(end: Option<CalendarMs>) -> Self {
         end.map_or(Self::Never, Self::At)
     }
 }

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use crate::id::ProviderId;
 use crate::merge::{merge_list, merge_value};
 use crate::small_map::SmallMap;
-use crate::time::UnixMs;
+use crate::time::CalendarMs;
 
 /// Maximum number of return addresses of a connector.
 pub const RETURN_TO_MAX: usize = 32;
@@ -113,7 +113,7 @@ pub struct Connection {
     /// Unique within the connector.
     pub user: UserId,
     /// The date of the newest login or import.
-    pub connected_at: UnixMs,
+    pub connected_at: CalendarMs,
     /// The user's settings from feature level 4 on. In the provider's `config`, the first one would take 550 bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) settings: Option<SmallMap<String, String>>,
@@ -130,7 +130,7 @@ pub enum Usage {
         connector: ProviderId,
         /// The date at which the login ends, if the profile knows it. It is not part of the configuration, which all
         /// connections share in memory.
-        login_ends_at: Option<UnixMs>,
+        login_ends_at: Option<CalendarMs>,
     },
 }
 

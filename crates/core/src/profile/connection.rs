@@ -1,4 +1,7 @@
-//! The values of a login that belong to the connection, and their bounds.
+//! Settings that a login discovers, such as the id of a user's tenant or the URL of their instance.
+//!
+//! The issuer sends these values, and they can end up in URLs that receive tokens. So each one is checked against the format
+//! and the hosts that the profile allows.
 
 use std::collections::BTreeMap;
 
@@ -46,7 +49,7 @@ impl Profile {
         wanted: &ConnectionValue,
         found: &[String],
         settings: &BTreeMap<String, String>,
-    ) -> Result<Option<String>, String> {
+    ) -> Result<Option<String>, RefusedValue> {
         let wanted = self.wanted_value(wanted, settings);
         wanted.map_or(Ok(None), |wanted| wanted.setting(found))
     }
@@ -68,6 +71,24 @@ impl Profile {
     }
 }
 
+/// The issuer sent a value that is outside the profile's bounds. The text does not contain the value.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the issuer's {field} {problem}")]
+pub struct RefusedValue {
+    field: String,
+    problem: ValueProblem,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+enum ValueProblem {
+    #[error("is not a short line of text")]
+    NotOneLine,
+    #[error("is not at {}", .0.join(" or "))]
+    OtherHost(Vec<String>),
+    #[error(transparent)]
+    Format(#[from] template::FormatError),
+}
+
 /// A value that a login looks for, with all that is needed to check it without the profile.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WantedValue {
@@ -84,7 +105,7 @@ impl WantedValue {
     ///
     /// # Errors
     /// If the value is outside the profile's bounds. The text does not contain the value.
-    pub fn setting(&self, found: &[String]) -> Result<Option<String>, String> {
+    pub fn setting(&self, found: &[String]) -> Result<Option<String>, RefusedValue> {
         let Some(first) = found.first() else {
             return Ok(None);
         };
@@ -95,26 +116,30 @@ impl WantedValue {
             return Ok(None);
         }
         let accepted = self.value.accept(first, &self.format).map(Some);
-        accepted.map_err(|problem| format!("the issuer's {} {problem}", self.value.field))
+        accepted.map_err(|problem| RefusedValue {
+            field: self.value.field.clone(),
+            problem,
+        })
     }
 }
 
 impl ConnectionValue {
     /// The value for a setting of this format.
-    fn accept(&self, value: &str, format: &Format) -> Result<String, String> {
+    fn accept(&self, value: &str, format: &Format) -> Result<String, ValueProblem> {
         if value.len() > limit::TEXT || value.contains(char::is_control) {
-            return Err("is not a short line of text".to_owned());
+            return Err(ValueProblem::NotOneLine);
         }
         let mut value = value.to_owned();
         if !self.hosts.is_empty() {
             let is_allowed = |host: &String| self.hosts.iter().any(|p| is_within(p, host));
             let host = host_of(&value).filter(is_allowed);
-            let host = host.ok_or_else(|| format!("is not at {}", self.hosts.join(" or ")))?;
+            let host = host.ok_or_else(|| ValueProblem::OtherHost(self.hosts.clone()))?;
             if matches!(format, Format::Host | Format::OneOf(_)) {
                 value = host;
             }
         }
-        format.check(&value).map(|()| value)
+        format.check(&value)?;
+        Ok(value)
     }
 }
 

@@ -30,7 +30,7 @@ use serde::{Deserialize, Serialize};
 use crate::attachment::NarrowSpec;
 use crate::id::{CredentialKey, Position, ProfileId, Workspace};
 use crate::strategy::{ReplayPolicy, Strategy};
-use crate::time::UnixMs;
+use crate::time::CalendarMs;
 
 /// Limits of profiles in entries and bytes.
 pub mod limit {
@@ -448,7 +448,7 @@ pub struct CustomProfile {
     /// Starts at 1 and increases with every change.
     pub version: u64,
     /// When it was imported.
-    pub created_at: UnixMs,
+    pub created_at: CalendarMs,
     /// The log position of the newest change.
     pub touched: Position,
     /// The set of files for which `evermint apply` created it; empty if it did not.

@@ -1,4 +1,4 @@
-//! Completes the configuration of a refresh with the defaults and endpoints of a profile.
+//! Turns the [`RefreshRequest`] of an operator into a complete [`Plan`], with the defaults and endpoints of a profile.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +10,7 @@ use crate::id::CredentialKey;
 use crate::identity::{self, Identity};
 use crate::secret::Secret;
 use crate::strategy::{ReplayPolicy, Strategy};
-use crate::time::UnixMs;
+use crate::time::CalendarMs;
 use crate::timing::RefreshTiming;
 use crate::upstream::UpstreamUrl;
 
@@ -21,8 +21,8 @@ pub struct RefreshRequest {
     pub key: Option<CredentialKey>,
     /// `None` selects the first strategy of the profile.
     pub strategy: Option<Strategy>,
-    /// The expiry of the value that is served now, if the caller gives one.
-    pub expires_at: Option<Option<UnixMs>>,
+    /// The expiry of the value that is served now. `None` leaves it unchanged, and `Some(None)` means that it never expires.
+    pub expires_at: Option<Option<CalendarMs>>,
     /// The issuer's token endpoint.
     pub token_url: String,
     /// The issuer's revocation endpoint.
@@ -38,7 +38,7 @@ pub struct RefreshRequest {
     /// The environment variables for additional outputs, by output.
     pub outputs: BTreeMap<String, CredentialKey>,
     /// The expiry of material, if known.
-    pub material_ends: BTreeMap<String, UnixMs>,
+    pub material_ends: BTreeMap<String, CalendarMs>,
     /// Whether the issuer accepts a refresh token that was already used.
     pub replay: Option<ReplayPolicy>,
     /// When tokens are replaced.
@@ -55,8 +55,8 @@ pub struct Plan {
     pub config: RefreshConfig,
     /// Secret material by name, which is sealed for the log.
     pub secrets: BTreeMap<String, Secret>,
-    /// As in the request.
-    pub expires_at: Option<Option<UnixMs>>,
+    /// See [`RefreshRequest::expires_at`].
+    pub expires_at: Option<Option<CalendarMs>>,
     /// Public material that is used in a template. The strategy may not need it.
     pub placed: BTreeSet<String>,
     /// The endpoints and scopes with which a user logs in.
@@ -155,7 +155,7 @@ impl RefreshSpec {
 }
 
 /// Fills the placeholders of `rules`: `url` fills a template, and `value` is that of a name.
-fn filled(
+fn fill_login_rules(
     rules: &LoginRules,
     url: impl Fn(&str) -> String,
     value: impl Fn(&str) -> Option<String>,
@@ -212,6 +212,7 @@ impl Profile {
         all
     }
 
+    /// The profile's credential with this key, or all of its credentials if it has no such key.
     pub(super) fn candidates(&self, key: Option<&CredentialKey>) -> &[ProfileCredential] {
         match key.and_then(|key| self.credential_for(key)) {
             Some(credential) => std::slice::from_ref(credential),
@@ -229,6 +230,8 @@ impl Profile {
         let selected = spec.selected(self, settings, &request.material);
         let spec = selected.as_ref();
         let mut errors = Vec::new();
+
+        // Fill in the defaults of the material, and report what is missing or malformed.
         let mut material = request.material;
         let identity = Identity::from_material(&material);
         let is_waived = |name: &str| identity.is_some_and(|identity| identity.waives(name));
@@ -236,13 +239,16 @@ impl Profile {
             m.name == "client_secret" && !m.required && !request.secrets.contains_key(&m.name)
         });
         for known in &spec.material {
-            let is_of_secret = known.name == "client_auth"
+            let sends_secret = known.name == "client_auth"
                 && known.default.as_deref() == Some("client_secret_basic");
-            if (is_public && is_of_secret)
+
+            // A public client has no secret to send, and an identity replaces some of the material.
+            if (is_public && sends_secret)
                 || (identity.is_some() && identity::REPLACED.contains(&known.name.as_str()))
             {
                 continue;
             }
+
             let is_given =
                 material.contains_key(&known.name) || request.secrets.contains_key(&known.name);
             let default = known.default.as_deref();
@@ -256,12 +262,15 @@ impl Profile {
                 };
                 errors.push(FieldError::new(&known.name, format!("is missing{about}")));
             }
+
             if let Some(value) = material.get(&known.name)
                 && let Err(problem) = known.format.check(value)
             {
-                errors.push(FieldError::new(&known.name, problem));
+                errors.push(FieldError::new(&known.name, problem.to_string()));
             }
         }
+
+        // Fill the templates of the endpoints from the public material, or else from the provider's settings.
         let value = |name: &str| -> Option<(&str, &Format)> {
             let known = spec.material.iter().find(|m| m.name == name && !m.secret);
             let given = known.and_then(|m| Some((material.get(name)?.as_str(), &m.format)));
@@ -292,6 +301,7 @@ impl Profile {
             errors.push(FieldError::new("token_url", problem));
             String::new()
         });
+
         let mut has_own_revocation = false;
         let revoke_url = match (spec.revoke_url.as_str(), request.revoke_url.as_str()) {
             ("", given) => given.to_owned(),
@@ -311,6 +321,7 @@ impl Profile {
                 }
             },
         };
+
         let page = |template: &str| template::fill(template, value).unwrap_or_default();
         let login = LoginSpec {
             authorization_endpoint: page(&spec.authorization_endpoint),
@@ -320,14 +331,17 @@ impl Profile {
                 ([], own) => own.clone(),
                 (given, _) => given.to_vec(),
             },
-            rules: filled(&spec.login, page, |name| Some(value(name)?.0.to_owned())),
+            rules: fill_login_rules(&spec.login, page, |name| Some(value(name)?.0.to_owned())),
         };
+
         // A refresh token has the scopes of its login, which checks them.
         let needs_scopes = spec.scopes_required && !spec.strategy.has_lasting_grant();
         if needs_scopes && request.scopes.is_empty() && spec.scopes.is_empty() {
             let problem = "are missing; this issuer requires at least one: add --scope SCOPE";
             errors.push(FieldError::new("scopes", problem));
         }
+
+        // An endpoint is fixed if the profile determines its host, whatever values the operator enters.
         let format = |name: &str| value(name).map(|(_, format)| format);
         let fixed = |template: &str, url: &str| {
             let is_fixed = !url.is_empty() && !template::can_select_host(template, format);
@@ -389,6 +403,7 @@ impl Profile {
                 let problem = format!("is the same as {}; give one of them", given[1]);
                 errors.push(FieldError::new(given[0], problem));
             }
+
             for name in &given {
                 let value = settings[*name].as_str();
                 let mut checked = key.format.check(value);
@@ -398,14 +413,15 @@ impl Profile {
                     checked = value
                         .parse::<UpstreamUrl>()
                         .map(drop)
-                        .map_err(str::to_owned);
+                        .map_err(template::FormatError::Syntax);
                 }
                 if let Err(problem) = checked
                     && !value.is_empty()
                 {
-                    errors.push(FieldError::new(*name, problem));
+                    errors.push(FieldError::new(*name, problem.to_string()));
                 }
             }
+
             if key.required && key.value(settings).is_none() {
                 errors.push(FieldError::new(&key.name, "is missing"));
             }
@@ -413,6 +429,7 @@ impl Profile {
         errors
     }
 
+    /// The names of the placeholders in the token and revocation endpoints.
     fn placeholders(&self, spec: &RefreshSpec) -> BTreeSet<String> {
         let token_url = match &spec.token_url {
             TokenUrl::Template(template) => template.as_str(),

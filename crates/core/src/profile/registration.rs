@@ -23,8 +23,8 @@ pub struct EnteredValues<'a> {
 }
 
 impl Profile {
-    /// The way to mint the credential `key` with an identity: the one that takes most of the `given` names, and among
-    /// equal ones a federation.
+    /// Chooses how to mint the credential `key` with an identity instead of a stored key. Prefers the specification that knows
+    /// most of the `given` names, and among equal ones a federation.
     pub fn minted_with(
         &self,
         identity: Identity,
@@ -71,25 +71,29 @@ impl Profile {
         best
     }
 
-    /// Rates a specification: the number of matching names, and whether all required material is there. 0 if it does not
-    /// match.
+    /// Rates how well the entered values fit a specification: the number of names that are its material, and whether all required
+    /// material is there. The number is 0 if nothing suggests that the operator wants this mint.
     fn score(&self, spec: &RefreshSpec, given: &EnteredValues<'_>) -> (usize, bool) {
         let is_material = |name: &&&str| spec.material.iter().any(|m| m.is_called(name));
         let is_served = |name: &str| {
             let mut keys = self.credentials.iter().flat_map(|c| &c.env_vars);
             keys.any(|key| key.as_str() == name)
         };
+
         let credentials: Vec<_> = given.credentials.iter().filter(is_material).collect();
         let settings: Vec<_> = given.settings.iter().filter(is_material).collect();
         let is_complete = spec.material.iter().filter(|m| m.required).all(|m| {
             let mut names = credentials.iter().chain(&settings);
             names.any(|name| m.is_called(name)) || self.has_default(m)
         });
+
+        // A mint is wanted if there is a secret that cannot be served as it is, or a setting that only a mint needs.
         let has_secret = credentials.iter().any(|name| !is_served(name));
         let has_hint = settings
             .iter()
             .any(|name| !self.config.iter().any(|key| key.is_called(name)));
         let takes_some = !credentials.is_empty() || given.credentials.is_empty();
+
         // No later command adds a secret to a federation, so missing material is an error now.
         let is_federation = spec.material.iter().all(|m| !m.secret);
         match has_secret || (has_hint && (is_complete || is_federation) && takes_some) {
@@ -121,6 +125,7 @@ impl Profile {
             .flat_map(|a| &a.base_url_from)
             .collect();
         let keys = self.config.iter().filter(|key| names.contains(&key.name));
+
         for key in keys.collect::<Vec<_>>() {
             let Some((name, url)) = settings.iter().find(|(name, _)| key.is_called(name)) else {
                 continue;
@@ -129,6 +134,8 @@ impl Profile {
             let (name, Some((found, is_whole))) = (name.clone(), self.read_base_url(url)) else {
                 continue;
             };
+
+            // The URL is kept only if the settings alone would not lead to it.
             match is_whole {
                 true => settings.remove(&name),
                 false => settings.insert(name, url.to_owned()),
@@ -161,6 +168,7 @@ impl Profile {
                 .iter()
                 .any(|name| api.when.contains_key(name))
         };
+
         let apis = self
             .inference
             .iter()
@@ -168,6 +176,7 @@ impl Profile {
         let read = apis.filter_map(|api| Some((api, template::read(&api.base_url, url)?)));
         let read: Vec<(&Api, TemplateMatch)> = read.collect();
         let (api, best) = read.iter().max_by_key(|(_, reading)| reading.agreed)?;
+
         let mut settings = best.values.clone();
         // Conditions that all matching APIs have in common, such as the region `global`.
         for (name, values) in &api.when {
@@ -178,10 +187,12 @@ impl Profile {
                 settings.insert(name.clone(), value.clone());
             }
         }
+
         let fits = |(name, value): (&String, &String)| {
             let mut keys = self.config.iter();
             keys.any(|key| key.name == *name && key.format.check(value).is_ok())
         };
+
         // Without the URL, calls would try an earlier API with the same conditions first.
         let is_like = |other: &&Api| {
             (&other.models, &other.when, &other.protocols)

@@ -30,6 +30,17 @@ pub enum TemplateError {
     },
 }
 
+/// A value does not have its [`Format`]. The text follows the name of the value, and does not contain the value.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum FormatError {
+    /// Describes the expected syntax.
+    #[error("{0}")]
+    Syntax(&'static str),
+    /// Lists the allowed values.
+    #[error("must be one of {}", .0.join(", "))]
+    NotOneOf(Vec<String>),
+}
+
 /// A part of a template.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Piece<'a> {
@@ -48,6 +59,7 @@ pub fn pieces(template: &str) -> Result<Vec<Piece<'_>>, TemplateError> {
     let host_ends = template[host_begins..]
         .find(['/', '?', '#'])
         .map_or(template.len(), |at| host_begins + at);
+
     let mut pieces = Vec::new();
     let mut at = 0;
     while let Some(open) = template[at..].find(['{', '}']).map(|i| at + i) {
@@ -59,12 +71,14 @@ pub fn pieces(template: &str) -> Result<Vec<Piece<'_>>, TemplateError> {
         if name.is_empty() || !rest[close..].starts_with('}') {
             return Err(TemplateError::Malformed);
         }
+
         if open > at {
             pieces.push(Piece::Text(&template[at..open]));
         }
         pieces.push(Piece::Placeholder(name, open < host_ends));
         at = open + close + 2;
     }
+
     if at < template.len() {
         pieces.push(Piece::Text(&template[at..]));
     }
@@ -86,9 +100,11 @@ pub fn fill<'a>(
             Piece::Placeholder(name, in_host) => {
                 let (value, format) =
                     value(name).ok_or_else(|| TemplateError::Missing(name.to_owned()))?;
-                fits(value, format, in_host).map_err(|problem| TemplateError::Unfit {
-                    name: name.to_owned(),
-                    problem,
+                check_placeholder_value(value, format, in_host).map_err(|problem| {
+                    TemplateError::Unfit {
+                        name: name.to_owned(),
+                        problem,
+                    }
                 })?;
                 text.push_str(value);
             }
@@ -117,11 +133,14 @@ pub fn read(template: &str, url: &str) -> Option<TemplateMatch> {
     let url = url.strip_prefix(scheme)?.strip_prefix("://")?;
     let wanted: Vec<&str> = template.trim_end_matches('/').split('/').collect();
     let given: Vec<&str> = url.trim_end_matches('/').split('/').collect();
+
     let mut reading = TemplateMatch::default();
     for (wanted, given) in wanted.iter().zip(&given) {
         let Some(value) = read_segment(wanted, given) else {
             break;
         };
+
+        // A placeholder that appears twice must have the same value in both places.
         if let Some((name, value)) = value {
             let known = reading.values.entry(name.to_owned());
             if known.or_insert_with(|| value.to_owned()) != value {
@@ -130,6 +149,7 @@ pub fn read(template: &str, url: &str) -> Option<TemplateMatch> {
         }
         reading.agreed += 1;
     }
+
     reading.left = given.len() - reading.agreed;
     reading.is_filled = reading.agreed == wanted.len();
     (reading.agreed > 0).then_some(reading)
@@ -178,7 +198,11 @@ pub fn can_select_host<'a>(template: &str, format: impl Fn(&str) -> Option<&'a F
 }
 
 /// Checks whether a value is allowed in a template.
-fn fits(value: &str, format: &Format, in_host: bool) -> Result<(), &'static str> {
+fn check_placeholder_value(
+    value: &str,
+    format: &Format,
+    in_host: bool,
+) -> Result<(), &'static str> {
     if value.is_empty() || value.len() > VALUE_MAX {
         return Err("it must have 1 to 253 bytes");
     }
@@ -219,8 +243,8 @@ impl Format {
     /// Checks the syntax of a value.
     ///
     /// # Errors
-    /// The expected syntax, as the end of a sentence that begins with the name of the value.
-    pub fn check(&self, value: &str) -> Result<(), String> {
+    /// If the value does not have this format.
+    pub fn check(&self, value: &str) -> Result<(), FormatError> {
         let (fits, problem) = match self {
             Self::Text => (true, ""),
             Self::Segment => (
@@ -243,10 +267,10 @@ impl Format {
                 if all.iter().any(|one| one == value) {
                     return Ok(());
                 }
-                return Err(format!("must be one of {}", all.join(", ")));
+                return Err(FormatError::NotOneOf(all.clone()));
             }
         };
-        fits.then_some(()).ok_or_else(|| problem.to_owned())
+        fits.then_some(()).ok_or(FormatError::Syntax(problem))
     }
 }
 

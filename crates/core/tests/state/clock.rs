@@ -11,7 +11,7 @@ use evermint_core::command::{
 use evermint_core::id::*;
 use evermint_core::state::State;
 use evermint_core::strategy::ReplayPolicy;
-use evermint_core::time::{UnixMs, millis};
+use evermint_core::time::{CalendarMs, UnixMs, millis};
 
 use crate::support::*;
 
@@ -29,7 +29,7 @@ fn expiry(state: &State, credential: &CredentialId) -> UnixMs {
     value.unwrap().expires_at.unwrap()
 }
 
-fn set_given(w: &mut World, date: UnixMs) {
+fn set_given(w: &mut World, date: CalendarMs) {
     w.done(Command::UpdateProvider(UpdateProvider {
         id: ProviderId(1),
         expected_version: None,
@@ -48,7 +48,7 @@ fn set_given(w: &mut World, date: UnixMs) {
 #[test]
 fn a_correction_moves_dates_of_operators_and_no_lifetimes() {
     let mut w = World::new(ReplayPolicy::Strict);
-    let date = w.now + HOUR * 10;
+    let date = w.date() + HOUR * 10;
     set_given(&mut w, date);
     w.done(w.claim(1));
     w.done(w.commit(1, "minted"));
@@ -59,16 +59,16 @@ fn a_correction_moves_dates_of_operators_and_no_lifetimes() {
     let ahead_ms = millis(HOUR * 2);
     let touched = w.state.credentials[&given()].touched;
     w.done(Command::CorrectClock(CorrectClock { ahead_ms }));
-    assert_eq!(expiry(&w.state, &given()), date + HOUR * 2);
+    assert_eq!(expiry(&w.state, &given()), date.to_cluster_time(HOUR * 2));
     assert!(w.state.credentials[&given()].touched > touched);
     assert_eq!(expiry(&w.state, &token()), minted);
-    assert_eq!(w.state.date(w.now), w.now.minus(HOUR * 2));
+    assert_eq!(w.date(), w.now.to_date(HOUR * 2));
     let last = w.state.audit.get_max().unwrap().1.clone();
-    assert_eq!(last.at, w.now.minus(HOUR * 2));
+    assert_eq!(last.at, w.date());
 
     // A date that is given now is meant in real time, too.
     set_given(&mut w, date);
-    assert_eq!(expiry(&w.state, &given()), date + HOUR * 2);
+    assert_eq!(expiry(&w.state, &given()), date.to_cluster_time(HOUR * 2));
 
     let again = w.propose(Command::CorrectClock(CorrectClock { ahead_ms }));
     assert_eq!(again, Ok(Done::Changed(false)));
@@ -77,6 +77,9 @@ fn a_correction_moves_dates_of_operators_and_no_lifetimes() {
         credential: token(),
     }));
     w.done(Command::CorrectClock(CorrectClock { ahead_ms: 0 }));
-    assert_eq!(expiry(&w.state, &given()), date);
+    assert_eq!(
+        expiry(&w.state, &given()),
+        date.to_cluster_time(Duration::ZERO)
+    );
     assert_eq!(expiry(&w.state, &token()), minted);
 }

@@ -12,7 +12,7 @@ use evermint_core::credential::Early;
 use evermint_core::id::{InstallationId, WebhookId};
 use evermint_core::mint::FailureClass::{self, GrantRefused, Transient};
 use evermint_core::strategy::ReplayPolicy;
-use evermint_core::time::UnixMs;
+use evermint_core::time::CalendarMs;
 use evermint_core::version::LEVEL_4;
 use evermint_core::webhook::EventType::{
     self, Connected, EndsSoon, Extended, Failing, NeedsReauthorization, Recovered,
@@ -116,7 +116,8 @@ fn a_restore_asks_no_user_to_log_in() {
         api_address: "http://127.0.0.1:8".to_owned(),
         survivor: None,
     };
-    let restarted = restart(&mut w.state, &how, w.now);
+    let date = w.date();
+    let restarted = restart(&mut w.state, &how, date);
     assign(&mut w, restarted.replica);
     w.done(Command::UpdateConnector(Box::new(UpdateConnector {
         resume: true,
@@ -133,7 +134,11 @@ fn an_end_that_has_moved_is_taken_back() {
         w.done(Command::ReplaceMaterial(ReplaceMaterial {
             credential: token(),
             material: [("client_secret".to_owned(), sealed("s"))].into(),
-            material_ends: [("client_secret".to_owned(), UnixMs(w.now.0 + days * DAY))].into(),
+            material_ends: [(
+                "client_secret".to_owned(),
+                CalendarMs(w.date().0 + days * DAY),
+            )]
+            .into(),
         }));
     }
     assert_eq!(events(&w), [EndsSoon, Extended]);

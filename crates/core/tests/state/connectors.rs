@@ -332,7 +332,8 @@ fn after_a_restore_no_link_works_and_one_command_resumes_all_connections() {
         api_address: "http://127.0.0.1:8".to_owned(),
         survivor: None,
     };
-    let restarted = restart(&mut w.state, &how, w.now);
+    let date = w.date();
+    let restarted = restart(&mut w.state, &how, date);
     assign(&mut w, restarted.replica);
     assert!(w.state.logins.is_empty());
     assert_eq!(restarted.stopped, [token()]);

@@ -123,7 +123,7 @@ fn catalog() -> Catalog {
     }])
 }
 
-fn of(w: &World, id: SandboxId) -> Environment {
+fn environment_of(w: &World, id: SandboxId) -> Environment {
     environment(&bundle::inputs(&w.state, id).unwrap(), &catalog())
 }
 
@@ -163,14 +163,14 @@ fn variables(environment: &Environment) -> Vec<(String, String, Option<String>, 
 }
 
 fn handle(w: &World) -> Option<String> {
-    let all = variables(&of(w, SANDBOX));
+    let all = variables(&environment_of(w, SANDBOX));
     all.into_iter().find(|v| v.0 == "TOKEN")?.2
 }
 
 #[test]
 fn an_environment_has_secret_and_plain_variables_with_their_places() {
     let w = world();
-    let found = of(&w, SANDBOX);
+    let found = environment_of(&w, SANDBOX);
     let shown = variables(&found);
     let keys: Vec<_> = shown.iter().map(|v| (v.0.as_str(), v.3)).collect();
     assert_eq!(keys, [("FIXED", 1), ("TOKEN", 1), ("KEY", 2)]);
@@ -224,12 +224,12 @@ fn a_handle_stays_while_values_are_minted_and_changes_with_everything_else() {
     w.done(set_config(1, "base_url", "https://api.crm.example/v3"));
     another("another endpoint", handle(&w));
     w.done(sandbox(SandboxId(2), &[1]));
-    let other = variables(&of(&w, SandboxId(2)));
+    let other = variables(&environment_of(&w, SandboxId(2)));
     another("another sandbox", other[1].2.clone());
     w.done(Command::DeleteRefresh(DeleteRefresh {
         credential: token(),
     }));
-    let shown = variables(&of(&w, SANDBOX));
+    let shown = variables(&environment_of(&w, SANDBOX));
     assert!(shown.iter().any(|v| v.0 == "TOKEN" && v.2.is_none()));
 }
 
@@ -275,11 +275,11 @@ fn a_broken_provider_is_a_problem_and_leaves_the_others_alone() {
         &[("base_url", "http://evil.example")],
         &["PLAINTEXT"],
     ));
-    let before = variables(&of(&w, SANDBOX));
+    let before = variables(&environment_of(&w, SANDBOX));
     for id in 3..=6 {
         w.done(attach(id));
     }
-    let found = of(&w, SANDBOX);
+    let found = environment_of(&w, SANDBOX);
     let shown = variables(&found);
     assert_eq!(shown[..3], before[..]);
     let rest: Vec<_> = shown[3..].iter().map(|v| (v.0.as_str(), v.3)).collect();
@@ -302,7 +302,7 @@ fn of_two_providers_that_give_one_variable_the_first_one_does() {
     let base = [("base_url", "https://c.example")];
     w.done(provider(3, "crm", &base, &["REGION", "OWN"]));
     w.done(attach(3));
-    let found = of(&w, SANDBOX);
+    let found = environment_of(&w, SANDBOX);
     let keys: Vec<_> = variables(&found).into_iter().map(|v| v.0).collect();
     assert_eq!(keys, ["FIXED", "TOKEN", "KEY", "OWN"]);
     assert_eq!(found.plain.len(), 1);
@@ -311,7 +311,7 @@ fn of_two_providers_that_give_one_variable_the_first_one_does() {
     // The first provider has priority, for secret and other variables.
     w.done(detach(2));
     w.done(attach(2));
-    let found = of(&w, SANDBOX);
+    let found = environment_of(&w, SANDBOX);
     let keys: Vec<_> = variables(&found).into_iter().map(|v| v.0).collect();
     assert_eq!(keys, ["FIXED", "TOKEN", "OWN", "REGION", "KEY"]);
     assert!(found.plain.is_empty());

@@ -5,10 +5,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use evermint_core::command::{Command, CommitMint, ConfigureRefresh};
+use evermint_core::command::{Command, CommitMint, ConfigureRefresh, CorrectClock};
 use evermint_core::material_expiry::{self, warning};
 use evermint_core::strategy::{ReplayPolicy, Strategy};
-use evermint_core::time::UnixMs;
+use evermint_core::time::CalendarMs;
+use evermint_core::webhook::{expires_soon, fixed_expiry};
 
 use crate::support::*;
 
@@ -30,7 +31,7 @@ fn mint(w: &mut World, ticket: u128, refresh_lifetime: Option<u64>, rotates: boo
     w.done(commit);
 }
 
-fn shown(w: &World) -> Option<UnixMs> {
+fn shown(w: &World) -> Option<CalendarMs> {
     let refresh = w.token().refresh.as_ref().unwrap();
     material_expiry::expiries(refresh)
         .get("refresh_token")
@@ -39,7 +40,7 @@ fn shown(w: &World) -> Option<UnixMs> {
 
 fn said(w: &World) -> Option<String> {
     let refresh = w.token().refresh.as_ref().unwrap();
-    warning(&material_expiry::deadlines(refresh), w.now).map(|(cause, _)| cause)
+    warning(&material_expiry::deadlines(refresh), w.date()).map(|(cause, _)| cause)
 }
 
 #[test]
@@ -47,7 +48,7 @@ fn an_end_that_each_mint_puts_off_is_shown_and_announces_nothing() {
     let mut w = World::new(ReplayPolicy::Safe);
     for ticket in 1..4 {
         mint(&mut w, ticket, Some(DAY), true);
-        assert_eq!(shown(&w), Some(w.now + Duration::from_millis(DAY)));
+        assert_eq!(shown(&w), Some(w.date() + Duration::from_millis(DAY)));
         assert_eq!(said(&w), None);
         w.wait(HOUR);
     }
@@ -72,6 +73,25 @@ fn an_end_that_stays_where_it_is_calls_a_person() {
 }
 
 #[test]
+fn material_expires_by_its_date_while_the_cluster_clock_is_ahead() {
+    let mut w = World::new(ReplayPolicy::Safe);
+    mint(&mut w, 1, Some(10 * DAY), true);
+    w.wait(DAY);
+    mint(&mut w, 2, Some(9 * DAY), true);
+
+    // Wrong wall clocks push the cluster clock ahead by a month, and are then corrected.
+    w.wait(30 * DAY);
+    w.done(Command::CorrectClock(CorrectClock { ahead_ms: 30 * DAY }));
+    let ahead = w.state.clock_ahead();
+
+    let in_nine_days = w.now + Duration::from_millis(9 * DAY);
+    assert_eq!(fixed_expiry(w.token(), ahead), Some(in_nine_days));
+    assert!(!expires_soon(w.token(), w.now, ahead));
+    w.wait(3 * DAY);
+    assert!(expires_soon(w.token(), w.now, ahead));
+}
+
+#[test]
 fn an_end_is_known_until_the_token_is_another_one() {
     let mut w = World::new(ReplayPolicy::Safe);
     mint(&mut w, 1, Some(DAY), true);
@@ -89,7 +109,7 @@ fn a_mint_is_due_before_the_refresh_token_ends() {
     let mut w = World::new(ReplayPolicy::Safe);
     mint(&mut w, 1, Some(HOUR / 6), true);
     let due = w.token().due().unwrap().0;
-    assert!(due < shown(&w).unwrap(), "{due:?}");
+    assert!(w.state.date(due) < shown(&w).unwrap(), "{due:?}");
     mint(&mut w, 2, Some(DAY), true);
     let due = w.token().due().unwrap().0.since(w.now);
     assert!(
@@ -100,7 +120,7 @@ fn a_mint_is_due_before_the_refresh_token_ends() {
 
 #[test]
 fn of_two_secrets_the_later_end_counts() {
-    let end = |days: u64| UnixMs(START.0 + days * DAY);
+    let end = |days: u64| CalendarMs(START.0 + days * DAY);
     for (ends, announced) in [
         (&[("client_secret", 3)][..], None),
         (&[("client_secret", 3), ("client_secret_next", 400)], None),
@@ -128,5 +148,5 @@ fn of_two_secrets_the_later_end_counts() {
         }));
         assert_eq!(said(&w).as_deref(), announced, "{ends:?}");
     }
-    assert_eq!(warning(&BTreeMap::new(), START), None);
+    assert_eq!(warning(&BTreeMap::new(), CalendarMs(START.0)), None);
 }

@@ -18,7 +18,7 @@ use evermint_core::renewal::Renewal;
 use evermint_core::settings::Settings;
 use evermint_core::state::State;
 use evermint_core::strategy::{ReplayPolicy, Strategy};
-use evermint_core::time::UnixMs;
+use evermint_core::time::CalendarMs;
 use evermint_core::{bundle, signing};
 
 use crate::support::*;
@@ -198,7 +198,7 @@ fn an_update_merges_and_never_touches_what_a_refresh_manages() {
 fn the_end_of_a_static_value_can_be_set_alone() {
     let mut w = world();
     w.done(update(1, &[("A", Some("a"))]));
-    let end = UnixMs(w.now.0 + 10);
+    let end = CalendarMs(w.date().0 + 10);
     w.done(Command::UpdateProvider(UpdateProvider {
         id: ProviderId(1),
         expected_version: None,
@@ -211,7 +211,7 @@ fn the_end_of_a_static_value_can_be_set_alone() {
         key: key("A"),
     };
     let value = w.state.credentials[&id].value.clone().unwrap();
-    assert!(!value.is_expired(w.now) && value.is_expired(end));
+    assert!(!value.is_expired(w.now) && value.is_expired(w.state.time_at(end)));
 }
 
 #[test]
@@ -452,7 +452,7 @@ fn renewals_of_a_sandbox_token_are_recorded_and_a_second_holder_once() {
         w.propose(Command::RecordRenewal(RecordRenewal {
             sandbox: SandboxId(1),
             renewal: Renewal {
-                issued: START,
+                issued: CalendarMs(START.0),
                 old: SandboxTokenId(old),
                 new: SandboxTokenId(new),
             },

@@ -10,7 +10,7 @@ use evermint_core::command::{
 use evermint_core::credential::Verdict;
 use evermint_core::id::*;
 use evermint_core::strategy::{ReplayPolicy, Strategy};
-use evermint_core::time::UnixMs;
+use evermint_core::time::{CalendarMs, UnixMs};
 
 use crate::support::*;
 
@@ -23,7 +23,7 @@ fn pushed() -> World {
     w
 }
 
-fn push(value: Option<&str>, expires_at: Option<UnixMs>) -> Command {
+fn push(value: Option<&str>, expires_at: Option<CalendarMs>) -> Command {
     let value = value.map(|value| StaticValue {
         sealed: sealed(value),
         expires_at,
@@ -43,7 +43,7 @@ fn a_value_is_pushed_and_the_next_one_is_due_before_its_end() {
     assert_eq!(w.token().push_due(), Some(w.now), "there is none yet");
     assert_eq!(w.token().verdict(w.now), Verdict::Pending);
     let end = UnixMs(w.now.0 + HOUR);
-    w.done(push(Some("v1"), Some(end)));
+    w.done(push(Some("v1"), Some(w.state.date(end))));
     assert_eq!(w.token().verdict(w.now), Verdict::Fresh);
     assert_eq!(w.token().generation, Generation(1));
     let due = w.token().push_due().unwrap();

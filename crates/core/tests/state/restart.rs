@@ -34,7 +34,8 @@ fn begin_again(w: &mut World, survivor: Option<ReplicaId>) -> Restarted {
         survivor,
     };
     let before = w.state.clone();
-    let restarted = restart(&mut w.state, &how, w.now);
+    let date = w.date();
+    let restarted = restart(&mut w.state, &how, date);
     invariant::check(&w.state).unwrap();
     assert!(w.state.meta.position > before.meta.position);
     assert!(w.state.replicas.keys().eq([&restarted.replica]));

@@ -132,7 +132,7 @@ fn each_change_in_the_life_of_a_grant_is_one_event_in_its_own_workspace() {
 fn an_end_is_announced_once_a_week_ahead_and_to_a_new_webhook() {
     let mut w = world();
     let ends_in = |w: &mut World, days: u64| {
-        let end = w.now + Duration::from_millis(days * DAY);
+        let end = w.date() + Duration::from_millis(days * DAY);
         w.done(Command::ConfigureRefresh(ConfigureRefresh {
             credential: token(),
             config: RefreshConfig {

@@ -183,7 +183,7 @@ fn line(
             .map(|account| account.name.to_string())
             .filter(|name| !name.is_empty()),
         config: connection.user_settings(),
-        ..Line::of_material(
+        ..Line::from_material(
             material
                 .expose_str()
                 .context("a token is not valid UTF-8")?,

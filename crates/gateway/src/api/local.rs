@@ -1,5 +1,6 @@
-//! The API for other parts of this process, without a network. Their calls have the authentication, the roles, the
-//! limits and the audit trail of all calls.
+//! The API for other parts of this process, such as the console, without a network in between.
+//!
+//! These calls pass the same middleware as all others, so authentication, roles, limits and the audit trail apply.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -69,6 +70,7 @@ impl Interceptor for LocalClient {
             }
             None => {}
         }
+
         request.extensions_mut().insert(InProcess);
         request.extensions_mut().insert(TcpConnectInfo {
             local_addr: None,
@@ -133,8 +135,10 @@ impl LocalApi {
         nonce: &str,
     ) -> Result<LocalLogin, Status> {
         let authenticator = &self.server()?.middleware.authenticator;
-        let none = || Status::failed_precondition("there is no OpenID provider");
-        let provider = authenticator.methods.oidc.as_ref().ok_or_else(none)?;
+        let Some(provider) = &authenticator.methods.oidc else {
+            return Err(Status::failed_precondition("there is no OpenID provider"));
+        };
+
         let now = authenticator.replica.view.wall();
         let id_token = id_token.expose();
         let operator = provider.logged_in(id_token, client_id, nonce, now);

@@ -26,14 +26,14 @@ impl AdminToken {
     /// The login of a caller who presents `token`; `None` if it is not the admin token.
     pub(super) fn log_in(&self, token: &[u8]) -> Option<AdminLogin> {
         let presented = sha256(token);
-        self.is(&presented).then(|| AdminLogin {
+        self.has_digest(&presented).then(|| AdminLogin {
             token: self.clone(),
             presented,
         })
     }
 
     /// Compares in constant time.
-    fn is(&self, presented: &[u8; 32]) -> bool {
+    fn has_digest(&self, presented: &[u8; 32]) -> bool {
         let digest = *self.0.read().unwrap_or_else(PoisonError::into_inner);
         verify_slices_are_equal(&digest, presented).is_ok()
     }
@@ -54,7 +54,7 @@ pub struct AdminLogin {
 
 impl AdminLogin {
     pub(super) fn has_ended(&self) -> bool {
-        !self.token.is(&self.presented)
+        !self.token.has_digest(&self.presented)
     }
 }
 

@@ -1,5 +1,7 @@
-//! Identifies a shared agent that calls for a sandbox. The bearer token is the sandbox's secret, and the agent's own login is
-//! in two more headers. Neither gets anything without the other.
+//! Identifies a shared agent that calls on behalf of a sandbox.
+//!
+//! The bearer token is the sandbox's secret, and the agent's own credentials are in two more headers. Neither is enough
+//! without the other.
 
 use axum::http::HeaderMap;
 use evermint_core::provider::SANDBOX_SECRET_PREFIX;
@@ -17,9 +19,9 @@ use crate::error::{self, Error};
 use crate::reason::Reason;
 
 /// The header with the agent's client id.
-const CLIENT_ID: &str = "evermint-agent-id";
+const CLIENT_ID_HEADER: &str = "evermint-agent-id";
 /// The header with its client secret or identity token.
-const PROOF: &str = "evermint-agent-proof";
+const PROOF_HEADER: &str = "evermint-agent-proof";
 
 impl Credentials {
     /// The bearer token, if it claims to be the secret of a sandbox.
@@ -41,11 +43,12 @@ impl Authenticator {
         connection: &Credentials,
         headers: &HeaderMap,
     ) -> Result<Caller, Error> {
-        let agent = self.agent(connection, headers).await?;
+        let agent = self.authenticate_agent(connection, headers).await?;
         let secret = connection.sandbox_secret().unwrap_or_default();
         if secret == SANDBOX_SECRET_PREFIX.as_bytes() {
             return Err(error::invalid_field("authorization", "has an empty secret"));
         }
+
         let mut claims = self.verify_secret(secret, agent.as_ref())?;
         if claims.is_none() {
             // Its salt may be newer than this replica's state.
@@ -74,10 +77,10 @@ impl Authenticator {
         connection: &Credentials,
         headers: &HeaderMap,
     ) -> Result<Caller, Error> {
-        if !headers.contains_key(CLIENT_ID) && !headers.contains_key(PROOF) {
+        if !headers.contains_key(CLIENT_ID_HEADER) && !headers.contains_key(PROOF_HEADER) {
             return self.identify(connection, &Wanted::default()).await;
         }
-        let agent = self.agent(connection, headers).await?;
+        let agent = self.authenticate_agent(connection, headers).await?;
         Ok(agent.map_or(Caller::Anyone, Caller::Client))
     }
 
@@ -94,11 +97,11 @@ impl Authenticator {
             .and_then(|()| sandbox_secret::verify(&self.keyring, salt, secret));
         let verified = verified
             .map_err(|_| error::internal("this replica has no data key to check the secret"))?;
-        Ok(verified.map(|(id, epoch)| SandboxClaims::of_secret(id, epoch, salt, agent)))
+        Ok(verified.map(|(id, epoch)| SandboxClaims::from_secret(id, epoch, salt, agent)))
     }
 
-    /// `None` if the agent needs no login, and has none.
-    async fn agent(
+    /// Checks the agent's own credentials. `None` if it sent none and the replica has no authentication.
+    async fn authenticate_agent(
         &self,
         connection: &Credentials,
         headers: &HeaderMap,
@@ -110,11 +113,11 @@ impl Authenticator {
             )
         };
         let id = headers
-            .get(CLIENT_ID)
+            .get(CLIENT_ID_HEADER)
             .and_then(|id| id.to_str().ok())
             .map(str::to_owned);
         let proof = headers
-            .get(PROOF)
+            .get(PROOF_HEADER)
             .map(|proof| Secret::new(proof.as_bytes()));
         let login = match (id, proof) {
             (id, Some(token)) if sandbox_token::is_jwt(token.expose()) => {
@@ -129,6 +132,7 @@ impl Authenticator {
                 ));
             }
         };
+
         match self.identify_client(&login, connection).await {
             Ok(Caller::Client(client)) if client.config.agent => Ok(Some(client)),
             Ok(_) => Err(refused("its client was not created with --agent")),

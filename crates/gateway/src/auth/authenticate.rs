@@ -38,7 +38,7 @@ pub(crate) struct Credentials {
     pub(crate) certificates: Option<Arc<Vec<CertificateDer<'static>>>>,
     /// The client's address.
     pub(crate) address: Option<IpAddr>,
-    /// The host of a request without TLS, if DNS decides where this name leads.
+    /// The host name in a request without TLS, unless it is an IP address or `localhost`. It is checked against DNS rebinding.
     pub(crate) dns_name: Option<String>,
 }
 
@@ -142,8 +142,8 @@ impl Authenticator {
         identified
     }
 
-    /// A token takes precedence over the certificate of the connection. An invalid token is refused
-    /// even if the certificate is valid.
+    /// Identifies the caller without throttling. A token takes precedence over the connection's certificate, so an invalid
+    /// token is refused even if the certificate is valid.
     async fn check(&self, credentials: &Credentials, wanted: &Wanted) -> Result<Caller, Error> {
         if let Some(operator) = &credentials.operator {
             let caller = Caller::Operator(Arc::clone(operator));
@@ -153,6 +153,7 @@ impl Authenticator {
         if credentials.authorization.is_none() {
             return self.check_certificate(credentials);
         }
+
         let token = credentials.bearer().ok_or_else(|| {
             error::unauthenticated("the authorization header is not a bearer token")
         })?;
@@ -168,14 +169,17 @@ impl Authenticator {
                 admin_token: Some(login),
             })));
         }
+
         if self.methods.is_empty() && !sandbox_token::is_jwt(token) {
             return self.anyone(credentials);
         }
+
         let replica = &self.replica;
         let mut claims = sandbox_token::verify(&replica.latest(), token);
         if claims.is_none() && credentials.external_token().is_some() {
             return Box::pin(self.check_external(token, wanted, credentials.address)).await;
         }
+
         // An unknown signing key may be newer than this replica's state.
         if claims.is_none() && sandbox_token::has_unknown_key(&replica.latest(), token) {
             replica.catch_up().await?;
@@ -183,23 +187,26 @@ impl Authenticator {
         }
         let claims = claims.ok_or_else(|| error::unauthenticated("invalid token"))?;
         let certificate = credentials.certificate();
-        if !claims.fits(certificate) {
+        if !claims.allows_certificate(certificate) {
             return Err(error::unauthenticated(
                 "the token works only with the client certificate that it was issued for",
             ));
         }
-        self.check_sandbox(claims.until_end_of(certificate)).await
+        self.check_sandbox(claims.limited_by_certificate(certificate))
+            .await
     }
 
-    /// Identifies an operator or a workload; one issuer can give tokens to both. The replica's settings come first: no
-    /// identity rule takes anything from an operator.
+    /// Identifies an operator or a workload by the token of an external issuer, which may issue tokens to both.
+    ///
+    /// The replica's OIDC settings are tried first, so that no identity rule can take access away from an operator.
     async fn check_external(
         &self,
         token: &[u8],
         wanted: &Wanted,
         from: Option<IpAddr>,
     ) -> Result<Caller, Error> {
-        let (mut operator, mut refused) = (None, error::unauthenticated("invalid token"));
+        let mut operator = None;
+        let mut refused = error::unauthenticated("invalid token");
         if let Some(oidc) = &self.methods.oidc {
             match oidc.operator(token, self.replica.view.wall()).await {
                 Ok(verified) => {
@@ -210,12 +217,14 @@ impl Authenticator {
                 Err(error) => return Err(error),
             }
         }
+
         let Some(operator) = operator else {
             return self
                 .check_workload(token, wanted, from)
                 .await?
                 .ok_or(refused);
         };
+
         let workload = match as_workload(&operator, wanted) {
             Some(wanted) => {
                 self.issuers
@@ -224,6 +233,7 @@ impl Authenticator {
             }
             None => Ok(None),
         };
+
         Ok(workload
             .ok()
             .flatten()
@@ -249,7 +259,7 @@ impl Authenticator {
             self.replica.catch_up_if_possible().await?;
             found = identify().await;
         } else if is_refused && wanted.purpose == Purpose::Bundle {
-            // A refusal ends the access of a running program, so a replica that may be behind gives none.
+            // A refusal ends the access of a running program, so only a replica that has caught up may refuse.
             self.replica.catch_up().await?;
             found = identify().await;
         }
@@ -267,14 +277,16 @@ impl Authenticator {
                 .filter_map(|r| Url::parse(&r.api_address).ok());
             urls.any(|url| url.host_str() == Some(name))
         };
-        match credentials.dns_name.as_deref().is_none_or(is_advertised) {
-            true => Ok(Caller::Anyone),
-            false => Err(error::new(
+
+        if credentials.dns_name.as_deref().is_none_or(is_advertised) {
+            Ok(Caller::Anyone)
+        } else {
+            Err(error::new(
                 Reason::ForeignSite,
                 "without authentication, this replica accepts requests only for localhost, an \
                  IP address or the host of api_advertise; use one of them, or authenticate as a \
                  client",
-            )),
+            ))
         }
     }
 
@@ -282,7 +294,7 @@ impl Authenticator {
         match (&self.methods.certificates, credentials.certificate()) {
             _ if self.methods.is_empty() => self.anyone(credentials),
             (Some(rules), Some(der)) => {
-                let operator = Operator::of_certificate(der, rules).ok_or_else(|| {
+                let operator = Operator::from_certificate(der, rules).ok_or_else(|| {
                     error::unauthenticated("the client certificate contains no name")
                 })?;
                 let caller = Caller::Operator(Arc::new(operator));
@@ -308,8 +320,10 @@ impl Authenticator {
     }
 }
 
-/// The identity rules that apply to a token of the operators' OpenID provider; `None` if none do. The bearer of a role
-/// meets only those of the workspace whose tokens it asks for, and only if its role does not allow that.
+/// Decides which identity rules apply to a token that also identifies an operator. `None` if none do.
+///
+/// An operator with a role is matched only against the rules of the workspace whose tokens it asks for, and only if its
+/// role does not already allow reading them.
 fn as_workload(operator: &Operator, wanted: &Wanted) -> Option<Wanted> {
     if wanted.purpose == Purpose::Other {
         return None;
@@ -317,6 +331,7 @@ fn as_workload(operator: &Operator, wanted: &Wanted) -> Option<Wanted> {
     if wanted.client_id.is_some() || !operator.roles.hold(Role::Reader, &RoleTarget::Anywhere) {
         return Some(wanted.clone());
     }
+
     let workspace = wanted
         .workspace
         .clone()
@@ -324,6 +339,7 @@ fn as_workload(operator: &Operator, wanted: &Wanted) -> Option<Wanted> {
     let may_read = operator
         .roles
         .hold(Role::Editor, &RoleTarget::from(&workspace));
+
     (!may_read).then(|| Wanted {
         workspace: Some(workspace),
         ..wanted.clone()

@@ -10,7 +10,7 @@ use evermint_core::audit::{Origin, TEXT_MAX};
 use evermint_core::id::ReplicaId;
 use evermint_core::port::StateView;
 use evermint_core::state::State;
-use evermint_core::time::UnixMs;
+use evermint_core::time::CalendarMs;
 use evermint_core::version::Feature;
 
 use crate::auth::admin_token::AdminLogin;
@@ -21,8 +21,8 @@ use crate::auth::sandbox_token::{SandboxClaims, TokenError};
 use crate::error::{self, Error};
 use crate::reason::Reason;
 
-/// Longest time until a stream or a wait notices that its login was revoked. Thousands of watches wake this often.
-const LOGIN_CHECK: Duration = Duration::from_secs(1);
+/// How often a stream or a wait checks that its login was not revoked. Thousands of watches wake at this interval.
+const LOGIN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// An authenticated caller.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,7 +33,7 @@ pub enum Caller {
     Operator(Arc<Operator>),
     /// A caller that may read only its own bundle.
     Sandbox(SandboxClaims),
-    /// An OAuth client, which reads tokens. That of a connector also manages its connections.
+    /// An OAuth client, which reads tokens. The client of a connector also manages its connections.
     Client(ClientSession),
 }
 
@@ -58,12 +58,12 @@ pub struct Operator {
     pub display_name: String,
     /// How it authenticated.
     pub method: AuthMethod,
-    /// Decide which methods it may call in each workspace.
+    /// Its roles, which decide the methods that it may call in each workspace.
     pub roles: Roles,
     /// The scopes of its token; `None` if scopes are not checked.
     pub scopes: Option<BTreeSet<String>>,
     /// When its token or certificate expires. The admin token does not expire.
-    pub expires_at: Option<UnixMs>,
+    pub expires_at: Option<CalendarMs>,
     /// The admin token, if it logged in with that.
     pub admin_token: Option<AdminLogin>,
 }
@@ -90,7 +90,7 @@ impl Operator {
     }
 
     /// The operator that a certificate names; `None` if it contains no name.
-    pub(crate) fn of_certificate(der: &[u8], rules: &[RoleRule]) -> Option<Self> {
+    pub(crate) fn from_certificate(der: &[u8], rules: &[RoleRule]) -> Option<Self> {
         let (names, expires_at) = certificate::read(der)?;
         Some(Self {
             subject: names.first()?.clone(),
@@ -117,7 +117,8 @@ impl Caller {
     pub(crate) fn check(&self, view: &dyn StateView) -> Result<Option<Duration>, Error> {
         let left = match self {
             Self::Sandbox(claims) => {
-                let (state, now) = (view.state(), view.now());
+                let state = view.state();
+                let now = view.now();
                 claims.check(&state, now)?;
                 match claims.agent {
                     Some((client, proof)) => match proof.remaining(client, view) {
@@ -147,6 +148,7 @@ impl Caller {
             Self::Client(client) => client.proof.remaining(client.id, view)?,
             Self::Anyone => None,
         };
+
         match left {
             Some(Duration::ZERO) => Err(TokenError::Expired.into()),
             left => Ok(left),
@@ -157,7 +159,11 @@ impl Caller {
     pub(crate) async fn ended(&self, view: &dyn StateView) -> Error {
         loop {
             match self.check(view) {
-                Ok(left) => tokio::time::sleep(left.unwrap_or(LOGIN_CHECK).min(LOGIN_CHECK)).await,
+                Ok(left) => {
+                    let wait =
+                        left.map_or(LOGIN_CHECK_INTERVAL, |left| left.min(LOGIN_CHECK_INTERVAL));
+                    tokio::time::sleep(wait).await;
+                }
                 Err(error) => return error,
             }
         }
@@ -218,8 +224,8 @@ impl Call {
         }
     }
 
-    /// The permit of a client or a sandbox for the tokens that it may read. The caller has checked
-    /// that.
+    /// Returns a permit for a client or a sandbox, which needs no role. The calling operation has to restrict it to its own
+    /// objects.
     pub(crate) fn permit_own(&self) -> Result<Permit, Error> {
         match &self.caller {
             Caller::Client(_) | Caller::Sandbox(_) => Ok(self.permit()),
@@ -234,7 +240,7 @@ impl Call {
     }
 }
 
-/// OAuth clients call no method of the gRPC API, except for those about their connector.
+/// The error for an OAuth client that calls a method of the gRPC API other than those about its connector.
 pub(crate) fn client_denied() -> Error {
     error::denied("an OAuth client may read its tokens, and nothing else")
 }
@@ -257,6 +263,7 @@ pub(crate) fn origin(caller: Option<&Caller>, from: Option<IpAddr>, replica: Rep
     }
 }
 
+/// The error for an operator who lacks `role` on `target`.
 pub(crate) fn role_missing(role: Role, target: &RoleTarget) -> Error {
     let (role, place) = match target {
         RoleTarget::Platform => (Role::Admin, String::new()),

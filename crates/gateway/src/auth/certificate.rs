@@ -3,7 +3,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use evermint_core::cluster_ca::sha256;
-use evermint_core::time::UnixMs;
+use evermint_core::time::CalendarMs;
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
@@ -13,7 +13,7 @@ use x509_parser::prelude::{FromDer as _, X509Certificate};
 pub(crate) struct Thumbprint([u8; 32]);
 
 impl Thumbprint {
-    pub(crate) fn of_certificate(der: &[u8]) -> Self {
+    pub(crate) fn from_certificate(der: &[u8]) -> Self {
         Self(sha256(der))
     }
 
@@ -29,11 +29,12 @@ impl Thumbprint {
 
 /// The names in a certificate, and its expiry. Each name has its kind as a prefix: `uri:`, `dns:` and
 /// `email:` from the subject alternative name, `cn:`, `ou:` and `o:` from the subject.
-pub(crate) fn read(der: &[u8]) -> Option<(Vec<String>, UnixMs)> {
+pub(crate) fn read(der: &[u8]) -> Option<(Vec<String>, CalendarMs)> {
     let (rest, certificate) = X509Certificate::from_der(der).ok()?;
     if !rest.is_empty() {
         return None;
     }
+
     let mut names = Vec::new();
     if let Some(alternative) = certificate.subject_alternative_name().ok()? {
         for name in &alternative.value.general_names {
@@ -45,6 +46,7 @@ pub(crate) fn read(der: &[u8]) -> Option<(Vec<String>, UnixMs)> {
             }
         }
     }
+
     let subject = certificate.subject();
     let common_names = subject.iter_common_name().map(|a| ("cn", a));
     let units = subject.iter_organizational_unit().map(|a| ("ou", a));
@@ -52,8 +54,9 @@ pub(crate) fn read(der: &[u8]) -> Option<(Vec<String>, UnixMs)> {
     for (kind, attribute) in common_names.chain(units).chain(organizations) {
         names.push(format!("{kind}:{}", attribute.as_str().ok()?));
     }
+
     let end = certificate.validity().not_after.timestamp();
     // notAfter is inclusive (RFC 5280 §4.1.2.5).
     let end = u64::try_from(end).ok()?.saturating_add(1);
-    Some((names, UnixMs(end.saturating_mul(1_000))))
+    Some((names, CalendarMs(end.saturating_mul(1_000))))
 }

@@ -90,7 +90,8 @@ impl Authenticator {
         connection: &Credentials,
     ) -> Result<Caller, Error> {
         let state = self.replica.latest();
-        let (now, from) = (self.replica.now(), connection.address);
+        let now = self.replica.now();
+        let from = connection.address;
         let refused = || {
             error::unauthenticated("unknown client, or a wrong, replaced or expired secret or key")
         };
@@ -102,26 +103,28 @@ impl Authenticator {
             }
             ClientLogin::Certificate { id } => {
                 let client = find(&state, id).ok_or_else(refused)?;
-                (client, self.certificate_of(client, connection))
+                (client, self.certificate_proof(client, connection))
             }
             ClientLogin::Assertion { id, token } => {
+                // The token is either signed by the named client, or an identity token of its platform.
                 let named = id.clone();
                 let named = named.or_else(|| identity_token::unverified(token.expose(), "sub"));
                 let client = named.and_then(|id| find(&state, &id));
                 match client.filter(|client| client.config.login.identity().is_none()) {
-                    Some(client) => (client, self.signature_of(&state, client, token)?),
-                    None => return Box::pin(self.of_identity(id.clone(), token, from)).await,
+                    Some(client) => (client, self.assertion_proof(&state, client, token)?),
+                    None => return Box::pin(self.identify_workload(id.clone(), token, from)).await,
                 }
             }
             ClientLogin::Identity { id, token } => {
-                return Box::pin(self.of_identity(id.clone(), token, from)).await;
+                return Box::pin(self.identify_workload(id.clone(), token, from)).await;
             }
         };
         ClientSession::begin(Arc::clone(client), proof.ok_or_else(refused)?, from, now)
             .map(Caller::Client)
     }
 
-    fn certificate_of(&self, client: &OAuthClient, connection: &Credentials) -> Option<Proof> {
+    /// The proof that the connection's certificate has the client's name and has not expired.
+    fn certificate_proof(&self, client: &OAuthClient, connection: &Credentials) -> Option<Proof> {
         let ClientAuthMethod::Certificate(name) = &client.config.login else {
             return None;
         };
@@ -131,7 +134,7 @@ impl Authenticator {
     }
 
     /// The proof that the client signed `token` for this cluster.
-    fn signature_of(
+    fn assertion_proof(
         &self,
         state: &State,
         client: &OAuthClient,
@@ -144,13 +147,14 @@ impl Authenticator {
             Some(audience) => vec![audience.clone()],
             None => own_addresses(state),
         };
-        let (id, now) = (client.id.to_string(), self.replica.view.wall());
+        let id = client.id.to_string();
+        let now = self.replica.view.wall();
         let verified = assertion::verify(token.expose(), &id, keys, audiences, now)?;
         Ok(verified.map(Proof::Assertion))
     }
 
-    /// The client that accepts an identity token.
-    async fn of_identity(
+    /// Finds the client that accepts an identity token.
+    async fn identify_workload(
         &self,
         client_id: Option<String>,
         token: &Secret,

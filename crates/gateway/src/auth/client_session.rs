@@ -1,4 +1,4 @@
-//! The login of an OAuth client, and when it ends.
+//! The login of an OAuth client, and the time for which it stays valid.
 
 use std::net::IpAddr;
 use std::ops::Deref;
@@ -10,7 +10,7 @@ use evermint_core::audit::AuditDigest;
 use evermint_core::client::{ClientAuthMethod, OAuthClient};
 use evermint_core::id::ClientId;
 use evermint_core::port::StateView;
-use evermint_core::time::UnixMs;
+use evermint_core::time::{CalendarMs, UnixMs};
 
 use crate::auth::token_error::TokenError;
 use crate::error::{self, Error};
@@ -23,14 +23,15 @@ pub struct ClientSession {
     pub(crate) proof: Proof,
 }
 
-/// What a client has presented.
+/// The credential with which a client has authenticated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Proof {
     /// The secret with this digest.
     Secret(AuditDigest),
     /// A certificate or an identity token that expires at this date.
-    Until(UnixMs),
-    /// A token that it signed. The operation that answers has to use it up.
+    Until(CalendarMs),
+    /// A JWT that the client signed (`private_key_jwt`). It is valid once, so the operation that serves the request has to
+    /// record its use.
     Assertion(Assertion),
 }
 
@@ -61,15 +62,19 @@ impl ClientSession {
 }
 
 impl Proof {
-    /// The time until the client or this proof expires; `None` without an end.
+    /// The time until the client or this proof expires, or `None` if neither does.
+    ///
+    /// # Errors
+    /// [`TokenError::Revoked`] if the client or its secret no longer exists.
     pub(super) fn remaining(
         self,
         client: ClientId,
         view: &dyn StateView,
     ) -> Result<Option<Duration>, TokenError> {
-        let (state, now) = (view.state(), view.now());
+        let state = view.state();
+        let now = view.now();
         let current = state.clients.get(&client).ok_or(TokenError::Revoked)?;
-        let of_proof = match (self, &current.config.login) {
+        let proof_remaining = match (self, &current.config.login) {
             (Proof::Secret(digest), ClientAuthMethod::Secrets(secrets)) => {
                 let secret = secrets.iter().find(|secret| secret.digest == digest);
                 let end = secret.ok_or(TokenError::Revoked)?.expires_at;
@@ -80,8 +85,8 @@ impl Proof {
                 Some(end.since(view.wall()))
             }
         };
-        let of_client = current.config.expires_at.map(|end| end.since(now));
-        Ok(of_proof.into_iter().chain(of_client).min())
+        let client_remaining = current.config.expires_at.map(|end| end.since(now));
+        Ok(proof_remaining.into_iter().chain(client_remaining).min())
     }
 }
 

@@ -10,7 +10,7 @@ use evermint_core::provider::Sandbox;
 use evermint_core::secret::{DataKeyId, Sealed};
 use evermint_core::signing::SigningKey;
 use evermint_core::state::State;
-use evermint_core::time::UnixMs;
+use evermint_core::time::{CalendarMs, UnixMs};
 use evermint_fuzz::Corpus;
 
 use crate::auth::caller::Operator;
@@ -22,6 +22,7 @@ use crate::ports::Web;
 #[test]
 fn fuzz_a_token_says_what_was_signed_or_nothing() {
     let now = UnixMs(1_700_000_000_000);
+    let date = CalendarMs(now.0);
     let (public, private) = generate().unwrap();
     let key = SigningKey {
         id: SigningKeyId(7),
@@ -47,7 +48,7 @@ fn fuzz_a_token_says_what_was_signed_or_nothing() {
             providers: vec![],
             token_epoch: 4,
             version: 1,
-            created_at: now,
+            created_at: date,
             touched: Position(1),
             renewals: vec![],
             identity: None,
@@ -58,10 +59,10 @@ fn fuzz_a_token_says_what_was_signed_or_nothing() {
             user: None,
         };
         let chain = RenewalChain {
-            issued: now,
+            issued: date,
             certificate: None,
         };
-        let token = sign(SigningKeyId(7), &private, &sandbox, now, LIFETIME, chain);
+        let token = sign(SigningKeyId(7), &private, &sandbox, date, LIFETIME, chain);
         token.unwrap().text
     });
     let signed = tokens.clone().map(|token| verify(&state, token.as_bytes()));
@@ -126,7 +127,7 @@ fn fuzz_an_operators_token_says_what_was_signed_or_nothing() {
     let verifier = OidcVerifier::new(oidc, web);
     let runtime = runtime();
     let operator = |bytes: &[u8]| -> Option<Operator> {
-        let now = UnixMs(1_800_000_000_000);
+        let now = CalendarMs(1_800_000_000_000);
         runtime.block_on(verifier.operator(bytes, now)).ok()
     };
     let good = ["ed25519", "es256", "rs256"].map(|name| {
@@ -191,7 +192,7 @@ fn fuzz_a_certificate_names_its_bearer_or_nobody() {
         let key = rcgen::KeyPair::generate().unwrap();
         params.self_signed(&key).unwrap().der().to_vec()
     });
-    let names = |der: &[u8]| Operator::of_certificate(der, &rules);
+    let names = |der: &[u8]| Operator::from_certificate(der, &rules);
     assert!(seeds.iter().all(|der| names(der).is_some()));
     Corpus::new(seeds).fuzz(|bytes| {
         if let Some(operator) = names(bytes) {

@@ -19,8 +19,8 @@ use crate::limits::bounds::Bounds;
 
 /// Maximum number of addresses with their own counter.
 const ADDRESSES_MAX: usize = 16_384;
-/// The counter for all addresses while there are more.
-const OTHERS: IpAddr = IpAddr::V6(std::net::Ipv6Addr::UNSPECIFIED);
+/// The key of the counter that further addresses share.
+const OVERFLOW_KEY: IpAddr = IpAddr::V6(std::net::Ipv6Addr::UNSPECIFIED);
 /// Maximum number of waiting refusals.
 const WAITING_MAX: usize = 64;
 /// Maximum wait of a refusal.
@@ -35,7 +35,8 @@ pub(crate) struct LoginThrottle {
     warnings: DefaultDirectRateLimiter,
     /// One permit for each refusal that may wait.
     waiting: Semaphore,
-    line: Turn<()>,
+    /// Lets the waiting refusals through one at a time.
+    queue: Turn<()>,
 }
 
 /// Too many refusals are waiting.
@@ -48,7 +49,7 @@ impl LoginThrottle {
             failures: Failures::new(bounds, DefaultClock::default()),
             warnings: RateLimiter::direct(Quota::per_minute(NonZeroU32::MIN)),
             waiting: Semaphore::new(WAITING_MAX),
-            line: Turn::new(()),
+            queue: Turn::new(()),
         }
     }
 
@@ -65,8 +66,8 @@ impl LoginThrottle {
                      further failures"
                 );
             }
-            let _place = self.waiting.try_acquire().map_err(|_| TooMany)?;
-            let turn = timeout(WAIT_MAX, self.line.lock()).await;
+            let _permit = self.waiting.try_acquire().map_err(|_| TooMany)?;
+            let turn = timeout(WAIT_MAX, self.queue.lock()).await;
             let _turn = turn.map_err(|_| TooMany)?;
             sleep(REFUSAL_INTERVAL).await;
         }
@@ -88,13 +89,13 @@ impl<C: Clock> Failures<C> {
         Self(RateLimiter::new(quota, HashMapStateStore::default(), clock))
     }
 
-    /// Counts a failure.
+    /// Counts a failure, and returns whether the address has exceeded its limit.
     fn is_one_too_many(&self, address: IpAddr) -> bool {
         let is_full = || self.0.len() >= ADDRESSES_MAX;
         if is_full() {
             self.0.retain_recent();
         }
-        let counter = if is_full() { OTHERS } else { address };
+        let counter = if is_full() { OVERFLOW_KEY } else { address };
         self.0.check_key(&counter).is_err()
     }
 }
@@ -160,19 +161,19 @@ mod tests {
             assert_eq!(logins.failed(bad).await, Ok(()));
         }
         assert_eq!(began.elapsed(), Duration::ZERO);
-        let mut line = Vec::new();
+        let mut queue = Vec::new();
         for _ in 0..WAITING_MAX {
             let mut waiting = Box::pin(logins.failed(bad));
             assert!(futures::poll!(waiting.as_mut()).is_pending());
-            line.push(waiting);
+            queue.push(waiting);
         }
         assert_eq!(logins.failed(bad).await, Err(TooMany));
         assert_eq!(logins.failed(good).await, Ok(()), "another address");
         assert_eq!(began.elapsed(), Duration::ZERO);
-        assert_eq!(line.remove(0).await, Ok(()));
+        assert_eq!(queue.remove(0).await, Ok(()));
         assert_eq!(began.elapsed(), REFUSAL_INTERVAL);
         // Callers that disconnect release their slots.
-        line.clear();
+        queue.clear();
         assert_eq!(logins.failed(bad).await, Ok(()));
     }
 }

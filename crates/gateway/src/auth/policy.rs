@@ -77,20 +77,21 @@ impl MethodPolicy {
         self.path.starts_with("/grpc.reflection.")
     }
 
-    /// Whether its answer is a stream that does not check its caller's login itself, as a watch of a bundle does.
+    /// Whether the response is a stream that the middleware has to end when the caller's login does. A watch of a bundle
+    /// checks that itself.
     pub(crate) fn is_plain_stream(&self) -> bool {
         self.is_interactive() || self.path == "/evermint.v1.Cluster/Backup"
     }
 
-    /// Whether operators change something or read secrets by it.
+    /// Whether the method changes something or returns secrets to operators.
     pub(crate) fn is_sensitive(&self) -> bool {
         self.callers.role().is_some_and(|role| role > Role::Reader)
     }
 }
 
-/// The row of a path.
+/// Finds the policy of the gRPC method at `path`.
 pub(crate) fn method(path: &str) -> Option<&'static MethodPolicy> {
-    // Each read over HTTP asks, and would pass the whole list.
+    // Token reads over HTTP are frequent, so they skip the search of the whole list.
     if path.starts_with("/v1/") {
         return None;
     }

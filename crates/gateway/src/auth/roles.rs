@@ -140,24 +140,26 @@ impl FromStr for RoleRule {
     type Err = NotARule;
 
     fn from_str(text: &str) -> Result<Self, NotARule> {
-        let wrong = || NotARule(text.to_owned());
+        let invalid = || NotARule(text.to_owned());
         // Values may contain '=', for example distinguished names.
-        let (value, right) = text.rsplit_once('=').ok_or_else(wrong)?;
+        let (value, right) = text.rsplit_once('=').ok_or_else(invalid)?;
         let (role, workspace) = match right.split_once('@') {
             None if right == "admin" => (Role::Admin, "*"),
             Some(("reader", workspace)) => (Role::Reader, workspace),
             Some(("maintainer", workspace)) => (Role::Maintainer, workspace),
             Some(("editor", workspace)) => (Role::Editor, workspace),
-            _ => return Err(wrong()),
+            _ => return Err(invalid()),
         };
         let workspace = match workspace {
             "*" => None,
-            name => Some(name.parse().map_err(|_| wrong())?),
+            name => Some(name.parse().map_err(|_| invalid())?),
         };
+
         // A rule that matches every authenticated operator is most likely a mistake.
         if value.is_empty() || value == "*" {
-            return Err(wrong());
+            return Err(invalid());
         }
+
         Ok(Self {
             value: value.to_owned(),
             role,

@@ -1,4 +1,7 @@
-//! Adds the rules of profiles, attachments and routes to a bundle.
+//! Adds the access rules of profiles, attachments and routes to a bundle.
+//!
+//! The agent enforces these rules, and an older agent would ignore them. A token that rules apply to is therefore moved to
+//! a field that such an agent does not know (`restricted_token` or `confined_token`), and it sees the token as unavailable.
 
 use evermint_core::access::{AccessRules, RequestPattern};
 use evermint_core::bundle::{AttachedInput, Inputs};
@@ -10,7 +13,7 @@ use evermint_core::state::State;
 use evermint_profiles::access::endpoint_rules;
 use evermint_proto::v1;
 
-/// The reason for readers that would ignore the rules.
+/// The cause that is shown to readers who get no token because they would ignore its rules.
 pub(crate) const RESTRICTED: &str = "the provider has rules, or the sandbox has allowed hosts, so only an `evermint agent` that enforces them gets its token; agents of release 0.1.1 do not";
 
 const LIMITS_HOSTS: &str = "the sandbox has a list of allowed hosts";
@@ -88,7 +91,7 @@ pub(super) fn add(bundle: &mut v1::Bundle, inputs: &Inputs, catalog: &Catalog) {
 }
 
 /// Withholds tokens from readers that would ignore the sandbox's allowed hosts, or the way to a route's gateway.
-pub(super) fn confine(bundle: &mut v1::Bundle, inputs: &Inputs) {
+pub(super) fn withhold_from_older_agents(bundle: &mut v1::Bundle, inputs: &Inputs) {
     let hosts = inputs.sandbox.allowed_hosts.iter();
     bundle.allowed_hosts = hosts.map(ToString::to_string).collect();
     let limits_hosts = !bundle.allowed_hosts.is_empty();
@@ -129,12 +132,14 @@ pub(super) fn confine(bundle: &mut v1::Bundle, inputs: &Inputs) {
     }
 }
 
-/// One set for each host and port, also for those without rules; empty if none has any.
+/// The rules of a profile's endpoints: one set per host and port, including those without rules. Empty if no endpoint has
+/// any.
 fn endpoints(profile: &Profile, provider: &Provider) -> Vec<v1::RuleSet> {
     let mut sets = Vec::new();
     if profile.endpoints.iter().all(|e| e.policy.is_empty()) {
         return sets;
     }
+
     let mut has_rules = false;
     for endpoint in &profile.endpoints {
         let setting = |name: &str| profile.config_value(&provider.config, name);
@@ -152,6 +157,7 @@ fn endpoints(profile: &Profile, provider: &Provider) -> Vec<v1::RuleSet> {
             ..rule_set(&found.rules)
         }));
     }
+
     if !has_rules {
         sets.clear();
     }

@@ -76,7 +76,7 @@ struct NotServed {
 
 impl Fingerprint {
     /// The fingerprint at `now`.
-    pub(crate) fn of_inputs(inputs: &Inputs, now: UnixMs) -> Self {
+    pub(crate) fn from_inputs(inputs: &Inputs, now: UnixMs) -> Self {
         Self {
             generation: inputs.generation,
             not_served: with_reasons(inputs, now).map(|(_, why)| why).collect(),
@@ -213,7 +213,7 @@ fn open_all(
                 return Err(why);
             }
             open(credential, keyring).map_err(|error| {
-                failures.push((credential.id.clone(), error));
+                failures.push((credential.id.clone(), error.to_string()));
                 UNDECRYPTABLE
             })
         });
@@ -265,19 +265,26 @@ const UNDECRYPTABLE: NotServed = NotServed {
     cause: Cow::Borrowed("this replica cannot decrypt the value; see its log"),
 };
 
-/// Decrypts the outputs of a credential. The error is for the log.
+/// Why the value of a credential cannot be served. It is for the log.
+#[derive(Debug, thiserror::Error)]
+enum UnreadableValue {
+    #[error(transparent)]
+    Decryption(#[from] evermint_seal::Error),
+    #[error("it is not UTF-8")]
+    NotUtf8,
+}
+
+/// Decrypts the outputs of a credential.
 fn open(
     credential: &Credential,
     keyring: &Keyring,
-) -> Result<BTreeMap<CredentialKey, String>, String> {
+) -> Result<BTreeMap<CredentialKey, String>, UnreadableValue> {
     let outputs = credential.value.iter().flat_map(|value| &value.outputs);
     outputs
         .map(|(output, sealed)| {
             let context = Context::value(&credential.id, output);
-            let secret = keyring
-                .open(&context, sealed)
-                .map_err(|error| error.to_string())?;
-            let text = secret.expose_str().ok_or("it is not UTF-8")?;
+            let secret = keyring.open(&context, sealed)?;
+            let text = secret.expose_str().ok_or(UnreadableValue::NotUtf8)?;
             Ok((output.clone(), text.to_owned()))
         })
         .collect()
@@ -323,7 +330,7 @@ impl Assembler<'_> {
         };
 
         access::add(&mut bundle, self.inputs, self.catalog);
-        access::confine(&mut bundle, self.inputs);
+        access::withhold_from_older_agents(&mut bundle, self.inputs);
         bundle
     }
 
@@ -383,7 +390,7 @@ impl Assembler<'_> {
             variables: part.variables.iter().map(encode::variable).collect(),
             endpoints: part.bindings.iter().map(encode::binding).collect(),
             withheld_endpoints: part.withheld.iter().map(encode::binding).collect(),
-            ..service::traits(part, self.inputs, self.catalog)
+            ..service::service_fields(part, self.inputs, self.catalog)
         }
     }
 
@@ -514,7 +521,7 @@ fn unavailable(why: &NotServed) -> v1::Unavailable {
 
 /// When the values of a bundle expire, once for each credential.
 fn expiries(bundle: &v1::Bundle) -> Vec<(v1::CredentialRef, UnixMs)> {
-    let of_routes = bundle.routes.iter().map(|r| {
+    let route_tokens = bundle.routes.iter().map(|r| {
         (
             (&r.provider, &r.credential_key),
             r.token
@@ -523,7 +530,7 @@ fn expiries(bundle: &v1::Bundle) -> Vec<(v1::CredentialRef, UnixMs)> {
                 .or(r.confined_token.as_ref()),
         )
     });
-    let of_providers = bundle.credentials.iter().map(|c| {
+    let credential_tokens = bundle.credentials.iter().map(|c| {
         (
             (&c.provider, &c.key),
             c.token
@@ -534,8 +541,8 @@ fn expiries(bundle: &v1::Bundle) -> Vec<(v1::CredentialRef, UnixMs)> {
     });
 
     // The map removes duplicates, because a credential can also appear in routes.
-    let by_name: BTreeMap<_, _> = of_routes
-        .chain(of_providers)
+    let by_name: BTreeMap<_, _> = route_tokens
+        .chain(credential_tokens)
         .filter_map(|(name, token)| Some((name, token?.expires_at_ms?)))
         .collect();
 

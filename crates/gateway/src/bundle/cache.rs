@@ -25,13 +25,14 @@ use tokio_util::sync::CancellationToken;
 use crate::bundle::build::{EncodedBundle, Fingerprint, build};
 use crate::bundle::index::{Attributes, BundleIndex};
 
-/// Most changes that are handled together.
+/// Maximum number of changes that are handled together.
 const CHANGES_MAX: usize = 1024;
 
 /// Number of bundles after which the task yields.
-const TURN: usize = 64;
+const YIELD_EVERY: usize = 64;
 
-/// Threads that read the clock at slightly different moments must not take that for a clock that was set back.
+/// How far the clock may seem to go back before that counts as a clock change. Threads read it at slightly different
+/// moments.
 const CLOCK_TOLERANCE: Duration = Duration::from_secs(1);
 
 /// The bundles of one replica.
@@ -42,10 +43,10 @@ pub(crate) struct BundleCache {
     /// The networks in which routes may use plain HTTP.
     http_networks: Vec<IpNetwork>,
     entries: RwLock<BTreeMap<SandboxId, Arc<CacheEntry>>>,
-    /// Locked after the others.
+    /// Lock it only after `entries` and an entry's `built`.
     index: Mutex<BundleIndex>,
     /// Notified when a bundle is added, so that the timer includes its expiry.
-    kept: Notify,
+    added: Notify,
 }
 
 /// The bundle of one sandbox. Lock `built` before `entries`.
@@ -126,7 +127,7 @@ impl BundleCache {
             http_networks,
             entries: RwLock::default(),
             index: Mutex::default(),
-            kept: Notify::new(),
+            added: Notify::new(),
         };
         bundles.load_keys(&bundles.view.state());
         Arc::new(bundles)
@@ -151,7 +152,7 @@ impl BundleCache {
             // The entry may have been removed before the subscription; it would not be updated.
             if self
                 .entry(id)
-                .is_some_and(|kept| Arc::ptr_eq(&kept, &entry))
+                .is_some_and(|cached| Arc::ptr_eq(&cached, &entry))
             {
                 return Some(Watch {
                     bundles: Arc::clone(self),
@@ -168,6 +169,7 @@ impl BundleCache {
         let mut changes = changes.ready_chunks(CHANGES_MAX);
         // Changes before the subscription are not reported.
         self.handle_changes(vec![Touched::Everything]).await;
+
         loop {
             // Computed again after every change, which can move the cluster clock forward.
             let next_expiry = self.index().next_expiry();
@@ -175,7 +177,7 @@ impl BundleCache {
                 next_expiry.map(|end| end.since(self.view.now()).max(Duration::from_millis(1)));
             tokio::select! {
                 () = shutdown.cancelled() => return,
-                () = self.kept.notified() => {}
+                () = self.added.notified() => {}
                 () = tokio::time::sleep(wait.unwrap_or_default()), if wait.is_some() => self.expire().await,
                 batch = changes.next() => match batch {
                     Some(batch) => self.handle_changes(batch).await,
@@ -192,6 +194,7 @@ impl BundleCache {
                 Touched::Everything => &[],
             })
         };
+
         // A new data key can make values readable.
         let everything = touched.contains(&Touched::Everything)
             || keys().any(|key| matches!(key, Key::DataKey(_)));
@@ -202,7 +205,9 @@ impl BundleCache {
         if !everything && affected.is_empty() {
             return;
         }
-        let due = match affected.objects().filter(|_| !everything) {
+
+        let objects = if everything { None } else { affected.objects() };
+        let due = match objects {
             Some((providers, sandboxes)) => {
                 let index = self.index();
                 let providers = providers.iter().flat_map(|id| index.with_provider(*id));
@@ -227,21 +232,22 @@ impl BundleCache {
     /// Updates these bundles. Those without watchers are removed.
     async fn update_watched(&self, due: Vec<Arc<CacheEntry>>) {
         for (n, entry) in due.into_iter().enumerate() {
-            if n % TURN == TURN - 1 {
+            if n % YIELD_EVERY == YIELD_EVERY - 1 {
                 tokio::task::yield_now().await;
             }
-            if self.is_watched(&entry) {
+            if self.remove_unless_watched(&entry) {
                 self.refresh(&entry);
             }
         }
     }
 
-    /// Whether the bundle has watchers. If not, it is removed.
-    fn is_watched(&self, entry: &Arc<CacheEntry>) -> bool {
+    /// Removes a bundle that has no watchers. Returns whether it stays.
+    fn remove_unless_watched(&self, entry: &Arc<CacheEntry>) -> bool {
         if entry.newest.receiver_count() > 0 {
             return true;
         }
         let mut entries = self.entries.write().unwrap_or_else(PoisonError::into_inner);
+        // A watcher may have subscribed before the lock was taken.
         let watched = entry.newest.receiver_count() > 0;
         if !watched {
             self.forget(&mut entries, entry);
@@ -259,6 +265,7 @@ impl BundleCache {
         {
             return Some(encoded);
         }
+
         // Another thread may have checked a newer state meanwhile.
         if built.checked < state.meta.position {
             built.checked = state.meta.position;
@@ -276,11 +283,13 @@ impl BundleCache {
                 self.update_index(entry, &built);
             }
         }
+
         built.built_at = now;
-        let fingerprint = Fingerprint::of_inputs(&built.inputs, now);
+        let fingerprint = Fingerprint::from_inputs(&built.inputs, now);
         if fingerprint == built.fingerprint && encoded.is_complete() {
             return Some(encoded);
         }
+
         built.fingerprint = fingerprint;
         self.load_keys(&state);
         let newer = Arc::new(build(
@@ -316,7 +325,7 @@ impl BundleCache {
         let built = BuiltBundle {
             checked: state.meta.position,
             built_at: now,
-            fingerprint: Fingerprint::of_inputs(&inputs, now),
+            fingerprint: Fingerprint::from_inputs(&inputs, now),
             inputs,
             encoded: Some(Arc::clone(&encoded)),
         };
@@ -326,12 +335,12 @@ impl BundleCache {
             newest: watch::Sender::new(Some(encoded)),
         });
         let mut entries = self.entries.write().unwrap_or_else(PoisonError::into_inner);
-        let kept = Arc::clone(entries.entry(id).or_insert(entry));
+        let cached = Arc::clone(entries.entry(id).or_insert(entry));
         drop(entries);
-        self.update_index(&kept, &kept.lock());
-        self.kept.notify_one();
-        let encoded = self.refresh(&kept)?;
-        Some((encoded, kept))
+        self.update_index(&cached, &cached.lock());
+        self.added.notify_one();
+        let encoded = self.refresh(&cached)?;
+        Some((encoded, cached))
     }
 
     fn entries(&self) -> RwLockReadGuard<'_, BTreeMap<SandboxId, Arc<CacheEntry>>> {
@@ -355,15 +364,15 @@ impl BundleCache {
     /// Updates the index, unless the entry was removed from the cache.
     fn update_index(&self, entry: &Arc<CacheEntry>, built: &BuiltBundle) {
         let entries = self.entries();
-        let kept = entries.get(&entry.id);
-        if kept.is_some_and(|kept| Arc::ptr_eq(kept, entry)) {
+        let cached = entries.get(&entry.id);
+        if cached.is_some_and(|cached| Arc::ptr_eq(cached, entry)) {
             self.index().set(entry.id, built.attributes());
         }
     }
 
     fn forget(&self, entries: &mut BTreeMap<SandboxId, Arc<CacheEntry>>, entry: &Arc<CacheEntry>) {
-        let kept = entries.get(&entry.id);
-        if kept.is_some_and(|kept| Arc::ptr_eq(kept, entry)) {
+        let cached = entries.get(&entry.id);
+        if cached.is_some_and(|cached| Arc::ptr_eq(cached, entry)) {
             entries.remove(&entry.id);
             self.index().remove(entry.id);
         }

@@ -1,4 +1,4 @@
-//! Encodes the parts of a bundle.
+//! Encodes the parts of a bundle as messages of `evermint.v1`.
 
 use evermint_core::connector::{MissingGrant, UserId};
 use evermint_core::credential::Verdict;
@@ -22,7 +22,7 @@ pub(crate) fn verdict(verdict: Verdict) -> v1::Verdict {
     }
 }
 
-/// Tokens are sent as bearer tokens unless the profile defines something else.
+/// Encodes where a request carries the token. It is a bearer token unless the profile says otherwise.
 pub(crate) fn auth(auth: &Auth) -> v1::Auth {
     let header = |name: &str, prefix: &str| {
         Place::Header(v1::HeaderAuth {
@@ -99,7 +99,8 @@ pub(crate) fn problem(problem: &Problem) -> v1::Problem {
 
 /// The login that `user` has to make for a connector.
 pub(crate) fn login(connector: &Provider, user: &UserId, why: MissingGrant) -> v1::LoginRequired {
-    let (name, settings) = (&connector.name, connector.connector.as_ref());
+    let name = &connector.name;
+    let settings = connector.connector.as_ref();
     v1::LoginRequired {
         connector: name.to_string(),
         user: user.to_string(),

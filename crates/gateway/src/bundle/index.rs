@@ -8,7 +8,7 @@ use evermint_core::time::UnixMs;
 /// The cached bundles by provider and by expiry. May contain sandboxes whose bundle was removed.
 #[derive(Debug, Default)]
 pub(crate) struct BundleIndex {
-    known: BTreeMap<SandboxId, Attributes>,
+    by_sandbox: BTreeMap<SandboxId, Attributes>,
     by_provider: BTreeSet<(ProviderId, SandboxId)>,
     by_expiry: BTreeSet<(UnixMs, SandboxId)>,
 }
@@ -25,7 +25,7 @@ pub(crate) struct Attributes {
 impl BundleIndex {
     /// Adds a bundle, or updates it.
     pub(crate) fn set(&mut self, id: SandboxId, attributes: Attributes) {
-        if self.known.get(&id) == Some(&attributes) {
+        if self.by_sandbox.get(&id) == Some(&attributes) {
             return;
         }
         self.remove(id);
@@ -34,11 +34,11 @@ impl BundleIndex {
             .extend(providers.map(|provider| (*provider, id)));
         self.by_expiry
             .extend(attributes.next_expiry.map(|end| (end, id)));
-        self.known.insert(id, attributes);
+        self.by_sandbox.insert(id, attributes);
     }
 
     pub(crate) fn remove(&mut self, id: SandboxId) {
-        let Some(old) = self.known.remove(&id) else {
+        let Some(old) = self.by_sandbox.remove(&id) else {
             return;
         };
         for provider in old.providers {

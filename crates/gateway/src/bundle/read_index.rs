@@ -39,16 +39,16 @@ impl ReadIndexBarrier {
     pub(crate) async fn position(self: &Arc<Self>) -> Result<Position, ProposeError> {
         let new = || {
             let barrier = Arc::clone(self);
-            let question = async move {
-                let _turn = barrier.in_flight.lock().await;
+            let request = async move {
+                let _guard = barrier.in_flight.lock().await;
                 // Reads that begin from now on need the next request.
                 barrier.next().take();
                 barrier.view.read_index().await
             };
-            question.boxed().shared()
+            request.boxed().shared()
         };
-        let question = self.next().get_or_insert_with(new).clone();
-        question.await
+        let request = self.next().get_or_insert_with(new).clone();
+        request.await
     }
 
     fn next(&self) -> std::sync::MutexGuard<'_, Option<PendingReadIndex>> {

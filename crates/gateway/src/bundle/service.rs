@@ -1,4 +1,5 @@
-//! What an agent has to know about the service of a credential, apart from its endpoints and rules.
+//! The fields of a bundle's credential that describe its service: other names for its variable, and the time from which
+//! the service accepts a new token.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,14 +11,14 @@ use evermint_core::profile::catalog::Catalog;
 use evermint_core::strategy::Strategy;
 use evermint_proto::v1;
 
-/// GitHub replicates a new installation token, and may refuse it meanwhile. Octokit allows 5 seconds for that.
+/// GitHub may refuse a new installation token until it has replicated it. Octokit allows 5 seconds for that.
 const GITHUB_REPLICATION: Duration = Duration::from_secs(5);
 
-/// The profile whose variables belong to no particular service.
-const GENERIC: &str = "generic-oauth2";
+/// The id of the profile whose variables belong to no particular service.
+const GENERIC_PROFILE: &str = "generic-oauth2";
 
-/// A credential that has only these fields.
-pub(super) fn traits(
+/// Returns a credential with only the fields that describe its service. The caller fills in the others.
+pub(super) fn service_fields(
     part: &SecretPart,
     inputs: &Inputs,
     catalog: &Catalog,
@@ -31,15 +32,19 @@ pub(super) fn traits(
         &part.provider.kind,
         attached.and_then(|a| a.profile.as_deref()),
     );
-    let profile = profile.filter(|profile| profile.id.as_str() != GENERIC);
-    let own = profile.and_then(|profile| profile.credential_for(&credential.id.key.base()));
-    let is_other = |name: &String| part.variables.iter().all(|variable| variable.key != *name);
-    let aliases = own
+    let profile = profile.filter(|profile| profile.id.as_str() != GENERIC_PROFILE);
+
+    // Aliases are other names of this credential. Rivals are the profile's other secrets, which a program might use
+    // instead of this one.
+    let spec = profile.and_then(|profile| profile.credential_for(&credential.id.key.base()));
+    let is_unused = |name: &String| part.variables.iter().all(|variable| variable.key != *name);
+    let aliases = spec
         .iter()
-        .flat_map(|own| &own.env_vars)
+        .flat_map(|spec| &spec.env_vars)
         .map(ToString::to_string);
-    let aliases: Vec<_> = aliases.filter(is_other).collect();
+    let aliases: Vec<_> = aliases.filter(is_unused).collect();
     let rivals = profile.into_iter().flat_map(secret_variables);
+
     let strategy = credential
         .refresh
         .as_ref()
@@ -50,7 +55,7 @@ pub(super) fn traits(
         .filter(|_| strategy == Some(Strategy::GitHubAppInstallation));
     v1::BundleCredential {
         rival_variables: rivals
-            .filter(|name| is_other(name) && !aliases.contains(name))
+            .filter(|name| is_unused(name) && !aliases.contains(name))
             .collect(),
         aliases,
         known_at_ms: replicated.map(|value| (value.issued_at + GITHUB_REPLICATION).0),

@@ -54,9 +54,9 @@ pub struct Bounds {
 }
 
 impl Bounds {
-    /// Limits of connections before any call. A quarter of them may be pending, or all if they
-    /// are few.
-    pub(crate) fn of_connections(&self) -> ConnectionLimits {
+    /// The limits that apply to connections before their first call. A quarter of the connections may be pending, but at
+    /// least 64.
+    pub(crate) fn connection_limits(&self) -> ConnectionLimits {
         let quarter = |all: usize| all.div_ceil(4).max(all.min(64));
         ConnectionLimits {
             connections: self.connections,

@@ -25,7 +25,7 @@ pub(crate) fn check(bounds: &Bounds, state: &State, command: &Command) -> Result
                 .map(|p| p.credentials.len())
                 .sum()
         };
-        room("credentials", new, bounds.credentials, all, count)
+        check_quota("credentials", new, bounds.credentials, all, count)
     };
     let refresh_fits = |c: &ConfigureRefresh| match state.providers.get(&c.credential.provider) {
         Some(provider) if !provider.credentials.contains(&c.credential.key) => {
@@ -36,7 +36,7 @@ pub(crate) fn check(bounds: &Bounds, state: &State, command: &Command) -> Result
     let provider_fits = |c: &CreateProvider| {
         let all = state.providers.len() - state.connection_count();
         let count = || providers_in(state, &c.workspace).count();
-        room("providers", 1, bounds.providers, all, count)?;
+        check_quota("providers", 1, bounds.providers, all, count)?;
         credentials_fit(&c.workspace, c.credentials.len() + c.refreshes.len())
     };
     let users_fit = |connector: ProviderId, new: usize| {
@@ -47,8 +47,9 @@ pub(crate) fn check(bounds: &Bounds, state: &State, command: &Command) -> Result
                 .filter(|p| Some(&p.workspace) == workspace)
                 .count()
         };
-        room("users", new, bounds.users, state.connection_count(), count)
+        check_quota("users", new, bounds.users, state.connection_count(), count)
     };
+
     match command {
         Command::ApplyPlan(c) => c.steps().try_for_each(|step| check(bounds, state, step)),
         Command::CreateProvider(c) => provider_fits(c),
@@ -73,25 +74,25 @@ pub(crate) fn check(bounds: &Bounds, state: &State, command: &Command) -> Result
             let all = &state.routes;
             let is_new = !all.contains_key(&(c.workspace.clone(), c.name.clone()));
             let count = || all.keys().filter(|(w, _)| *w == c.workspace).count();
-            room("routes", is_new.into(), bounds.routes, all.len(), count)
+            check_quota("routes", is_new.into(), bounds.routes, all.len(), count)
         }
         Command::CreateSandbox(c) => {
             let all = &state.sandboxes;
             let count = || all.values().filter(|s| s.workspace == c.workspace).count();
-            room("sandboxes", 1, bounds.sandboxes, all.len(), count)
+            check_quota("sandboxes", 1, bounds.sandboxes, all.len(), count)
         }
         Command::ImportProfiles(c) => {
             let all = &state.profiles;
             let keys = c.profiles.iter().map(|p| (c.scope.clone(), p.id.clone()));
             let new = keys.filter(|key| !all.contains_key(key)).count();
             let count = || all.keys().filter(|(s, _)| *s == c.scope).count();
-            room("profiles", new, bounds.profiles, all.len(), count)
+            check_quota("profiles", new, bounds.profiles, all.len(), count)
         }
         _ => Ok(()),
     }
 }
 
-/// The rest of each quota for the kinds of objects that a workspace can have many of.
+/// How many more providers, routes, sandboxes and clients a workspace may hold.
 pub(crate) fn free(
     bounds: &Bounds,
     state: &State,
@@ -124,9 +125,11 @@ fn providers_in<'a>(
     providers.filter(move |p| p.workspace == *workspace)
 }
 
-/// Checks one quota. The objects of the workspace are counted only if all workspaces together hold more
-/// than the quota.
-fn room(
+/// Checks that `new` more objects fit into a workspace's quota of `max`.
+///
+/// `all` is the number of such objects in all workspaces, which is cheap to get. Only if that exceeds the quota does
+/// `count` scan for those of the workspace.
+fn check_quota(
     what: &'static str,
     new: usize,
     max: usize,

@@ -1,4 +1,4 @@
-//! Rate limits: a token bucket for each caller.
+//! Rate limits, with one token bucket per caller.
 
 use std::num::NonZeroU32;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use crate::auth::caller::{AuthMethod, Caller};
 use crate::error::{self, Error};
 use crate::limits::bounds::Bounds;
 
-/// How often full buckets are removed.
+/// How often the buckets of idle callers are removed.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Calls with the same identity share a bucket.
@@ -51,7 +51,9 @@ impl RateLimiter {
             }
         };
         let counted = self.buckets.check_key(&identity);
-        counted.map_err(|late| error::rate_limited(late.wait_time_from(self.buckets.clock().now())))
+        counted.map_err(|denied| {
+            error::rate_limited(denied.wait_time_from(self.buckets.clock().now()))
+        })
     }
 
     /// Removes full buckets regularly. Never returns.

@@ -1,4 +1,4 @@
-//! OAuth clients: created, listed, given new secrets and deleted by operators.
+//! Creates, changes and deletes OAuth clients, and rotates their secrets.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -15,7 +15,7 @@ use evermint_core::id::{ClientId, CredentialKey, Name, Workspace};
 use evermint_core::network::IpNetwork;
 use evermint_core::provider::{Labels, Provider};
 use evermint_core::secret::Secret;
-use evermint_core::time::{UnixMs, millis};
+use evermint_core::time::{CalendarMs, UnixMs, millis};
 use uuid::Uuid;
 use zeroize::Zeroizing;
 
@@ -26,7 +26,7 @@ use crate::auth::roles::Role;
 use crate::error::{self, Error};
 
 /// Prefix that identifies client secrets, also for secret scanners.
-const PREFIX: &str = "evermint-client-";
+const SECRET_PREFIX: &str = "evermint-client-";
 
 /// The settings of a new client.
 pub(crate) struct NewClient {
@@ -47,7 +47,7 @@ pub(crate) struct NewClient {
     /// How long the client is valid.
     pub(crate) lifetime: Option<Duration>,
     /// Its end as a date, which has priority.
-    pub(crate) expires_at: Option<UnixMs>,
+    pub(crate) expires_at: Option<CalendarMs>,
     /// The narrowings as they were given, by provider.
     pub(crate) narrowings: BTreeMap<Name, BTreeMap<String, String>>,
 }
@@ -61,10 +61,10 @@ pub(crate) struct ClientChanges {
     pub(crate) remove_networks: Vec<IpNetwork>,
     pub(crate) add_networks: Vec<IpNetwork>,
     pub(crate) min_lifetime_ms: Option<u64>,
-    /// From now on; 0 for no end.
+    /// The new lifetime, counted from now. 0 removes the expiry.
     pub(crate) lifetime_ms: Option<u64>,
     /// Its end as a date, which has priority; 0 for none.
-    pub(crate) expires_at: Option<UnixMs>,
+    pub(crate) expires_at: Option<CalendarMs>,
 }
 
 /// A client with its new secret, which is shown only once.
@@ -75,7 +75,7 @@ pub(crate) struct ClientWithSecret {
 }
 
 impl Operations {
-    /// A client reads live tokens, so its operator needs the same role as for reading them.
+    /// Creates a client. It can read live tokens, so the caller needs the role that reading them needs.
     pub(crate) async fn create_client(
         &self,
         call: &Call,
@@ -98,7 +98,7 @@ impl Operations {
         let (login, secret) = match new.login {
             Some(login) => (login, None),
             None => {
-                let (secret, stored) = generate()?;
+                let (secret, stored) = generate_secret()?;
                 (ClientAuthMethod::Secrets(vec![stored]), Some(secret))
             }
         };
@@ -124,12 +124,14 @@ impl Operations {
         let undo = Command::DeleteClient(DeleteClient { id });
         self.confirm_identity_rule(call, &permit, rule, undo)
             .await?;
+
         Ok(written.map(|_, state| ClientWithSecret {
             client: state.clients.get(&id).cloned(),
             secret,
         }))
     }
 
+    /// Resolves the credentials that a client may read, and validates their narrowings.
     async fn bindings(
         &self,
         workspace: &Workspace,
@@ -171,21 +173,24 @@ impl Operations {
         for (provider, key) in changes.remove_credentials {
             remove_credentials.push((self.find::<Provider>(workspace, &provider).await?.id, key));
         }
+
         let added = self.bindings(
             workspace,
             name,
             changes.add_credentials,
             &changes.narrowings,
         );
-        let end = |ms| match ms {
+        let expiry_after = |ms| match ms {
             0 => UnixMs(0),
             ms => self.replica.now() + Duration::from_millis(ms),
         };
+
         // Zero removes the expiry.
-        let end_at = |date| match date {
-            UnixMs(0) => UnixMs(0),
+        let expiry_at = |date| match date {
+            CalendarMs(0) => UnixMs(0),
             date => self.state().time_at(date),
         };
+
         let command = Command::UpdateClient(Box::new(UpdateClient {
             id,
             remove_credentials,
@@ -196,8 +201,8 @@ impl Operations {
             min_lifetime_ms: changes.min_lifetime_ms,
             expires_at: changes
                 .expires_at
-                .map(end_at)
-                .or(changes.lifetime_ms.map(end)),
+                .map(expiry_at)
+                .or(changes.lifetime_ms.map(expiry_after)),
         }));
         let written = self.propose(&permit, command).await?;
         Ok(written.map(|changed, state| (state.clients.get(&id).cloned(), changed)))
@@ -212,11 +217,12 @@ impl Operations {
     ) -> Result<(), Error> {
         let Some(rule) = rule else { return Ok(()) };
         let state = self.replica.read(true).await?;
-        let edits = |other: &Workspace| call.require(Role::Editor, other).is_ok();
-        identity_rules::check_new(&state, workspace, rule, edits)
+        let can_edit = |other: &Workspace| call.require(Role::Editor, other).is_ok();
+        identity_rules::check_new(&state, workspace, rule, can_edit)
     }
 
-    /// Takes a stored identity rule back with `undo` if another workspace has stored a conflicting one since the check.
+    /// Checks an identity rule again after it was stored, and rolls it back with `undo` if another workspace has stored a
+    /// conflicting one since the first check.
     pub(super) async fn confirm_identity_rule(
         &self,
         call: &Call,
@@ -228,8 +234,8 @@ impl Operations {
             return Ok(());
         };
         let state = self.state();
-        let edits = |other: &Workspace| call.require(Role::Editor, other).is_ok();
-        let checked = identity_rules::check_stored(&state, &workspace, &rule, edits);
+        let can_edit = |other: &Workspace| call.require(Role::Editor, other).is_ok();
+        let checked = identity_rules::check_stored(&state, &workspace, &rule, can_edit);
         if checked.is_err() {
             self.propose(permit, undo).await?;
         }
@@ -246,13 +252,14 @@ impl Operations {
     ) -> Result<Written<ClientWithSecret>, Error> {
         let permit = call.require(Role::Editor, workspace)?;
         let id = self.find::<OAuthClient>(workspace, name).await?.id;
-        let (secret, stored) = generate()?;
+        let (secret, stored) = generate_secret()?;
         let command = Command::RotateClientSecret(RotateClientSecret {
             id,
             secret: stored,
             keep_old_ms: millis(keep_old),
         });
         let written = self.propose(&permit, command).await?;
+
         Ok(written.map(|_, state| ClientWithSecret {
             client: state.clients.get(&id).cloned(),
             secret: Some(secret),
@@ -273,12 +280,12 @@ impl Operations {
 }
 
 /// A new secret with 256 random bits, and its stored form.
-fn generate() -> Result<(Secret, ClientSecret), Error> {
+fn generate_secret() -> Result<(Secret, ClientSecret), Error> {
     let mut random = Zeroizing::new([0; 32]);
     aws_lc_rs::rand::fill(&mut *random)
         .map_err(|_| error::internal("the system provides no random numbers"))?;
-    let mut text = String::with_capacity(PREFIX.len() + 2 * random.len());
-    text.push_str(PREFIX);
+    let mut text = String::with_capacity(SECRET_PREFIX.len() + 2 * random.len());
+    text.push_str(SECRET_PREFIX);
     for byte in *random {
         let _ = write!(text, "{byte:02x}");
     }

@@ -1,6 +1,7 @@
-//! Runs a write at most once for each idempotency key, on whichever replicas its retries arrive.
+//! Runs a write at most once per idempotency key, whichever replicas its retries reach.
 //!
-//! A call claims its key in the log, runs, and stores its answer. A call that has changed nothing frees the key.
+//! A call first claims its key in the log, then runs, and finally settles the key: it stores its response, or frees the
+//! key if it has changed nothing.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,10 +18,10 @@ use crate::auth::caller::Call;
 use crate::error::{self, Error};
 use crate::reason::Reason;
 
-/// No call runs longer. After this time, the replica of an unsettled call has failed.
+/// Maximum duration of a call. If its key is still unsettled after this time, its replica has failed.
 const CALL_MAX: Duration = Duration::from_secs(90);
 
-/// How long an answer waits for its settlement, which then continues in the background.
+/// How long a response is held back until its key is settled. After that, the settling continues in the background.
 const SETTLE_WAIT: Duration = Duration::from_secs(3);
 
 /// Delay before the next attempt to claim or to settle a key.
@@ -42,9 +43,11 @@ pub(crate) struct Claimed {
 
 /// How a call ended.
 pub(crate) enum Ending<'a> {
+    /// It succeeded with this response.
     Answer(&'a [u8]),
     /// It has changed nothing.
     Refused,
+    /// It may have taken effect, but has no response to repeat.
     Unknown,
 }
 
@@ -63,11 +66,13 @@ impl Operations {
         self.require_feature(Feature::IdempotencyKeys)?;
         let keyed = KeyedRequest::new(self.keyring(), &call.caller.to_string(), key, request);
         let keyed = keyed.map_err(|_| error::no_data_key())?;
-        let (id, now) = (keyed.id, self.replica.now());
+        let id = keyed.id;
+        let now = self.replica.now();
         let known = self.state().idempotency.get(&id).cloned();
         if let Some(used) = known.filter(|used| used.end.is_some() && !used.has_expired(now)) {
             return self.repeat(&keyed, &used);
         }
+
         let attempt = Uuid::new_v4().as_u128();
         let command = Command::ClaimIdempotencyKey(ClaimIdempotencyKey {
             id,
@@ -86,6 +91,7 @@ impl Operations {
         if outcome? == Done::Changed(true) {
             return Ok(Claim::First(Box::new(Claimed { keyed, attempt })));
         }
+
         self.replica.reach(position).await?;
         let used = self.state().idempotency.get(&id).cloned();
         let used = used.ok_or_else(in_use)?;
@@ -105,6 +111,7 @@ impl Operations {
         self.settle(claimed.keyed.id, claimed.attempt, end).await;
     }
 
+    /// Proposes the settlement until it is committed. `None` frees the key.
     async fn settle(self: &Arc<Self>, id: IdempotencyId, attempt: u128, end: Option<CallEnd>) {
         let command = Command::SettleIdempotencyKey(SettleIdempotencyKey { id, attempt, end });
         let proposer = Arc::clone(&self.ports.proposer);
@@ -116,6 +123,7 @@ impl Operations {
         let _ = tokio::time::timeout(SETTLE_WAIT, settling).await;
     }
 
+    /// Returns the stored response of the first call with this key.
     fn repeat(&self, keyed: &KeyedRequest, used: &KeyUse) -> Result<Claim, Error> {
         if used.request != keyed.request {
             return Err(error::new(
@@ -123,11 +131,13 @@ impl Operations {
                 "this idempotency key was used for another request; give each write a key of its own",
             ));
         }
+
         let answer = match &used.end {
             None if self.replica.now().since(used.at) < CALL_MAX => return Err(in_use()),
             Some(CallEnd::Answered(sealed)) => keyed.open(sealed),
             None | Some(CallEnd::Unanswered) => None,
         };
+
         answer.map(Claim::Answered).ok_or_else(|| {
             error::new(
                 Reason::IdempotencyKeyUnanswered,

@@ -1,8 +1,7 @@
-//! Operations of a cluster, independent of the API that they use.
+//! Everything that callers can do, independent of the protocol that they use.
 //!
-//! An operation takes the [`Call`](crate::auth::caller::Call) and core types. It checks the caller's
-//! role on the object that it resolved, builds the command, and returns the result. No other module
-//! builds commands.
+//! An operation takes the [`Call`](crate::auth::caller::Call) and core types. It checks the caller's role, builds and
+//! proposes the command, and returns the result. No other module builds commands.
 
 pub(crate) mod clients;
 pub(crate) mod cluster;
@@ -51,10 +50,10 @@ use crate::operations::secrets::Sealer;
 use crate::ports::Ports;
 use crate::replica_state::ReplicaState;
 
-/// Most dry runs of one replica at the same time.
+/// Maximum number of concurrent dry runs per replica.
 const DRY_RUNS_MAX: usize = 4;
 
-/// Delay between two attempts to write during a mint.
+/// Delay before a write is tried again that a running mint has blocked.
 const RETRY_EVERY: Duration = Duration::from_millis(200);
 
 /// The operations of one replica.
@@ -68,7 +67,7 @@ pub(crate) struct Operations {
     calls: CallRecords,
     quotas: Bounds,
     dry_runs: Arc<Semaphore>,
-    /// Set if they change only a copy of the state.
+    /// Set if these operations change a copy of the state instead of the cluster, as in a dry run of `evermint apply`.
     copy: Option<Arc<resources::StateCopy>>,
     assertions: assertions::LocalAssertions,
     client_reads: client_reads::ReadGroups,
@@ -123,8 +122,8 @@ impl Operations {
         }
     }
 
-    /// Operations that write to `proposer` and read from `replica`.
-    fn with(&self, proposer: Arc<dyn Proposer>, replica: Arc<ReplicaState>) -> Self {
+    /// Returns a copy of these operations that writes to `proposer` and reads from `replica`.
+    fn redirected(&self, proposer: Arc<dyn Proposer>, replica: Arc<ReplicaState>) -> Self {
         let view = Arc::clone(&replica.view);
         Self {
             ports: Ports {
@@ -148,10 +147,12 @@ impl Operations {
 
     /// Refuses a call while a replica that lacks the feature may be in the cluster.
     pub(crate) fn require_feature(&self, feature: Feature) -> Result<(), Error> {
-        let (needs, has) = (feature.level(), self.state().meta.feature_level);
-        match has < needs {
-            true => Err(Refusal::FeatureLevel { needs, has }.into()),
-            false => Ok(()),
+        let needs = feature.level();
+        let has = self.state().meta.feature_level;
+        if has < needs {
+            Err(Refusal::FeatureLevel { needs, has }.into())
+        } else {
+            Ok(())
         }
     }
 
@@ -179,14 +180,12 @@ impl Operations {
         })
     }
 
-    /// Waits until `ended` finds something in the state. `None` if the time is over first, or the replica stops.
-    async fn wait_for<T>(&self, until: Instant, ended: impl Fn(&State) -> Option<T>) -> Option<T> {
+    /// Calls `find` on every new state until it returns something. `None` if `until` passes or the replica stops first.
+    async fn wait_for<T>(&self, until: Instant, find: impl Fn(&State) -> Option<T>) -> Option<T> {
         loop {
             let state = self.state();
-            let (found, left) = (
-                ended(&state),
-                until.saturating_duration_since(Instant::now()),
-            );
+            let found = find(&state);
+            let left = until.saturating_duration_since(Instant::now());
             if found.is_some() || left.is_zero() || self.is_copy() {
                 return found;
             }
@@ -202,7 +201,7 @@ impl Operations {
         }
     }
 
-    /// Proposes a command, for callers that handle refusals.
+    /// Proposes a command, and leaves a refusal by the state machine to the caller.
     async fn try_propose(&self, permit: &Permit, command: Command) -> Result<Answer, Error> {
         quotas::check(&self.quotas, &self.state(), &command)?;
         let proposer = &self.ports.proposer;

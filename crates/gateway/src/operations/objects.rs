@@ -43,7 +43,7 @@ macro_rules! objects {
             }
 
             fn age(&self) -> Age {
-                (self.created_at, self.id.0)
+                (self.created_at.0, self.id.0)
             }
         }
     )*};
@@ -57,6 +57,7 @@ objects! {
 }
 
 impl Operations {
+    /// Finds an object by name, and returns it with the state that it is from.
     pub(crate) async fn get<T: Object>(
         &self,
         call: &Call,

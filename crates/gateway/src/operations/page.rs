@@ -3,15 +3,16 @@
 use std::sync::Arc;
 
 use evermint_core::state::State;
-use evermint_core::time::UnixMs;
 
-/// Entries of a page without a size.
-const DEFAULT: usize = 100;
-/// Most entries of a page.
-const MAX: usize = 1000;
+/// Number of entries in a page if the request gives no size.
+const DEFAULT_PAGE_SIZE: usize = 100;
+/// Maximum number of entries in a page.
+const PAGE_SIZE_MAX: usize = 1000;
 
-/// The place of an object in a list that is ordered by age: its creation time and id.
-pub(crate) type Age = (UnixMs, u128);
+/// The place of an object in a list that is ordered by age: its creation time in milliseconds, and its id.
+///
+/// The time is only a sort key. It is cluster time for clients, and a date for other objects.
+pub(crate) type Age = (u64, u128);
 
 /// Which page of a list is wanted.
 #[derive(Clone, Copy, Debug)]
@@ -19,11 +20,11 @@ pub(crate) struct PageRequest<P = Age> {
     /// The last object of the previous page. Objects that are created or deleted meanwhile do not
     /// shift the next page.
     pub(crate) after: Option<P>,
-    /// Most entries.
+    /// Maximum number of entries.
     pub(crate) size: usize,
 }
 
-/// One page.
+/// One page of a list.
 pub(crate) struct List<T, P = Age> {
     pub(crate) items: Vec<Arc<T>>,
     /// Where the next page begins; `None` if this is the last one.
@@ -35,9 +36,9 @@ pub(crate) struct List<T, P = Age> {
 impl<P> PageRequest<P> {
     /// A page of `size` entries, within the limits; 0 means the default.
     pub(crate) fn new(after: Option<P>, size: u32) -> Self {
-        let size = match usize::try_from(size).unwrap_or(MAX) {
-            0 => DEFAULT,
-            size => size.min(MAX),
+        let size = match usize::try_from(size).unwrap_or(PAGE_SIZE_MAX) {
+            0 => DEFAULT_PAGE_SIZE,
+            size => size.min(PAGE_SIZE_MAX),
         };
         Self { after, size }
     }
@@ -70,7 +71,7 @@ mod tests {
 
     #[test]
     fn pages_contain_every_object_once() {
-        let objects = || (0..25_u128).map(|id| ((UnixMs(u64::try_from(id % 3).unwrap()), id), id));
+        let objects = || (0..25_u128).map(|id| ((u64::try_from(id % 3).unwrap(), id), id));
         let (mut seen, mut after, mut pages) = (Vec::new(), None, 0);
         loop {
             let (page, next) = by_age(objects(), PageRequest::new(after, 10));
@@ -88,7 +89,7 @@ mod tests {
 
     #[test]
     fn a_full_last_page_has_no_successor() {
-        let objects = (0..10_u128).map(|id| ((UnixMs(0), id), id));
+        let objects = (0..10_u128).map(|id| ((0_u64, id), id));
         let (page, next) = by_age(objects, PageRequest::new(None, 10));
         assert_eq!((page.len(), next), (10, None));
     }

@@ -1,9 +1,8 @@
-//! Provider profiles.
+//! Lists, checks, imports, updates and deletes provider profiles.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use evermint_core::command::{Command, DeleteProfile, ImportProfiles, Kind, UpdateProfile};
-use evermint_core::field::FieldError;
 use evermint_core::id::{ProfileId, ProviderType, Workspace};
 use evermint_core::profile::catalog::CatalogEntry;
 use evermint_core::profile::refresh::{Plan, RefreshRequest};
@@ -20,7 +19,7 @@ use crate::auth::roles::Role;
 use crate::error::{self, Error};
 use crate::reason::Reason;
 
-/// Most effects of one profile that are named.
+/// Maximum number of effects that are reported for one profile.
 const EFFECTS_MAX: usize = 16;
 
 /// A YAML text with profiles.
@@ -45,7 +44,7 @@ pub(crate) struct ProfileFinding {
     pub(crate) finding: Finding,
 }
 
-/// Changed profiles, if the texts had no errors; and what was found in them.
+/// The result of the write, unless the texts had errors, and all findings.
 type Imported<T> = (Option<Written<T>>, Vec<ProfileFinding>);
 
 impl Operations {
@@ -180,9 +179,10 @@ impl Operations {
         texts: &[ProfileText],
     ) -> Result<ReviewedProfiles, Error> {
         call.require(Role::Reader, &workspace)?;
-        let scope = match platform {
-            true => Scope::Platform,
-            false => Scope::Workspace(workspace),
+        let scope = if platform {
+            Scope::Platform
+        } else {
+            Scope::Workspace(workspace)
         };
         Ok(self.review(call, &scope, texts, false))
     }
@@ -193,7 +193,7 @@ impl Operations {
         let policy = &self.ports.policy;
         let mut findings = Vec::new();
         for (path, spec) in refresh_specs(profile) {
-            // Stands for the values of a provider. Its own errors are ignored.
+            // A placeholder for the values that a provider would give. Errors about it are ignored.
             let value = || "x".to_owned();
             let (secret, public): (Vec<_>, Vec<_>) = spec.material.iter().partition(|m| m.secret);
             let public = public.iter().filter(|m| m.default.is_none());
@@ -209,18 +209,21 @@ impl Operations {
             for (i, material) in spec.material.iter().enumerate() {
                 let has_default = material.default.is_some();
                 let is_known = policy.takes(spec.strategy, &material.name);
-                let is_checked = match is_known {
-                    true => has_default,
-                    false => !placed.contains(&material.name),
+                let is_checked = if is_known {
+                    has_default
+                } else {
+                    !placed.contains(&material.name)
                 };
-                let severity = match is_known || has_default {
-                    true => Severity::Error,
-                    false => Severity::Warning,
+                let severity = if is_known || has_default {
+                    Severity::Error
+                } else {
+                    Severity::Warning
                 };
                 let error = errors.iter().find(|error| error.field == material.name);
-                let field = format!("{path}.material[{i}].name");
-                let finding = |e: &FieldError| Finding::new(severity, field, &e.problem);
-                findings.extend(error.filter(|_| is_checked).map(finding));
+                if is_checked && let Some(error) = error {
+                    let field = format!("{path}.material[{i}].name");
+                    findings.push(Finding::new(severity, field, &error.problem));
+                }
             }
         }
         findings
@@ -228,7 +231,8 @@ impl Operations {
 
     /// What stops working if `new` becomes the profile of its id in `scope`. A broken route is an error.
     fn effects(&self, scope: &Scope, new: &Profile) -> Vec<(Severity, String)> {
-        let (state, mut effects) = (self.state(), Vec::new());
+        let state = self.state();
+        let mut effects = Vec::new();
         for provider in state
             .named_providers()
             .filter(|p| p.kind.as_str() == new.id.as_str())
@@ -275,6 +279,8 @@ impl Operations {
         effects
     }
 
+    /// Parses and lints `texts`, and checks each profile against the stored profiles and providers of `scope`. With
+    /// `is_import`, a profile that exists already is an error.
     pub(super) fn review(
         &self,
         call: &Call,
@@ -283,14 +289,16 @@ impl Operations {
         is_import: bool,
     ) -> ReviewedProfiles {
         let state = self.state();
-        let (mut profiles, mut findings) = (Vec::new(), Vec::new());
+        let mut profiles = Vec::new();
+        let mut findings = Vec::new();
         let mut ids = BTreeSet::new();
-        // The effects name objects of the whole scope.
+
+        // The effects name objects of the whole scope, so only its editors see them.
         let may_write = call.require(Role::Editor, scope).is_ok();
         for text in texts {
             for document in read_and_check(&text.yaml, |profile| self.check_material(profile)) {
                 let mut found = document.findings;
-                let mut tell = |severity: Severity, message: &str| {
+                let mut report = |severity: Severity, message: &str| {
                     found.push(Finding {
                         line: Some(document.line),
                         ..Finding::new(severity, "id", message)
@@ -302,14 +310,14 @@ impl Operations {
                     for (severity, effect) in
                         self.effects(scope, profile).iter().filter(|_| may_write)
                     {
-                        tell(*severity, &format!("is in use, and {effect}"));
+                        report(*severity, &format!("is in use, and {effect}"));
                     }
                     if !ids.insert(profile.id.clone()) {
-                        tell(Severity::Error, "is the id of another document");
+                        report(Severity::Error, "is the id of another document");
                     } else if exists && is_import {
-                        tell(Severity::Error, "exists already; update it instead");
+                        report(Severity::Error, "exists already; update it instead");
                     } else if !exists && self.ports.catalog.builtin_named(&profile.id).is_some() {
-                        tell(
+                        report(
                             Severity::Warning,
                             "replaces the built-in profile of this id",
                         );
@@ -323,6 +331,7 @@ impl Operations {
                 }));
             }
         }
+
         let mut has_errors = findings
             .iter()
             .any(|found| found.finding.severity == Severity::Error);
@@ -334,6 +343,7 @@ impl Operations {
                 finding: Finding::new(Severity::Error, "", "there is no profile in it"),
             });
         }
+
         ReviewedProfiles {
             profiles: (!has_errors).then_some(profiles),
             findings,

@@ -1,4 +1,4 @@
-//! Deletes providers. [`plan`](super::plan) has all other changes.
+//! Deletes providers. All other changes of providers go through [`plan`](super::plan).
 
 use evermint_core::command::{Command, DeleteProvider, RevokeProvider};
 use evermint_core::id::{Name, Workspace};
@@ -20,9 +20,12 @@ impl Operations {
         revoke: bool,
     ) -> Result<Written<bool>, Error> {
         let permit = call.require(Role::Maintainer, workspace)?;
-        let command = |&Provider { id, .. }: &Provider| match revoke {
-            false => Command::DeleteProvider(DeleteProvider { id }),
-            true => Command::RevokeProvider(RevokeProvider { id }),
+        let command = |&Provider { id, .. }: &Provider| {
+            if revoke {
+                Command::RevokeProvider(RevokeProvider { id })
+            } else {
+                Command::DeleteProvider(DeleteProvider { id })
+            }
         };
         self.delete(&permit, workspace, name, command).await
     }

@@ -1,4 +1,5 @@
-//! Inference routes.
+//! Sets, reads, resolves and deletes inference routes. A route tells agents which provider and model serve a sandbox's calls
+//! to a host such as `inference.local`.
 
 use std::sync::Arc;
 
@@ -285,6 +286,7 @@ impl Operations {
             .values
             .iter()
             .filter_map(|(key, value)| Some((key.to_string(), value.expose_str()?.to_owned())));
+
         Ok(v1::Token {
             values: values.collect(),
             expires_at_ms: None,

@@ -1,4 +1,4 @@
-//! Seals, opens and recognizes the secrets of operations.
+//! Encrypts, decrypts and fingerprints secrets for the operations.
 
 use std::collections::BTreeMap;
 
@@ -57,7 +57,8 @@ impl Sealer<'_> {
 
     /// The value of a credential that is not minted.
     pub(crate) fn static_value(self, credential: &Credential) -> Result<Option<Secret>, Error> {
-        let (id, value) = (&credential.id, credential.value.as_ref());
+        let id = &credential.id;
+        let value = credential.value.as_ref();
         let sealed = value
             .filter(|_| credential.refresh.is_none())
             .and_then(|v| v.outputs.get(&id.key));
@@ -74,11 +75,12 @@ impl Sealer<'_> {
         config: &RefreshConfig,
         token: &Secret,
     ) -> Result<Vec<Fingerprint>, Error> {
+        // Before this feature, fingerprints were computed per workspace.
         let first = (!state.has(Feature::KnownTokens)).then_some(own);
         let earlier = state.spent_tokens().workspaces(config).map(Some);
         let all = std::iter::once(first)
             .chain(earlier)
-            .map(|of| self.0.fingerprint(of, token));
+            .map(|workspace| self.0.fingerprint(workspace, token));
         all.collect::<Result<_, _>>()
             .map_err(|_| error::no_data_key())
     }

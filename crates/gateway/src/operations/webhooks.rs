@@ -1,4 +1,4 @@
-//! Webhooks: created, listed, changed and deleted by operators.
+//! Creates, lists, changes and deletes webhooks. The server crate delivers their events.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use crate::error::{self, Error};
 pub(crate) struct WebhookChanges {
     pub(crate) url: Option<String>,
     pub(crate) types: Option<BTreeSet<EventType>>,
-    /// With a new secret: for how long the old one signs as well.
+    /// Requests a new secret, and says for how long the old one signs as well.
     pub(crate) grace_ms: Option<u64>,
 }
 
@@ -30,7 +30,7 @@ pub(crate) struct WebhookChanges {
 pub(crate) type WebhookWithSecret = (Option<Arc<Webhook>>, Option<Secret>);
 
 impl Operations {
-    /// Editors decide where the replicas send requests.
+    /// Creates a webhook. It needs the editor role, because it decides where the replicas send requests.
     pub(crate) async fn create_webhook(
         &self,
         call: &Call,
@@ -42,6 +42,7 @@ impl Operations {
         self.check_receiver(&url)?;
         let id = WebhookId(Uuid::new_v4().as_u128());
         let (secret, key) = self.new_webhook_key(id)?;
+
         let command = Command::CreateWebhook(CreateWebhook {
             id,
             workspace,
@@ -79,6 +80,7 @@ impl Operations {
         let id = id.ok_or_else(|| error::not_found(Kind::Webhook, &name))?;
         let new = changes.grace_ms.map(|_| self.new_webhook_key(id));
         let (secret, key) = new.transpose()?.unzip();
+
         let command = Command::UpdateWebhook(UpdateWebhook {
             id,
             url: changes.url,
@@ -123,7 +125,7 @@ impl Operations {
         checked.map_err(|problem| error::invalid_field("url", &problem))
     }
 
-    /// A key of 256 random bits: as receivers write it, and as it is stored.
+    /// Generates a signing key of 256 bits. Returns its text for the receiver (`whsec_…`) and its encrypted form.
     fn new_webhook_key(&self, id: WebhookId) -> Result<(Secret, Sealed), Error> {
         let mut random = vec![0; 32];
         aws_lc_rs::rand::fill(&mut random)

@@ -15,11 +15,11 @@ use crate::error::{self, Error};
 /// Maximum length of a request, in bytes. Health checks contain only a service name.
 pub(crate) const REQUEST_MAX: usize = 4 * 1024;
 
-/// Bytes of all unfinished requests.
-const BUDGET: usize = 4 * 1024 * 1024;
+/// Maximum total size of all unfinished requests, in bytes.
+const BUDGET_BYTES: usize = 4 * 1024 * 1024;
 
 /// Bytes of each request that do not count, so that health checks are answered when the budget is used up.
-const FREE: usize = 64;
+const FREE_BYTES: usize = 64;
 
 /// A request has to arrive before this number of later ones begins. Each unfinished request holds some memory
 /// for its headers and its connection.
@@ -34,7 +34,7 @@ pub(crate) struct AnonymousRequests {
 impl Default for AnonymousRequests {
     fn default() -> Self {
         Self {
-            budget: Semaphore::new(BUDGET),
+            budget: Semaphore::new(BUDGET_BYTES),
             newest: NewestCalls::new(UNFINISHED_MAX),
         }
     }
@@ -57,6 +57,7 @@ impl AnonymousRequests {
         if let Some(read) = read.as_mut().now_or_never() {
             return read;
         }
+
         let ended = self.newest.begin();
         tokio::select! {
             biased;
@@ -83,7 +84,7 @@ impl AnonymousRequests {
                 // The request is complete, and the budget is for unfinished ones.
                 return Ok(data);
             }
-            let more = length.saturating_sub(FREE) - read.len().saturating_sub(FREE);
+            let more = length.saturating_sub(FREE_BYTES) - read.len().saturating_sub(FREE_BYTES);
             let more = self
                 .budget
                 .try_acquire_many(u32::try_from(more).unwrap_or(u32::MAX));
@@ -120,7 +121,7 @@ mod tests {
         let ended = flood.iter_mut().filter_map(|read| read.now_or_never());
         let refused = ended.map(|read| read.unwrap_err().code());
         let refused = refused.filter(|code| *code == Code::ResourceExhausted);
-        assert!(refused.count() >= 2_000 - BUDGET / (REQUEST_MAX - FREE) - 1);
+        assert!(refused.count() >= 2_000 - BUDGET_BYTES / (REQUEST_MAX - FREE_BYTES) - 1);
 
         let check = requests.read(Body::from(vec![0; 5]), REQUEST_MAX, time);
         assert_eq!(check.now_or_never().unwrap().unwrap().len(), 5);
@@ -132,7 +133,7 @@ mod tests {
             .read(unfinished(REQUEST_MAX), REQUEST_MAX, time)
             .await;
         assert_eq!(slow.unwrap_err().code(), Code::DeadlineExceeded);
-        assert_eq!(requests.budget.available_permits(), BUDGET);
+        assert_eq!(requests.budget.available_permits(), BUDGET_BYTES);
     }
 
     #[tokio::test(start_paused = true)]

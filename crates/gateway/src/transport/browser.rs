@@ -1,5 +1,6 @@
-//! Tells requests of web pages from those of programs. No page needs the API, and a browser gives every page its access
-//! to loopback and its client certificates (CSRF).
+//! Protects the API from requests that web pages cause (CSRF and DNS rebinding).
+//!
+//! No page needs the API, and a browser lends every page its access to loopback and its client certificates.
 
 use std::net::IpAddr;
 
@@ -18,17 +19,19 @@ use crate::reason::Reason;
 /// `PERMISSION_DENIED`.
 pub(super) fn check_origin(request: &Request) -> Result<(), Error> {
     let headers = request.headers();
-    let is_own = headers.get(header::ORIGIN).is_none_or(|origin| {
+    let is_same_origin = headers.get(header::ORIGIN).is_none_or(|origin| {
         let origin = origin.to_str().ok().and_then(|text| text.split_once("://"));
         origin.is_some_and(|(_, origin)| Some(origin) == authority(request))
     });
     let site = headers.get("sec-fetch-site");
-    match is_own && site.is_none_or(|site| site == "none" || site == "same-origin") {
-        true => Ok(()),
-        false => Err(error::new(
+
+    if is_same_origin && site.is_none_or(|site| site == "none" || site == "same-origin") {
+        Ok(())
+    } else {
+        Err(error::new(
             Reason::ForeignSite,
             "web pages of other origins may not call this API; call it from a program, without the header Origin",
-        )),
+        ))
     }
 }
 
@@ -43,6 +46,7 @@ pub(super) fn dns_name(request: &Request) -> Option<String> {
     {
         return None;
     }
+
     let parsed = given.parse::<Authority>().ok();
     let host = parsed
         .as_ref()
@@ -52,19 +56,11 @@ pub(super) fn dns_name(request: &Request) -> Option<String> {
     (!is_local && !is_address(&host)).then_some(host)
 }
 
+/// The host and port of a request: from the URI in HTTP/2, and from the `Host` header in HTTP/1.
 fn authority(request: &Request) -> Option<&str> {
-    let of_http1 = || {
-        Some(
-            request
-                .headers()
-                .get(header::HOST)?
-                .to_str()
-                .unwrap_or_default(),
-        )
-    };
-    request
-        .uri()
-        .authority()
-        .map(Authority::as_str)
-        .or_else(of_http1)
+    if let Some(authority) = request.uri().authority() {
+        return Some(authority.as_str());
+    }
+    let host = request.headers().get(header::HOST)?;
+    Some(host.to_str().unwrap_or_default())
 }

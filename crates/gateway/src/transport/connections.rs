@@ -1,6 +1,7 @@
 //! Serves HTTP/1 and HTTP/2 on all connections of the API.
 //!
-//! tonic's own server would put five more layers around each request, and need an eighth of the time of a token request.
+//! This uses hyper directly. tonic's own server would put five more layers around each request, which take an eighth of
+//! the time of a token request.
 
 use std::convert::Infallible;
 use std::io;
@@ -49,7 +50,8 @@ pub(crate) async fn serve<C>(
             };
             let open =
                 evermint_metrics::Counted::new(&routes.server.middleware.metrics.open_connections);
-            let (client, routes) = (connection.connect_info(), routes.clone());
+            let client = connection.connect_info();
+            let routes = routes.clone();
             let answer = service_fn(move |mut request: Request<Incoming>| {
                 request.extensions_mut().insert(client.clone());
                 let answer = routes.clone().answer(request.map(Body::new));

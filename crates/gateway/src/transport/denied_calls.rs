@@ -21,7 +21,7 @@ use crate::reason::Reason;
 /// How often collected records are written.
 const RECORD_EVERY: Duration = Duration::from_secs(2);
 
-/// Most records that are written at once.
+/// Maximum number of records that are written at once.
 const BURST: u32 = REFUSED_MAX as u32;
 
 /// How long one written record counts against the burst.
@@ -36,7 +36,7 @@ const RECENT_FOR: Duration = Duration::from_secs(3_600);
 /// The beginning of the methods with which agents read bundles.
 const BUNDLE_METHODS: &str = "/evermint.v1.Bundles/";
 
-type Record = (Origin, RefusedCalls);
+type Record = (Origin, RefusedCalls<UnixMs>);
 
 /// The calls that are not written yet.
 pub(crate) struct DeniedCalls {
@@ -130,7 +130,7 @@ impl Allowance {
         let (mut repeated, mut taken): (Vec<_>, Vec<_>) = waiting
             .take(usize::MAX)
             .into_iter()
-            .partition(|record| self.recent.contains_key(&kind(record)));
+            .partition(|record| self.recent.contains_key(&record_key(record)));
         let mut postponed = taken.split_off(left.min(taken.len()));
         let spare = (left - taken.len()).saturating_sub(RESERVE);
         postponed.extend(repeated.split_off(spare.min(repeated.len())));
@@ -142,6 +142,7 @@ impl Allowance {
         taken
     }
 
+    /// Refills the allowance for the time that has passed, and returns it.
     fn left(&mut self, now: Instant) -> usize {
         while self.left < BURST && now.duration_since(self.since) >= BURST_RECOVERY_TIME {
             self.left += 1;
@@ -153,16 +154,18 @@ impl Allowance {
         self.left as usize
     }
 
+    /// Charges the records that were written, and remembers them as recent.
     fn spend(&mut self, written: &[Record], now: Instant) {
         self.left = self
             .left
             .saturating_sub(u32::try_from(written.len()).unwrap_or(u32::MAX));
         self.recent
-            .extend(written.iter().map(|record| (kind(record), now)));
+            .extend(written.iter().map(|record| (record_key(record), now)));
     }
 }
 
-fn kind((by, calls): &Record) -> (Origin, String, String) {
+/// The caller, method and reason, by which calls are counted together.
+fn record_key((by, calls): &Record) -> (Origin, String, String) {
     (by.clone(), calls.method.clone(), calls.reason.clone())
 }
 

@@ -1,4 +1,4 @@
-//! The client of a request that a trusted reverse proxy has forwarded.
+//! Finds the real client of a request that a trusted reverse proxy has forwarded.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -14,8 +14,10 @@ pub(super) struct Forwarded {
 }
 
 impl Forwarded {
-    /// `None` unless `peer` is one of the `proxies` and names a client. Each proxy appends its own peer to
-    /// `X-Forwarded-For`, so everything before the last address that is no proxy is the client's own claim.
+    /// Reads `X-Forwarded-For` and `X-Forwarded-Proto`. `None` unless `peer` is one of the `proxies` and names a client.
+    ///
+    /// Each proxy appends its own peer to `X-Forwarded-For`, so the client is the last address that is not a trusted proxy.
+    /// The client can forge everything before that.
     pub(super) fn from_headers(
         peer: IpAddr,
         headers: &HeaderMap,
@@ -29,13 +31,17 @@ impl Forwarded {
         if !is_proxy(peer) {
             return None;
         }
+
         let lines = headers.get_all("x-forwarded-for").iter().rev();
         let mut address = None;
         for hop in lines.flat_map(|line| line.as_bytes().rsplit(|byte| *byte == b',')) {
-            if !address.insert(parse(hop)).is_some_and(is_proxy) {
+            let hop = parse(hop);
+            address = Some(hop);
+            if !hop.is_some_and(is_proxy) {
                 break;
             }
         }
+
         let is_tls = headers
             .get("x-forwarded-proto")
             .is_some_and(|scheme| scheme == "https");
@@ -46,7 +52,7 @@ impl Forwarded {
     }
 }
 
-/// Some proxies add the client's port.
+/// Parses one entry of `X-Forwarded-For`. Some proxies add the client's port.
 fn parse(hop: &[u8]) -> Option<IpAddr> {
     let text = std::str::from_utf8(hop).ok()?.trim();
     let address = text

@@ -12,7 +12,7 @@ use crate::replica_state::ReplicaState;
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Services that need contact with the cluster. The empty name stands for the whole replica.
-const NEED_CLUSTER: [&str; 6] = [
+const SERVICES_NEEDING_CLUSTER: [&str; 6] = [
     "",
     "evermint.v1.Providers",
     "evermint.v1.Refreshes",
@@ -22,21 +22,21 @@ const NEED_CLUSTER: [&str; 6] = [
 ];
 
 /// Services that answer without contact with the cluster.
-const ALWAYS: [&str; 2] = ["evermint.v1.Cluster", "evermint.v1.Audit"];
+const LOCAL_SERVICES: [&str; 2] = ["evermint.v1.Cluster", "evermint.v1.Audit"];
 
 /// Reports the current health, and returns it.
 pub(crate) async fn start(replica: &ReplicaState, reporter: &HealthReporter) -> bool {
-    let fit = can_serve(replica);
-    set(reporter, &NEED_CLUSTER, fit).await;
-    set(reporter, &ALWAYS, true).await;
-    fit
+    let is_serving = can_serve(replica);
+    set(reporter, &SERVICES_NEEDING_CLUSTER, is_serving).await;
+    set(reporter, &LOCAL_SERVICES, true).await;
+    is_serving
 }
 
 /// Reports every change of the health until `shutdown`, and then that the replica stops serving.
 pub(crate) async fn report(
     replica: &ReplicaState,
     reporter: &HealthReporter,
-    mut fit: bool,
+    mut is_serving: bool,
     shutdown: CancellationToken,
 ) {
     loop {
@@ -44,17 +44,17 @@ pub(crate) async fn report(
             () = shutdown.cancelled() => break,
             () = tokio::time::sleep(CHECK_INTERVAL) => {}
         }
-        let now = can_serve(replica);
-        if now != fit {
-            fit = now;
-            set(reporter, &NEED_CLUSTER, fit).await;
+
+        if can_serve(replica) != is_serving {
+            is_serving = !is_serving;
+            set(reporter, &SERVICES_NEEDING_CLUSTER, is_serving).await;
         }
-        if !fit && replica.view.is_behind() {
+        if !is_serving && replica.view.is_behind() {
             replica.unfit.notify_waiters();
         }
     }
-    set(reporter, &NEED_CLUSTER, false).await;
-    set(reporter, &ALWAYS, false).await;
+    set(reporter, &SERVICES_NEEDING_CLUSTER, false).await;
+    set(reporter, &LOCAL_SERVICES, false).await;
 }
 
 /// Whether the replica makes progress, and has a state that is fresh enough to be served.
@@ -65,9 +65,10 @@ fn can_serve(replica: &ReplicaState) -> bool {
 }
 
 async fn set(reporter: &HealthReporter, names: &[&str], serving: bool) {
-    let status = match serving {
-        true => ServingStatus::Serving,
-        false => ServingStatus::NotServing,
+    let status = if serving {
+        ServingStatus::Serving
+    } else {
+        ServingStatus::NotServing
     };
     for name in names {
         reporter.set_service_status(name, status).await;

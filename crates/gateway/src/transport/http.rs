@@ -1,5 +1,5 @@
-//! Requests over plain HTTP. They share the port of gRPC, and pass the same checks: limits, login, rate
-//! limits and the audit trail.
+//! The checks around requests of the HTTP API. These share the port of gRPC, and have the same size limits,
+//! authentication, rate limits and audit trail.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -33,7 +33,7 @@ pub(crate) struct Exchange<'a> {
     /// Address, certificate and `authorization` header of the client.
     pub(crate) connection: Credentials,
     /// The caller, once it is known.
-    by: Option<Caller>,
+    caller: Option<Caller>,
     /// Whether the connection uses TLS.
     pub(crate) is_tls: bool,
     started: Instant,
@@ -43,19 +43,18 @@ impl HttpServer {
     /// Starts to answer a request. `name` is for traces and the audit trail.
     pub(crate) fn begin(&self, name: &'static str, request: &Request) -> Exchange<'_> {
         let connection = credentials(request);
+        let extensions = request.extensions();
+        let is_tls = extensions.get::<TlsConnectInfo<TcpConnectInfo>>().is_some()
+            || extensions
+                .get::<Forwarded>()
+                .is_some_and(|client| client.is_tls);
+
         Exchange {
             middleware: &self.middleware,
             name,
-            by: None,
+            caller: None,
             connection,
-            is_tls: request
-                .extensions()
-                .get::<TlsConnectInfo<TcpConnectInfo>>()
-                .is_some()
-                || request
-                    .extensions()
-                    .get::<Forwarded>()
-                    .is_some_and(|client| client.is_tls),
+            is_tls,
             started: Instant::now(),
         }
     }
@@ -77,12 +76,12 @@ impl<'a> Exchange<'a> {
         self.middleware.anonymous.read(body, max, time).await
     }
 
-    /// Counts a call of an identified caller.
+    /// Applies the rate limit to an identified caller, and returns the context for its operation.
     ///
     /// # Errors
     /// `RESOURCE_EXHAUSTED`.
     pub(crate) fn admit(&mut self, caller: Caller) -> Result<Call, Error> {
-        self.by = Some(caller.clone());
+        self.caller = Some(caller.clone());
         self.middleware.rates.count(&caller)?;
         Ok(Call {
             caller,
@@ -99,9 +98,13 @@ impl<'a> Exchange<'a> {
     ) -> Response {
         let response = result.unwrap_or_else(|error| {
             if is_denied(error.code()) {
-                let (by, from) = (self.by.as_ref(), self.connection.address);
-                self.middleware
-                    .count_denied(by, from, self.name, error.reason.as_str());
+                let from = self.connection.address;
+                self.middleware.count_denied(
+                    self.caller.as_ref(),
+                    from,
+                    self.name,
+                    error.reason.as_str(),
+                );
             }
             refuse(&error)
         });

@@ -1,4 +1,4 @@
-//! Looks at the message of a gRPC request before its service decodes it.
+//! Inspects the message of a gRPC request before its service decodes it.
 
 use std::sync::Arc;
 
@@ -12,10 +12,10 @@ use crate::error::{self, Error};
 
 /// Length of the prefix of a message: a flag and the length
 /// ([gRPC over HTTP/2](https://github.com/grpc/grpc/blob/master/doc/PROTOCOL-HTTP2.md#requests)).
-pub(crate) const FRAME: usize = 5;
+pub(crate) const PREFIX_LENGTH: usize = 5;
 
-/// Most texts and inner messages of one request. An empty one has 2 bytes on the wire, and takes a hundred times as much
-/// once it is decoded and its problem is described.
+/// Maximum number of strings and nested messages in one request. An empty one has 2 bytes on the wire, but takes a hundred
+/// times as much memory once it is decoded and its problem is described.
 pub(crate) const ENTRIES_MAX: usize = 16_384;
 
 /// No request has lists or maps at a deeper level.
@@ -28,7 +28,7 @@ type Transcode = dyn Fn(&[u8]) -> Result<Bytes, Error> + Send + Sync;
 #[derive(Clone)]
 pub(crate) struct Transcoder(pub(crate) Arc<Transcode>);
 
-/// The body of a request as gRPC.
+/// Converts the body of a request to gRPC, if it has a transcoder.
 pub(super) fn as_grpc(body: Bytes, transcoder: Option<&Transcoder>) -> Result<Bytes, Error> {
     match transcoder {
         Some(Transcoder(transcode)) => transcode(&body),
@@ -50,7 +50,7 @@ pub(crate) fn framed(message: &[u8]) -> Bytes {
 pub(super) fn check_entries(body: &[u8]) -> Result<(), Error> {
     let mut entries = 0;
     if body.len() > 2 * ENTRIES_MAX {
-        count_entries(&body[FRAME..], DEPTH_MAX, &mut entries);
+        count_entries(&body[PREFIX_LENGTH..], DEPTH_MAX, &mut entries);
     }
     if entries > ENTRIES_MAX {
         let problem = format!("has more than {ENTRIES_MAX} entries in its lists and maps");
@@ -94,7 +94,7 @@ struct AboutSandbox {
 
 /// The workspace that a request of `evermint.v1.Bundles` names, also by the id of a sandbox.
 pub(super) fn workspace_of_sandbox(body: &[u8], state: &State) -> Option<Workspace> {
-    let request = AboutSandbox::decode(body.get(FRAME..)?).ok()?;
+    let request = AboutSandbox::decode(body.get(PREFIX_LENGTH..)?).ok()?;
     let id = request.sandbox.parse::<SandboxId>().ok();
     if let Some(sandbox) = id.and_then(|id| state.sandboxes.get(&id)) {
         return Some(sandbox.workspace.clone());

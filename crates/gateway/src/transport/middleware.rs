@@ -29,7 +29,7 @@ use crate::reason::Reason;
 use crate::transport::anonymous::{self, AnonymousRequests};
 use crate::transport::denied_calls::{DeniedCalls, is_denied};
 use crate::transport::forwarded::Forwarded;
-use crate::transport::message::{self, FRAME};
+use crate::transport::message::{self, PREFIX_LENGTH};
 use crate::transport::{browser, freshness, streams};
 
 /// The checks that every call passes.
@@ -59,7 +59,8 @@ impl Middleware {
         let path = method.map_or("(none)", |method| method.path);
         let started = Instant::now();
         let credentials = credentials(&request);
-        let (from, replica) = (credentials.address, self.authenticator.replica.id());
+        let from = credentials.address;
+        let replica = self.authenticator.replica.id();
         let known = method.ok_or_else(|| error::unimplemented(request.uri().path()));
         let identified = self.identify(known, credentials, &mut request).await;
         let caller = identified.as_ref().ok().map(|(_, caller)| caller.clone());
@@ -100,18 +101,18 @@ impl Middleware {
         }
         self.metrics.answered_grpc(path, code, started);
         trace(path, code, started);
-        match caller
-            .filter(|_| code == Code::Ok && method.is_some_and(MethodPolicy::is_plain_stream))
+
+        if let Some(caller) = caller
+            && code == Code::Ok
+            && method.is_some_and(MethodPolicy::is_plain_stream)
         {
-            Some(caller) => streams::until_logout(
-                response,
-                caller,
-                Arc::clone(&self.authenticator.replica.view),
-            ),
-            None => response,
+            let view = Arc::clone(&self.authenticator.replica.view);
+            return streams::until_logout(response, caller, view);
         }
+        response
     }
 
+    /// Authenticates the caller in the ways that the method allows.
     async fn identify(
         &self,
         method: Result<&'static MethodPolicy, Error>,
@@ -122,7 +123,8 @@ impl Middleware {
         let mut wanted = Wanted::default();
         if method.place == RoleScope::Sandbox && credentials.external_token().is_some() {
             // Which sandbox an identity token stands for depends on the workspace of the request.
-            let (max, time) = (anonymous::REQUEST_MAX, self.bounds.request_time);
+            let max = anonymous::REQUEST_MAX;
+            let time = self.bounds.request_time;
             let body = std::mem::take(request.body_mut());
             let read = self.anonymous.read(body, max, time).await?;
             let grpc = message::as_grpc(read.clone(), request.extensions().get())?;
@@ -131,6 +133,7 @@ impl Middleware {
             wanted.workspace = message::workspace_of_sandbox(&grpc, &state);
             *request.body_mut() = Body::from(read);
         }
+
         let caller = match method.callers {
             AllowedCallers::Anyone => Caller::Anyone,
             AllowedCallers::Agent => {
@@ -182,6 +185,7 @@ impl Middleware {
             let written = export.written(position).await;
             written.map_err(|problem| error::no_audit_record(&problem))?;
         }
+
         let (mut head, body) = request.into_parts();
         if freshness::applies(method, &call.caller) {
             freshness::wait(&self.authenticator.replica, &head.headers).await?;
@@ -228,6 +232,7 @@ pub(super) fn credentials(request: &Request) -> Credentials {
     let address = connection.map(TlsConnectInfo::get_ref).or_else(plain);
     let peer = address.and_then(|tcp| Some(tcp.remote_addr()?.ip()));
     let forwarded = request.extensions().get::<Forwarded>();
+
     Credentials {
         // Only calls of this process have one.
         operator: request.extensions().get().cloned(),
@@ -265,7 +270,7 @@ fn trace(method: &str, code: Code, started: Instant) {
 
 /// Reads a request body of at most `max` bytes, within `time`.
 async fn read(body: Body, max: usize, time: Duration) -> Result<Bytes, Error> {
-    let read = axum::body::to_bytes(body, FRAME + max);
+    let read = axum::body::to_bytes(body, PREFIX_LENGTH + max);
     match tokio::time::timeout(time, read).await {
         Ok(Ok(body)) => Ok(body),
         Ok(Err(error)) if is_too_large(&error) => Err(error::too_large(max)),

@@ -1,7 +1,7 @@
 //! Passes each request to its gRPC service or HTTP handler.
 //!
-//! Calls over gRPC, token requests and reads of tokens are the frequent ones. They skip axum's router, which allocates several times
-//! for each request.
+//! gRPC calls, OAuth token requests and reads of tokens are the frequent ones. They bypass axum's router, which allocates
+//! several times per request.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -63,7 +63,7 @@ impl Routes {
         self
     }
 
-    /// Each kind of request has its own future, so that none is as large as the largest.
+    /// Dispatches a request. Each kind of request has its own boxed future, so that none is as large as the largest.
     pub(crate) fn answer(self: Arc<Self>, mut request: Request) -> BoxFuture<'static, Response> {
         let proxies = &self.server.middleware.bounds.trusted_proxies;
         if !proxies.is_empty()
@@ -72,6 +72,7 @@ impl Routes {
         {
             request.extensions_mut().insert(client);
         }
+
         // These pages are for browsers that come from other sites.
         if request.uri().path().starts_with(PAGES) {
             return Box::pin(login_pages::answer(Arc::clone(&self.server), request));
@@ -79,6 +80,7 @@ impl Routes {
         if let Some(refused) = self.refuse_web_page(&request) {
             return Box::pin(std::future::ready(refused));
         }
+
         let path = request.uri().path();
         if path == TOKEN_PATH && request.method() == Method::POST {
             return Box::pin(oauth::token(State(Arc::clone(&self.server)), request));
@@ -101,6 +103,7 @@ impl Routes {
             let grpc = move |request: Request| async move { self.call(request).await }.boxed();
             return Box::pin(api::json::answer(server, request, Box::new(grpc)));
         }
+
         let answer = self.http.clone().call(request);
         Box::pin(async move {
             let Ok(response) = answer.await;
@@ -123,6 +126,7 @@ impl Routes {
         let refuse = |error: &error::Error| {
             api::http::response::refuse(error, status, error.reason.as_str())
         };
+
         Some(
             self.server
                 .begin("(web page)", request)
@@ -130,6 +134,7 @@ impl Routes {
         )
     }
 
+    /// Calls the gRPC service that the path names.
     async fn call(&self, request: Request) -> Response {
         let name = request.uri().path().split('/').nth(1);
         let Some((_, service)) = self.grpc.iter().find(|(known, _)| Some(*known) == name) else {

@@ -1,4 +1,4 @@
-//! Ends the stream of an answer with the login of its caller.
+//! Ends a streaming response when its caller's credentials expire or are revoked.
 
 use std::sync::Arc;
 
@@ -12,15 +12,15 @@ use tonic::Status;
 
 use crate::auth::caller::Caller;
 
-/// Passes the messages of `response` on until the login ends, and then its error as the status.
+/// Forwards the messages of `response` while the caller's login is valid, and then ends it with the error as its status.
 pub(super) fn until_logout(
     response: Response,
     caller: Caller,
     view: Arc<dyn StateView>,
 ) -> Response {
     response.map(|body| {
-        let frames = futures::stream::unfold(Some((body, caller, view)), async |open| {
-            let (mut body, caller, view) = open?;
+        let frames = futures::stream::unfold(Some((body, caller, view)), async |stream| {
+            let (mut body, caller, view) = stream?;
             let next = tokio::select! {
                 biased;
                 error = caller.ended(&*view) => Err(error),

@@ -111,7 +111,7 @@ async fn a_static_value_is_opened_and_its_end_is_seen() {
             expected_version: None,
             config: Default::default(),
             credentials: Default::default(),
-            expires_at: [(id.key, Some(end))].into(),
+            expires_at: [(id.key, Some(evermint_core::time::CalendarMs(end.0)))].into(),
         }));
     let answer = test(&harness, "STATIC").await.unwrap();
     assert_eq!(steps(&answer), [("value", Failed)]);

@@ -22,7 +22,7 @@ const MASK: &str = "[redacted]";
 /// Knows the secrets of one request in all encodings.
 #[derive(Clone, Default)]
 pub(crate) struct Redactor {
-    forms: Vec<Zeroizing<Vec<u8>>>,
+    encodings: Vec<Zeroizing<Vec<u8>>>,
 }
 
 impl Redactor {
@@ -34,6 +34,7 @@ impl Redactor {
         redactor
     }
 
+    /// Adds a secret in each encoding in which an issuer may repeat it.
     pub(crate) fn add(&mut self, secret: &[u8]) {
         if secret.is_empty() {
             return;
@@ -48,7 +49,7 @@ impl Redactor {
             STANDARD_NO_PAD.encode(secret).into_bytes(),
             URL_SAFE_NO_PAD.encode(secret).into_bytes(),
         ];
-        self.forms.extend(forms.map(Zeroizing::new));
+        self.encodings.extend(forms.map(Zeroizing::new));
     }
 
     /// Returns `text` without secrets, in one line of printable characters, with at most
@@ -64,8 +65,10 @@ impl Redactor {
 
     fn redact(&self, text: &str) -> String {
         let bytes = text.as_bytes();
+
+        // Mark each byte that belongs to a part of a secret.
         let mut hidden = vec![false; bytes.len()];
-        for form in &self.forms {
+        for form in &self.encodings {
             let window = form.len().min(WINDOW);
             let parts: HashSet<&[u8]> = form.windows(window).collect();
             for at in 0..=bytes.len().saturating_sub(window) {
@@ -77,6 +80,8 @@ impl Redactor {
                 }
             }
         }
+
+        // Replace each run of marked characters by one mask.
         let mut clean = String::with_capacity(text.len());
         let mut masking = false;
         for (at, c) in text.char_indices() {

@@ -20,18 +20,19 @@ pub(crate) struct IssuerError {
 pub(crate) fn remedy(
     class: FailureClass,
     schema: &StrategySchema,
-    said: &IssuerError,
+    error: &IssuerError,
 ) -> &'static str {
-    if let Some(text) = said.aadsts.iter().find_map(|number| entra(*number)) {
+    if let Some(text) = error.aadsts.iter().find_map(|number| entra_remedy(*number)) {
         return text;
     }
-    let finer = subtype(&said.subtype).or_else(|| ibm(&said.code));
-    if let Some(text) = finer.or_else(|| phrase(&said.description)) {
+    let specific = google_remedy(&error.subtype).or_else(|| ibm_remedy(&error.code));
+    if let Some(text) = specific.or_else(|| remedy_by_description(&error.description)) {
         return text;
     }
+
     match class {
         FailureClass::GrantRefused => schema.remedy,
-        FailureClass::ConfigRefused => config(&said.code),
+        FailureClass::ConfigRefused => configuration_remedy(&error.code),
         FailureClass::UnknownRefusal => {
             "check the token endpoint and the client's registration at the issuer"
         }
@@ -40,7 +41,7 @@ pub(crate) fn remedy(
     }
 }
 
-fn config(code: &str) -> &'static str {
+fn configuration_remedy(code: &str) -> &'static str {
     match code {
         "invalid_client" | "deleted_client" | "incorrect_client_credentials" => {
             "check client_id and client_secret (or the key), and whether the issuer expects client_auth client_secret_basic or client_secret_post; then try again"
@@ -58,7 +59,7 @@ fn config(code: &str) -> &'static str {
 }
 
 /// Google's error subtypes.
-fn subtype(subtype: &str) -> Option<&'static str> {
+fn google_remedy(subtype: &str) -> Option<&'static str> {
     let text = match subtype {
         "invalid_rapt" | "rapt_required" => {
             "the session expired under Google's session control: authorize again, or exempt the app in the Workspace admin console (Google Cloud session control)"
@@ -75,7 +76,7 @@ fn subtype(subtype: &str) -> Option<&'static str> {
 }
 
 /// IBM's error codes.
-fn ibm(code: &str) -> Option<&'static str> {
+fn ibm_remedy(code: &str) -> Option<&'static str> {
     let text = match code {
         "BXNIM0415E" => {
             "the API key is unknown: it was deleted, mistyped, or created a moment ago; if the error persists, configure the refresh with a new key"
@@ -89,7 +90,7 @@ fn ibm(code: &str) -> Option<&'static str> {
 }
 
 /// Errors without a code of their own.
-fn phrase(description: &str) -> Option<&'static str> {
+fn remedy_by_description(description: &str) -> Option<&'static str> {
     const PHRASES: [(&str, &str); 6] = [
         (
             "check your iat and exp",
@@ -122,7 +123,7 @@ fn phrase(description: &str) -> Option<&'static str> {
 }
 
 /// Microsoft Entra's error numbers. Microsoft asks clients not to base decisions on them.
-fn entra(number: u64) -> Option<&'static str> {
+fn entra_remedy(number: u64) -> Option<&'static str> {
     let text = match number {
         7_000_215 => {
             "the client secret is wrong: use its value, not its id; a new secret may need two minutes to become active"

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use crate::config::Config;
-use crate::host::command::CommandLine;
+use crate::host::command::{CommandLine, InvalidCommand};
 
 /// The largest file of a command, in bytes.
 const FILE_MAX: usize = 64 << 10;
@@ -49,20 +49,31 @@ fn read_command(path: &Path) -> Option<(String, CommandLine)> {
     match parse(path) {
         Ok(line) => Some((name.to_owned(), line)),
         Err(problem) => {
-            tracing::warn!(file = %path.display(), problem, "ignoring a file in exec.commands_dir");
+            tracing::warn!(file = %path.display(), problem = problem.to_string(), "ignoring a file in exec.commands_dir");
             None
         }
     }
 }
 
-fn parse(path: &Path) -> Result<CommandLine, String> {
-    let text = evermint_files::read_text(path, FILE_MAX).map_err(|error| error.to_string())?;
+/// Why a file in the directory of commands is ignored.
+#[derive(Debug, thiserror::Error)]
+enum CommandFileError {
+    #[error(transparent)]
+    Unreadable(#[from] std::io::Error),
+    /// Keeps only the position, because the parser's message could quote a secret in the environment.
+    #[error("it does not describe a command (line {line}, column {column})")]
+    InvalidJson { line: usize, column: usize },
+    #[error("it {0}")]
+    InvalidCommand(#[from] InvalidCommand),
+}
 
-    // The parser's own message could quote a secret in the environment.
-    let line: CommandLine = serde_json::from_str(&text).map_err(|error| {
-        let (line, column) = (error.line(), error.column());
-        format!("it does not describe a command (line {line}, column {column})")
-    })?;
-    line.check().map_err(|problem| format!("it {problem}"))?;
+fn parse(path: &Path) -> Result<CommandLine, CommandFileError> {
+    let text = evermint_files::read_text(path, FILE_MAX)?;
+    let line: CommandLine =
+        serde_json::from_str(&text).map_err(|error| CommandFileError::InvalidJson {
+            line: error.line(),
+            column: error.column(),
+        })?;
+    line.check()?;
     Ok(line)
 }

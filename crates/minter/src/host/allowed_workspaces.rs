@@ -17,6 +17,14 @@ pub enum AllowedWorkspace {
     One(Workspace),
 }
 
+/// The text is neither `*` nor the name of a workspace.
+#[derive(Debug, thiserror::Error)]
+#[error("{name:?} is not a workspace: {reason}")]
+pub struct NotAWorkspace {
+    name: String,
+    reason: <Workspace as FromStr>::Err,
+}
+
 impl AllowedWorkspace {
     /// Whether editors of `workspace` are allowed; `None` is an editor of all workspaces.
     pub(crate) fn allows(&self, workspace: Option<&Workspace>) -> bool {
@@ -34,14 +42,17 @@ impl Default for AllowedWorkspace {
 }
 
 impl FromStr for AllowedWorkspace {
-    type Err = String;
+    type Err = NotAWorkspace;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, NotAWorkspace> {
         match text {
             "*" => Ok(Self::All),
             name => {
                 let workspace = name.parse().map(Self::One);
-                workspace.map_err(|error| format!("{name:?} is not a workspace: {error}"))
+                workspace.map_err(|error| NotAWorkspace {
+                    name: name.to_owned(),
+                    reason: error,
+                })
             }
         }
     }
@@ -70,9 +81,9 @@ impl From<PathBuf> for TokenDirectory {
 }
 
 impl FromStr for TokenDirectory {
-    type Err = String;
+    type Err = NotAWorkspace;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, NotAWorkspace> {
         let Some((path, workspace)) = text.rsplit_once('=') else {
             return Ok(PathBuf::from(text).into());
         };

@@ -48,17 +48,28 @@ fn default_workspaces() -> Vec<AllowedWorkspace> {
     vec![AllowedWorkspace::default()]
 }
 
+/// Why a command cannot run. The text completes a sentence that begins with the command's name.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum InvalidCommand {
+    /// The list with the program and its arguments is empty.
+    #[error("has no command")]
+    Empty,
+    /// The program would depend on `PATH` or on the working directory.
+    #[error("begins with {0:?}, which is not an absolute path")]
+    RelativeProgram(String),
+}
+
 impl CommandLine {
     /// Checks the command without running it.
     ///
     /// # Errors
-    /// The problem, as the end of a sentence that begins with the name of the command.
-    pub fn check(&self) -> Result<(), String> {
+    /// If it does not begin with the absolute path of a program.
+    pub fn check(&self) -> Result<(), InvalidCommand> {
         match self.command.first() {
-            None => Err("has no command".to_owned()),
-            Some(program) if !program.starts_with('/') => Err(format!(
-                "begins with {program:?}, which is not an absolute path"
-            )),
+            None => Err(InvalidCommand::Empty),
+            Some(program) if !program.starts_with('/') => {
+                Err(InvalidCommand::RelativeProgram(program.clone()))
+            }
             Some(_) => Ok(()),
         }
     }
@@ -105,6 +116,7 @@ pub(crate) async fn run(
     if deadline.passed() {
         return Err(NotRun::TooLate);
     }
+
     let (program, arguments) = line
         .command
         .split_first()
@@ -120,29 +132,33 @@ pub(crate) async fn run(
         .kill_on_drop(true)
         .spawn()
         .map_err(NotRun::Unstarted)?;
-    let (output, error_output) = (child.stdout.take(), child.stderr.take());
+    let stdout = child.stdout.take();
+    let stderr = child.stderr.take();
+
     // The process id stays valid until the exit status is collected.
     let group = ProcessGroup::led_by(&child);
     let reading = async {
         tokio::join!(
-            bounded(output, OUTPUT_MAX),
-            bounded(error_output, ERROR_OUTPUT_MAX)
+            read_limited(stdout, OUTPUT_MAX),
+            read_limited(stderr, ERROR_OUTPUT_MAX)
         )
     };
     let (output, error_output) = within_deadline(deadline, reading)
         .await
         .ok_or(NotRun::TooLate)?;
+
     // A program may close its output before it exits.
     let status = within_deadline(deadline, child.wait())
         .await
         .ok_or(NotRun::TooLate)?;
     let status = status.map_err(NotRun::Broken)?;
-    group.has_ended();
-    let output = output.map_err(NotRun::Broken)?;
-    let error_output = error_output.map_err(NotRun::Broken)?.0;
+    group.disarm();
+
+    let (output, is_truncated) = output.map_err(NotRun::Broken)?;
+    let (error_output, _) = error_output.map_err(NotRun::Broken)?;
     Ok(CommandOutput {
         status,
-        output: (!output.1).then_some(output.0),
+        output: (!is_truncated).then_some(output),
         errors: Zeroizing::new(String::from_utf8_lossy(&error_output).into_owned()),
     })
 }
@@ -156,8 +172,8 @@ impl ProcessGroup {
         Self(id.and_then(Pid::from_raw))
     }
 
-    /// The exit status was collected, so the process id may be reused.
-    fn has_ended(mut self) {
+    /// Prevents the kill. Once the exit status is collected, another process may get the same id.
+    fn disarm(mut self) {
         self.0 = None;
     }
 }
@@ -172,23 +188,23 @@ impl Drop for ProcessGroup {
 }
 
 /// Reads to the end and keeps the first `max` bytes. Returns whether there were more.
-async fn bounded(
+async fn read_limited(
     source: Option<impl AsyncRead + Unpin>,
     max: usize,
 ) -> std::io::Result<(Zeroizing<Vec<u8>>, bool)> {
     let mut kept = Zeroizing::new(Vec::with_capacity(max));
     let mut chunk = Zeroizing::new([0; 4096]);
-    let mut is_cut = false;
+    let mut is_truncated = false;
     let Some(mut source) = source else {
-        return Ok((kept, is_cut));
+        return Ok((kept, is_truncated));
     };
     loop {
         let read = source.read(&mut *chunk).await?;
         if read == 0 {
-            return Ok((kept, is_cut));
+            return Ok((kept, is_truncated));
         }
         let room = (max - kept.len()).min(read);
         kept.extend_from_slice(&chunk[..room]);
-        is_cut |= room < read;
+        is_truncated |= room < read;
     }
 }

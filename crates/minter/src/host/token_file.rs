@@ -2,7 +2,7 @@
 //! file is read for each mint, on the replica that runs it. Only the directories in the configuration are
 //! allowed, so that material cannot make a replica read other files.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use evermint_core::id::Workspace;
 use evermint_core::mint::{Failure, FailureClass, MintDeadline};
@@ -19,6 +19,28 @@ pub struct TokenFiles {
     directories: Vec<TokenDirectory>,
 }
 
+/// Why a path may not be used as a token file. The text completes a sentence that begins with the material's name.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum PathRefused {
+    /// The workspace may not use any token files.
+    #[error("is not allowed: this workspace has no directories in issuers.token_file_dirs")]
+    NoDirectories,
+    /// The path is in none of these allowed directories.
+    #[error("must be below {} (issuers.token_file_dirs)", alternatives(.0))]
+    Outside(Vec<PathBuf>),
+    /// The path is allowed, but a symbolic link in it points elsewhere.
+    #[error("leads out of the directories in issuers.token_file_dirs")]
+    LinkLeadsOutside,
+}
+
+fn alternatives(directories: &[PathBuf]) -> String {
+    let names: Vec<_> = directories
+        .iter()
+        .map(|dir| dir.to_string_lossy())
+        .collect();
+    names.join(" or ")
+}
+
 impl TokenFiles {
     /// Allows files in these directories and below.
     pub fn new(directories: Vec<TokenDirectory>) -> Self {
@@ -29,8 +51,8 @@ impl TokenFiles {
     /// Does not read the file, which may exist only on other replicas or later.
     ///
     /// # Errors
-    /// The problem and the expected value.
-    pub fn check(&self, path: &str, workspace: Option<&Workspace>) -> Result<(), String> {
+    /// If the path is not in a directory that the workspace may use.
+    pub fn check(&self, path: &str, workspace: Option<&Workspace>) -> Result<(), PathRefused> {
         let path = Path::new(path);
         let is_plain = path.is_absolute() && !path.components().any(|c| c.as_os_str() == "..");
         let allowed = self.directories.iter();
@@ -39,17 +61,13 @@ impl TokenFiles {
         if is_plain && allowed.iter().any(|dir| path.starts_with(dir)) {
             return Ok(());
         }
-        Err(match allowed.as_slice() {
-            [] => "is not allowed: this workspace has no directories in issuers.token_file_dirs"
-                .to_owned(),
-            directories => {
-                let names: Vec<_> = directories.iter().map(|d| d.to_string_lossy()).collect();
-                format!(
-                    "must be below {} (issuers.token_file_dirs)",
-                    names.join(" or ")
-                )
-            }
-        })
+
+        if allowed.is_empty() {
+            return Err(PathRefused::NoDirectories);
+        }
+        Err(PathRefused::Outside(
+            allowed.into_iter().map(Path::to_owned).collect(),
+        ))
     }
 
     /// Reads a file, without surrounding white space. Symbolic links must not leave the allowed
@@ -65,40 +83,44 @@ impl TokenFiles {
         path: &str,
     ) -> Result<Secret, Failure> {
         let (files, path) = (self.clone(), path.to_owned());
-        let reading = tokio::task::spawn_blocking(move || files.read_now(field, &path));
+        let reading = tokio::task::spawn_blocking(move || files.read_blocking(field, &path));
         match within_deadline(deadline, reading).await {
             Some(Ok(read)) => read,
-            Some(Err(_)) | None => Err(unread(field, "was not read before the deadline")),
+            Some(Err(_)) | None => Err(unreadable_file(field, "was not read before the deadline")),
         }
     }
 
-    fn read_now(&self, field: &str, path: &str) -> Result<Secret, Failure> {
-        let refused = |problem: String| Failure {
+    fn read_blocking(&self, field: &str, path: &str) -> Result<Secret, Failure> {
+        let refused = |problem: PathRefused| Failure {
             remedy: "correct the path, or allow its directory in \
                      issuers.token_file_dirs on every replica"
                 .to_owned(),
-            ..bad_material(field, &problem)
+            ..bad_material(field, problem)
         };
-        let unread = |problem| unread(field, problem);
+        let unreadable = |problem: &str| unreadable_file(field, problem);
+
+        // Check the path as it was given, and again with symbolic links resolved.
         self.check(path, None).map_err(refused)?;
-        let resolved = std::fs::canonicalize(path).map_err(|e| unread(cannot(&e)))?;
+        let resolved =
+            std::fs::canonicalize(path).map_err(|e| unreadable(describe_io_error(&e)))?;
         let below = |dir: &TokenDirectory| {
             std::fs::canonicalize(&dir.path).is_ok_and(|dir| resolved.starts_with(dir))
         };
         if !self.directories.iter().any(below) {
-            let problem = "leads out of the directories in issuers.token_file_dirs";
-            return Err(refused(problem.to_owned()));
+            return Err(refused(PathRefused::LinkLeadsOutside));
         }
+
         // Reading a pipe or a device could block forever.
         if !resolved.metadata().is_ok_and(|meta| meta.is_file()) {
-            return Err(unread("is not a regular file"));
+            return Err(unreadable("is not a regular file"));
         }
+
         match evermint_files::read_secret(&resolved) {
             Ok(token) => Ok(Secret::from(token.as_str())),
             Err(error) if error.kind() == std::io::ErrorKind::InvalidData => {
-                Err(self::unread(field, &format!("cannot be used: {error}")))
+                Err(unreadable(&format!("cannot be used: {error}")))
             }
-            Err(error) => Err(unread(cannot(&error))),
+            Err(error) => Err(unreadable(describe_io_error(&error))),
         }
     }
 }
@@ -119,17 +141,19 @@ impl Setup<'_> {
     /// Checks the path in the material `file`, if it exists.
     pub(crate) fn check_path(&self, file: &'static str) -> Option<FieldError> {
         let problem = self.check_token_file(self.material.get(file)?);
-        problem.err().map(|problem| FieldError::new(file, problem))
+        problem
+            .err()
+            .map(|problem| FieldError::new(file, problem.to_string()))
     }
 
     /// Checks the path of a token file.
-    pub(crate) fn check_token_file(&self, path: &str) -> Result<(), String> {
+    pub(crate) fn check_token_file(&self, path: &str) -> Result<(), PathRefused> {
         self.context.token_files.check(path, self.workspace)
     }
 }
 
 /// The failure of a mint because its token file cannot be used now.
-pub(crate) fn unread(field: &str, problem: &str) -> Failure {
+pub(crate) fn unreadable_file(field: &str, problem: &str) -> Failure {
     Failure {
         class: FailureClass::Unsent,
         cause: format!("the file in material {field} {problem}"),
@@ -139,7 +163,7 @@ pub(crate) fn unread(field: &str, problem: &str) -> Failure {
     }
 }
 
-fn cannot(error: &std::io::Error) -> &'static str {
+fn describe_io_error(error: &std::io::Error) -> &'static str {
     match error.kind() {
         std::io::ErrorKind::NotFound => "does not exist on this replica",
         std::io::ErrorKind::PermissionDenied => "is not readable by this replica",
@@ -150,7 +174,6 @@ fn cannot(error: &std::io::Error) -> &'static str {
 #[cfg(test)]
 mod tests {
     use std::os::unix::fs::symlink;
-    use std::path::PathBuf;
 
     use super::*;
 
@@ -172,7 +195,7 @@ mod tests {
         symlink(allowed.join("token"), allowed.join("link")).unwrap();
         symlink(other.join("token"), allowed.join("out")).unwrap();
         let files = TokenFiles::new(vec![allowed.clone().into()]);
-        let read = |path: PathBuf| files.read_now("f", path.to_str().unwrap());
+        let read = |path: PathBuf| files.read_blocking("f", path.to_str().unwrap());
         for name in ["token", "link"] {
             assert_eq!(read(allowed.join(name)).unwrap().expose(), b"t.o.k");
         }
@@ -208,7 +231,10 @@ mod tests {
         let problem = TokenFiles::default()
             .check("/etc/passwd", None)
             .unwrap_err();
-        assert!(problem.contains("issuers.token_file_dirs"), "{problem}");
+        assert!(
+            problem.to_string().contains("issuers.token_file_dirs"),
+            "{problem}"
+        );
         let beside = TokenFiles::new(vec![PathBuf::from("/run/tokens").into()]);
         assert!(beside.check("/run/tokens-of-others/a", None).is_err());
         assert!(beside.check("run/tokens/a", None).is_err());

@@ -14,23 +14,33 @@ pub(crate) struct AddressRules {
 
 impl AddressRules {
     /// Rejects an address that is neither public nor allowed.
-    ///
-    /// # Errors
-    /// The kind of the address.
-    pub(crate) fn check(&self, ip: IpAddr) -> Result<(), &'static str> {
+    pub(crate) fn check(&self, ip: IpAddr) -> Result<(), RefusedKind> {
         let ip = ip.to_canonical();
         if self.networks.iter().any(|n| n.contains(ip)) || (self.loopback && ip.is_loopback()) {
             return Ok(());
         }
-        SpecialAddress::classify(ip).map_or(Ok(()), |kind| Err(kind.into()))
+        SpecialAddress::classify(ip).map_or(Ok(()), |kind| Err(RefusedKind::Special(kind)))
     }
 }
 
-/// The setting that allows addresses of this kind.
-pub(crate) fn setting(kind: &str) -> &'static str {
-    match kind {
-        "loopback" => "issuers.allow_loopback",
-        _ => "issuers.allow_networks",
+/// The kind of an address that is refused. It is displayed as an adjective, such as "private".
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
+pub enum RefusedKind {
+    /// The address is not public.
+    #[display("{}", <&str>::from(*_0))]
+    Special(SpecialAddress),
+    /// The name `localhost` resolves to an address of another host.
+    #[display("foreign")]
+    ForeignLocalhost,
+}
+
+impl RefusedKind {
+    /// The setting that allows addresses of this kind.
+    pub(crate) fn setting(self) -> &'static str {
+        match self {
+            Self::Special(SpecialAddress::Loopback) => "issuers.allow_loopback",
+            Self::Special(_) | Self::ForeignLocalhost => "issuers.allow_networks",
+        }
     }
 }
 
@@ -38,7 +48,7 @@ pub(crate) fn setting(kind: &str) -> &'static str {
 mod tests {
     use super::*;
 
-    fn check(rules: &AddressRules, ip: &str) -> Result<(), &'static str> {
+    fn check(rules: &AddressRules, ip: &str) -> Result<(), RefusedKind> {
         rules.check(ip.parse().unwrap())
     }
 
@@ -91,7 +101,7 @@ mod tests {
             ("100::1", "reserved"),
             ("5f00::1", "reserved"),
         ] {
-            let kind = check(&rules, ip).expect_err(ip);
+            let kind = check(&rules, ip).expect_err(ip).to_string();
             assert!(kind.contains(word), "{ip}: {kind}");
         }
     }

@@ -17,7 +17,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
-use evermint_core::mint::MintDeadline;
+use evermint_core::mint::{MintDeadline, TicketNotConfirmed};
 use futures::future::BoxFuture;
 use http_body::{Frame, SizeHint};
 use tokio::time::{Instant, sleep};
@@ -119,7 +119,7 @@ pub(crate) enum NotWritten {
     TooLate,
     /// The ticket may have ended.
     #[error("the leader did not confirm the ticket, so the request was not sent: {0}")]
-    NotConfirmed(String),
+    NotConfirmed(TicketNotConfirmed),
 }
 
 /// A request body that has the ticket confirmed and checks the deadline before it returns its content.
@@ -128,7 +128,7 @@ pub(crate) struct DeadlineBody {
     deadline: Arc<dyn MintDeadline>,
     right: Arc<SendRight>,
     /// In a mutex only because a body has to be `Sync`.
-    confirmation: Option<Mutex<BoxFuture<'static, Result<(), String>>>>,
+    confirmation: Option<Mutex<BoxFuture<'static, Result<(), TicketNotConfirmed>>>>,
 }
 
 impl DeadlineBody {
@@ -145,7 +145,7 @@ impl DeadlineBody {
         }
     }
 
-    fn poll_confirmed(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), String>> {
+    fn poll_confirmed(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), TicketNotConfirmed>> {
         let deadline = &self.deadline;
         let confirmation = self
             .confirmation
@@ -322,9 +322,15 @@ mod tests {
         fn remaining(&self) -> Duration {
             Duration::from_secs(60)
         }
-        fn confirm(&self) -> BoxFuture<'static, Result<(), String>> {
+        fn confirm(&self) -> BoxFuture<'static, Result<(), TicketNotConfirmed>> {
             let answer = self.0.lock().unwrap().take().expect("asked once");
-            Box::pin(async { answer.await.unwrap().then_some(()).ok_or("no".to_owned()) })
+            Box::pin(async {
+                answer
+                    .await
+                    .unwrap()
+                    .then_some(())
+                    .ok_or(TicketNotConfirmed::Invalid)
+            })
         }
     }
 
@@ -341,7 +347,7 @@ mod tests {
             let Poll::Ready(Some(pulled)) = pull(&mut body) else {
                 panic!("the answer is there");
             };
-            let refused = NotWritten::NotConfirmed("no".to_owned());
+            let refused = NotWritten::NotConfirmed(TicketNotConfirmed::Invalid);
             assert_eq!(pulled.err(), (!is_current).then_some(refused));
             assert_eq!(right.is_taken(), is_current);
             assert!(matches!(pull(&mut body), Poll::Ready(None)));

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use url::{Host, Url};
 
 use crate::config::Config;
-use crate::http::address::{AddressRules, setting};
+use crate::http::address::{AddressRules, RefusedKind};
 use crate::http::endpoint_override::EndpointOverride;
 
 /// Maximum length of a token endpoint in bytes.
@@ -18,7 +18,42 @@ pub(crate) const URL_MAX: usize = 2048;
 /// The reason why a URL may not be used as a token endpoint.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("token endpoint {0}")]
-pub struct EndpointRefused(pub String);
+pub struct EndpointRefused(pub EndpointProblem);
+
+/// What is wrong with a URL. The text completes a sentence that begins with the URL's purpose, such as "token endpoint".
+/// It quotes at most the host, because the rest of a URL can contain a password.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum EndpointProblem {
+    #[error("is longer than {URL_MAX} bytes")]
+    TooLong,
+    #[error("is not a URL: {0}")]
+    InvalidUrl(url::ParseError),
+    #[error("must not contain a user name or password")]
+    HasCredentials,
+    #[error("must not have a fragment")]
+    HasFragment,
+    #[error("has no host")]
+    NoHost,
+    #[error("must be https")]
+    NotHttps,
+    #[error("must be https; http is allowed only for loopback")]
+    HttpOutsideLoopback,
+    #[error("must be https; see issuers.allow_loopback for tests on this host")]
+    HttpOnLoopback,
+    #[error("has a {kind} address ({host}), which is not allowed; see {}", kind.setting())]
+    RefusedAddress { kind: RefusedKind, host: String },
+    #[error("has an override on this host, which needs issuers.allow_loopback")]
+    OverrideNeedsLoopback,
+    /// Neither a profile nor the settings allow this token endpoint.
+    #[error(
+        "at {host} is not among the allowed ones: list {host:?} in issuers.allow_endpoints of the replicas, or have an admin import a profile with it for the platform (evermint provider profile import --platform)"
+    )]
+    NotAllowed { host: String },
+    /// The settings do not list this URL, and it is of a kind that no profile can allow.
+    #[error("is not allowed: list {host:?} in issuers.allow_endpoints of the replicas")]
+    NotListed { host: String },
+}
 
 /// A URL that passed the checks.
 #[derive(Clone, Debug)]
@@ -54,8 +89,8 @@ impl EndpointRules {
             .is_ok_and(|endpoint| self.patterns.iter().any(|p| p.matches(&endpoint.url)))
     }
 
-    /// Checks the endpoint of a refresh: it must be in `fixed` or in `issuers.allow_endpoints`, or on
-    /// loopback where that is allowed.
+    /// Checks the endpoint of a refresh. It must be in `fixed`, the URLs that a trusted profile has set, or in
+    /// `issuers.allow_endpoints`, or on loopback where that is allowed.
     pub(crate) fn admit(
         &self,
         text: &str,
@@ -68,25 +103,23 @@ impl EndpointRules {
         if fixed.contains(text) || listed() || is_loopback() {
             return Ok(());
         }
-        let host = &endpoint.authority;
-        Err(EndpointRefused(format!(
-            "at {host} is not among the allowed ones: list {host:?} in issuers.allow_endpoints of the replicas, or have an admin import a profile with it for the platform (evermint provider profile import --platform)"
-        )))
+        Err(EndpointRefused(EndpointProblem::NotAllowed {
+            host: endpoint.authority,
+        }))
     }
 
     /// The endpoint to connect to: the given one, or its override.
     pub(crate) fn resolve_override(&self, text: &str) -> Result<CheckedEndpoint, EndpointRefused> {
         let mut endpoint = self.check(text)?;
-        if let Some(by) = self
+        if let Some(replacement) = self
             .endpoint_overrides
             .iter()
-            .find_map(|s| s.of(&endpoint.url))
+            .find_map(|candidate| candidate.replacement_for(&endpoint.url))
         {
             if !self.addresses.loopback {
-                let why = "has an override on this host, which needs issuers.allow_loopback";
-                return Err(EndpointRefused(why.to_owned()));
+                return Err(EndpointRefused(EndpointProblem::OverrideNeedsLoopback));
             }
-            endpoint.url = by.clone();
+            endpoint.url = replacement.clone();
         }
         Ok(endpoint)
     }
@@ -94,48 +127,48 @@ impl EndpointRules {
     /// Parses and checks a token endpoint. The addresses of host names are checked when they are
     /// resolved.
     pub(crate) fn check(&self, text: &str) -> Result<CheckedEndpoint, EndpointRefused> {
-        let refuse = |why: String| Err(EndpointRefused(why));
+        let refuse = |problem| Err(EndpointRefused(problem));
         if text.len() > URL_MAX {
-            return refuse(format!("is longer than {URL_MAX} bytes"));
+            return refuse(EndpointProblem::TooLong);
         }
         let url = match Url::parse(text) {
             Ok(url) => url,
-            Err(error) => return refuse(format!("is not a URL: {error}")),
+            Err(error) => return refuse(EndpointProblem::InvalidUrl(error)),
         };
         // Errors before this check must not contain the URL: it may contain a password.
         if !url.username().is_empty() || url.password().is_some() {
-            return refuse("must not contain a user name or password".to_owned());
+            return refuse(EndpointProblem::HasCredentials);
         }
         if url.fragment().is_some() {
-            return refuse("must not have a fragment".to_owned());
+            return refuse(EndpointProblem::HasFragment);
         }
         let Some(host) = url.host() else {
-            return refuse("has no host".to_owned());
+            return refuse(EndpointProblem::NoHost);
         };
+
         let is_loopback = is_loopback(&host.to_string());
         match url.scheme() {
             "https" => {}
             "http" if self.addresses.loopback && is_loopback => {}
             "http" if self.addresses.loopback => {
-                return refuse("must be https; http is allowed only for loopback".to_owned());
+                return refuse(EndpointProblem::HttpOutsideLoopback);
             }
-            "http" if is_loopback => {
-                let hint = "must be https; see issuers.allow_loopback for tests on this host";
-                return refuse(hint.to_owned());
-            }
-            _ => return refuse("must be https".to_owned()),
+            "http" if is_loopback => return refuse(EndpointProblem::HttpOnLoopback),
+            _ => return refuse(EndpointProblem::NotHttps),
         }
+
         let ip = match host {
             Host::Domain(_) => None,
             Host::Ipv4(ip) => Some(ip.into()),
             Host::Ipv6(ip) => Some(ip.into()),
         };
         if let Some(Err(kind)) = ip.map(|ip| self.addresses.check(ip)) {
-            return refuse(format!(
-                "has a {kind} address ({host}), which is not allowed; see {}",
-                setting(kind)
-            ));
+            return refuse(EndpointProblem::RefusedAddress {
+                kind,
+                host: host.to_string(),
+            });
         }
+
         let authority = match url.port() {
             Some(port) => format!("{host}:{port}"),
             None => host.to_string(),
@@ -154,7 +187,7 @@ pub struct EndpointPattern(Pattern);
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Pattern {
     Host {
-        suffix: bool,
+        is_wildcard: bool,
         host: String,
         port: Option<u16>,
     },
@@ -171,13 +204,18 @@ pub struct NotAPattern(String);
 impl EndpointPattern {
     fn matches(&self, url: &Url) -> bool {
         match &self.0 {
-            Pattern::Host { suffix, host, port } => {
-                let is = url.host_str().unwrap_or("");
-                let host_fits = if *suffix {
-                    is.strip_suffix(host.as_str())
+            Pattern::Host {
+                is_wildcard,
+                host,
+                port,
+            } => {
+                let actual = url.host_str().unwrap_or("");
+                let host_fits = if *is_wildcard {
+                    actual
+                        .strip_suffix(host.as_str())
                         .is_some_and(|rest| rest.ends_with('.'))
                 } else {
-                    is == host
+                    actual == host
                 };
                 host_fits && (port.is_none() || *port == url.port_or_known_default())
             }
@@ -205,7 +243,8 @@ impl FromStr for EndpointPattern {
                 && url.fragment().is_none();
             return plain.then_some(Self(Pattern::Prefix(url))).ok_or_else(bad);
         }
-        let (suffix, rest) = match text.strip_prefix("*.") {
+
+        let (is_wildcard, rest) = match text.strip_prefix("*.") {
             Some(rest) => (true, rest),
             None => (false, text),
         };
@@ -219,7 +258,11 @@ impl FromStr for EndpointPattern {
             _ => None,
         };
         plain
-            .then_some(Self(Pattern::Host { suffix, host, port }))
+            .then_some(Self(Pattern::Host {
+                is_wildcard,
+                host,
+                port,
+            }))
             .ok_or_else(bad)
     }
 }
@@ -230,8 +273,12 @@ impl fmt::Display for EndpointPattern {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.0 {
             Pattern::Prefix(url) => f.write_str(url.as_str()),
-            Pattern::Host { suffix, host, port } => {
-                f.write_str(if *suffix { "*." } else { "" })?;
+            Pattern::Host {
+                is_wildcard,
+                host,
+                port,
+            } => {
+                f.write_str(if *is_wildcard { "*." } else { "" })?;
                 f.write_str(host)?;
                 port.map_or(Ok(()), |port| write!(f, ":{port}"))
             }

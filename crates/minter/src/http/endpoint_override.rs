@@ -10,13 +10,13 @@ use url::Url;
 /// Sends requests for one endpoint to another one on loopback:
 /// `https://oauth2.googleapis.com/token=http://127.0.0.1:9400/token`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, Display)]
-#[display("{endpoint}={by}")]
+#[display("{endpoint}={replacement}")]
 #[serde(try_from = "String", into = "String")]
 pub struct EndpointOverride {
     /// The endpoint in the configuration of refreshes.
     endpoint: Url,
     /// The endpoint that receives the requests.
-    by: Url,
+    replacement: Url,
 }
 
 /// The text is not an endpoint override.
@@ -28,8 +28,8 @@ pub struct NotAnEndpointOverride(String);
 
 impl EndpointOverride {
     /// The replacement for `endpoint`, if this override applies to it.
-    pub fn of(&self, endpoint: &Url) -> Option<&Url> {
-        (self.endpoint == *endpoint).then_some(&self.by)
+    pub fn replacement_for(&self, endpoint: &Url) -> Option<&Url> {
+        (self.endpoint == *endpoint).then_some(&self.replacement)
     }
 }
 
@@ -38,7 +38,7 @@ impl FromStr for EndpointOverride {
 
     fn from_str(text: &str) -> Result<Self, NotAnEndpointOverride> {
         let bad = || NotAnEndpointOverride(text.to_owned());
-        let (endpoint, by) = text.split_once('=').ok_or_else(bad)?;
+        let (endpoint, replacement) = text.split_once('=').ok_or_else(bad)?;
         let url = |text: &str| {
             let url = Url::parse(text).ok()?;
             let plain = matches!(url.scheme(), "http" | "https")
@@ -48,8 +48,11 @@ impl FromStr for EndpointOverride {
         };
         let endpoint = url(endpoint).ok_or_else(bad)?;
         let is_loopback = |url: &Url| url.host_str().is_some_and(is_loopback);
-        let by = url(by).filter(is_loopback).ok_or_else(bad)?;
-        Ok(Self { endpoint, by })
+        let replacement = url(replacement).filter(is_loopback).ok_or_else(bad)?;
+        Ok(Self {
+            endpoint,
+            replacement,
+        })
     }
 }
 
@@ -64,17 +67,21 @@ mod tests {
         let text = "https://idp.example/token=http://127.0.0.1:9400/token";
         let endpoint_override: EndpointOverride = text.parse().unwrap();
         assert_eq!(endpoint_override.to_string(), text);
-        let of = |url: &str| endpoint_override.of(&url.parse().unwrap()).map(Url::as_str);
+        let replacement = |url: &str| {
+            endpoint_override
+                .replacement_for(&url.parse().unwrap())
+                .map(Url::as_str)
+        };
         assert_eq!(
-            of("https://idp.example/token"),
+            replacement("https://idp.example/token"),
             Some("http://127.0.0.1:9400/token")
         );
         assert_eq!(
-            of("https://IDP.example:443/token"),
+            replacement("https://IDP.example:443/token"),
             Some("http://127.0.0.1:9400/token")
         );
         for other in ["https://idp.example/token2", "http://idp.example/token"] {
-            assert_eq!(of(other), None, "{other}");
+            assert_eq!(replacement(other), None, "{other}");
         }
         for bad in [
             "",

@@ -24,11 +24,13 @@ impl EncodedForm {
     /// Adds a field.
     pub fn add(&mut self, name: &str, value: impl AsRef<[u8]>) {
         let separator = if self.0.is_empty() { "" } else { "&" };
-        let parts = [separator]
-            .into_iter()
-            .chain(byte_serialize(name.as_bytes()));
-        let parts = parts.chain(["="]).chain(byte_serialize(value.as_ref()));
-        for part in parts {
+        append(&mut self.0, separator.as_bytes());
+
+        for part in byte_serialize(name.as_bytes()) {
+            append(&mut self.0, part.as_bytes());
+        }
+        append(&mut self.0, b"=");
+        for part in byte_serialize(value.as_ref()) {
             append(&mut self.0, part.as_bytes());
         }
     }
@@ -51,20 +53,24 @@ impl EncodedForm {
         both
     }
 
-    /// Converts the form to a JSON object with a text for each field.
+    /// Converts the form to a JSON object with a string for each field.
+    ///
+    /// The object is assembled here, because a `serde_json::Value` would leave copies of secrets in freed memory.
     pub(crate) fn into_json(self) -> Bytes {
         let mut json = Self::default();
         for (name, value) in url::form_urlencoded::parse(&self.0) {
             let value = Zeroizing::new(value.into_owned());
             let separator = if json.0.is_empty() { b"{" } else { b"," };
             append(&mut json.0, separator);
-            // A number in OAuth's responses, and in the requests of Zendesk.
+
+            // `expires_in` is a number in OAuth's responses, and Zendesk also expects one in its requests.
             if name == "expires_in"
                 && let Ok(seconds) = value.parse::<u64>()
             {
                 append(&mut json.0, format!("\"expires_in\":{seconds}").as_bytes());
                 continue;
             }
+
             for (text, end) in [(&*name, &b":"[..]), (&value, b"")] {
                 let quoted = Zeroizing::new(serde_json::to_vec(text).unwrap_or_default());
                 append(&mut json.0, &quoted);

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use evermint_core::cause::root_cause;
+use http::StatusCode;
 use http::header::ACCEPT;
 use reqwest::Certificate;
 use reqwest::redirect::Policy;
@@ -26,16 +27,41 @@ pub struct KubernetesApi {
     account: PathBuf,
 }
 
+/// Why the cluster's issuer or keys are not available. Never contains the replica's token.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum KubernetesError {
+    #[error("issuers.kubernetes_api must be an https URL, such as https://kubernetes.default.svc")]
+    InvalidServer,
+    #[error("cannot use {}: {error}; {MOUNT_REMEDY}", path.display())]
+    UnreadableFile {
+        path: PathBuf,
+        error: std::io::Error,
+    },
+    #[error("cannot use {}: it is not a service account token; {MOUNT_REMEDY}", .0.display())]
+    InvalidToken(PathBuf),
+    #[error("cannot use {}: it contains no certificate; {MOUNT_REMEDY}", .0.display())]
+    NoCertificate(PathBuf),
+    #[error("cannot read {url}: {}", root_cause(error))]
+    Request { url: String, error: reqwest::Error },
+    #[error(
+        "{url} answered {status}; the replica's service account needs the cluster role system:service-account-issuer-discovery"
+    )]
+    Refused { url: String, status: StatusCode },
+    #[error("{url} answered more than {ANSWER_MAX} bytes")]
+    TooLong { url: String },
+}
+
+const MOUNT_REMEDY: &str = "mount the pod's service account at issuers.kubernetes_account";
+
 impl KubernetesApi {
     /// Checks the address and the files.
-    ///
-    /// # Errors
-    /// The problem in one sentence.
-    pub fn new(server: &str, account: &Path) -> Result<Self, String> {
+    pub fn new(server: &str, account: &Path) -> Result<Self, KubernetesError> {
         let url = Url::parse(server).and_then(|server| server.join("/openid/v1/jwks"));
-        let keys_url = url.ok().filter(|url| url.scheme() == "https").ok_or(
-            "issuers.kubernetes_api must be an https URL, such as https://kubernetes.default.svc",
-        )?;
+        let keys_url = url
+            .ok()
+            .filter(|url| url.scheme() == "https")
+            .ok_or(KubernetesError::InvalidServer)?;
         let api = Self {
             keys_url,
             account: account.to_owned(),
@@ -46,26 +72,23 @@ impl KubernetesApi {
     }
 
     /// The cluster's issuer: `iss` of the replica's own token.
-    ///
-    /// # Errors
-    /// The problem in one sentence.
-    pub fn issuer(&self) -> Result<String, String> {
+    pub fn issuer(&self) -> Result<String, KubernetesError> {
         let token = self.read("token")?;
         let claims = jsonwebtoken::dangerous::insecure_decode_claims::<Map<String, Value>>(
             token.trim().as_bytes(),
         );
         let issuer = |claims: Map<String, Value>| Some(claims.get("iss")?.as_str()?.to_owned());
-        let problem = || self.problem("token", "it is not a service account token");
+        let problem = || KubernetesError::InvalidToken(self.account.join("token"));
         claims.ok().and_then(issuer).ok_or_else(problem)
     }
 
     /// Downloads the key set (JWKS). Kubernetes lets every service account read it.
-    ///
-    /// # Errors
-    /// The problem in one sentence.
-    pub async fn keys(&self) -> Result<Vec<u8>, String> {
+    pub async fn keys(&self) -> Result<Vec<u8>, KubernetesError> {
         let url = &self.keys_url;
-        let failed = |error: reqwest::Error| format!("cannot read {url}: {}", root_cause(&error));
+        let failed = |error| KubernetesError::Request {
+            url: url.to_string(),
+            error,
+        };
         let client = reqwest::Client::builder()
             .user_agent(concat!("evermint/", env!("CARGO_PKG_VERSION")))
             .tls_certs_only(self.authorities()?)
@@ -80,38 +103,35 @@ impl KubernetesApi {
             .bearer_auth(self.read("token")?.trim());
         let mut response = request.send().await.map_err(failed)?;
         if !response.status().is_success() {
-            return Err(format!(
-                "{url} answered {}; the replica's service account needs the cluster role \
-                 system:service-account-issuer-discovery",
-                response.status()
-            ));
+            return Err(KubernetesError::Refused {
+                url: url.to_string(),
+                status: response.status(),
+            });
         }
+
         let mut body = Vec::new();
         while let Some(chunk) = response.chunk().await.map_err(failed)? {
             body.extend_from_slice(&chunk);
             if body.len() > ANSWER_MAX {
-                return Err(format!("{url} answered more than {ANSWER_MAX} bytes"));
+                return Err(KubernetesError::TooLong {
+                    url: url.to_string(),
+                });
             }
         }
         Ok(body)
     }
 
-    fn authorities(&self) -> Result<Vec<Certificate>, String> {
+    fn authorities(&self) -> Result<Vec<Certificate>, KubernetesError> {
         let found = Certificate::from_pem_bundle(self.read("ca.crt")?.as_bytes());
         let found = found.ok().filter(|found| !found.is_empty());
-        found.ok_or_else(|| self.problem("ca.crt", "it contains no certificate"))
+        found.ok_or_else(|| KubernetesError::NoCertificate(self.account.join("ca.crt")))
     }
 
-    fn read(&self, name: &str) -> Result<zeroize::Zeroizing<String>, String> {
-        let text = std::fs::read_to_string(self.account.join(name));
-        let text = text.map_err(|error| self.problem(name, &error.to_string()))?;
-        Ok(zeroize::Zeroizing::new(text))
-    }
-
-    fn problem(&self, name: &str, why: &str) -> String {
-        format!(
-            "cannot use {}: {why}; mount the pod's service account at issuers.kubernetes_account",
-            self.account.join(name).display()
-        )
+    fn read(&self, name: &str) -> Result<zeroize::Zeroizing<String>, KubernetesError> {
+        let path = self.account.join(name);
+        match std::fs::read_to_string(&path) {
+            Ok(text) => Ok(zeroize::Zeroizing::new(text)),
+            Err(error) => Err(KubernetesError::UnreadableFile { path, error }),
+        }
     }
 }

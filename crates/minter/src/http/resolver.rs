@@ -8,7 +8,7 @@ use futures::future::BoxFuture;
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use tokio::net::lookup_host;
 
-use crate::http::address::{AddressRules, setting};
+use crate::http::address::{AddressRules, RefusedKind};
 
 /// Resolves a name. The ports in the result are ignored.
 pub(crate) type Lookup =
@@ -18,14 +18,15 @@ pub(crate) type Lookup =
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{name} resolves to a {kind} address ({address}), which is not allowed; see {}",
-    setting(kind)
+    kind.setting()
 )]
 pub(crate) struct AddressRefused {
     name: String,
-    kind: &'static str,
+    kind: RefusedKind,
     address: IpAddr,
 }
 
+/// A DNS resolver for the HTTP client that returns only allowed addresses.
 #[derive(Clone)]
 pub(crate) struct CheckedResolver {
     rules: AddressRules,
@@ -46,9 +47,14 @@ impl CheckedResolver {
     /// Why the name may not be used. `None` if it has an allowed address, or none that is known here.
     pub(crate) async fn refusal(&self, name: &str) -> Option<AddressRefused> {
         let name = name.trim_matches(['[', ']']);
+        let addresses = (self.lookup)(name.to_owned()).await.ok()?;
+
         let mut refused = None;
-        for address in (self.lookup)(name.to_owned()).await.ok()? {
-            refused = Some(check(&self.rules, name, address.ip().to_canonical()).err()?);
+        for address in addresses {
+            match check(&self.rules, name, address.ip().to_canonical()) {
+                Ok(()) => return None,
+                Err(error) => refused = Some(error),
+            }
         }
         refused
     }
@@ -84,7 +90,7 @@ impl Resolve for CheckedResolver {
 /// Checks an address. `localhost` may use plain http, so it must resolve to loopback.
 fn check(rules: &AddressRules, name: &str, address: IpAddr) -> Result<(), AddressRefused> {
     let kind = match rules.check(address) {
-        Ok(()) if name == "localhost" && !address.is_loopback() => "foreign",
+        Ok(()) if name == "localhost" && !address.is_loopback() => RefusedKind::ForeignLocalhost,
         Ok(()) => return Ok(()),
         Err(kind) => kind,
     };

@@ -1,16 +1,16 @@
-//! Downloads the keys of OpenID providers, with the address rules for issuers.
+//! HTTP requests outside of mints, such as for the keys of OpenID providers. They have the SSRF protection of mints.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use evermint_core::mint::MintDeadline;
-use http::Method;
 use http::header::{ACCEPT, HeaderValue};
+use http::{Method, StatusCode};
 use tokio::time::Instant;
 
 use crate::config::Config;
-use crate::http::endpoint::EndpointRefused;
+use crate::http::endpoint::{EndpointProblem, EndpointRefused};
 use crate::http::transport::{IssuerRequest, IssuerResponse, NoAnswer, Transport};
 use crate::{ANSWER_MAX, Error};
 
@@ -21,16 +21,31 @@ const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 pub struct WebClient(Transport);
 
-/// A deadline that belongs to no ticket.
-pub(crate) struct WebDeadline(Instant);
+/// Why a download failed.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum WebError {
+    #[error("the endpoint {0}")]
+    Refused(EndpointProblem),
+    /// The transport's description of a request without a complete response.
+    #[error("{cause}")]
+    NoResponse { cause: String },
+    #[error("{url} answered {status}")]
+    Status { url: String, status: StatusCode },
+    #[error("{url} answered more than {ANSWER_MAX} bytes")]
+    TooLong { url: String },
+}
 
-impl WebDeadline {
+/// A deadline for work that has no ticket, such as a download or a login.
+pub(crate) struct FixedDeadline(Instant);
+
+impl FixedDeadline {
     pub(crate) fn after(time: Duration) -> Arc<dyn MintDeadline> {
         Arc::new(Self(Instant::now() + time))
     }
 }
 
-impl MintDeadline for WebDeadline {
+impl MintDeadline for FixedDeadline {
     fn passed(&self) -> bool {
         Instant::now() >= self.0
     }
@@ -52,8 +67,8 @@ impl WebClient {
     /// Downloads a page, within ten seconds.
     ///
     /// # Errors
-    /// The problem in one sentence.
-    pub async fn get(&self, url: &str) -> Result<Vec<u8>, String> {
+    /// If the URL is not allowed, or there is no successful response.
+    pub async fn get(&self, url: &str) -> Result<Vec<u8>, WebError> {
         let mut request = IssuerRequest::bare(Method::GET, url);
         // kube-apiserver serves its keys only as the media type of RFC 7517 §8.5.
         let types = HeaderValue::from_static("application/json, application/jwk-set+json");
@@ -67,11 +82,10 @@ impl WebClient {
     /// What is wrong with the URL.
     pub fn check_listed(&self, url: &str) -> Result<(), EndpointRefused> {
         let host = self.0.rules.check(url)?.authority;
-        self.0.rules.admit(url, &BTreeSet::new()).map_err(|_| {
-            EndpointRefused(format!(
-                "is not allowed: list {host:?} in issuers.allow_endpoints of the replicas"
-            ))
-        })
+        self.0
+            .rules
+            .admit(url, &BTreeSet::new())
+            .map_err(|_| EndpointRefused(EndpointProblem::NotListed { host }))
     }
 
     /// Sends a request at most once. The response can have any status.
@@ -83,7 +97,7 @@ impl WebClient {
         timeout: Duration,
         request: IssuerRequest,
     ) -> Result<IssuerResponse, NoAnswer> {
-        let deadline = WebDeadline::after(timeout);
+        let deadline = FixedDeadline::after(timeout);
         let mut response = self.0.send(&deadline, request).await;
 
         // The transport's own texts speak of the deadline of a mint.
@@ -96,21 +110,28 @@ impl WebClient {
     }
 
     /// Sends a request, within ten seconds. The response can have any status.
-    pub(crate) async fn send(&self, outgoing: IssuerRequest) -> Result<IssuerResponse, String> {
+    pub(crate) async fn send(&self, outgoing: IssuerRequest) -> Result<IssuerResponse, WebError> {
         let response = self.send_within(DOWNLOAD_TIMEOUT, outgoing).await;
         response.map_err(|no| match no {
-            NoAnswer::Refused(refused) => format!("the endpoint {}", refused.0),
-            NoAnswer::Unsent { cause, .. } | NoAnswer::Lost { cause } => cause,
+            NoAnswer::Refused(refused) => WebError::Refused(refused.0),
+            NoAnswer::Unsent { cause, .. } | NoAnswer::Lost { cause } => {
+                WebError::NoResponse { cause }
+            }
         })
     }
 
-    async fn read(&self, outgoing: IssuerRequest, url: &str) -> Result<Vec<u8>, String> {
+    async fn read(&self, outgoing: IssuerRequest, url: &str) -> Result<Vec<u8>, WebError> {
         let answer = self.send(outgoing).await?;
         if !answer.status.is_success() {
-            return Err(format!("{url} answered {}", answer.status));
+            return Err(WebError::Status {
+                url: url.to_owned(),
+                status: answer.status,
+            });
         }
         let body = answer.body;
-        let body = body.ok_or_else(|| format!("{url} answered more than {ANSWER_MAX} bytes"))?;
+        let body = body.ok_or_else(|| WebError::TooLong {
+            url: url.to_owned(),
+        })?;
         Ok(body.to_vec())
     }
 }

@@ -1,4 +1,4 @@
-//! Signs the cluster's assertions, a new one for each request.
+//! The cluster as an OpenID provider: signs a new JWT for each request to an issuer that trusts the cluster's keys.
 
 use std::time::Duration;
 
@@ -30,13 +30,27 @@ pub struct ClusterKey {
     pub private: Secret,
 }
 
+/// Why the cluster cannot sign for a workspace. The text is shown as the remedy of the failed mint.
+#[derive(Debug, thiserror::Error)]
+pub enum ClusterKeyError {
+    /// The cluster has no identity, or the workspace may not use it.
+    #[error("{0}")]
+    NotAllowed(Box<dyn std::error::Error + Send + Sync>),
+    /// The cluster has no current signing key.
+    #[error("the issuer has no key")]
+    NoKey,
+    /// This replica cannot decrypt the key.
+    #[error("check this replica's KEK: {0}")]
+    Undecryptable(Box<dyn std::error::Error + Send + Sync>),
+}
+
 /// Reads the cluster's key from the replicated state.
 pub trait ClusterKeys: Send + Sync + std::fmt::Debug {
     /// The key for the assertions of a workspace.
     ///
     /// # Errors
-    /// The remedy, if the workspace may not use the cluster's identity or the key cannot be opened.
-    fn current(&self, workspace: &Workspace) -> Result<ClusterKey, String>;
+    /// If the workspace may not use the cluster's identity or the key cannot be opened.
+    fn current(&self, workspace: &Workspace) -> Result<ClusterKey, ClusterKeyError>;
 }
 
 impl Attempt<'_> {
@@ -45,18 +59,17 @@ impl Attempt<'_> {
         if self.context.transport.explanation.is_some() {
             return Ok(Secret::from("ASSERTION"));
         }
+
         let (Some(subject), Some(keys)) = (&self.config.subject, self.context.cluster_keys.get())
         else {
             return Err(bad_material(IDENTITY, "works only on a replica"));
         };
         let workspace = &subject.workspace;
-        let off = |remedy: String| {
-            unsent(
-                format!("workspace {workspace} cannot use the cluster's identity"),
-                &remedy,
-            )
-        };
-        let key = keys.current(workspace).map_err(off)?;
+        let key = keys.current(workspace).map_err(|error| {
+            let cause = format!("workspace {workspace} cannot use the cluster's identity");
+            unsent(cause, &error.to_string())
+        })?;
+
         let sub = subject.to_string();
         let mut claims = AssertionClaims {
             iss: &key.issuer,
@@ -73,6 +86,7 @@ impl Attempt<'_> {
         claims
             .more
             .insert("workspace".to_owned(), workspace.as_str().into());
+
         let header = json!({"alg": "RS256", "typ": "JWT", "kid": key.id});
         let message = [header, json!(claims)]
             .map(|part| URL_SAFE_NO_PAD.encode(part.to_string()))
@@ -84,20 +98,23 @@ impl Attempt<'_> {
             )
         };
         let signature = sign(&key.private, &message).ok_or_else(damaged)?;
+
         let assertion = Secret::from(format!("{message}.{signature}"));
         self.signature.get_or_init(|| Secret::from(signature));
         Ok(assertion)
     }
 
     /// Refuses an answer that repeats the assertion, which would then reach sandboxes.
-    pub(crate) fn without_assertion(&self, minted: Minted) -> Result<Minted, Failure> {
+    pub(crate) fn refuse_echoed_assertion(&self, minted: Minted) -> Result<Minted, Failure> {
+        let Some(signature) = self.signature.get().and_then(Secret::expose_str) else {
+            return Ok(minted);
+        };
+
         let values = minted.extra_outputs.values().chain([&minted.token]);
-        let signature = self.signature.get().and_then(Secret::expose_str);
-        if signature.is_some_and(|own| {
-            values
-                .filter_map(Secret::expose_str)
-                .any(|value| value.contains(own))
-        }) {
+        if values
+            .filter_map(Secret::expose_str)
+            .any(|value| value.contains(signature))
+        {
             let cause = "the issuer returned the cluster's assertion in place of a token";
             let failure = unsent(cause.to_owned(), "check the token endpoint and token_field");
             return Err(Failure {
@@ -114,7 +131,8 @@ impl Attempt<'_> {
 /// Google, OpenAI and Anthropic derive a token's expiry from the assertion's. A short assertion would leave only minutes
 /// between a token's refresh and its expiry, which is too little to ride out an outage.
 fn lifetime(strategy: Strategy, url: &str) -> Duration {
-    match (strategy, url.split('/').nth(2)) {
+    let host = url.split('/').nth(2);
+    match (strategy, host) {
         (Strategy::GoogleExternalAccount, _) | (_, Some("auth.openai.com")) => {
             Duration::from_secs(3_600)
         }

@@ -1,4 +1,5 @@
-//! Subjects without a stored key: the identity of the replica's [`host`], and the [`cluster`]'s own.
+//! Authentication without a stored key. A refresh can use the identity that a cloud gives to the replica's [`host`], or
+//! an assertion that the [`cluster`] signs. This file has the material and the checks that all strategies share.
 
 pub(crate) mod cluster;
 pub(crate) mod host;
@@ -40,8 +41,8 @@ impl Setup<'_> {
         self.config.identity() == Some(identity)
     }
 
-    /// Refuses those of `names` that are given.
-    pub(crate) fn unused(&self, names: &[&str], problem: &str) -> Vec<FieldError> {
+    /// Reports `problem` for each of `names` that the material contains.
+    pub(crate) fn refuse_if_given(&self, names: &[&str], problem: &str) -> Vec<FieldError> {
         let given = names.iter().filter(|name| self.material.has(name));
         given.map(|name| FieldError::new(*name, problem)).collect()
     }
@@ -53,6 +54,7 @@ pub(crate) fn check(setup: &Setup<'_>) -> Vec<FieldError> {
     if setup.schema.field(IDENTITY).is_none() {
         return errors;
     }
+
     if setup.material.secret(IDENTITY).is_some() {
         errors.push(FieldError::new(
             IDENTITY,
@@ -60,23 +62,27 @@ pub(crate) fn check(setup: &Setup<'_>) -> Vec<FieldError> {
         ));
     }
     if !setup.uses(Identity::Cluster) {
-        errors.extend(setup.unused(&[AUDIENCE], "needs the identity cluster"));
+        errors.extend(setup.refuse_if_given(&[AUDIENCE], "needs the identity cluster"));
     }
+
     if setup.config.identity().is_some() {
-        // Where the identity is the grant, a client may still prove itself.
+        // Where the identity is the grant, the client may still authenticate with its own secret or key.
         let is_client = setup.config.strategy == Strategy::OAuth2ClientCredentials;
         let replaced = Vec::from_iter(
             REPLACED
                 .into_iter()
                 .filter(|name| is_client || !name.starts_with("client_")),
         );
-        errors.extend(setup.unused(&replaced, "excludes an identity; give one or the other"));
+        errors.extend(
+            setup.refuse_if_given(&replaced, "excludes an identity; give one or the other"),
+        );
     }
+
     if setup.uses(Identity::Host) {
-        if let Err(off) = setup.context.host.allows(setup.config) {
+        if let Err(refusal) = setup.context.host.allows(setup.config) {
             errors.push(FieldError::new(
                 IDENTITY,
-                format!("{}; {}", off.cause, off.remedy),
+                format!("{}; {}", refusal.cause, refusal.remedy),
             ));
         }
         if !setup.config.revoke_url.is_empty() {
@@ -90,7 +96,7 @@ pub(crate) fn check(setup: &Setup<'_>) -> Vec<FieldError> {
 }
 
 /// Whether a refresh serves the host's own token, which no parameter makes narrower.
-pub(crate) fn is_hosts_own(material: &Material<'_>) -> bool {
+pub(crate) fn serves_host_token(material: &Material<'_>) -> bool {
     let narrower = [
         "role_arn",
         "service_account_email",
@@ -101,15 +107,18 @@ pub(crate) fn is_hosts_own(material: &Material<'_>) -> bool {
         && !narrower.iter().any(|name| material.has(name))
 }
 
-/// Adds the remedy to a refusal of an identity. It is never final: a trust is repaired at the issuer, without a change
-/// here, and a new one can take minutes to count.
-pub(crate) fn explained(setup: &Setup<'_>, mut failure: Failure) -> Failure {
+/// Adds a remedy when an issuer refuses an identity, and makes the refusal retryable.
+///
+/// Operators repair the trust policy at the issuer, so nothing changes here that could restart the refresh. A new policy
+/// can also take minutes to become effective.
+pub(crate) fn with_trust_remedy(setup: &Setup<'_>, mut failure: Failure) -> Failure {
     use FailureClass::{ConfigRefused, GrantRefused, UnknownRefusal};
     let is_refusal = matches!(failure.class, ConfigRefused | GrantRefused | UnknownRefusal);
     if !is_refusal || setup.config.narrowing.is_some() || failure.kind == FailureKind::HostIdentity
     {
         return failure;
     }
+
     let remedy = match (setup.config.identity(), &setup.config.subject) {
         (Some(Identity::Cluster), Some(subject)) => format!(
             "make the issuer trust the subject {subject} and the cluster's current keys \

@@ -1,16 +1,14 @@
 //! What a replica does with identities outside of mints.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::time::Duration;
 
 use evermint_core::credential::RefreshConfig;
-use evermint_core::mint::{Failure, MintDeadline};
+use evermint_core::mint::Failure;
 use evermint_core::secret::Secret;
-use tokio::time::Instant;
 
 use super::cluster::ClusterKeys;
 use super::host::{FETCH_TIMEOUT, HostRequest};
+use crate::http::web::FixedDeadline;
 use crate::minter::HttpMinter;
 use crate::strategy::refresher;
 
@@ -38,22 +36,10 @@ impl HttpMinter {
         config: &RefreshConfig,
         request: &HostRequest,
     ) -> Result<String, Failure> {
-        let deadline = Arc::new(Until(Instant::now() + 2 * FETCH_TIMEOUT));
+        let deadline = FixedDeadline::after(2 * FETCH_TIMEOUT);
         self.setup(config, &BTreeMap::new())
-            .until(deadline)
+            .attempt_until(deadline)
             .host_principal(request)
             .await
-    }
-}
-
-struct Until(Instant);
-
-impl MintDeadline for Until {
-    fn passed(&self) -> bool {
-        self.remaining().is_zero()
-    }
-
-    fn remaining(&self) -> Duration {
-        self.0.saturating_duration_since(Instant::now())
     }
 }

@@ -37,7 +37,7 @@ enum BreakerState {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AdmittedAs {
     /// A normal request.
-    Plain,
+    Normal,
     /// The request that tests whether the issuer has recovered.
     Probe,
 }
@@ -70,7 +70,7 @@ impl Breaker {
     pub(crate) fn enter(&mut self, now: Instant) -> Result<AdmittedAs, Duration> {
         self.peek(now)?;
         match self.state {
-            BreakerState::Closed { .. } => Ok(AdmittedAs::Plain),
+            BreakerState::Closed { .. } => Ok(AdmittedAs::Normal),
             BreakerState::Open { backoff, .. } | BreakerState::Probing { backoff } => {
                 self.state = BreakerState::Probing { backoff };
                 Ok(AdmittedAs::Probe)
@@ -138,7 +138,7 @@ impl Breaker {
     }
 
     /// Whether the breaker is in its initial state.
-    pub(crate) fn is_quiet(&self) -> bool {
+    pub(crate) fn is_in_initial_state(&self) -> bool {
         matches!(self.state, BreakerState::Closed { failures: 0 })
     }
 }
@@ -156,7 +156,7 @@ mod tests {
     fn opened(now: Instant) -> Breaker {
         let mut breaker = Breaker::new(RULES);
         for _ in 0..3 {
-            assert_eq!(breaker.enter(now), Ok(AdmittedAs::Plain));
+            assert_eq!(breaker.enter(now), Ok(AdmittedAs::Normal));
             breaker.failed(now);
         }
         breaker
@@ -175,7 +175,7 @@ mod tests {
             breaker.failed(now);
             breaker.succeeded();
         }
-        assert!(breaker.is_quiet());
+        assert!(breaker.is_in_initial_state());
         assert_eq!(opened(now).enter(now), Err(secs(2)));
     }
 
@@ -201,7 +201,7 @@ mod tests {
         assert_eq!(breaker.enter(later), Ok(AdmittedAs::Probe));
         assert_eq!(breaker.enter(later), Err(PROBE_HINT));
         breaker.succeeded();
-        assert_eq!(breaker.enter(later), Ok(AdmittedAs::Plain));
+        assert_eq!(breaker.enter(later), Ok(AdmittedAs::Normal));
     }
 
     #[tokio::test(start_paused = true)]
@@ -222,7 +222,7 @@ mod tests {
         let mut breaker = opened(now);
         let now = now + secs(2);
         assert_eq!(breaker.enter(now), Ok(AdmittedAs::Probe));
-        breaker.abandoned(AdmittedAs::Plain, now);
+        breaker.abandoned(AdmittedAs::Normal, now);
         assert_eq!(breaker.enter(now), Err(PROBE_HINT));
         breaker.abandoned(AdmittedAs::Probe, now);
         assert_eq!(breaker.enter(now), Ok(AdmittedAs::Probe));

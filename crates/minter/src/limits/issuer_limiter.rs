@@ -61,7 +61,9 @@ impl IssuerLimiters {
     pub(crate) fn for_issuer(&self, authority: &str) -> Arc<IssuerLimiter> {
         let mut limiters = locked(&self.limiters);
         if limiters.len() >= ISSUERS_MAX && !limiters.contains_key(authority) {
-            limiters.retain(|_, limiter| Arc::strong_count(limiter) > 1 || !limiter.is_quiet());
+            limiters.retain(|_, limiter| {
+                Arc::strong_count(limiter) > 1 || !limiter.is_in_initial_state()
+            });
         }
         let limiter = limiters
             .entry(authority.to_owned())
@@ -89,9 +91,11 @@ const GROUP_INTERVAL: Duration = Duration::from_millis(100);
 #[derive(Debug)]
 pub(crate) struct IssuerLimiter {
     issuer: String,
+    /// Orders the mints that wait. Only its head competes for a slot.
     queue: Arc<UrgencyQueue>,
     slots: Arc<Semaphore>,
-    /// Keep-alives wait here, and only their head joins `queue`.
+    /// Keep-alives are mints that only prevent an unused grant from expiring. They wait here, and only the head of this
+    /// queue joins `queue`.
     keep_alives: Arc<UrgencyQueue>,
     /// Three quarters of the slots, so that the others are free for a login or a reader.
     keep_alive_slots: Arc<Semaphore>,
@@ -138,7 +142,7 @@ impl IssuerLimiter {
         self.next_permit().await
     }
 
-    /// Like [`admit`](Self::admit), after all mints that wait there.
+    /// Like [`admit`](Self::admit), with a lower priority than every other mint.
     pub(crate) async fn admit_keep_alive(
         self: Arc<Self>,
         workspace: Workspace,
@@ -222,12 +226,16 @@ impl IssuerLimiter {
         max_wait: Duration,
     ) -> Result<IssuerPermit, LimitError> {
         let deadline = Instant::now() + max_wait;
+
+        // Fail early while the breaker is open, without taking a slot or a part of the rate.
         let peeked = locked(&self.breaker).peek(Instant::now());
         peeked.map_err(LimitError::Unavailable)?;
+
         let slot = timeout_at(deadline, Arc::clone(&self.slots).acquire_owned()).await;
         let slot = slot
             .map_err(|_| LimitError::Busy)?
             .expect("the semaphore is never closed");
+
         let now = Instant::now();
         let wait = locked(&self.rate)
             .reserve(now, deadline - now)
@@ -235,6 +243,8 @@ impl IssuerLimiter {
         if !wait.is_zero() {
             sleep(wait).await;
         }
+
+        // The breaker may have opened during the waits.
         let entered = locked(&self.breaker).enter(Instant::now());
         let entry = entered.map_err(LimitError::Unavailable)?;
         Ok(IssuerPermit {
@@ -245,8 +255,8 @@ impl IssuerLimiter {
         })
     }
 
-    fn is_quiet(&self) -> bool {
-        locked(&self.breaker).is_quiet()
+    fn is_in_initial_state(&self) -> bool {
+        locked(&self.breaker).is_in_initial_state()
     }
 }
 
@@ -269,8 +279,8 @@ impl IssuerPermit {
     /// The issuer answered.
     pub(crate) fn succeeded(mut self) {
         self.entry = None;
-        let is_back = locked(&self.limiter.breaker).succeeded();
-        if is_back {
+        let has_recovered = locked(&self.limiter.breaker).succeeded();
+        if has_recovered {
             tracing::info!(issuer = self.limiter.issuer, "issuer has recovered");
         }
     }
@@ -305,6 +315,7 @@ struct RateLimit {
     interval: Duration,
     /// How far reservations may be ahead of the clock without waiting.
     burst: Duration,
+    /// The theoretical arrival time of the next request; `None` before the first one.
     next: Option<Instant>,
     /// The start of the first group; the same for all issuers.
     first_group: Instant,

@@ -13,13 +13,15 @@ pub(crate) struct UrgencyQueue(Mutex<QueueState>);
 
 #[derive(Debug, Default)]
 struct QueueState {
+    /// Whether a [`QueueHead`] exists.
     is_taken: bool,
     /// The waiters of each workspace: by urgency, and then by arrival.
     lanes: BTreeMap<Workspace, BTreeMap<(UnixMs, u64), Waiter>>,
     /// The workspaces with a lane; the first one is next.
     order: VecDeque<Workspace>,
-    /// Those who go after all others.
+    /// The waiters with the lowest priority. They are admitted only while all lanes are empty.
     last: VecDeque<Waiter>,
+    /// Counts the waiters, so that those with equal urgency keep their order.
     arrivals: u64,
 }
 
@@ -63,7 +65,7 @@ impl UrgencyQueue {
         .await
     }
 
-    /// Waits until nobody else does.
+    /// Waits for a turn with the lowest priority.
     pub(crate) async fn wait_last(self: &Arc<Self>) -> QueueHead {
         self.join(|queue, turn| queue.last.push_back(turn)).await
     }

@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use crate::failure::redact::Redactor;
 
-/// The places of an id. A bot comes first, because its token is the same whoever installs it.
+/// JSON pointers to the account's id, by priority. A bot comes first, because its token is the same whoever installs it.
 const IDS: [&str; 11] = [
     "/sub",
     "/bot_user_id",
@@ -26,6 +26,7 @@ const IDS: [&str; 11] = [
     "/username",
 ];
 
+/// JSON pointers to a name that people recognize, by priority.
 const NAMES: [&str; 9] = [
     "/email",
     "/preferred_username",
@@ -41,9 +42,12 @@ const NAMES: [&str; 9] = [
 /// The account in the ID token, in the answer's own fields, or in an access token that is a JWT.
 pub(crate) fn from_response(body: &[u8], redactor: &Redactor) -> Option<Account> {
     let answer: Value = serde_json::from_slice(body).ok()?;
+
+    // The account is stored and shown, so it must contain no secret of the request or the response.
     let tokens =
         ["access_token", "refresh_token"].map(|name| answer[name].as_str().map(Secret::from));
-    let of_answer = Redactor::new(tokens.iter().flatten());
+    let new_tokens = Redactor::new(tokens.iter().flatten());
+
     let text = |document: &Value, places: &[&str]| {
         let found = places
             .iter()
@@ -52,23 +56,25 @@ pub(crate) fn from_response(body: &[u8], redactor: &Redactor) -> Option<Account>
                 Value::Number(number) => Some(number.to_string()),
                 _ => None,
             });
-        found.map(|text| of_answer.clean(&redactor.clean(&text)))
+        found.map(|text| new_tokens.clean(&redactor.clean(&text)))
     };
-    let named = |document: &Value, ids: &[&str]| {
+
+    let account_in = |document: &Value, ids: &[&str]| {
         let (id, name) = (
             text(document, ids)?,
             text(document, &NAMES).unwrap_or_default(),
         );
         Account::new(&id, &name).or_else(|| Account::new(&id, ""))
     };
-    let in_token = |name: &str| named(&claims(answer[name].as_str()?)?, &["/sub"]);
+    let in_token = |name: &str| account_in(&claims(answer[name].as_str()?)?, &["/sub"]);
+
     in_token("id_token")
-        .or_else(|| named(&answer, &IDS))
-        // Salesforce names the user there, and other issuers the token.
+        .or_else(|| account_in(&answer, &IDS))
+        // `id` identifies the user only at Salesforce, which also sends `instance_url`. Elsewhere it identifies the token.
         .or_else(|| {
             answer
                 .get("instance_url")
-                .and_then(|_| named(&answer, &["/id"]))
+                .and_then(|_| account_in(&answer, &["/id"]))
         })
         .or_else(|| in_token("access_token"))
 }

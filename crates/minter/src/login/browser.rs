@@ -13,9 +13,9 @@ use url::Url;
 use zeroize::Zeroizing;
 
 use super::code;
-use super::error::{LoginError, plain};
+use super::error::{InvalidLoginUrl, LoginError, plain};
 use super::request::LoginRequest;
-use crate::http::web::WebDeadline;
+use crate::http::web::FixedDeadline;
 use crate::minter::HttpMinter;
 use crate::oauth::response::ID_TOKEN;
 
@@ -67,11 +67,17 @@ impl BrowserLogin {
     ///
     /// # Errors
     /// If `endpoint` is not the URL of a web page.
-    pub fn url(&self, endpoint: &str, client_id: &str) -> Result<Url, String> {
-        let mut url = Url::parse(endpoint).map_err(|e| format!("{endpoint:?}: {e}"))?;
+    pub fn url(&self, endpoint: &str, client_id: &str) -> Result<Url, InvalidLoginUrl> {
+        let mut url = Url::parse(endpoint).map_err(|error| InvalidLoginUrl::Malformed {
+            url: endpoint.to_owned(),
+            error,
+        })?;
         if !matches!(url.scheme(), "https" | "http") {
-            return Err(format!("{endpoint:?} is not the URL of a web page"));
+            return Err(InvalidLoginUrl::NotWebPage {
+                url: endpoint.to_owned(),
+            });
         }
+
         let mut parameters = self.request.parameters();
         parameters.retain(|name, _| name == "scope" || url.query_pairs().all(|(n, _)| n != *name));
         let mut query = url.query_pairs_mut();
@@ -139,7 +145,7 @@ impl HttpMinter {
     ) -> Result<(Secret, Option<Secret>), LoginError> {
         let attempt = self
             .setup(config, secrets)
-            .until(WebDeadline::after(code::TIME));
+            .attempt_until(FixedDeadline::after(code::REQUEST_TIMEOUT));
         let parameters = code::parameters(code).ok_or(LoginError::Foreign)?;
         let (tokens, _) = code::redeem(&attempt, &parameters, Some(ID_TOKEN)).await?;
         Ok((tokens.minted.token, tokens.refresh_token))

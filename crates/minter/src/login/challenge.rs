@@ -12,11 +12,14 @@ pub(super) fn bearer_parameters(header: &str) -> BTreeMap<String, String> {
         if rest.is_empty() {
             return parameters;
         }
+
         let (word, after) = rest.split_at(rest.find([' ', '\t', ',', '=']).unwrap_or(rest.len()));
         let Some(value) = after.trim_start().strip_prefix('=') else {
+            // A word without `=` begins another authentication scheme.
             (rest, is_bearer) = (after, word.eq_ignore_ascii_case("bearer"));
             continue;
         };
+
         let (value, after) = split_value(value.trim_start());
         if is_bearer {
             parameters.entry(word.to_ascii_lowercase()).or_insert(value);

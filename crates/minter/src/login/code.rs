@@ -1,4 +1,8 @@
 //! Exchanges an authorization code ([RFC 6749 §4.1.3](https://www.rfc-editor.org/rfc/rfc6749#section-4.1.3)).
+//!
+//! The code arrives in the material `refresh_token`, encoded as [`LoginMaterial::Code`]. For a login on the operator's
+//! computer, [`finish`] exchanges it before anything is stored. For a login that the cluster hosts, [`mint`] exchanges it
+//! under a ticket.
 
 use std::time::{Duration, SystemTime};
 
@@ -23,7 +27,7 @@ use crate::oauth::response::Tokens;
 use crate::oauth::sole_token;
 
 /// Time for one request of a login on the operator's computer.
-pub(super) const TIME: Duration = Duration::from_secs(20);
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 type Parameters = Vec<(String, Zeroizing<String>)>;
 
@@ -36,7 +40,11 @@ pub(super) fn material(parameters: &[(&str, &str)]) -> Secret {
 
 /// The material for a device login that got no refresh token. It has the form of a code, so a cluster that cannot
 /// serve such a token refuses it before it stores anything.
-pub(super) fn material_of(token: Secret, began: SystemTime, lifetime: Option<Duration>) -> Secret {
+pub(super) fn access_token_material(
+    token: Secret,
+    began: SystemTime,
+    lifetime: Option<Duration>,
+) -> Secret {
     let stored = sole_token::material(token, began, lifetime);
     material(&[(REFRESH_TOKEN, stored.expose_str().unwrap_or_default())])
 }
@@ -54,7 +62,9 @@ pub(crate) async fn finish(
     let Some(parameters) = code.and_then(parameters) else {
         return Ok(finished);
     };
+
     let grant = match parameters.as_slice() {
+        // A device login has been exchanged already; see `access_token_material`.
         [(name, grant)] if name == REFRESH_TOKEN => Secret::from(grant.as_str()),
         _ => {
             let began = SystemTime::now();
@@ -74,8 +84,10 @@ pub(crate) async fn finish(
             }
         }
     };
+
     if let LoginMaterial::AccessToken(access) = LoginMaterial::parse(&grant) {
-        (finished.lacks_refresh_token, finished.ends_at) = (true, access.expires_at);
+        finished.lacks_refresh_token = true;
+        finished.ends_at = access.expires_at;
     }
     finished.material.insert(REFRESH_TOKEN.to_owned(), grant);
     Ok(finished)
@@ -86,24 +98,25 @@ pub(crate) async fn mint(attempt: &Attempt<'_>) -> Option<Result<Minted, Failure
     let values = attempt.material.secret(LOGIN_VALUES)?;
     let values = encoding::decode(values.expose()).ok()?;
     let parameters = parameters(attempt.material.secret(REFRESH_TOKEN)?)?;
-    let minted = exchange(attempt, &parameters, values).await;
+    let minted = mint_with_code(attempt, &parameters, values).await;
     Some(minted.map_err(|failure| match failure.class {
-        FailureClass::GrantRefused => explained(failure),
+        FailureClass::GrantRefused => with_login_remedy(failure),
         _ => failure,
     }))
 }
 
-async fn exchange(
+async fn mint_with_code(
     attempt: &Attempt<'_>,
     parameters: &Parameters,
     values: LoginValues,
 ) -> Result<Minted, Failure> {
     let began = SystemTime::now();
-    let request = request(attempt, parameters).await?;
+    let request = code_request(attempt, parameters).await?;
     let classifier = attempt.classifier(&request.redactor, request.proof);
     let (answer, secret_used) = send_as_client(attempt, &classifier, &request).await?;
     let tokens = read_tokens(attempt, &request, &answer, secret_used).await?;
-    let mut minted = tokens.renewing(REFRESH_TOKEN, &Secret::from(""));
+    let mut minted = tokens.into_minted(REFRESH_TOKEN, &Secret::from(""));
+
     // The code is used up, so no failure from here on can be retried.
     let failed = |cause| Failure {
         class: FailureClass::GrantRefused,
@@ -120,6 +133,8 @@ async fn exchange(
         let name = REFRESH_TOKEN.to_owned();
         minted.new_material.insert(name, stored);
     }
+
+    // Collect what the login reveals about the user: the account, and settings such as the tenant.
     let places: Vec<_> = values.wanted.iter().map(|w| w.value.clone()).collect();
     let found = connection::after_token(attempt, &places, &answer, &minted.token).await;
     let found = found.map_err(|failure| failed(failure.cause))?;
@@ -127,18 +142,19 @@ async fn exchange(
         .body
         .as_ref()
         .and_then(|body| account::from_response(body, &request.redactor));
+
     minted.settings = values.known;
     for wanted in &values.wanted {
         let found = found.get(&wanted.value.setting);
         let value = wanted.setting(found.map_or(&[], Vec::as_slice));
-        let value = value.map_err(failed)?;
+        let value = value.map_err(|refused| failed(refused.to_string()))?;
         let setting = value.map(|value| (wanted.name.clone(), value));
         minted.settings.extend(setting);
     }
     Ok(minted)
 }
 
-async fn request(
+async fn code_request(
     attempt: &Attempt<'_>,
     parameters: &Parameters,
 ) -> Result<ExchangeRequest, Failure> {
@@ -149,17 +165,17 @@ async fn request(
     Ok(request)
 }
 
-/// Sends a code, again after a passing error. `place` is the field of the token, if it is not the access token.
+/// Exchanges a code, and retries after temporary errors. `token_field` selects another token than the access token.
 pub(super) async fn redeem(
     attempt: &Attempt<'_>,
     parameters: &Parameters,
-    place: Option<&'static str>,
+    token_field: Option<&'static str>,
 ) -> Result<(Tokens, IssuerResponse), Failure> {
     let mut retries = Retries::default();
     loop {
-        let mut request = request(attempt, parameters).await?;
-        if let Some(place) = place {
-            request.places = place.into();
+        let mut request = code_request(attempt, parameters).await?;
+        if let Some(token_field) = token_field {
+            request.field_paths = token_field.into();
         }
         let classifier = attempt.classifier(&request.redactor, request.proof);
         let failure = match send_as_client(attempt, &classifier, &request).await {
@@ -167,19 +183,21 @@ pub(super) async fn redeem(
                 match read_tokens(attempt, &request, &answer, secret_used).await {
                     Ok(tokens) => return Ok((tokens, answer)),
                     // The issuer has used the code.
-                    Err(failure) if answer.status.is_success() => return Err(explained(failure)),
+                    Err(failure) if answer.status.is_success() => {
+                        return Err(with_login_remedy(failure));
+                    }
                     Err(failure) => failure,
                 }
             }
             Err(failure) => failure,
         };
-        if !retries.after(&failure, &*attempt.deadline).await {
-            return Err(explained(failure));
+        if !retries.wait_for_retry(&failure, &*attempt.deadline).await {
+            return Err(with_login_remedy(failure));
         }
     }
 }
 
-fn explained(mut failure: Failure) -> Failure {
+fn with_login_remedy(mut failure: Failure) -> Failure {
     if failure.class == FailureClass::GrantRefused || failure.remedy.is_empty() {
         failure.remedy = "log in again: a code works once, and only for a short time".to_owned();
     }

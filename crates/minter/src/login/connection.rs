@@ -1,4 +1,7 @@
-//! Finds the values of a login that belong to the connection. The profile checks them.
+//! Finds the settings that a login reveals about its user, such as a tenant id or an instance URL.
+//!
+//! The profile says where each one is: in the redirect, in the token response, or in the response of an API. It also
+//! validates them later.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +19,7 @@ use crate::failure::redact::Redactor;
 use crate::http::transport::{IssuerRequest, IssuerResponse, NoAnswer};
 use crate::oauth::response::UnusableResponse;
 
-/// By setting: the value at the field first, then those of the other items of a list.
+/// The candidates for each setting. The value at the profile's path is first, followed by those of other list items.
 pub(super) type Found = BTreeMap<String, Vec<String>>;
 
 /// The values in the query of a redirect.
@@ -37,6 +40,7 @@ pub(super) async fn after_token(
     answer: &IssuerResponse,
     token: &Secret,
 ) -> Result<Found, Failure> {
+    // Each API is called only once. The key `None` stands for the token response.
     let mut documents: BTreeMap<Option<&String>, Value> = BTreeMap::new();
     let mut found = Found::new();
     for wanted in wanted {
@@ -56,6 +60,7 @@ pub(super) async fn after_token(
                     ..failure
                 })?,
         };
+
         let path: Vec<&str> = wanted.field.split('.').collect();
         found.insert(wanted.setting.clone(), values_at(&document, &path));
         documents.insert(url, document);
@@ -70,6 +75,7 @@ async fn fetch(attempt: &Attempt<'_>, url: &str, token: &Secret) -> Result<Value
         let classifier = attempt.classifier(&redactor, Proof::Static);
         return Err(classifier.no_answer(NoAnswer::Refused(refused)));
     }
+
     let mut retries = Retries::default();
     loop {
         let request = IssuerRequest::bare(Method::GET, url).bearer(token.expose());
@@ -84,7 +90,7 @@ async fn fetch(attempt: &Attempt<'_>, url: &str, token: &Secret) -> Result<Value
             Ok(document) => return Ok(document),
             Err(failure) => failure,
         };
-        if !retries.after(&failure, &*attempt.deadline).await {
+        if !retries.wait_for_retry(&failure, &*attempt.deadline).await {
             return Err(failure);
         }
     }
@@ -109,9 +115,11 @@ fn values_at(value: &Value, path: &[&str]) -> Vec<String> {
             field.map_or_else(Vec::new, |field| values_at(field, rest))
         }
         (Value::Array(items), [index, rest @ ..]) => {
-            let index = index.parse::<usize>().ok().filter(|i| *i < items.len());
-            let (before, from) = items.split_at(index.unwrap_or(0));
-            let items = from.iter().chain(before).filter(|_| index.is_some());
+            let Some(index) = index.parse::<usize>().ok().filter(|i| *i < items.len()) else {
+                return Vec::new();
+            };
+            let (before, from) = items.split_at(index);
+            let items = from.iter().chain(before);
             items.flat_map(|item| values_at(item, rest)).collect()
         }
         _ => Vec::new(),

@@ -12,14 +12,14 @@ use serde_json::Value;
 use tokio::time::Instant;
 use zeroize::Zeroizing;
 
-use super::code::{self, TIME};
+use super::code::{self, REQUEST_TIMEOUT};
 use super::connection;
 use super::error::{LoginError, plain};
 use super::request::LoginRequest;
-use super::retry::{Retries, is_passing};
+use super::retry::{Retries, is_temporary_failure};
 use crate::context::Attempt;
 use crate::http::form::EncodedForm;
-use crate::http::web::WebDeadline;
+use crate::http::web::FixedDeadline;
 use crate::minter::HttpMinter;
 use crate::oauth::exchange::{DEVICE_CODE, Proof, send_as_client};
 use crate::oauth::{client, response};
@@ -59,7 +59,7 @@ pub struct LoginGrant {
 /// ([RFC 8628 §3.2](https://www.rfc-editor.org/rfc/rfc8628#section-3.2)).
 #[derive(Deserialize)]
 struct DeviceResponse {
-    #[serde(deserialize_with = "google::wiped")]
+    #[serde(deserialize_with = "google::zeroized")]
     device_code: Zeroizing<String>,
     user_code: String,
     /// Google calls it `verification_url`.
@@ -79,19 +79,19 @@ fn seconds(value: &Value) -> Option<Duration> {
 }
 
 /// The time between polls.
-struct Pace {
+struct PollSchedule {
     /// The time that the issuer has set.
     interval: Duration,
     /// The time before the next poll, which is longer after errors.
     pause: Duration,
 }
 
-impl Pace {
+impl PollSchedule {
     /// Decides after a poll without a token ([RFC 8628 §3.5](https://www.rfc-editor.org/rfc/rfc8628#section-3.5)).
     /// `code` is the issuer's error code, or empty.
     fn after(&mut self, code: &str, failure: &Failure) -> Result<(), LoginError> {
         // A proxy's error page says nothing about the login.
-        let is_of_proxy = code.is_empty() && failure.class == FailureClass::UnknownRefusal;
+        let is_from_proxy = code.is_empty() && failure.class == FailureClass::UnknownRefusal;
         let pause = match code {
             "authorization_pending" => self.interval,
             "slow_down" => {
@@ -102,9 +102,9 @@ impl Pace {
             "access_denied" | "authorization_declined" => {
                 return Err(LoginError::Denied(failure.cause.clone()));
             }
-            _ if is_passing(failure) || is_of_proxy => {
-                (self.pause * 2).clamp(BACKOFF_MIN, TIME).max(self.interval)
-            }
+            _ if is_temporary_failure(failure) || is_from_proxy => (self.pause * 2)
+                .clamp(BACKOFF_MIN, REQUEST_TIMEOUT)
+                .max(self.interval),
             _ => return Err(LoginError::Failed(failure.cause.clone())),
         };
         self.pause = pause.max(Duration::from_millis(failure.retry_after_ms.unwrap_or(0)));
@@ -112,19 +112,19 @@ impl Pace {
     }
 }
 
-async fn begin(
+async fn request_device_code(
     attempt: &Attempt<'_>,
     endpoint: &str,
     login: &LoginRequest,
 ) -> Result<DeviceResponse, Failure> {
-    let mut request = client::prove(attempt, EncodedForm::default()).await?;
+    let mut request = client::authenticated_request(attempt, EncodedForm::default()).await?;
     request.url = endpoint.to_owned();
     for (name, value) in login.parameters() {
         request.form.add(&name, value);
     }
     let classifier = attempt.classifier(&request.redactor, Proof::Static);
     let (answer, _) = send_as_client(attempt, &classifier, &request).await?;
-    response::json(&answer).map_err(|why| classifier.answer(&answer, why))
+    response::json(&answer).map_err(|why| classifier.response(&answer, why))
 }
 
 impl HttpMinter {
@@ -136,14 +136,16 @@ impl HttpMinter {
         endpoint: &str,
         request: &LoginRequest,
     ) -> Result<DeviceLogin, LoginError> {
-        let attempt = self.setup(config, secrets).until(WebDeadline::after(TIME));
+        let attempt = self
+            .setup(config, secrets)
+            .attempt_until(FixedDeadline::after(REQUEST_TIMEOUT));
         let mut retries = Retries::default();
         let device = loop {
-            let failure = match begin(&attempt, endpoint, request).await {
+            let failure = match request_device_code(&attempt, endpoint, request).await {
                 Ok(device) => break device,
                 Err(failure) => failure,
             };
-            if !retries.after(&failure, &*attempt.deadline).await {
+            if !retries.wait_for_retry(&failure, &*attempt.deadline).await {
                 return Err(failure.into());
             }
         };
@@ -173,39 +175,47 @@ impl HttpMinter {
                 config.fixed_urls.insert(url.clone());
             }
         }
+
         let setup = self.setup(&config, secrets);
         let end = Instant::now() + login.expires_in;
-        let mut pace = Pace {
+        let mut schedule = PollSchedule {
             interval: login.interval,
             pause: login.interval,
         };
         loop {
-            tokio::time::sleep_until(end.min(Instant::now() + pace.pause)).await;
+            tokio::time::sleep_until(end.min(Instant::now() + schedule.pause)).await;
             if Instant::now() >= end {
                 return Err(LoginError::Expired);
             }
-            let (attempt, began) = (setup.until(WebDeadline::after(TIME)), SystemTime::now());
+
+            let (attempt, began) = (
+                setup.attempt_until(FixedDeadline::after(REQUEST_TIMEOUT)),
+                SystemTime::now(),
+            );
             let mut request = client::request(&attempt, DEVICE_CODE).await?;
             request.add_secret("device_code", login.code.expose());
             let classifier = attempt.classifier(&request.redactor, Proof::Static);
+
             let (code, failure) = match send_as_client(&attempt, &classifier, &request).await {
                 Err(failure) => (String::new(), failure),
-                Ok((answer, _)) => match response::read(&answer, request.places.clone()) {
-                    Err(why) => (classifier.code(&answer), classifier.answer(&answer, why)),
+                Ok((answer, _)) => match response::read(&answer, request.field_paths.clone()) {
+                    Err(why) => (classifier.code(&answer), classifier.response(&answer, why)),
                     Ok(tokens) => {
                         let (token, lifetime) = (tokens.minted.token, tokens.minted.lifetime);
                         let found =
                             connection::after_token(&attempt, &login.wanted, &answer, &token);
                         let connection = found.await?;
-                        let sole = || code::material_of(token, began, lifetime);
+                        let access_token_only =
+                            || code::access_token_material(token, began, lifetime);
                         return Ok(LoginGrant {
-                            material: tokens.refresh_token.unwrap_or_else(sole),
+                            material: tokens.refresh_token.unwrap_or_else(access_token_only),
                             connection,
                         });
                     }
                 },
             };
-            pace.after(&code, &failure)?;
+
+            schedule.after(&code, &failure)?;
             if !["authorization_pending", "slow_down"].contains(&code.as_str()) {
                 on_error(&failure.cause);
             }
@@ -222,7 +232,7 @@ mod tests {
     #[test]
     fn a_device_login_waits_slows_down_outlasts_errors_and_ends() {
         let second = Duration::from_secs(1);
-        let mut pace = Pace {
+        let mut schedule = PollSchedule {
             interval: second,
             pause: second,
         };
@@ -257,7 +267,9 @@ mod tests {
                 kind: Default::default(),
                 retry_after_ms,
             };
-            let pause = pace.after(code, &failure).map(|()| pace.pause.as_secs());
+            let pause = schedule
+                .after(code, &failure)
+                .map(|()| schedule.pause.as_secs());
             assert_eq!(pause, expected, "{code} {class:?}");
         }
     }

@@ -12,7 +12,7 @@ use serde_json::json;
 use url::Url;
 
 use super::challenge::bearer_parameters;
-use super::error::plain;
+use super::error::DiscoveryError;
 use super::metadata::{IssuerMetadata, is_issuer, or_default, secure_url};
 use crate::http::transport::IssuerRequest;
 use crate::http::web::WebClient;
@@ -39,7 +39,7 @@ pub struct Discovered {
 
 /// The metadata of a server that needs tokens ([RFC 9728 §2](https://www.rfc-editor.org/rfc/rfc9728#section-2)).
 #[derive(Deserialize)]
-struct Resource {
+struct ResourceMetadata {
     #[serde(default, deserialize_with = "or_default")]
     resource: String,
     authorization_servers: Vec<String>,
@@ -58,13 +58,16 @@ impl Discovered {
 
 impl WebClient {
     /// Finds the issuer of the tokens for `server`. Of several, `preferred` is tried first.
-    ///
-    /// # Errors
-    /// The problem in one sentence.
-    pub async fn discover(&self, server: &Url, preferred: &str) -> Result<Discovered, String> {
+    pub async fn discover(
+        &self,
+        server: &Url,
+        preferred: &str,
+    ) -> Result<Discovered, DiscoveryError> {
         secure_url(server.as_str(), server)?;
         let challenge = self.challenge(server).await?;
         let parameter = |name: &str| challenge.as_ref()?.get(name);
+
+        // Look for the server's metadata at the URL in its challenge, and then at the well-known URLs.
         let mut pages = Vec::new();
         if let Some(named) = parameter("resource_metadata") {
             let named = server.join(named).map_or(named.clone(), String::from);
@@ -73,23 +76,25 @@ impl WebClient {
         let own = well_known(server, "oauth-protected-resource");
         pages.extend([own, well_known(&root(server), "oauth-protected-resource")]);
         pages.dedup();
-        let found: Option<Resource> = self.first_document(&pages, server).await?;
+        let found: Option<ResourceMetadata> = self.first_document(&pages, server).await?;
         let found = found.filter(|found| !found.authorization_servers.is_empty());
+
         let has_resource_metadata = found.is_some();
         let (resource, issuer, mut scopes) = match found {
             Some(mut found) => {
-                let resource = resource_of(&found.resource, server)?;
+                let resource = checked_resource(&found.resource, server)?;
                 let issuers = &mut found.authorization_servers;
                 issuers.sort_by_key(|i| i.trim_end_matches('/') != preferred.trim_end_matches('/'));
                 let issuer = self.first_issuer(issuers, server).await?;
                 (resource, issuer, found.scopes_supported)
             }
             None => {
-                let issuer = self.own_issuer(server, challenge.is_some()).await?;
+                let issuer = self.server_as_issuer(server, challenge.is_some()).await?;
                 (canonical(server), issuer, Vec::new())
             }
         };
         issuer.check_endpoints(server)?;
+
         if let Some(wanted) = parameter("scope").filter(|scope| !scope.trim().is_empty()) {
             scopes = wanted.split_whitespace().map(str::to_owned).collect();
         }
@@ -102,24 +107,27 @@ impl WebClient {
     }
 
     /// Reads the metadata of the issuer with this identifier. `server` has named it.
-    ///
-    /// # Errors
-    /// The problem in one sentence.
-    pub async fn issuer(&self, id: &str, server: &Url) -> Result<IssuerMetadata, String> {
+    pub async fn issuer(&self, id: &str, server: &Url) -> Result<IssuerMetadata, DiscoveryError> {
         let pages = issuer_pages(&secure_url(id, server)?);
         let found: Option<IssuerMetadata> = self.first_document(&pages, server).await?;
-        let found = found.ok_or_else(|| format!("the issuer {} has no metadata", plain(id)))?;
+        let found = found.ok_or_else(|| DiscoveryError::NoMetadata {
+            issuer: id.to_owned(),
+        })?;
         if !is_issuer(&found, id) {
-            let (id, other) = (plain(id), plain(&found.issuer));
-            return Err(format!(
-                "the metadata of the issuer {id} names a different issuer, {other:?} (RFC 8414 section 3.3)"
-            ));
+            return Err(DiscoveryError::IssuerMismatch {
+                expected: id.to_owned(),
+                found: found.issuer,
+            });
         }
         found.check_endpoints(server)?;
         Ok(found)
     }
 
-    async fn first_issuer(&self, ids: &[String], server: &Url) -> Result<IssuerMetadata, String> {
+    async fn first_issuer(
+        &self,
+        ids: &[String],
+        server: &Url,
+    ) -> Result<IssuerMetadata, DiscoveryError> {
         let mut problems = Vec::new();
         for id in ids.iter().take(ISSUERS_MAX) {
             match self.issuer(id, server).await {
@@ -127,17 +135,22 @@ impl WebClient {
                 Err(problem) => problems.push(problem),
             }
         }
-        Err(problems.join("; "))
+        Err(DiscoveryError::NoUsableIssuer(problems))
     }
 
     /// The issuer of a server without metadata of its own.
-    async fn own_issuer(&self, server: &Url, wants_token: bool) -> Result<IssuerMetadata, String> {
+    async fn server_as_issuer(
+        &self,
+        server: &Url,
+        wants_token: bool,
+    ) -> Result<IssuerMetadata, DiscoveryError> {
         let mut pages = issuer_pages(server);
         if server.path() != "/" {
             pages.extend(issuer_pages(&root(server)));
             // The metadata of OAuth comes before that of OpenID Connect.
             pages.sort_by_key(|page| page.path().contains("/openid-configuration"));
         }
+
         let origin = server.origin().ascii_serialization();
         match self
             .first_document::<IssuerMetadata>(&pages, server)
@@ -165,12 +178,15 @@ impl WebClient {
                 issuer: origin,
                 ..IssuerMetadata::default()
             }),
-            None => Err("it asks for no token, and has no metadata below /.well-known".to_owned()),
+            None => Err(DiscoveryError::NotProtected),
         }
     }
 
     /// The parameters with which the server refuses a request without a token; `None` if it does not.
-    async fn challenge(&self, server: &Url) -> Result<Option<BTreeMap<String, String>>, String> {
+    async fn challenge(
+        &self,
+        server: &Url,
+    ) -> Result<Option<BTreeMap<String, String>>, DiscoveryError> {
         let message = json!({"jsonrpc": "2.0", "id": 1, "method": METHOD, "params": {"_meta": {
             "io.modelcontextprotocol/protocolVersion": REVISION,
             "io.modelcontextprotocol/clientInfo": {"name": "Evermint", "version": env!("CARGO_PKG_VERSION")},
@@ -183,13 +199,15 @@ impl WebClient {
                 .header(name("mcp-protocol-version"), value(REVISION))
                 .header(name("mcp-method"), value(METHOD))
         };
+
         let post = || with_headers(IssuerRequest::json(server.as_str(), &message));
-        let mut answer = self.insist(post).await?;
+        let mut answer = self.send_with_retries(post).await?;
         // The transport of revision 2024-11-05 begins with GET. Without authorization, its response does not end.
         if matches!(answer.status.as_u16(), 404 | 405 | 501) {
             let get = with_headers(IssuerRequest::bare(Method::GET, server.as_str()));
             answer = self.send(get).await.unwrap_or(answer);
         }
+
         let headers = answer.headers.get_all(WWW_AUTHENTICATE).iter();
         let headers: Vec<_> = headers.filter_map(|value| value.to_str().ok()).collect();
         let parameters = bearer_parameters(&headers.join(", "));
@@ -200,17 +218,16 @@ impl WebClient {
 
 /// The identifier in a server's metadata, if it is the server's URL or one above it. A token for another one could be
 /// passed on by the server ([RFC 9728 §7.3](https://www.rfc-editor.org/rfc/rfc9728#section-7.3)).
-fn resource_of(named: &str, server: &Url) -> Result<String, String> {
+fn checked_resource(named: &str, server: &Url) -> Result<String, DiscoveryError> {
     let folder = |url: &Url| format!("{}/", url.path().trim_end_matches('/'));
     match Url::parse(named) {
         _ if named.is_empty() => Ok(canonical(server)),
         Ok(url) if url.origin() == server.origin() && folder(server).starts_with(&folder(&url)) => {
             Ok(named.split(['?', '#']).next().unwrap_or(named).to_owned())
         }
-        _ => Err(format!(
-            "its metadata describes another server, {:?} (RFC 9728 section 3.3)",
-            plain(named)
-        )),
+        _ => Err(DiscoveryError::ResourceMismatch {
+            found: named.to_owned(),
+        }),
     }
 }
 
@@ -286,10 +303,10 @@ mod tests {
             ("https://other.example/team/mcp", false),
             ("api://notes", false),
         ] {
-            let resource = resource_of(named, &server).ok();
+            let resource = checked_resource(named, &server).ok();
             assert_eq!(resource.as_deref(), is_own.then_some(named));
         }
-        let unnamed = resource_of("", &server).unwrap();
+        let unnamed = checked_resource("", &server).unwrap();
         assert_eq!(unnamed, "https://mcp.example/team/mcp");
     }
 }

@@ -11,10 +11,10 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer};
 use url::Url;
 
-use super::error::plain;
+use super::error::DiscoveryError;
 use super::retry::Retries;
 use crate::http::transport::{IssuerRequest, IssuerResponse};
-use crate::http::web::WebClient;
+use crate::http::web::{WebClient, WebError};
 
 /// The scope for a refresh token ([OpenID Connect Core
 /// §11](https://openid.net/specs/openid-connect-core-1_0.html#OfflineAccess)).
@@ -94,7 +94,7 @@ impl IssuerMetadata {
     }
 
     /// Checks that no endpoint leads from a remote `server` to plain HTTP or to another program than a browser.
-    pub(super) fn check_endpoints(&self, server: &Url) -> Result<(), String> {
+    pub(super) fn check_endpoints(&self, server: &Url) -> Result<(), DiscoveryError> {
         let all = [
             &self.token_endpoint,
             &self.authorization_endpoint,
@@ -117,14 +117,16 @@ pub(super) fn is_issuer(found: &IssuerMetadata, asked: &str) -> bool {
 }
 
 /// Parses a URL that `server` has named. It needs HTTPS, unless both are on loopback.
-pub(super) fn secure_url(text: &str, server: &Url) -> Result<Url, String> {
+pub(super) fn secure_url(text: &str, server: &Url) -> Result<Url, DiscoveryError> {
     let is_local = |url: &Url| url.host_str().is_some_and(is_loopback);
     let url = Url::parse(text).ok().filter(|url| match url.scheme() {
         "https" => true,
         "http" => is_local(url) && is_local(server),
         _ => false,
     });
-    url.ok_or_else(|| format!("{:?} is not an https URL", plain(text)))
+    url.ok_or_else(|| DiscoveryError::InsecureUrl {
+        url: text.to_owned(),
+    })
 }
 
 /// Whether a server may answer otherwise a moment later.
@@ -135,21 +137,19 @@ pub(super) fn is_busy(status: StatusCode) -> bool {
 impl WebClient {
     /// Reads the metadata of an OpenID provider that an operator has configured ([OpenID Connect Discovery
     /// §4](https://openid.net/specs/openid-connect-discovery-1_0.html#ProviderConfig)).
-    ///
-    /// # Errors
-    /// The problem in one sentence.
-    pub async fn openid_provider(&self, issuer: &str) -> Result<IssuerMetadata, String> {
+    pub async fn openid_provider(&self, issuer: &str) -> Result<IssuerMetadata, DiscoveryError> {
         let issuer = issuer.trim_end_matches('/');
         let page = format!("{issuer}/.well-known/openid-configuration");
-        serde_json::from_slice(&self.get(&page).await?)
-            .map_err(|e| format!("{page} is not the metadata of an issuer: {e}"))
+        let body = self.get(&page).await?;
+        serde_json::from_slice(&body)
+            .map_err(|error| DiscoveryError::InvalidMetadata { url: page, error })
     }
 
     /// Sends a request, again while the server is busy or does not answer. The response can have any status.
-    pub(super) async fn insist(
+    pub(super) async fn send_with_retries(
         &self,
         request: impl Fn() -> IssuerRequest,
-    ) -> Result<IssuerResponse, String> {
+    ) -> Result<IssuerResponse, WebError> {
         let mut retries = Retries::default();
         loop {
             let answer = self.send(request()).await;
@@ -174,7 +174,7 @@ impl WebClient {
         &self,
         pages: &[Url],
         server: &Url,
-    ) -> Result<Option<T>, String> {
+    ) -> Result<Option<T>, DiscoveryError> {
         let mut problem = None;
         for page in pages {
             match self.document(page.clone(), server).await {
@@ -186,21 +186,27 @@ impl WebClient {
         problem.map_or(Ok(None), Err)
     }
 
+    /// Downloads and parses one page, following redirects to secure URLs. `None` if the page is missing or is not a `T`.
     async fn document<T: DeserializeOwned>(
         &self,
         mut page: Url,
         server: &Url,
-    ) -> Result<Option<T>, String> {
+    ) -> Result<Option<T>, DiscoveryError> {
         for _ in 0..=REDIRECTS_MAX {
             let request = || IssuerRequest::bare(Method::GET, page.as_str());
-            let answer = self.insist(request).await?;
+            let answer = self.send_with_retries(request).await?;
             if is_busy(answer.status) {
-                return Err(format!("{page} answered {}", answer.status));
+                return Err(WebError::Status {
+                    url: page.to_string(),
+                    status: answer.status,
+                }
+                .into());
             }
             if !answer.status.is_redirection() {
                 let body = answer.body.filter(|_| answer.status.is_success());
                 return Ok(body.and_then(|body| serde_json::from_slice(&body).ok()));
             }
+
             let location = answer.headers.get(LOCATION);
             let next = location.and_then(|location| page.join(location.to_str().ok()?).ok());
             match next.and_then(|next| secure_url(next.as_str(), server).ok()) {

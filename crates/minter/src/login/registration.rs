@@ -5,7 +5,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use url::Url;
 
-use super::error::plain;
+use super::error::{InvalidLoginUrl, RegistrationError};
 use super::metadata::{IssuerMetadata, or_default};
 use super::redirect_uri::RedirectUri;
 use crate::http::transport::IssuerRequest;
@@ -45,31 +45,23 @@ impl IssuerMetadata {
 }
 
 /// Checks that the URL of a metadata document can be a client's id.
-///
-/// # Errors
-/// The problem, as the end of a sentence.
-pub fn check_client_metadata_url(text: &str) -> Result<(), &'static str> {
+pub fn check_client_metadata_url(text: &str) -> Result<(), InvalidLoginUrl> {
     let is_id = Url::parse(text).is_ok_and(|url| {
         let is_plain = url.fragment().is_none() && url.authority().rfind('@').is_none();
         url.scheme() == "https" && url.path() != "/" && is_plain
     });
-    is_id
-        .then_some(())
-        .ok_or("must be an https URL with a path, and without a user or a fragment")
+    is_id.then_some(()).ok_or(InvalidLoginUrl::NotClientId)
 }
 
 impl WebClient {
     /// Registers a client for logins with these scopes; a public one, if the issuer has such clients. Without
     /// `redirect_uri`, it is for logins on another device.
-    ///
-    /// # Errors
-    /// The problem in one sentence.
     pub async fn register_client(
         &self,
         issuer: &IssuerMetadata,
         redirect_uri: Option<&RedirectUri>,
         scopes: &[String],
-    ) -> Result<RegisteredClient, String> {
+    ) -> Result<RegisteredClient, RegistrationError> {
         let needs_secret =
             !issuer.has_method(NONE) && (issuer.has_method(POST) || issuer.has_method(BASIC));
         let mut client = json!({
@@ -80,6 +72,7 @@ impl WebClient {
             "grant_types": [AUTHORIZATION_CODE, "refresh_token"],
             "token_endpoint_auth_method": if needs_secret { issuer.secret_method() } else { NONE },
         });
+
         match redirect_uri {
             Some(uri) => client["redirect_uris"] = json!([uri.to_string()]),
             None => {
@@ -92,9 +85,10 @@ impl WebClient {
         if !scopes.is_empty() {
             client["scope"] = json!(scopes.join(" "));
         }
+
         let endpoint = issuer.registration_endpoint.as_str();
         let mut answer = self
-            .insist(|| IssuerRequest::json(endpoint, &client))
+            .send_with_retries(|| IssuerRequest::json(endpoint, &client))
             .await?;
         // Some issuers register only the scopes of their own metadata, and not those of the server.
         if answer.status == http::StatusCode::BAD_REQUEST
@@ -104,9 +98,10 @@ impl WebClient {
                 .is_some()
         {
             answer = self
-                .insist(|| IssuerRequest::json(endpoint, &client))
+                .send_with_retries(|| IssuerRequest::json(endpoint, &client))
                 .await?;
         }
+
         let body = answer.body.as_ref().map_or(&[][..], |body| &body[..]);
         if !answer.status.is_success() {
             let error: Value = serde_json::from_slice(body).unwrap_or_default();
@@ -116,14 +111,18 @@ impl WebClient {
                 .flatten()
                 .flat_map(|text| [": ", *text])
                 .collect();
-            return Err(plain(&format!(
-                "{endpoint} answered {}{said}",
-                answer.status
-            )));
+            return Err(RegistrationError::Refused {
+                endpoint: endpoint.to_owned(),
+                status: answer.status,
+                details: said,
+            });
         }
-        let mut registered: RegisteredClient = serde_json::from_slice(body).map_err(|_| {
-            format!("{endpoint} returned a client registration that cannot be parsed")
-        })?;
+
+        let mut registered: RegisteredClient =
+            serde_json::from_slice(body).map_err(|_| RegistrationError::InvalidResponse {
+                endpoint: endpoint.to_owned(),
+            })?;
+
         let method = &mut registered.token_endpoint_auth_method;
         let secret = registered.client_secret.take();
         // The MCP SDKs give a secret to a client of the method `none`, and then require it in the body.

@@ -6,6 +6,7 @@ use evermint_core::secret::Secret;
 use evermint_core::spent::REFRESH_TOKEN;
 use uuid::Uuid;
 
+use super::error::RegistrationError;
 use crate::config::Config;
 use crate::context::Attempt;
 use crate::http::web::WebClient;
@@ -17,30 +18,30 @@ pub(crate) async fn replace_client(
     attempt: &Attempt<'_>,
     config: &Config,
     registration: Registration,
-) -> Result<Option<NewClient>, String> {
+) -> Result<Option<NewClient>, RegistrationError> {
     if !is_deleted(attempt).await {
         return Ok(None);
     }
 
-    let web = WebClient::new(config).map_err(|error| error.to_string())?;
+    let web = WebClient::new(config)?;
     let server = registration
         .server
         .parse()
-        .map_err(|_| "the stored discovery URL is invalid")?;
+        .map_err(|_| RegistrationError::InvalidDiscoveryUrl)?;
     let issuer = web.discover(&server, &registration.issuer).await?.issuer;
 
     // Only an operator may move users to another issuer.
     if issuer.token_endpoint != attempt.config.token_url {
-        return Err("the server now names another token endpoint".to_owned());
+        return Err(RegistrationError::TokenEndpointChanged);
     }
     if issuer.registration_endpoint.is_empty() {
-        return Err("the issuer no longer offers dynamic registration".to_owned());
+        return Err(RegistrationError::NotOffered);
     }
 
     let redirect_uri = registration
         .redirect_uri
         .parse()
-        .map_err(|_| "login.public_url is not valid in a redirect URI")?;
+        .map_err(|_| RegistrationError::InvalidRedirectUri)?;
     let client = web
         .register_client(&issuer, Some(&redirect_uri), &registration.scopes)
         .await?;

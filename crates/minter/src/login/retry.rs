@@ -1,4 +1,4 @@
-//! Repeats the requests of a login after passing errors. The user would otherwise have to log in again.
+//! Retries the requests of a login after temporary errors. The user would otherwise have to log in again.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use evermint_core::mint::{Failure, FailureClass, MintDeadline};
 const PAUSES_MS: [u64; 4] = [250, 1_000, 2_000, 3_000];
 
 /// Whether another try can succeed without a change.
-pub(super) fn is_passing(failure: &Failure) -> bool {
+pub(super) fn is_temporary_failure(failure: &Failure) -> bool {
     use FailureClass::{Throttled, Transient, Unclear, Unsent};
     matches!(failure.class, Unsent | Transient | Throttled | Unclear)
 }
@@ -18,7 +18,7 @@ pub(super) fn is_passing(failure: &Failure) -> bool {
 pub(super) struct Retries(usize);
 
 impl Retries {
-    /// Waits before another try, for at least `requested`. `false` if there is none, or no time for it.
+    /// Waits before the next try, for at least `requested`. Returns `false` if the tries or the time `left` are used up.
     pub(super) async fn pause(&mut self, requested: Option<Duration>, left: Duration) -> bool {
         let Some(usual) = PAUSES_MS.get(self.0) else {
             return false;
@@ -31,9 +31,13 @@ impl Retries {
         pause < left
     }
 
-    /// Like [`pause`](Self::pause), if the failure is a passing one.
-    pub(super) async fn after(&mut self, failure: &Failure, deadline: &dyn MintDeadline) -> bool {
+    /// Like [`pause`](Self::pause), but returns `false` for a permanent failure.
+    pub(super) async fn wait_for_retry(
+        &mut self,
+        failure: &Failure,
+        deadline: &dyn MintDeadline,
+    ) -> bool {
         let requested = failure.retry_after_ms.map(Duration::from_millis);
-        is_passing(failure) && self.pause(requested, deadline.remaining()).await
+        is_temporary_failure(failure) && self.pause(requested, deadline.remaining()).await
     }
 }

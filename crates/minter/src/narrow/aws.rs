@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use evermint_core::id::Name;
 use serde_json::{Map, Value};
 
+use super::error::{NarrowingError, PolicyError};
 use crate::material::{Material, ensure, list, object};
 
 const POLICY: &str = "policy";
@@ -22,43 +23,61 @@ pub(super) fn session_name(user: &Name) -> String {
 }
 
 /// The canonical value of a key.
-pub(super) fn value(parent: &Material<'_>, key: &str, text: &str) -> Result<String, String> {
+pub(super) fn value(
+    parent: &Material<'_>,
+    key: &str,
+    text: &str,
+) -> Result<String, NarrowingError> {
     // A session may do what any one of its policies allows, so a second one cannot take away from the first.
-    let problem = "cannot narrow the provider's own session policy; narrow a provider without policy and policy_arns";
-    ensure(!parent.has(POLICY) && !parent.has(POLICY_ARNS), problem)?;
+    let has_policy = parent.has(POLICY) || parent.has(POLICY_ARNS);
+    ensure(!has_policy, NarrowingError::ParentHasPolicy)?;
+
     if key == POLICY {
-        return policy(text);
+        return canonical_policy(text);
     }
     let arns = BTreeSet::from_iter(list(text));
     let is_arn = |arn: &&str| arn.starts_with("arn:") && arn.contains(":policy/");
-    let problem = format!("must be 1 to {POLICY_ARNS_MAX} ARNs of policies, separated by commas");
     let is_good = (1..=POLICY_ARNS_MAX).contains(&arns.len()) && arns.iter().all(is_arn);
-    ensure(is_good, &problem)?;
+    ensure(
+        is_good,
+        NarrowingError::InvalidPolicyArns {
+            max: POLICY_ARNS_MAX,
+        },
+    )?;
     Ok(Vec::from_iter(arns).join(","))
 }
 
 /// Checks the [grammar](https://docs.aws.amazon.com/IAM/latest/UserGuide/reference_policies_grammar.html) of a policy.
-fn policy(text: &str) -> Result<String, String> {
+fn canonical_policy(text: &str) -> Result<String, NarrowingError> {
     let policy = object(text)?;
-    only(&policy, &["Version", "Id", "Statement"])?;
+    check_elements(&policy, &["Version", "Id", "Statement"])?;
     let is_version = |version: &Value| version == "2012-10-17" || version == "2008-10-17";
-    let problem = "has a Version other than 2012-10-17";
-    ensure(policy.get("Version").is_none_or(is_version), problem)?;
+    ensure(
+        policy.get("Version").is_none_or(is_version),
+        PolicyError::UnknownVersion,
+    )?;
+
     let statements = one_or_many(policy.get("Statement"));
-    ensure(!statements.is_empty(), "has no Statement")?;
+    ensure(!statements.is_empty(), PolicyError::NoStatement)?;
     for (n, found) in statements.iter().enumerate() {
-        statement(found).map_err(|problem| format!("{problem} in statement {}", n + 1))?;
+        check_statement(found).map_err(|problem| PolicyError::InStatement {
+            number: n + 1,
+            problem: Box::new(problem),
+        })?;
     }
+
     let mut policy = Value::Object(policy);
     policy.sort_all_objects();
     let text = policy.to_string();
-    let problem = format!("is longer than the {POLICY_MAX} characters that AWS accepts");
-    ensure(text.chars().count() <= POLICY_MAX, &problem)?;
+    ensure(
+        text.chars().count() <= POLICY_MAX,
+        PolicyError::TooLong { max: POLICY_MAX },
+    )?;
     Ok(text)
 }
 
-fn statement(statement: &Value) -> Result<(), String> {
-    let statement = statement.as_object().ok_or("has no JSON object")?;
+fn check_statement(statement: &Value) -> Result<(), PolicyError> {
+    let statement = statement.as_object().ok_or(PolicyError::NotAnObject)?;
     let known = [
         "Sid",
         "Effect",
@@ -68,24 +87,30 @@ fn statement(statement: &Value) -> Result<(), String> {
         "NotResource",
         "Condition",
     ];
-    only(statement, &known)?;
+    check_elements(statement, &known)?;
     let effect = statement.get("Effect").and_then(Value::as_str);
-    let problem = "needs the Effect Allow or Deny";
-    ensure(matches!(effect, Some("Allow" | "Deny")), problem)?;
+    ensure(
+        matches!(effect, Some("Allow" | "Deny")),
+        PolicyError::InvalidEffect,
+    )?;
     let is_object = statement.get("Condition").is_none_or(Value::is_object);
-    ensure(is_object, "has a Condition that is not a JSON object")?;
+    ensure(is_object, PolicyError::InvalidCondition)?;
+
     for (name, start, example) in [
         ("Action", "", "s3:GetObject"),
         ("Resource", "arn:", "arn:aws:s3:::bucket/*"),
     ] {
         let entries = match (statement.get(name), statement.get(&format!("Not{name}"))) {
             (Some(entries), None) | (None, Some(entries)) => one_or_many(Some(entries)),
-            _ => return Err(format!("needs either {name} or Not{name}")),
+            _ => return Err(PolicyError::MissingOrConflicting { element: name }),
         };
         let is_entry = |text: &str| text == "*" || (text.starts_with(start) && text.contains(':'));
         let are_good = entries.iter().all(|e| e.as_str().is_some_and(is_entry));
-        let problem = format!("needs entries such as {example} for {name}");
-        ensure(!entries.is_empty() && are_good, &problem)?;
+        let problem = PolicyError::InvalidEntries {
+            element: name,
+            example,
+        };
+        ensure(!entries.is_empty() && are_good, problem)?;
     }
     Ok(())
 }
@@ -98,11 +123,9 @@ fn one_or_many(value: Option<&Value>) -> &[Value] {
     }
 }
 
-fn only(object: &Map<String, Value>, known: &[&str]) -> Result<(), String> {
+fn check_elements(object: &Map<String, Value>, known: &[&str]) -> Result<(), PolicyError> {
     match object.keys().find(|key| !known.contains(&key.as_str())) {
-        Some(key) => Err(format!(
-            "has the element {key:?}, which a session policy cannot have"
-        )),
+        Some(key) => Err(PolicyError::UnknownElement(key.clone())),
         None => Ok(()),
     }
 }

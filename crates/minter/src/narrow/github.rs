@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-use crate::material::{Material, ensure, json, list};
+use super::error::NarrowingError;
+use crate::material::{Material, MaterialError, ensure, json, list};
 
 const NAMES: &str = "repositories";
 const IDS: &str = "repository_ids";
@@ -21,10 +22,15 @@ const REPOSITORIES_MAX: usize = 500;
 const LEVELS: [&str; 3] = ["read", "write", "admin"];
 
 /// The canonical value of a key.
-pub(super) fn value(parent: &Material<'_>, key: &str, text: &str) -> Result<String, String> {
+pub(super) fn value(
+    parent: &Material<'_>,
+    key: &str,
+    text: &str,
+) -> Result<String, NarrowingError> {
     if key == PERMISSIONS {
         return permissions(parent, text);
     }
+
     let asked = entries(text);
     let is_name = |name: &str| {
         name.chars()
@@ -36,19 +42,28 @@ pub(super) fn value(parent: &Material<'_>, key: &str, text: &str) -> Result<Stri
     };
     if let Some(bad) = asked.iter().find(|entry| !is_good(entry)) {
         return Err(match key {
-            IDS => format!("contains {bad:?}, which is not a number"),
-            _ => format!("contains {bad:?}: write names without their owner"),
+            IDS => NarrowingError::InvalidEntry {
+                entry: bad.clone(),
+                expected: "a number",
+            },
+            _ => MaterialError::InvalidRepositoryName(bad.clone()).into(),
         });
     }
+
     // Without a repository, GitHub grants all of them.
-    let problem = format!("must contain 1 to {REPOSITORIES_MAX} repositories");
-    ensure((1..=REPOSITORIES_MAX).contains(&asked.len()), &problem)?;
+    let problem = NarrowingError::ListLength {
+        items: "repositories",
+        max: REPOSITORIES_MAX,
+    };
+    ensure((1..=REPOSITORIES_MAX).contains(&asked.len()), problem)?;
+
     if LISTS.iter().any(|list| parent.has(list)) {
         let has = entries(parent.get(key).unwrap_or(""));
         if let Some(more) = asked.difference(&has).next() {
-            return Err(format!(
-                "contains {more}, which is not among the provider's {key}"
-            ));
+            return Err(NarrowingError::OtherRepository {
+                repository: more.clone(),
+                key: key.to_owned(),
+            });
         }
     }
     Ok(Vec::from_iter(asked).join(","))
@@ -61,27 +76,26 @@ fn entries(text: &str) -> BTreeSet<String> {
     entries.filter(|entry| !entry.is_empty()).collect()
 }
 
-fn permissions(parent: &Material<'_>, text: &str) -> Result<String, String> {
+fn permissions(parent: &Material<'_>, text: &str) -> Result<String, NarrowingError> {
     let asked = levels(text)?;
     // Without a permission, GitHub grants all of them.
-    ensure(!asked.is_empty(), "must contain a permission")?;
+    ensure(!asked.is_empty(), NarrowingError::NoPermission)?;
     if let Some((name, _)) = asked.iter().find(|(_, level)| rank(level).is_none()) {
-        return Err(format!(
-            "contains {name:?} with a level other than read, write or admin"
-        ));
+        return Err(MaterialError::UnknownPermissionLevel {
+            permission: name.clone(),
+        }
+        .into());
     }
     if let Some(has) = parent.get(PERMISSIONS).map(levels).transpose()?
         && !has.is_empty()
-        && let Some(more) = beyond(&asked, &has)
+        && let Some(more) = first_excess_permission(&asked, &has)
     {
-        return Err(format!(
-            "contains {more}, which is more than the provider's permissions"
-        ));
+        return Err(NarrowingError::WiderPermission(more));
     }
     Ok(serde_json::json!(asked).to_string())
 }
 
-fn levels(text: &str) -> Result<BTreeMap<String, String>, String> {
+fn levels(text: &str) -> Result<BTreeMap<String, String>, MaterialError> {
     json(text, r#"a JSON object such as {"contents":"read"}"#)
 }
 
@@ -90,7 +104,10 @@ fn rank(level: &str) -> Option<usize> {
 }
 
 /// A permission of `some` that `limit` does not include. Each token can read metadata.
-fn beyond(some: &BTreeMap<String, String>, limit: &BTreeMap<String, String>) -> Option<String> {
+fn first_excess_permission(
+    some: &BTreeMap<String, String>,
+    limit: &BTreeMap<String, String>,
+) -> Option<String> {
     let is_included = |name: &str, level: &str| {
         let both = rank(level).zip(limit.get(name).and_then(|most| rank(most)));
         (name, level) == ("metadata", "read") || both.is_some_and(|(level, most)| level <= most)
@@ -104,16 +121,20 @@ pub(crate) fn excess(asked: &Material<'_>, answer: &Value) -> Option<String> {
     if let Some(limit) = asked.get(PERMISSIONS).and_then(|text| levels(text).ok()) {
         let has = answer[PERMISSIONS].as_object().into_iter().flatten();
         let has = has.map(|(name, level)| (name.clone(), level.as_str().unwrap_or("").to_owned()));
-        if let Some(more) = beyond(&has.collect(), &limit).filter(|_| !limit.is_empty()) {
-            return Some(super::granted(&more));
+        if let Some(more) =
+            first_excess_permission(&has.collect(), &limit).filter(|_| !limit.is_empty())
+        {
+            return Some(super::excess_cause(&more));
         }
     }
+
     if LISTS.iter().all(|list| !asked.has(list)) {
         return None;
     }
     if answer["repository_selection"] == "all" {
-        return Some(super::granted("all repositories"));
+        return Some(super::excess_cause("all repositories"));
     }
+
     let [names, ids] = LISTS.map(|list| entries(asked.get(list).unwrap_or("")));
     let name = |repository: &Value| {
         repository["name"]
@@ -124,5 +145,5 @@ pub(crate) fn excess(asked: &Material<'_>, answer: &Value) -> Option<String> {
     let mut repositories = answer[NAMES].as_array().into_iter().flatten();
     let more =
         repositories.find(|r| !names.contains(&name(r)) && !ids.contains(&r["id"].to_string()));
-    more.map(|more| super::granted(&format!("repository {}", name(more))))
+    more.map(|more| super::excess_cause(&format!("repository {}", name(more))))
 }

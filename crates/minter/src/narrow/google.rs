@@ -7,10 +7,8 @@ use evermint_core::credential::RefreshConfig;
 use evermint_core::secret::Secret;
 use serde_json::{Value, json};
 
+use super::error::NarrowingError;
 use crate::material::{ensure, object};
-
-/// The problem of a boundary with other keys.
-pub(super) const ALONE: &str = "cannot be combined with other keys: a token with a boundary works only for the resources in its rules";
 
 const STS_URL: &str = "https://sts.googleapis.com/v1/token";
 const ACCESS_TOKEN: &str = "urn:ietf:params:oauth:token-type:access_token";
@@ -19,7 +17,7 @@ const ACCESS_TOKEN: &str = "urn:ietf:params:oauth:token-type:access_token";
 const RULES_MAX: usize = 10;
 
 /// The beginnings of those scopes of Google Cloud whose APIs also accept `cloud-platform`.
-const OF_THE_CLOUD: [&str; 13] = [
+const CLOUD_SCOPE_PREFIXES: [&str; 13] = [
     "bigquery",
     "bigtable.",
     "cloud-platform.read-only",
@@ -40,7 +38,7 @@ pub(super) fn includes(wide: &str, narrow: &str) -> bool {
     let name = |scope| str::strip_prefix(scope, "https://www.googleapis.com/auth/");
     match (name(wide), name(narrow)) {
         (Some("cloud-platform"), Some(narrow)) => {
-            OF_THE_CLOUD.iter().any(|s| narrow.starts_with(s))
+            CLOUD_SCOPE_PREFIXES.iter().any(|s| narrow.starts_with(s))
         }
         (Some("devstorage.full_control"), Some(narrow)) => narrow.starts_with("devstorage."),
         (Some("devstorage.read_write"), Some("devstorage.read_only")) => true,
@@ -50,12 +48,13 @@ pub(super) fn includes(wide: &str, narrow: &str) -> bool {
 }
 
 /// The canonical form of a boundary, which may lack its outer `accessBoundary`.
-pub(super) fn boundary(text: &str) -> Result<String, String> {
+pub(super) fn boundary(text: &str) -> Result<String, NarrowingError> {
     let given = Value::Object(object(text)?);
     let rules = &given.get("accessBoundary").unwrap_or(&given)["accessBoundaryRules"];
     let rules = rules.as_array().map_or(&[][..], Vec::as_slice);
-    let problem = format!("needs 1 to {RULES_MAX} accessBoundaryRules");
-    ensure((1..=RULES_MAX).contains(&rules.len()), &problem)?;
+    let problem = NarrowingError::RuleCount { max: RULES_MAX };
+    ensure((1..=RULES_MAX).contains(&rules.len()), problem)?;
+
     for rule in rules {
         let known = [
             "availableResource",
@@ -64,18 +63,22 @@ pub(super) fn boundary(text: &str) -> Result<String, String> {
         ];
         let mut keys = rule.as_object().into_iter().flat_map(|rule| rule.keys());
         if let Some(key) = keys.find(|key| !known.contains(&key.as_str())) {
-            return Err(format!("has a rule with the unknown field {key:?}"));
+            return Err(NarrowingError::UnknownRuleField(key.clone()));
         }
+
         let begins =
             |value: &Value, start: &str| value.as_str().is_some_and(|t| t.starts_with(start));
-        let problem = "needs an availableResource in each rule, such as //storage.googleapis.com/projects/_/buckets/NAME";
-        ensure(begins(&rule["availableResource"], "//"), problem)?;
+        ensure(
+            begins(&rule["availableResource"], "//"),
+            NarrowingError::RuleWithoutResource,
+        )?;
+
         let roles = rule["availablePermissions"].as_array();
         let are_roles =
             roles.is_some_and(|r| !r.is_empty() && r.iter().all(|r| begins(r, "inRole:")));
-        let problem = "needs availablePermissions in each rule, such as [\"inRole:roles/storage.objectViewer\"]";
-        ensure(are_roles, problem)?;
+        ensure(are_roles, NarrowingError::RuleWithoutPermissions)?;
     }
+
     let mut boundary = json!({"accessBoundary": {"accessBoundaryRules": rules}});
     boundary.sort_all_objects();
     Ok(boundary.to_string())

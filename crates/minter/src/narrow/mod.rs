@@ -1,9 +1,11 @@
-//! Narrowings: checks that one only takes away, turns it into a request, and compares the issuer's answer with it.
+//! A narrowing asks the issuer for a token with less access than the provider's own (the *parent*) has.
 //!
-//! The check runs when an operator gives a narrowing, and again before each mint, because the parent may have
-//! changed since.
+//! [`check_narrowing`] verifies that it only removes access, [`apply`] rewrites the parent's request, and [`excess`]
+//! detects an issuer that has ignored it. The check runs when an operator gives a narrowing, and again before each
+//! mint, because the parent may have changed since.
 
 mod aws;
+mod error;
 mod github;
 mod google;
 mod oauth;
@@ -21,6 +23,7 @@ use evermint_core::mint::{Failure, FailureClass, Minted};
 use evermint_core::secret::Secret;
 use evermint_core::strategy::Strategy;
 
+use self::error::NarrowingError;
 use crate::material::{FieldError, Material};
 
 pub(crate) use github::excess as github_excess;
@@ -55,6 +58,7 @@ fn is_aws(strategy: Strategy) -> bool {
     )
 }
 
+/// Checks each value and normalizes it, so that equal narrowings are written equally.
 fn canonical(
     parent: &RefreshConfig,
     secrets: &Secrets,
@@ -64,21 +68,21 @@ fn canonical(
     let strategy = narrowing.strategy;
     let value = |key: &str, text: &str| match key {
         SESSION_NAME if is_aws(strategy) => Ok(text.to_owned()),
-        _ if !narrowing_keys(strategy).contains(&key) => Err(format!("is not a key of {strategy}")),
-        _ if key != ACCESS_BOUNDARY && crate::identity::is_hosts_own(&material) => {
-            Err("cannot narrow the host's own token; let the provider \
-                 assume a role or impersonate a service account"
-                .to_owned())
+        _ if !narrowing_keys(strategy).contains(&key) => Err(NarrowingError::UnknownKey(strategy)),
+        _ if key != ACCESS_BOUNDARY && crate::identity::serves_host_token(&material) => {
+            Err(NarrowingError::HostToken)
         }
         _ if is_aws(strategy) => aws::value(&material, key, text),
         _ if strategy == Strategy::GitHubAppInstallation => github::value(&material, key, text),
-        ACCESS_BOUNDARY if narrowing.values.len() > 1 => Err(google::ALONE.to_owned()),
+        ACCESS_BOUNDARY if narrowing.values.len() > 1 => Err(NarrowingError::BoundaryWithOtherKeys),
         ACCESS_BOUNDARY => google::boundary(text),
         SCOPE => oauth::scope(&parent.scopes, &material, text),
         _ => oauth::target(&material, key, text),
     };
+
     let values = narrowing.values.iter().map(|(key, text)| {
-        let value = value(key, text).map_err(|problem| FieldError::new(key, problem))?;
+        let value =
+            value(key, text).map_err(|problem| FieldError::new(key, problem.to_string()))?;
         Ok((key.clone(), value))
     });
     values.collect()
@@ -99,22 +103,25 @@ pub(crate) fn apply(config: &mut RefreshConfig, secrets: &mut Secrets) -> Result
         kind: Default::default(),
         retry_after_ms: None,
     })?;
+
     if let Some(boundary) = values.get(ACCESS_BOUNDARY) {
         google::exchange(config, secrets, boundary);
         return Ok(());
     }
+
     let mut remove = |name: &str| {
         config.material.remove(name);
         secrets.remove(name);
     };
-    // GitHub adds the two lists up.
+    // GitHub grants the union of both lists, so the parent's lists must not remain.
     if github::LISTS.iter().any(|list| values.contains_key(*list)) {
         github::LISTS.into_iter().for_each(&mut remove);
     }
     if narrowing.by == NarrowBy::TokenExchange {
-        oauth::OF_THE_GRANT.into_iter().for_each(&mut remove);
+        oauth::GRANT_MATERIAL.into_iter().for_each(&mut remove);
         oauth::exchange(config);
     }
+
     for (key, value) in values {
         match key.as_str() {
             SCOPE => config.scopes = config.requested_scopes(),
@@ -130,7 +137,7 @@ pub(crate) fn excess(config: &RefreshConfig, minted: &Minted) -> Option<String> 
 }
 
 /// The cause for an answer with more than was asked for. `what` comes from the issuer.
-fn granted(what: &str) -> String {
+fn excess_cause(what: &str) -> String {
     const SHOWN_MAX: usize = 120;
     let what = what.chars().filter(|c| !c.is_control()).take(SHOWN_MAX);
     format!(

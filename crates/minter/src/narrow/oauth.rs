@@ -3,16 +3,16 @@
 
 use std::collections::BTreeSet;
 
-use base64::Engine;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use evermint_core::attachment::{Narrowing, SCOPE};
 use evermint_core::credential::RefreshConfig;
 use evermint_core::mint::Minted;
 use serde_json::Value;
 use url::Url;
 
+use super::error::NarrowingError;
 use super::google;
-use crate::material::{Material, ensure, line};
+use crate::login::account;
+use crate::material::{Material, ensure, ensure_rule, line};
 
 const TARGETS: [&str; 2] = ["resource", "audience"];
 
@@ -30,7 +30,7 @@ const IDENTITY_SCOPES: [&str; 6] = [
 ];
 
 /// The material that describes the parent's own request, and has no place in an exchange of its token.
-pub(super) const OF_THE_GRANT: [&str; 7] = [
+pub(super) const GRANT_MATERIAL: [&str; 7] = [
     "grant_type",
     "token_field",
     "subject_token_file",
@@ -41,26 +41,38 @@ pub(super) const OF_THE_GRANT: [&str; 7] = [
 ];
 
 /// The canonical form of scopes, which spaces or commas separate. Without scopes of the parent, the issuer decides.
-pub(super) fn scope(has: &[String], parent: &Material<'_>, text: &str) -> Result<String, String> {
+pub(super) fn scope(
+    has: &[String],
+    parent: &Material<'_>,
+    text: &str,
+) -> Result<String, NarrowingError> {
     let asked: BTreeSet<_> = split(text).collect();
     // Without a scope, an issuer grants all of them.
-    let problem = format!("must contain 1 to {SCOPES_MAX} scopes");
-    ensure((1..=SCOPES_MAX).contains(&asked.len()), &problem)?;
+    let problem = NarrowingError::ListLength {
+        items: "scopes",
+        max: SCOPES_MAX,
+    };
+    ensure((1..=SCOPES_MAX).contains(&asked.len()), problem)?;
+
     let is_sent = !parent.has("target_audience") && !parent.has("param.scope");
-    ensure(
-        is_sent,
-        "is not possible: the provider's requests do not use its scopes",
-    )?;
+    ensure(is_sent, NarrowingError::ParentSendsNoScopes)?;
+
     for scope in &asked {
         let is_allowed = |c: char| c.is_ascii_graphic() && !matches!(c, '"' | '\\');
-        let problem = format!("contains {scope:?}, which is not a scope");
-        ensure(scope.chars().all(is_allowed), &problem)?;
+        if !scope.chars().all(is_allowed) {
+            return Err(NarrowingError::InvalidEntry {
+                entry: (*scope).to_owned(),
+                expected: "a scope",
+            });
+        }
+
         let covers = |wide: &String| wide == scope || google::includes(wide, scope);
-        let problem = format!(
-            "contains {scope}, which is wider than the provider's scopes: {}",
-            has.join(" ")
-        );
-        ensure(has.is_empty() || has.iter().any(covers), &problem)?;
+        if !has.is_empty() && !has.iter().any(covers) {
+            return Err(NarrowingError::WiderScope {
+                scope: (*scope).to_owned(),
+                parent: has.to_vec(),
+            });
+        }
     }
     Ok(Vec::from_iter(asked).join(" "))
 }
@@ -70,20 +82,28 @@ fn split(text: &str) -> impl Iterator<Item = &str> {
 }
 
 /// Checks a resource or an audience. If the parent names none, the issuer decides.
-pub(super) fn target(parent: &Material<'_>, key: &str, text: &str) -> Result<String, String> {
+pub(super) fn target(
+    parent: &Material<'_>,
+    key: &str,
+    text: &str,
+) -> Result<String, NarrowingError> {
     line(text)?;
     let is_uri = Url::parse(text).is_ok_and(|url| url.fragment().is_none());
-    ensure(
+    ensure_rule(
         key != "resource" || is_uri,
-        "must be an absolute URI without a fragment",
+        "an absolute URI without a fragment",
     )?;
-    let problem = format!("is not possible: the provider has a param.{key} of its own");
-    ensure(!parent.has(&format!("param.{key}")), &problem)?;
-    let is_same = parent.get(key).is_none_or(|has| has == text);
-    ensure(
-        is_same,
-        &format!("differs from the provider's {key}, so it would not narrow the token"),
-    )?;
+
+    if parent.has(&format!("param.{key}")) {
+        return Err(NarrowingError::ParentHasParameter {
+            key: key.to_owned(),
+        });
+    }
+    if parent.get(key).is_some_and(|target| target != text) {
+        return Err(NarrowingError::OtherTarget {
+            key: key.to_owned(),
+        });
+    }
     Ok(text.to_owned())
 }
 
@@ -105,9 +125,10 @@ pub(super) fn excess(
     let claims = minted
         .token
         .expose_str()
-        .and_then(claims)
+        .and_then(account::claims)
         .unwrap_or_default();
     let is_narrowed = |key: &&str| narrowing.values.contains_key(*key);
+
     if is_narrowed(&SCOPE) {
         let claimed = texts(&claims["scope"]).chain(texts(&claims["scp"]));
         let answered = minted.scopes.iter().flatten().map(String::as_str);
@@ -118,24 +139,22 @@ pub(super) fn excess(
             .chain(claimed.flat_map(split))
             .find(|s| !is_asked(s))
         {
-            return Some(super::granted(&format!("scope {more}")));
+            return Some(super::excess_cause(&format!("scope {more}")));
         }
+    }
+
+    if !TARGETS.iter().any(is_narrowed) {
+        return None;
     }
     let asked = TARGETS.map(|key| config.material.get(key).map(|t| t.trim_end_matches('/')));
     let more = texts(&claims["aud"])
         .find(|aud| !asked.contains(&Some(aud.trim_end_matches('/'))) && !is_userinfo(aud));
-    let more = more.filter(|_| TARGETS.iter().any(is_narrowed));
-    more.map(|more| super::granted(&format!("audience {more}")))
+    more.map(|more| super::excess_cause(&format!("audience {more}")))
 }
 
 /// Whether an audience is the UserInfo endpoint of OpenID Connect, which Auth0 adds with the scope `openid`.
 fn is_userinfo(audience: &str) -> bool {
     Url::parse(audience).is_ok_and(|url| url.path().ends_with("/userinfo"))
-}
-
-fn claims(token: &str) -> Option<Value> {
-    let payload = token.split('.').nth(1)?.trim_end_matches('=');
-    serde_json::from_slice(&URL_SAFE_NO_PAD.decode(payload).ok()?).ok()
 }
 
 /// A text, or the texts of a list.

@@ -175,7 +175,7 @@ fn an_answer_with_more_than_was_asked_for_has_an_excess() {
         let mut minted = Minted::new(Secret::from(token), Some(Duration::from_secs(60)));
         minted.scopes = Some(scopes.split_whitespace().map(str::to_owned).collect());
         let config = narrowed(OAUTH, "", asked).unwrap();
-        assert_eq!(excess(&config, &minted), more.map(granted), "{asked}");
+        assert_eq!(excess(&config, &minted), more.map(excess_cause), "{asked}");
     }
     for (asked, answer, more) in [
         (
@@ -208,7 +208,7 @@ fn an_answer_with_more_than_was_asked_for_has_an_excess() {
         let material = Material::new(&config.material, &secrets);
         assert_eq!(
             github_excess(&material, &answer),
-            more.map(granted),
+            more.map(excess_cause),
             "{asked}"
         );
     }

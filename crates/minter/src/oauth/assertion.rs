@@ -16,7 +16,7 @@ use serde_json::{Map, Value};
 use uuid::Uuid;
 use zeroize::Zeroizing;
 
-use crate::material::{FieldError, Material, bad_material};
+use crate::material::{FieldError, Material, MaterialError, bad_material};
 
 /// Assertions are valid from this long ago, for issuers whose clock is behind.
 pub(crate) const BACKDATE: Duration = Duration::from_secs(10);
@@ -26,6 +26,7 @@ pub(crate) const ALGORITHMS: &[&str] = &[
     "RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "EdDSA",
 ];
 
+/// A private key with the JWT header that belongs to it.
 pub(crate) struct AssertionSigner {
     private: PrivateKey,
     key: EncodingKey,
@@ -34,34 +35,29 @@ pub(crate) struct AssertionSigner {
 
 impl AssertionSigner {
     /// Parses a private key and selects the algorithm that matches its type.
-    ///
-    /// # Errors
-    /// The problem, as the end of a sentence that begins with the name of the key.
-    pub(crate) fn new(text: &str) -> Result<Self, String> {
+    pub(crate) fn new(text: &str) -> Result<Self, MaterialError> {
         Self::with_id(text, None)
     }
 
     /// `id` selects the key of a JWK set, and replaces the `kid` of a JWK.
-    fn with_id(text: &str, id: Option<&str>) -> Result<Self, String> {
-        let private = PrivateKey::parse(text.as_bytes(), id).map_err(|p| p.to_string())?;
+    fn with_id(text: &str, id: Option<&str>) -> Result<Self, MaterialError> {
+        let private = PrivateKey::parse(text.as_bytes(), id)?;
         let pem = private.pem();
         let pem = pem.as_bytes();
-        let unsupported = || {
-            "is not a supported private key for assertions: use RSA, EC (P-256 or P-384) or Ed25519"
-                .to_owned()
-        };
+
         let (algorithm, key) = match private.kind {
             KeyKind::Rsa => (Algorithm::RS256, EncodingKey::from_rsa_pem(pem)),
             KeyKind::P256 => (Algorithm::ES256, EncodingKey::from_ec_pem(pem)),
             KeyKind::P384 => (Algorithm::ES384, EncodingKey::from_ec_pem(pem)),
             KeyKind::Ed25519 => (Algorithm::EdDSA, EncodingKey::from_ed_pem(pem)),
-            KeyKind::P521 => return Err(unsupported()),
+            KeyKind::P521 => return Err(MaterialError::UnsupportedKey),
         };
-        let key = key.map_err(|_| unsupported())?;
+        let key = key.map_err(|_| MaterialError::UnsupportedKey)?;
+
         let mut header = Header::new(algorithm);
         header.kid = id.map(str::to_owned).or_else(|| private.id.clone());
         // Some damaged keys fail only when they sign.
-        jsonwebtoken::encode(&header, &(), &key).map_err(|_| unsupported())?;
+        jsonwebtoken::encode(&header, &(), &key).map_err(|_| MaterialError::UnsupportedKey)?;
         Ok(Self {
             private,
             key,
@@ -70,10 +66,8 @@ impl AssertionSigner {
     }
 
     /// Checks a key on its own, without its id.
-    ///
-    /// # Errors
-    /// See [`new`](Self::new).
-    pub(crate) fn check(text: &str) -> Result<(), String> {
+    pub(crate) fn check(text: &str) -> Result<(), MaterialError> {
+        // A JWK set needs a key id, so use that of its first private signing key.
         let set: Value = serde_json::from_str(text).unwrap_or_default();
         let mut keys = set["keys"].as_array().into_iter().flatten();
         let first = keys.find(|key| key["d"].is_string() && key["use"] != "enc");
@@ -81,13 +75,10 @@ impl AssertionSigner {
     }
 
     /// Like [`new`](Self::new), for RSA keys only.
-    ///
-    /// # Errors
-    /// The problem, as the end of a sentence that begins with the name of the key.
-    pub(crate) fn rsa(pem: &str) -> Result<Self, String> {
+    pub(crate) fn rsa(pem: &str) -> Result<Self, MaterialError> {
         let signer = Self::new(pem)?;
         if signer.header.alg != Algorithm::RS256 {
-            return Err("is not an RSA private key".to_owned());
+            return Err(MaterialError::NotRsaKey);
         }
         Ok(signer)
     }
@@ -97,19 +88,20 @@ impl AssertionSigner {
         material: &Material<'_>,
         [key, id, algorithm]: [&str; 3],
     ) -> Result<Self, FieldError> {
-        let text = material.get(key).ok_or_else(|| "is missing".to_owned());
+        let text = material.get(key).ok_or(MaterialError::Missing);
         let signer = text.and_then(|text| Self::with_id(text, material.get(id)));
-        let signer = signer.map_err(|p| FieldError::new(key, p))?;
-        let is_own = |name: &&&str| signer.private.algorithm.as_deref() == Some(**name);
-        let own = ALGORITHMS.iter().find(is_own).map(|name| (*name, key));
-        match material
-            .get(algorithm)
-            .map(|name| (name, algorithm))
-            .or(own)
-        {
+        let signer = signer.map_err(|problem| FieldError::new(key, problem.to_string()))?;
+
+        // A configured algorithm has priority over the one that a JWK declares.
+        let declared = ALGORITHMS
+            .iter()
+            .copied()
+            .find(|name| signer.private.algorithm.as_deref() == Some(*name));
+        let configured = material.get(algorithm).map(|name| (name, algorithm));
+        match configured.or(declared.map(|name| (name, key))) {
             Some((name, field)) => signer
                 .algorithm(name)
-                .map_err(|p| FieldError::new(field, p)),
+                .map_err(|problem| FieldError::new(field, problem.to_string())),
             None => Ok(signer),
         }
     }
@@ -118,8 +110,10 @@ impl AssertionSigner {
     ///
     /// # Errors
     /// If the key does not support the algorithm.
-    pub(crate) fn algorithm(mut self, name: &str) -> Result<Self, String> {
-        let unfit = || format!("{name} does not match this key");
+    pub(crate) fn algorithm(mut self, name: &str) -> Result<Self, MaterialError> {
+        let unfit = || MaterialError::AlgorithmMismatch {
+            algorithm: name.to_owned(),
+        };
         self.header.alg = name.parse().map_err(|_| unfit())?;
         jsonwebtoken::encode(&self.header, &(), &self.key).map_err(|_| unfit())?;
         Ok(self)
@@ -135,16 +129,13 @@ impl AssertionSigner {
     /// ([RFC 7515 §4.1.8](https://www.rfc-editor.org/rfc/rfc7515#section-4.1.8)), as
     /// [Microsoft Entra](https://learn.microsoft.com/entra/identity-platform/certificate-credentials)
     /// requires.
-    ///
-    /// # Errors
-    /// The problem, as the end of a sentence that begins with the name of the certificate.
-    pub(crate) fn certificate(mut self, bundle: &str) -> Result<Self, String> {
-        let all = certificates_of(bundle)?;
+    pub(crate) fn certificate(mut self, bundle: &str) -> Result<Self, MaterialError> {
+        let all = parse_certificates(bundle)?;
         if self.private.kind != KeyKind::Rsa {
-            return Err("needs an RSA private key".to_owned());
+            return Err(MaterialError::CertificateWithoutRsaKey);
         }
         let own = all.iter().find(|one| self.private.belongs_to(one));
-        let thumbprint = digest(&SHA256, own.ok_or("does not belong to the private key")?);
+        let thumbprint = digest(&SHA256, own.ok_or(MaterialError::CertificateMismatch)?);
         self.header.alg = Algorithm::PS256;
         self.header.x5t_s256 = Some(URL_SAFE_NO_PAD.encode(thumbprint));
         Ok(self)
@@ -163,11 +154,10 @@ impl AssertionSigner {
 }
 
 /// Parses the certificates in a text.
-///
-/// # Errors
-/// The problem, as the end of a sentence that begins with the name of the certificate.
-pub(crate) fn certificates_of(text: &str) -> Result<Vec<CertificateDer<'static>>, String> {
-    certificates(text.as_bytes()).map_err(|problem| problem.to_string())
+pub(crate) fn parse_certificates(
+    text: &str,
+) -> Result<Vec<CertificateDer<'static>>, MaterialError> {
+    Ok(certificates(text.as_bytes())?)
 }
 
 #[derive(Debug, Default, Serialize)]
@@ -240,7 +230,7 @@ mod tests {
                 .algorithm(unfit)
                 .err()
                 .unwrap();
-            assert!(problem.contains(unfit), "{problem}");
+            assert!(problem.to_string().contains(unfit), "{problem}");
             assert_eq!(
                 AssertionSigner::rsa(&pem).is_ok(),
                 default == Algorithm::RS256
@@ -267,7 +257,7 @@ mod tests {
         ] {
             let problem = AssertionSigner::new(pem).err().unwrap();
             assert!(
-                problem.contains(why) && !problem.contains("hunter2"),
+                problem.to_string().contains(why) && !problem.to_string().contains("hunter2"),
                 "{problem}"
             );
         }
@@ -303,7 +293,7 @@ mod tests {
             (&ec, certificate.pem(), "RSA"),
         ] {
             let problem = with(key, &certificate).err().unwrap();
-            assert!(problem.contains(why), "{problem}");
+            assert!(problem.to_string().contains(why), "{problem}");
         }
     }
 }

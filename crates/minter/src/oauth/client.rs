@@ -22,8 +22,11 @@ use crate::context::{Attempt, Setup};
 use crate::failure::redact::Redactor;
 use crate::http::form::{EncodedForm, basic};
 use crate::http::transport::IssuerResponse;
-use crate::material::{FieldError, Material, MaterialField, MaterialFormat, bad_material};
-use crate::oauth::assertion::{ALGORITHMS, AssertionClaims, AssertionSigner, certificates_of};
+use crate::material::{
+    FieldError, Material, MaterialError, MaterialField, MaterialFormat, bad_material, ensure,
+    ensure_kind, ensure_rule,
+};
+use crate::oauth::assertion::{ALGORITHMS, AssertionClaims, AssertionSigner, parse_certificates};
 use crate::oauth::exchange::{
     AUTHORIZATION_CODE, DEVICE_CODE, ExchangeRequest, Proof, RequestAuth,
 };
@@ -87,7 +90,7 @@ pub(crate) const AUTHENTICATION: &[MaterialField] = &[
         "the certificate of the client's private key, for Microsoft Entra",
     )
     .format(MaterialFormat::Pem)
-    .checked(|pem| certificates_of(pem).map(drop)),
+    .checked(|pem| parse_certificates(pem).map(drop)),
     MaterialField::public(
         ASSERTION_AUDIENCE,
         "the audience of client assertions; default: the token endpoint",
@@ -121,7 +124,7 @@ const MEANINGS: [(&str, FailureClass); 3] = [
     ("later", FailureClass::Throttled),
 ];
 
-/// Differences of an issuer from the standard. Profiles set them as defaults of their material.
+/// The material that describes how an issuer deviates from the standard. Profiles set them as defaults of their material.
 pub(crate) const DIALECT: &[MaterialField] = &[
     MaterialField::public(
         GRANT_TYPE,
@@ -155,10 +158,7 @@ pub(crate) const DIALECT: &[MaterialField] = &[
         "the header that says how long to wait after too many requests; default: retry-after, \
          or the reset of a rate limit",
     )
-    .checked(|name| match HeaderName::from_str(name) {
-        Ok(_) => Ok(()),
-        Err(_) => Err("is not the name of a header".to_owned()),
-    }),
+    .checked(|name| ensure_kind(HeaderName::from_str(name).is_ok(), "the name of a header")),
     MaterialField::public(
         "param.*",
         "an additional parameter of the request: param.account_id=…",
@@ -167,9 +167,11 @@ pub(crate) const DIALECT: &[MaterialField] = &[
         "header.*",
         "an additional header of the request: header.notion-version=…",
     )
-    .checked(|text| match HeaderValue::from_str(text) {
-        Ok(_) => Ok(()),
-        Err(_) => Err("is not allowed in an HTTP header".to_owned()),
+    .checked(|text| {
+        ensure(
+            HeaderValue::from_str(text).is_ok(),
+            MaterialError::InvalidHeaderValue,
+        )
     }),
     MaterialField::public(
         "error.*",
@@ -193,28 +195,29 @@ pub(crate) fn meaning(material: &Material<'_>, code: &str) -> Option<FailureClas
 }
 
 /// Checks a name or a path such as `data.access_token`.
-fn check_path(path: &str) -> Result<(), String> {
-    match path.split('.').any(str::is_empty) {
-        true => Err("must be the name of a field, or names separated by dots".to_owned()),
-        false => Ok(()),
-    }
+fn check_path(path: &str) -> Result<(), MaterialError> {
+    let has_empty_name = path.split('.').any(str::is_empty);
+    ensure_rule(
+        !has_empty_name,
+        "the name of a field, or names separated by dots",
+    )
 }
 
 /// The time to wait after too many requests, if the material names the header with it.
 pub(crate) fn requested_delay(material: &Material<'_>, answer: &IssuerResponse) -> Option<u64> {
     let value = answer.headers.get(material.get(RETRY_HEADER)?)?;
     let now = answer.now();
-    let requested_delay = lifetime::of_field(&Value::from(value.to_str().ok()?), now)?;
+    let requested_delay = lifetime::from_field(&Value::from(value.to_str().ok()?), now)?;
     Some(millis(requested_delay).min(RETRY_AFTER_MAX_MS))
 }
 
 /// The settings for responses, for operators.
 pub(crate) fn describe_response(public: &BTreeMap<String, String>) -> String {
-    let is_of_response = |name: &str| {
+    let is_about_response = |name: &str| {
         [TOKEN_FIELD, REFRESH_TOKEN_FIELD, EXPIRY_FIELD, RETRY_HEADER].contains(&name)
             || name.starts_with(ERROR)
     };
-    let settings = public.iter().filter(|(name, _)| is_of_response(name));
+    let settings = public.iter().filter(|(name, _)| is_about_response(name));
     let lines: String = settings
         .map(|(name, value)| format!("\n  {name} = {value}"))
         .collect();
@@ -228,11 +231,12 @@ pub(crate) fn describe_response(public: &BTreeMap<String, String>) -> String {
 pub(crate) fn check(setup: &Setup<'_>) -> Vec<FieldError> {
     let material = &setup.material;
     let names = material.with_prefix(HEADER).map(|(name, _)| name);
-    let bad = names.filter(|name| !is_free_header(name));
+    let bad = names.filter(|name| !is_settable_header(name));
     let problem = "is not the name of a header that can be set";
     let mut errors: Vec<_> = bad
         .map(|name| FieldError::new(format!("{HEADER}{name}"), problem))
         .collect();
+
     let proofs: Vec<_> = [SECRET, KEY, FILE]
         .into_iter()
         .filter(|name| material.has(name))
@@ -244,8 +248,11 @@ pub(crate) fn check(setup: &Setup<'_>) -> Vec<FieldError> {
         );
         errors.push(FieldError::new(proofs[0], problem));
     }
+
     let mut reject = |is_wrong: bool, field: &str, problem: &str| {
-        errors.extend(is_wrong.then(|| FieldError::new(field, problem)));
+        if is_wrong {
+            errors.push(FieldError::new(field, problem));
+        }
     };
     let (auth, has) = (material.get(AUTH), |name| material.has(name));
     let problem = "needs a client_secret; a public client has none and needs no client_auth";
@@ -260,6 +267,7 @@ pub(crate) fn check(setup: &Setup<'_>) -> Vec<FieldError> {
     reject(has(NEXT) && !has(SECRET), NEXT, problem);
     let problem = "is always PS256 with a client_certificate; remove it";
     reject(has(ALGORITHM) && has(CERTIFICATE), ALGORITHM, problem);
+
     // An invalid key is reported by the check of its own field.
     let is_key = || (material.get(KEY)).is_some_and(|key| AssertionSigner::check(key).is_ok());
     errors.extend(
@@ -272,7 +280,7 @@ pub(crate) fn check(setup: &Setup<'_>) -> Vec<FieldError> {
 }
 
 /// Whether a header can be set: the HTTP client sets the others.
-fn is_free_header(name: &str) -> bool {
+fn is_settable_header(name: &str) -> bool {
     const TAKEN: [&str; 6] = [
         "authorization",
         "connection",
@@ -314,21 +322,26 @@ pub(crate) async fn request(
     let material = &attempt.material;
     // The issuer's own grant type replaces the one for refreshes, not the ones for logins.
     let is_login = matches!(grant_type, AUTHORIZATION_CODE | DEVICE_CODE);
-    let own = material.get(GRANT_TYPE).filter(|_| !is_login);
-    let grant_type = own.unwrap_or(grant_type);
-    let mut request = prove(attempt, EncodedForm::new(grant_type)).await?;
+    let grant_type = match material.get(GRANT_TYPE) {
+        Some(own) if !is_login => own,
+        _ => grant_type,
+    };
+    let mut request = authenticated_request(attempt, EncodedForm::new(grant_type)).await?;
+
     request.is_json = material.get(REQUEST_FORMAT) == Some("json");
     let place = |name: &str| material.get(name).map(str::to_owned);
     if let Some(field) = place(TOKEN_FIELD) {
-        request.places.token = field.into();
+        request.field_paths.token = field.into();
     }
-    request.places.refresh_token = place(REFRESH_TOKEN_FIELD);
-    request.places.expiry = place(EXPIRY_FIELD);
+    request.field_paths.refresh_token = place(REFRESH_TOKEN_FIELD);
+    request.field_paths.expiry = place(EXPIRY_FIELD);
+
     for (name, text) in material.with_prefix(PARAMETER) {
         request.form.add(name, text);
     }
     request.headers = sensitive_headers(material.with_prefix(HEADER));
-    // The login page got the scopes.
+
+    // In a login, the scopes were already sent to the authorization endpoint.
     if !attempt.config.scopes.is_empty() && !is_login {
         let separator = material.get(SCOPE_SEPARATOR).unwrap_or(" ");
         request
@@ -360,7 +373,7 @@ pub(crate) fn sensitive_headers<'a>(texts: impl Iterator<Item = (&'a str, &'a st
 ///
 /// # Errors
 /// See [`request`].
-pub(crate) async fn prove(
+pub(crate) async fn authenticated_request(
     attempt: &Attempt<'_>,
     form: EncodedForm,
 ) -> Result<ExchangeRequest, Failure> {
@@ -392,11 +405,13 @@ async fn authenticate(attempt: &Attempt<'_>, request: &mut ExchangeRequest) -> R
     let Some(id) = material.get(ID) else {
         return Ok(());
     };
+
+    // A client with a secret.
     let is_basic = material.get(AUTH) == Some(BASIC);
     let mut by_secret = |secret: &Secret| {
         let mut client = RequestAuth::default();
         if is_basic {
-            client.authorization = Some(header(id, secret, &mut request.redactor));
+            client.authorization = Some(basic_header(id, secret, &mut request.redactor));
         } else {
             client.form.add(ID, id);
             client.form.add(SECRET, secret.expose());
@@ -409,6 +424,8 @@ async fn authenticate(attempt: &Attempt<'_>, request: &mut ExchangeRequest) -> R
         request.other_client = other;
         return Ok(());
     }
+
+    // A client with an assertion, or a public client, which sends only its id.
     request.client.form.add(ID, id);
     // In other strategies, the identity is the grant. A narrowing may have changed the strategy.
     let strategy = attempt
@@ -416,7 +433,7 @@ async fn authenticate(attempt: &Attempt<'_>, request: &mut ExchangeRequest) -> R
         .narrowing
         .as_ref()
         .map_or(attempt.config.strategy, |n| n.strategy);
-    let is_own_grant = strategy == Strategy::OAuth2ClientCredentials;
+    let identity_is_client = strategy == Strategy::OAuth2ClientCredentials;
     let assertion = if material.has(KEY) {
         let signer = signer(material).map_err(|e| bad_material(&e.field, &e.problem))?;
         let now = attempt.context.skews.now(&request.url);
@@ -431,14 +448,15 @@ async fn authenticate(attempt: &Attempt<'_>, request: &mut ExchangeRequest) -> R
     } else if let Some(path) = material.get(FILE) {
         request.proof = Proof::FromFile;
         attempt.read_token_file(FILE, path).await?
-    } else if let Some(of_host) = entra::host_request(attempt) {
-        attempt.host_token(&of_host).await?.token
-    } else if is_own_grant && attempt.uses(Identity::Cluster) {
+    } else if let Some(host_request) = entra::host_request(attempt) {
+        attempt.host_token(&host_request).await?.token
+    } else if identity_is_client && attempt.uses(Identity::Cluster) {
         request.proof = Proof::Timestamped;
         attempt.cluster_assertion(&request.url, &request.url)?
     } else {
         return Ok(());
     };
+
     request.redactor.add(assertion.expose());
     let form = &mut request.client.form;
     form.add("client_assertion_type", ASSERTION_TYPE);
@@ -447,7 +465,7 @@ async fn authenticate(attempt: &Attempt<'_>, request: &mut ExchangeRequest) -> R
 }
 
 /// The `Authorization` header of `client_secret_basic`.
-fn header(id: &str, secret: &Secret, redactor: &mut Redactor) -> HeaderValue {
+fn basic_header(id: &str, secret: &Secret, redactor: &mut Redactor) -> HeaderValue {
     let mut pair: String = byte_serialize(id.as_bytes()).collect();
     pair.push(':');
     pair.extend(byte_serialize(secret.expose()));
@@ -461,7 +479,7 @@ fn signer(material: &Material<'_>) -> Result<AssertionSigner, FieldError> {
     match material.get(CERTIFICATE) {
         Some(certificate) => signer
             .certificate(certificate)
-            .map_err(|problem| FieldError::new(CERTIFICATE, problem)),
+            .map_err(|problem| FieldError::new(CERTIFICATE, problem.to_string())),
         None => Ok(signer),
     }
 }

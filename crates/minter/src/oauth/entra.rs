@@ -5,7 +5,7 @@ use evermint_core::identity::{Identity, default_audience};
 
 use crate::context::Setup;
 use crate::identity::host::HostRequest;
-use crate::material::{FieldError, MaterialField, MaterialFormat, ensure};
+use crate::material::{FieldError, MaterialField, MaterialFormat, ensure_kind};
 
 const TENANT: &str = "tenant_id";
 const AUTHORITY: &str = "authority_host";
@@ -20,8 +20,8 @@ pub(crate) const FIELDS: &[MaterialField] = &[
     )
     .checked(|tenant| {
         let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-');
-        let problem = "is not a tenant: use its UUID or domain name";
-        ensure(tenant.chars().all(is_plain), problem)
+        let expected = "a tenant: use its UUID or domain name";
+        ensure_kind(tenant.chars().all(is_plain), expected)
     }),
     MaterialField::public(
         AUTHORITY,
@@ -60,8 +60,9 @@ pub(crate) fn endpoints(setup: &Setup<'_>) -> Vec<(&'static str, String)> {
 
 /// Checks that an authority has a tenant.
 pub(crate) fn check(setup: &Setup<'_>) -> Option<FieldError> {
-    let is_idle = setup.material.has(AUTHORITY) && !setup.material.has(TENANT) && !is_direct(setup);
-    is_idle.then(|| FieldError::new(AUTHORITY, "needs a tenant_id"))
+    let is_unused =
+        setup.material.has(AUTHORITY) && !setup.material.has(TENANT) && !is_direct(setup);
+    is_unused.then(|| FieldError::new(AUTHORITY, "needs a tenant_id"))
 }
 
 /// The managed identity that proves an application.
@@ -98,7 +99,7 @@ pub(crate) fn host_request(setup: &Setup<'_>) -> Option<HostRequest> {
 /// Checks the material and the scope of a managed identity.
 pub(crate) fn check_host(setup: &Setup<'_>) -> Vec<FieldError> {
     if !setup.uses(Identity::Host) {
-        setup.unused(&[MANAGED_IDENTITY.name], "requires --identity host")
+        setup.refuse_if_given(&[MANAGED_IDENTITY.name], "requires --identity host")
     } else if is_direct(setup) {
         let is_wrong = setup.config.scopes.len() != 1 || host_request(setup).is_none();
         Vec::from_iter(is_wrong.then(|| {

@@ -11,7 +11,7 @@ pub(crate) use crate::failure::classify::Proof;
 use crate::failure::redact::Redactor;
 use crate::http::form::EncodedForm;
 use crate::http::transport::{IssuerRequest, IssuerResponse};
-use crate::oauth::response::{ACCESS_TOKEN, Places, Tokens, UnusableResponse};
+use crate::oauth::response::{ACCESS_TOKEN, FieldPaths, Tokens, UnusableResponse};
 use crate::oauth::skew::Skew;
 use crate::oauth::{client, response};
 
@@ -39,8 +39,8 @@ pub(crate) struct ExchangeRequest {
     pub(crate) other_client: Option<RequestAuth>,
     /// Contains every secret of the request.
     pub(crate) redactor: Redactor,
-    /// The places of the tokens in the response.
-    pub(crate) places: Places,
+    /// Where the response has the tokens.
+    pub(crate) field_paths: FieldPaths,
     /// The kind of authentication, for the classification of errors.
     pub(crate) proof: Proof,
     /// Whether the body is sent as JSON instead of a form.
@@ -59,7 +59,7 @@ impl ExchangeRequest {
             client: RequestAuth::default(),
             other_client: None,
             redactor,
-            places: ACCESS_TOKEN.into(),
+            field_paths: ACCESS_TOKEN.into(),
             proof: Proof::Static,
             is_json: false,
             headers: HeaderMap::new(),
@@ -108,9 +108,10 @@ pub(crate) async fn read_tokens(
     secret_used: ClientSecret,
 ) -> Result<Tokens, Failure> {
     let classifier = attempt.classifier(&request.redactor, request.proof);
-    let mut tokens = match response::read(answer, request.places.clone()) {
+    let mut tokens = match response::read(answer, request.field_paths.clone()) {
         Ok(tokens) => tokens,
         Err(why) => {
+            // A successful response that cannot be parsed may hold the only copy of a new refresh token.
             let kept = match (&answer.body, why) {
                 (Some(body), UnusableResponse::Problem(_)) if !body.is_empty() => {
                     let body = Secret::new(body.to_vec());
@@ -118,8 +119,9 @@ pub(crate) async fn read_tokens(
                 }
                 _ => None,
             };
+
             let meaning = client::meaning(&attempt.material, &classifier.code(answer));
-            let mut failure = classifier.answer_meaning(answer, why, meaning);
+            let mut failure = classifier.response_with_meaning(answer, why, meaning);
             if failure.class == FailureClass::Throttled {
                 let requested_delay = client::requested_delay(&attempt.material, answer);
                 failure.retry_after_ms = requested_delay.or(failure.retry_after_ms);
@@ -131,6 +133,8 @@ pub(crate) async fn read_tokens(
             return Err(failure);
         }
     };
+
+    // Scopes are stored and shown, and an issuer could repeat a secret in them.
     for scope in tokens.minted.scopes.iter_mut().flatten() {
         *scope = request.redactor.clean(scope);
     }
@@ -163,6 +167,7 @@ pub(crate) async fn send_as_client(
             None => outgoing,
         }
     };
+
     let answer = send(attempt, classifier, outgoing(&request.client)).await?;
     match &request.other_client {
         Some(other) if classifier.refuses_client(&answer) => {
@@ -205,7 +210,7 @@ impl Attempt<'_> {
     ) -> Result<T, Failure> {
         let classifier = self.classifier(redactor, proof);
         let answer = send(self, &classifier, request).await?;
-        read(&answer).map_err(|why| classifier.answer(&answer, why))
+        read(&answer).map_err(|why| classifier.response(&answer, why))
     }
 }
 

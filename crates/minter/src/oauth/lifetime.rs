@@ -11,13 +11,13 @@ use serde_json::Value;
 /// Maximum length of a JWT payload, in bytes of base64.
 const PAYLOAD_MAX: usize = 64 * 1024;
 
-/// Numbers from here on are seconds since 1970, and from a thousand times this on milliseconds.
+/// A smaller number is a duration. A larger one is a Unix time in seconds, or from 1,000 times this value in milliseconds.
 const TIMESTAMP_MIN: f64 = 1e9;
 
 /// Parses `expires_in` ([RFC 6749 §5.1](https://www.rfc-editor.org/rfc/rfc6749#section-5.1)) and similar fields: seconds
 /// from `now`, or a time as a number, in RFC 3339 or as an HTTP date. Zero if the time is over, and `None` if the value is
 /// not plausible.
-pub(crate) fn of_field(value: &Value, now: SystemTime) -> Option<Duration> {
+pub(crate) fn from_field(value: &Value, now: SystemTime) -> Option<Duration> {
     let number = match value {
         Value::Number(number) => number.as_f64()?,
         Value::String(text) => match text.trim().trim_end_matches('s').parse() {
@@ -29,6 +29,7 @@ pub(crate) fn of_field(value: &Value, now: SystemTime) -> Option<Duration> {
         },
         Value::Null | Value::Bool(_) | Value::Array(_) | Value::Object(_) => return None,
     };
+
     let since_1970 = now
         .duration_since(SystemTime::UNIX_EPOCH)
         .ok()?
@@ -45,12 +46,13 @@ pub(crate) fn of_field(value: &Value, now: SystemTime) -> Option<Duration> {
 /// The lifetime in a JWT, without checking its signature: the issuer sent it either way. Uses the
 /// shorter of the times since `iat` and since the issuer's `date`. `None` if the text is not a JWT or has
 /// no plausible expiry; zero if it expired.
-pub(crate) fn of_jwt(token: &str, date: Option<SystemTime>) -> Option<Duration> {
+pub(crate) fn from_jwt(token: &str, date: Option<SystemTime>) -> Option<Duration> {
     #[derive(Deserialize)]
     struct Claims {
         exp: f64,
         iat: Option<f64>,
     }
+
     let mut parts = token.split('.');
     let (_, payload, _) = (parts.next()?, parts.next()?, parts.next()?);
     if parts.next().is_some() || payload.len() > PAYLOAD_MAX {
@@ -58,6 +60,7 @@ pub(crate) fn of_jwt(token: &str, date: Option<SystemTime>) -> Option<Duration> 
     }
     let bytes = URL_SAFE_NO_PAD.decode(payload.trim_end_matches('=')).ok()?;
     let claims: Claims = serde_json::from_slice(&bytes).ok()?;
+
     let now = date.and_then(|date| date.duration_since(SystemTime::UNIX_EPOCH).ok());
     let by_date = now.and_then(|now| plausible(claims.exp - now.as_secs_f64()));
     let by_issue = claims.iat.and_then(|iat| plausible(claims.exp - iat));
@@ -145,7 +148,7 @@ mod tests {
             (json!("Fri, 15 Jan 2027 08:10:00 GMT"), secs(600)),
             (json!("Fri, 15 Jan 2027 07:00:00 GMT"), secs(0)),
         ] {
-            assert_eq!(of_field(&value, now), expected, "{value}");
+            assert_eq!(from_field(&value, now), expected, "{value}");
         }
     }
 
@@ -189,7 +192,7 @@ mod tests {
             (json!({"exp": "soon"}), at(0), None),
         ] {
             assert_eq!(
-                of_jwt(&jwt(claims.clone()), date),
+                from_jwt(&jwt(claims.clone()), date),
                 expected,
                 "{claims} {date:?}"
             );
@@ -201,7 +204,7 @@ mod tests {
         for token in [
             "", "opaque", "a.b", "a.b.c", "a.b.c.d", "..", "e30.e30.", "a.!!.c",
         ] {
-            assert_eq!(of_jwt(token, at(0)), None, "{token}");
+            assert_eq!(from_jwt(token, at(0)), None, "{token}");
         }
     }
 

@@ -21,9 +21,9 @@ pub(crate) const ACCESS_TOKEN: &str = "access_token";
 /// The field of an OpenID Connect identity token.
 pub(crate) const ID_TOKEN: &str = "id_token";
 
-/// The places of a response's fields: names, or paths such as `authed_user.access_token`.
+/// Where a response has its fields: names, or paths such as `authed_user.access_token`.
 #[derive(Clone, Debug)]
-pub(crate) struct Places {
+pub(crate) struct FieldPaths {
     pub(crate) token: Cow<'static, str>,
     /// The place of a new refresh token, if it is not `refresh_token`.
     pub(crate) refresh_token: Option<String>,
@@ -31,7 +31,7 @@ pub(crate) struct Places {
     pub(crate) expiry: Option<String>,
 }
 
-impl From<&'static str> for Places {
+impl From<&'static str> for FieldPaths {
     fn from(token: &'static str) -> Self {
         Self {
             token: token.into(),
@@ -54,7 +54,7 @@ pub(crate) struct Tokens {
 
 impl Tokens {
     /// The token, and the refresh token as new material `name` if it differs from `old`.
-    pub(crate) fn renewing(mut self, name: &str, old: &Secret) -> Minted {
+    pub(crate) fn into_minted(mut self, name: &str, old: &Secret) -> Minted {
         if let Some(new) = self
             .refresh_token
             .filter(|new| new.expose() != old.expose())
@@ -125,7 +125,7 @@ impl ResponseFields {
 }
 
 /// The standard spelling of a name: `refresh_token` for `refreshToken` and `Refresh-Token`.
-pub(crate) fn standard(name: &str) -> String {
+pub(crate) fn snake_case_name(name: &str) -> String {
     let mut standard = String::with_capacity(name.len() + 2);
     let mut is_in_word = false;
     for c in name.chars() {
@@ -200,8 +200,9 @@ impl<'de> Visitor<'de> for Search<'_> {
             [first, rest @ ..] => (None, Some((first, rest))),
             [] => (None, None),
         };
+
         while let Some(name) = map.next_key::<String>()? {
-            let name = standard(&name);
+            let name = snake_case_name(&name);
             let path = match below {
                 Some((first, rest)) if *first == name => rest,
                 _ if wanted == Some(&*name) || is_known(&name) => {
@@ -215,6 +216,8 @@ impl<'de> Visitor<'de> for Search<'_> {
             let found = map.next_value_seed(Search(path))?;
             inner = inner.or(found.filter(|f: &ResponseFields| f.wanted.is_some()));
         }
+
+        // The token at this level has priority over one in a nested object.
         Ok(Some(match inner {
             Some(inner) if fields.wanted.is_none() => inner.within(fields),
             _ => fields,
@@ -222,42 +225,51 @@ impl<'de> Visitor<'de> for Search<'_> {
     }
 }
 
-/// Reads the tokens from their places.
+/// Reads the tokens at the given paths.
 ///
 /// A response may have rotated the refresh token, so everything that does not matter is accepted: forms instead of JSON
 /// (Facebook, old GitHub), a nested object, unknown fields, any `token_type`.
 pub(crate) fn read(
     answer: &IssuerResponse,
-    places: impl Into<Places>,
+    paths: impl Into<FieldPaths>,
 ) -> Result<Tokens, UnusableResponse> {
-    let (body, places) = (body(answer)?, places.into());
-    let found = fields(body, &places.token)?;
+    let (body, paths) = (body(answer)?, paths.into());
+    let found = fields(body, &paths.token)?;
     match &found.error {
         None | Some(Value::Null | Value::Bool(false)) => {}
         Some(Value::String(text)) if text.is_empty() => {}
         Some(Value::Number(number)) if number.as_u64() == Some(0) => {}
         Some(_) => return Err(UnusableResponse::Refusal),
     }
+
     let at = |place: Option<String>| fields(body, &place?).ok()?.wanted;
-    let is_id_token = places.token == ID_TOKEN;
+    let is_id_token = paths.token == ID_TOKEN;
     let missing = match is_id_token {
         true => "no id_token",
         false => "no access_token",
     };
     let token = token(found.wanted.and_then(text), missing)?;
+
+    // The response and the token itself can both state a lifetime. The shorter one counts.
     let now = answer.now();
-    let earliest =
-        |all: &[Value]| lifetime::earliest(all.iter().map(|value| lifetime::of_field(value, now)));
-    let said = at(places.expiry).and_then(|expiry| lifetime::of_field(&expiry, now));
+    let earliest = |all: &[Value]| {
+        lifetime::earliest(all.iter().map(|value| lifetime::from_field(value, now)))
+    };
+    let by_configured_field =
+        at(paths.expiry).and_then(|expiry| lifetime::from_field(&expiry, now));
     // `expires_in` belongs to the access token.
-    let usual = (!is_id_token).then(|| earliest(&found.expiries)).flatten();
-    let by_token = lifetime::of_jwt(token.expose_str().unwrap_or(""), answer.date());
+    let by_standard_fields = (!is_id_token).then(|| earliest(&found.expiries)).flatten();
+    let by_token = lifetime::from_jwt(token.expose_str().unwrap_or(""), answer.date());
+
     Ok(Tokens {
         minted: Minted {
             scopes: found.scope.as_ref().and_then(scopes),
-            ..Minted::new(token, lifetime::earliest([said.or(usual), by_token]))
+            ..Minted::new(
+                token,
+                lifetime::earliest([by_configured_field.or(by_standard_fields), by_token]),
+            )
         },
-        refresh_token: at(places.refresh_token)
+        refresh_token: at(paths.refresh_token)
             .and_then(text)
             .or(found.refresh_token),
         // Keycloak sends 0 for refresh tokens that do not expire.
@@ -267,19 +279,19 @@ pub(crate) fn read(
 }
 
 /// A body from its first `{`. Some issuers write warnings of PHP or `callback(` before the object.
-pub(crate) fn object(body: &[u8]) -> &[u8] {
+pub(crate) fn skip_to_object(body: &[u8]) -> &[u8] {
     let start = body.iter().position(|b| *b == b'{');
     &body[start.unwrap_or(body.len())..]
 }
 
 /// Parses a JSON object or a form. `wanted` is a name or a path.
 fn fields(body: &[u8], wanted: &str) -> Result<ResponseFields, UnusableResponse> {
-    let path: Vec<String> = wanted.split('.').map(standard).collect();
+    let path: Vec<String> = wanted.split('.').map(snake_case_name).collect();
     let name = path.last().map_or(ACCESS_TOKEN, String::as_str);
     let mut fields = ResponseFields::default();
     if !body.starts_with(b"{") {
         for (key, value) in url::form_urlencoded::parse(body) {
-            let key = standard(&key);
+            let key = snake_case_name(&key);
             if key == name || is_known(&key) {
                 fields.set(name, &key, Value::String(value.into_owned()));
             }
@@ -288,7 +300,8 @@ fn fields(body: &[u8], wanted: &str) -> Result<ResponseFields, UnusableResponse>
     if fields.wanted.is_some() || fields.error.is_some() {
         return Ok(fields);
     }
-    let mut parser = serde_json::Deserializer::from_slice(object(body));
+
+    let mut parser = serde_json::Deserializer::from_slice(skip_to_object(body));
     let parsed = Search(&path).deserialize(&mut parser);
     let unreadable = UnusableResponse::Problem("a body that is not a token response");
     parsed.ok().flatten().ok_or(unreadable)

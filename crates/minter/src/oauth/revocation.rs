@@ -12,7 +12,7 @@ use zeroize::Zeroizing;
 use crate::context::Attempt;
 use crate::http::form::basic;
 use crate::http::transport::IssuerRequest;
-use crate::material::bad_material;
+use crate::material::{MaterialError, bad_material};
 use crate::oauth::exchange::{ExchangeRequest, RequestAuth};
 use crate::oauth::response::UnusableResponse;
 use crate::oauth::{client, exchange};
@@ -39,10 +39,13 @@ pub(crate) async fn revoke(
     attempt: &Attempt<'_>,
     order: &RevokeOrder,
 ) -> Result<(), Failure> {
-    let by = order.config.revocation.token;
-    let (mut outcomes, mut tokens) = (Vec::new(), order.tokens.clone());
+    // Some issuers revoke a whole grant through only one kind of token.
+    let grant_revoked_by = order.config.revocation.token;
+    let mut outcomes = Vec::new();
+    let mut tokens = order.tokens.clone();
+
     if order.with_grant {
-        // An idle connection has the token of such a login only in its material.
+        // If a login gave no refresh token, an idle connection has its access token only in the material.
         if let Some(LoginMaterial::AccessToken(access)) = attempt
             .material
             .secret(REFRESH_TOKEN)
@@ -50,7 +53,7 @@ pub(crate) async fn revoke(
         {
             tokens = vec![access.token];
         }
-        if by == Some(TokenKind::Access) {
+        if grant_revoked_by == Some(TokenKind::Access) {
             tokens = Vec::from_iter(tokens.pop());
         } else {
             for token in refresher.grant_tokens(attempt)? {
@@ -58,8 +61,9 @@ pub(crate) async fn revoke(
             }
         }
     }
+
     let grant_remains = outcomes.contains(&RevocationOutcome::Unsupported);
-    if by == Some(TokenKind::Refresh) && !outcomes.is_empty() {
+    if grant_revoked_by == Some(TokenKind::Refresh) && !outcomes.is_empty() {
         tokens.clear();
     }
     let has_grant_ended = outcomes == [RevocationOutcome::Revoked];
@@ -70,6 +74,7 @@ pub(crate) async fn revoke(
             outcome => outcomes.push(outcome?),
         }
     }
+
     let cause = if outcomes.is_empty() {
         "nothing was sent to the issuer: the last configuration of the refresh has minted no live token"
     } else if grant_remains {
@@ -97,17 +102,18 @@ pub(crate) async fn request(
 ) -> Result<RevocationOutcome, Failure> {
     request.url.clone_from(&attempt.config.revoke_url);
     request.redactor.add(token.expose());
-    let bare = add_token(attempt, &mut request, token, hint)?;
-    let is_bearer = bare.is_some();
+    let bearer_request = add_token(attempt, &mut request, token, hint)?;
+    let is_bearer = bearer_request.is_some();
     let classifier = attempt.classifier(&request.redactor, request.proof);
-    let answer = match bare {
-        Some(bare) => exchange::send(attempt, &classifier, bare).await?,
+    let answer = match bearer_request {
+        Some(bearer_request) => exchange::send(attempt, &classifier, bearer_request).await?,
         None => {
             exchange::send_as_client(attempt, &classifier, &request)
                 .await?
                 .0
         }
     };
+
     // Slack and Zoho refuse with status 200.
     let body = answer
         .body
@@ -121,17 +127,19 @@ pub(crate) async fn request(
     {
         return Ok(RevocationOutcome::Revoked);
     }
+
     match classifier.code(&answer).as_str() {
         // RFC 7009 requires status 200 for a token that has ended, but Google and Slack return errors.
         "invalid_token" | "token_revoked" | "token_expired" | "account_inactive" => {
             Ok(RevocationOutcome::Revoked)
         }
         "unsupported_token_type" => Ok(RevocationOutcome::Unsupported),
-        _ => Err(classifier.answer(&answer, UnusableResponse::Refusal)),
+        _ => Err(classifier.response(&answer, UnusableResponse::Refusal)),
     }
 }
 
-/// Gives `request` the issuer's format, or returns the request to send in its place if the token alone authorizes that.
+/// Adds the token to `request` in the issuer's format. If the issuer takes the token as a bearer token, returns a
+/// separate request to send instead.
 fn add_token(
     attempt: &Attempt<'_>,
     request: &mut ExchangeRequest,
@@ -140,7 +148,7 @@ fn add_token(
 ) -> Result<Option<IssuerRequest>, Failure> {
     let (format, token) = (attempt.config.revocation.format, token.expose());
     let id = attempt.material.get("client_id").unwrap_or_default();
-    let unfit = |name| bad_material(name, "is not allowed in an HTTP header");
+    let unfit = |name| bad_material(name, MaterialError::InvalidHeaderValue);
     request.is_json = format.is_some();
     match format {
         None => {
@@ -160,8 +168,12 @@ fn add_token(
             } else {
                 Method::DELETE
             };
-            let bare = IssuerRequest::bare(method, &request.url).header(CONTENT_LENGTH, 0.into());
-            return bare.bearer(token).map(Some).map_err(|_| unfit("token"));
+            let bearer_request =
+                IssuerRequest::bare(method, &request.url).header(CONTENT_LENGTH, 0.into());
+            return bearer_request
+                .bearer(token)
+                .map(Some)
+                .map_err(|_| unfit("token"));
         }
         Some(RequestFormat::Github) => {
             let client = String::from_iter(url::form_urlencoded::byte_serialize(id.as_bytes()));

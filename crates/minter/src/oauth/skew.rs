@@ -84,7 +84,7 @@ impl Skews {
     }
 }
 
-/// Host and port.
+/// The origin of a URL, by which skews are stored.
 fn issuer(url: &str) -> String {
     Url::parse(url).map_or_else(|_| String::new(), |url| url.origin().ascii_serialization())
 }

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use evermint_core::login_material::{LoginAccessToken, LoginMaterial};
 use evermint_core::mint::{Failure, FailureClass, Minted};
 use evermint_core::secret::Secret;
-use evermint_core::time::{UnixMs, millis};
+use evermint_core::time::{CalendarMs, millis};
 
 /// A token with less time is not worth a mint.
 const LIFETIME_MIN: Duration = Duration::from_secs(2);
@@ -19,13 +19,15 @@ fn unix_ms(time: SystemTime) -> u64 {
 pub(crate) fn material(token: Secret, began: SystemTime, lifetime: Option<Duration>) -> Secret {
     let lifetime = lifetime.filter(|lifetime| !lifetime.is_zero());
     let expires_at =
-        lifetime.map(|lifetime| UnixMs(unix_ms(began).saturating_add(millis(lifetime))));
+        lifetime.map(|lifetime| CalendarMs(unix_ms(began).saturating_add(millis(lifetime))));
     LoginMaterial::AccessToken(LoginAccessToken { token, expires_at }).encode()
 }
 
 /// The token, with the time that it has left.
 pub(crate) fn mint(access: LoginAccessToken, now: SystemTime) -> Result<Minted, Failure> {
-    let left = access.expires_at.map(|end| end.since(UnixMs(unix_ms(now))));
+    let left = access
+        .expires_at
+        .map(|end| end.since(CalendarMs(unix_ms(now))));
     if left.is_some_and(|left| left < LIFETIME_MIN) {
         return Err(Failure {
             class: FailureClass::GrantRefused,

@@ -18,7 +18,8 @@ use crate::context::{Attempt, Setup};
 use crate::failure::redact::Redactor;
 use crate::http::transport::{IssuerRequest, IssuerResponse};
 use crate::material::{
-    FieldError, MaterialField, MaterialFormat, StrategySchema, bad_material, ensure, list, object,
+    FieldError, MaterialError, MaterialField, MaterialFormat, StrategySchema, bad_material,
+    ensure_kind, list, object,
 };
 use crate::narrow;
 use crate::oauth::assertion::{AssertionClaims, AssertionSigner};
@@ -60,9 +61,8 @@ const SCHEMA: StrategySchema = StrategySchema {
                 // A template engine writes the number 4475970 as 4.47597e+06.
                 let is_id =
                     id.chars().all(|c| c.is_ascii_alphanumeric() || c == '.') && !is_decimal(id);
-                let problem =
-                    "is not an app id (digits) or client id (Iv…); quote numbers in templates";
-                ensure(is_id, problem)
+                let expected = "an app id (digits) or client id (Iv…); quote numbers in templates";
+                ensure_kind(is_id, expected)
             }),
         MaterialField::secret(PRIVATE_KEY, "the app's private key: RSA, in PEM")
             .format(MaterialFormat::Pem)
@@ -78,17 +78,15 @@ const SCHEMA: StrategySchema = StrategySchema {
         .checked(|names| {
             let fits = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
             match list(names).iter().find(|name| !name.chars().all(fits)) {
-                Some(name) => Err(format!(
-                    "contains {name:?}: write names without their owner"
-                )),
-                None => at_most(list(names).len()),
+                Some(name) => Err(MaterialError::InvalidRepositoryName((*name).to_owned())),
+                None => check_repository_count(list(names).len()),
             }
         }),
         MaterialField::public(
             REPOSITORY_IDS,
             "restricts the token to these repositories: ids, separated by commas",
         )
-        .checked(|ids| at_most(repository_ids(ids)?.len())),
+        .checked(|ids| check_repository_count(repository_ids(ids)?.len())),
         MaterialField::public(
             PERMISSIONS,
             r#"restricts the token to these permissions: {"contents":"read"}"#,
@@ -103,40 +101,42 @@ fn is_decimal(text: &str) -> bool {
     text.contains('.') && text.parse::<f64>().is_ok()
 }
 
-fn number(text: &str) -> Result<u64, String> {
-    text.parse().map_err(|_| "is not a number".to_owned())
+fn number(text: &str) -> Result<u64, MaterialError> {
+    text.parse().map_err(|_| MaterialError::WrongKind {
+        expected: "a number",
+    })
 }
 
 /// Parses numbers separated by commas, also in the brackets of JSON.
-fn repository_ids(text: &str) -> Result<Vec<u64>, String> {
+fn repository_ids(text: &str) -> Result<Vec<u64>, MaterialError> {
     let ids = list(text.trim_matches(['[', ']']));
     ids.into_iter().map(number).collect()
 }
 
-fn at_most(count: usize) -> Result<(), String> {
+fn check_repository_count(count: usize) -> Result<(), MaterialError> {
     match count {
-        0 => Err("contains no repository".to_owned()),
-        n if n > REPOSITORIES_MAX => Err(format!(
-            "contains more than {REPOSITORIES_MAX} repositories"
-        )),
+        0 => Err(MaterialError::NoRepository),
+        n if n > REPOSITORIES_MAX => Err(MaterialError::TooManyRepositories {
+            max: REPOSITORIES_MAX,
+        }),
         _ => Ok(()),
     }
 }
 
-fn permissions(text: &str) -> Result<Map<String, Value>, String> {
+fn permissions(text: &str) -> Result<Map<String, Value>, MaterialError> {
     let permissions = object(text)?;
     let known = |level: &Value| matches!(level.as_str(), Some("read" | "write" | "admin"));
     match permissions.iter().find(|(_, level)| !known(level)) {
-        Some((name, _)) => Err(format!(
-            "contains {name:?} with a level other than read, write or admin"
-        )),
+        Some((name, _)) => Err(MaterialError::UnknownPermissionLevel {
+            permission: name.clone(),
+        }),
         None => Ok(permissions),
     }
 }
 
 /// The API of github.com, or of a GitHub Enterprise Server (`https://HOST/api/v3`). OpenShell's profiles have the whole
 /// endpoint of an installation.
-fn api(setup: &Setup<'_>) -> String {
+fn api_base_url(setup: &Setup<'_>) -> String {
     let base = match setup.config.token_url.as_str() {
         "" => PUBLIC_API,
         url => url.split("/app/installations/").next().unwrap_or(url),
@@ -148,12 +148,12 @@ fn url(setup: &Setup<'_>) -> String {
     let installation = setup.material.get(INSTALLATION).unwrap_or("");
     format!(
         "{}/app/installations/{installation}/access_tokens",
-        api(setup)
+        api_base_url(setup)
     )
 }
 
 /// The requested restrictions of the token.
-fn body(setup: &Setup<'_>) -> Result<Value, Failure> {
+fn request_body(setup: &Setup<'_>) -> Result<Value, Failure> {
     let material = &setup.material;
     let mut body = Map::new();
     if let Some(names) = material.get(REPOSITORIES) {
@@ -161,11 +161,11 @@ fn body(setup: &Setup<'_>) -> Result<Value, Failure> {
     }
     if let Some(ids) = material.get(REPOSITORY_IDS) {
         let ids = repository_ids(ids);
-        let ids = ids.map_err(|problem| bad_material(REPOSITORY_IDS, &problem))?;
+        let ids = ids.map_err(|problem| bad_material(REPOSITORY_IDS, problem))?;
         body.insert(REPOSITORY_IDS.to_owned(), json!(ids));
     }
     if let Some(text) = material.get(PERMISSIONS) {
-        let asked = permissions(text).map_err(|problem| bad_material(PERMISSIONS, &problem))?;
+        let asked = permissions(text).map_err(|problem| bad_material(PERMISSIONS, problem))?;
         body.insert(PERMISSIONS.to_owned(), Value::Object(asked));
     }
 
@@ -179,10 +179,9 @@ const API_VERSION: (HeaderName, HeaderValue) = (
 );
 
 /// The JWT that authenticates the app, using GitHub's clock if its difference is known.
-fn jwt(setup: &Setup<'_>, url: &str) -> Result<Zeroizing<String>, Failure> {
+fn sign_app_jwt(setup: &Setup<'_>, url: &str) -> Result<Zeroizing<String>, Failure> {
     let key = setup.material.require(PRIVATE_KEY)?;
-    let signer =
-        AssertionSigner::rsa(key).map_err(|problem| bad_material(PRIVATE_KEY, &problem))?;
+    let signer = AssertionSigner::rsa(key).map_err(|problem| bad_material(PRIVATE_KEY, problem))?;
 
     let now = setup.context.skews.now(url);
     let claims = AssertionClaims {
@@ -225,15 +224,15 @@ struct InstallationToken {
 /// The fields of the answer that say what its token can do.
 #[derive(Default, Deserialize, Serialize)]
 #[serde(default)]
-struct Reach {
+struct GrantedAccess {
     permissions: Value,
     repository_selection: Value,
     repositories: Value,
 }
 
-fn read_with_reach(answer: &IssuerResponse) -> Result<(Minted, Value), UnusableResponse> {
+fn read_with_access(answer: &IssuerResponse) -> Result<(Minted, Value), UnusableResponse> {
     let minted = read(answer)?;
-    Ok((minted, json!(response::json::<Reach>(answer)?)))
+    Ok((minted, json!(response::json::<GrantedAccess>(answer)?)))
 }
 
 fn read(answer: &IssuerResponse) -> Result<Minted, UnusableResponse> {
@@ -275,7 +274,7 @@ impl CredentialRefresher for GitHubAppInstallation {
         _hint: &str,
     ) -> Result<RevocationOutcome, Failure> {
         // The profile's revocation endpoint is that of github.com.
-        let own = format!("{}/installation/token", api(attempt));
+        let own = format!("{}/installation/token", api_base_url(attempt));
         let url = if attempt.config.token_url.is_empty() {
             attempt.config.revoke_url.as_str()
         } else {
@@ -295,14 +294,14 @@ impl CredentialRefresher for GitHubAppInstallation {
 
     async fn refresh(&self, attempt: &Attempt<'_>) -> Result<Minted, Failure> {
         let url = url(attempt);
-        let jwt = jwt(attempt, &url)?;
-        let request = IssuerRequest::json(url, &body(attempt)?);
+        let jwt = sign_app_jwt(attempt, &url)?;
+        let request = IssuerRequest::json(url, &request_body(attempt)?);
         let (request, redactor) = authorized(attempt, request, jwt.as_bytes(), APP_ID)?;
 
-        let called = attempt.call(request, &redactor, Proof::Timestamped, read_with_reach);
-        let (mut minted, reach) = called.await?;
+        let called = attempt.call(request, &redactor, Proof::Timestamped, read_with_access);
+        let (mut minted, access) = called.await?;
         if attempt.config.narrowing.is_some() {
-            minted.excess = narrow::github_excess(&attempt.material, &reach);
+            minted.excess = narrow::github_excess(&attempt.material, &access);
         }
         Ok(minted)
     }

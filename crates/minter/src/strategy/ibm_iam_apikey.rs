@@ -74,7 +74,7 @@ impl CredentialRefresher for IbmIamApikey {
                 .material
                 .check_either(PROFILE_ID, &[], &[PROFILE_NAME])
         } else {
-            setup.unused(&[PROFILE_ID, PROFILE_NAME], "requires --identity host")
+            setup.refuse_if_given(&[PROFILE_ID, PROFILE_NAME], "requires --identity host")
         }
     }
 
@@ -105,7 +105,7 @@ impl CredentialRefresher for IbmIamApikey {
         let mut request = ExchangeRequest::new(endpoint(attempt), form, Redactor::new([key]));
         if is_saas {
             request.is_json = true;
-            request.places.token = "token".into();
+            request.field_paths.token = "token".into();
         }
 
         // The refresh token in the response works only for IBM's own clients.

@@ -58,7 +58,7 @@ pub trait CredentialRefresher: Send + Sync {
         token: &Secret,
         hint: &str,
     ) -> Result<RevocationOutcome, Failure> {
-        let request = client::prove(attempt, EncodedForm::default()).await?;
+        let request = client::authenticated_request(attempt, EncodedForm::default()).await?;
         revocation::request(attempt, request, token, hint).await
     }
 
@@ -84,22 +84,31 @@ impl Outputs {
         let Self::Fixed(known) = self else {
             return Vec::new();
         };
-        let declared = |name: &str| config.outputs.contains_key(name);
-        let lacking: Vec<_> = known.iter().filter(|n| !declared(n)).copied().collect();
-        let lacking = (!lacking.is_empty()).then(|| {
-            let names = lacking.join(", ");
-            format!("lack {names}: set the names of their environment variables (outputs={names})")
-        });
-        let mut surplus = config
-            .outputs
-            .keys()
-            .filter(|n| !known.contains(&n.as_str()));
-        let strategy = config.strategy;
-        let surplus = surplus.next().map(|name| match known {
-            [] => format!("contains {name:?}; {strategy} returns only the token"),
-            known => format!("contains {name:?}; {strategy} returns {}", known.join(", ")),
-        });
-        let problems = lacking.into_iter().chain(surplus);
-        problems.map(|p| FieldError::new("outputs", p)).collect()
+        let mut errors = Vec::new();
+
+        let is_declared = |name: &str| config.outputs.contains_key(name);
+        let missing: Vec<_> = known
+            .iter()
+            .filter(|name| !is_declared(name))
+            .copied()
+            .collect();
+        if !missing.is_empty() {
+            let names = missing.join(", ");
+            let problem = format!(
+                "lack {names}: set the names of their environment variables (outputs={names})"
+            );
+            errors.push(FieldError::new("outputs", problem));
+        }
+
+        let mut declared = config.outputs.keys();
+        if let Some(name) = declared.find(|name| !known.contains(&name.as_str())) {
+            let strategy = config.strategy;
+            let problem = match known {
+                [] => format!("contains {name:?}; {strategy} returns only the token"),
+                known => format!("contains {name:?}; {strategy} returns {}", known.join(", ")),
+            };
+            errors.push(FieldError::new("outputs", problem));
+        }
+        errors
     }
 }

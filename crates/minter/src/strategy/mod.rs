@@ -40,13 +40,13 @@ pub(crate) fn validate(setup: &Setup<'_>) -> Vec<FieldError> {
 
     for (field, url) in refresher.endpoints(setup) {
         if let Err(refused) = setup.context.transport.rules.check(&url) {
-            errors.push(FieldError::new(field, refused.0));
+            errors.push(FieldError::new(field, refused.0.to_string()));
         }
     }
     if errors.is_empty()
         && let Err(refused) = admit(setup, &setup.config.token_url)
     {
-        errors.push(FieldError::new("token_url", refused.0));
+        errors.push(FieldError::new("token_url", refused.0.to_string()));
     }
 
     errors.extend(check_revocation(setup));

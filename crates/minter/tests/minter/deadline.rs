@@ -137,7 +137,7 @@ async fn a_ticket_that_the_leader_does_not_confirm_sends_no_secret() {
         let refused = refresh(&minter, &issuer.url, Arc::new(Unconfirmed)).await;
         let (class, cause) = class(refused);
         assert_eq!(class, FailureClass::Unsent, "{cause}");
-        assert!(cause.contains("the ticket has ended"), "{cause}");
+        assert!(cause.contains("the ticket is no longer valid"), "{cause}");
     }
     let seen = issuer.seen();
     assert!(seen.iter().all(|s| s.body.is_empty()), "{seen:?}");

@@ -336,7 +336,7 @@ impl<'p> Lint<'p> {
     fn default(&mut self, path: &str, required: bool, format: &Format, default: Option<&str>) {
         let Some(default) = default else { return };
         if let Err(problem) = format.check(default) {
-            self.error(format!("{path}.default"), problem);
+            self.error(format!("{path}.default"), problem.to_string());
         }
         if required {
             self.warn(format!("{path}.required"), "has no effect with a default");
@@ -464,7 +464,7 @@ impl<'p> Lint<'p> {
             return;
         };
         if let Err(problem) = Format::Url.check(&sample) {
-            self.error(field, problem);
+            self.error(field, problem.to_string());
             return;
         }
         let pieces = pieces(template).unwrap_or_default();

@@ -7,7 +7,7 @@ use evermint_core::id::{
 };
 use evermint_core::profile::{Auth, Profile};
 use evermint_core::provider::Provider;
-use evermint_core::time::UnixMs;
+use evermint_core::time::CalendarMs;
 use evermint_profiles::catalog;
 
 fn profile(id: &str) -> Profile {
@@ -261,7 +261,7 @@ fn calls_carry_a_credential_that_goes_into_a_request() {
         config: BTreeMap::new(),
         credentials: credentials.iter().map(|key| (*key).clone()).collect(),
         version: 1,
-        created_at: UnixMs(0),
+        created_at: CalendarMs(0),
         touched: Position(0),
         labels: Default::default(),
         set: String::new(),

@@ -72,7 +72,7 @@ pub struct Facts {
 
 impl Facts {
     /// Reads the facts about credential `id` for the process `me`, for an issuer that admits each request.
-    pub fn of(state: &State, id: &CredentialId, me: Identity) -> Self {
+    pub fn from_state(state: &State, id: &CredentialId, me: Identity) -> Self {
         let credential = state.credentials.get(id).cloned();
         let owned = credential
             .as_ref()

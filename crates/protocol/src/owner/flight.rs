@@ -1,4 +1,4 @@
-//! One attempt to mint.
+//! What the [owner](super::Owner) remembers about the one attempt to mint that is in flight.
 
 use std::sync::Arc;
 use std::time::Duration;

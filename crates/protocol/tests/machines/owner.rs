@@ -40,10 +40,10 @@ impl Bench {
     fn new() -> Self {
         let mut world = World::new();
         world.assign(ME);
-        Self::of(world, None)
+        Self::with_world(world, None)
     }
 
-    fn of(world: World, journal: Option<JournalEntry>) -> Self {
+    fn with_world(world: World, journal: Option<JournalEntry>) -> Self {
         Self {
             world,
             lagging: None,
@@ -64,7 +64,7 @@ impl Bench {
     }
 
     fn facts(&self) -> Facts {
-        let newest = Facts::of(&self.world.state, &token(), ME);
+        let newest = Facts::from_state(&self.world.state, &token(), ME);
         self.lagging.clone().unwrap_or(newest)
     }
 
@@ -259,7 +259,7 @@ fn a_ticket_is_asked_for_when_the_issuer_admits_a_request() {
 fn nothing_is_asked_for_a_shard_owned_elsewhere() {
     let mut world = World::new();
     world.assign(OTHER);
-    let mut bench = Bench::of(world, None);
+    let mut bench = Bench::with_world(world, None);
     assert_eq!(bench.step(Event::Changed), [""; 0]);
     assert!(bench.owner.is_done(&bench.facts()));
     bench.world.assign(ME);
@@ -599,7 +599,7 @@ fn a_new_machine_starts_from_what_the_journal_says() {
             if doubt {
                 world.expire(7);
             }
-            let mut bench = Bench::of(world, journal.clone());
+            let mut bench = Bench::with_world(world, journal.clone());
             assert_eq!(bench.step(Event::Changed), done, "{what}, doubt: {doubt}");
         }
     }
@@ -754,11 +754,11 @@ fn a_retry_is_sent_only_within_the_grace_period_and_has_the_full_time_for_its_re
 fn an_owner_that_has_missed_the_grace_period_asks_for_no_ticket_before_the_last_resort() {
     let mut bench = minting_with(ReplayPolicy::Grace(30_000));
     bench.world.expire(101);
-    let mut other = Bench::of(bench.world, None);
+    let mut other = Bench::with_world(bench.world, None);
     other.owner = Owner::new(token(), OTHER, None);
     other.world.assign(OTHER);
     other.wait(40_000);
-    other.lagging = Some(Facts::of(&other.world.state, &token(), OTHER));
+    other.lagging = Some(Facts::from_state(&other.world.state, &token(), OTHER));
     assert!(other.step(Event::Changed).is_empty());
     let now = other.clocks.mono;
     assert_eq!(other.wake, Some(now + Duration::from_secs(80)));
@@ -775,7 +775,7 @@ fn a_journal_without_a_response_ends_the_wait_for_it() {
         progress: Progress::Sending,
     };
     bench.world.expire(101);
-    let mut again = Bench::of(bench.world, Some(entry));
+    let mut again = Bench::with_world(bench.world, Some(entry));
     assert_eq!(again.step(Event::Changed), ["fail-mint"]);
     assert!(again.answer().is_empty());
     assert!(again.world.token().doubt().unwrap().is_lost());

@@ -32,7 +32,7 @@ impl Bench {
         }));
         let id = world.state.revocations.keys().next().unwrap().clone();
         Self {
-            seen: RevocationFacts::of(&world.state, &id, ME),
+            seen: RevocationFacts::from_state(&world.state, &id, ME),
             revoker: Revoker::new(id, ME),
             world,
             proposed: Vec::new(),
@@ -46,7 +46,8 @@ impl Bench {
 
     /// Shows the applied state to the state machine.
     fn catch_up(&mut self) {
-        self.seen = RevocationFacts::of(&self.world.state, &self.revocation().id.clone(), ME);
+        self.seen =
+            RevocationFacts::from_state(&self.world.state, &self.revocation().id.clone(), ME);
     }
 
     fn pass(&mut self, ms: u64) {

@@ -21,7 +21,7 @@ use crate::error::Error;
 use crate::local::Local;
 use crate::membership::upgrade;
 use crate::network::peer_status::names;
-use crate::network::peers::PeerClients;
+use crate::network::peers::{PeerClients, PeerError};
 use crate::network::security::{Security, sign_join};
 use crate::raft::{Peer, propose};
 use crate::storage::identity::{ClusterId, DiskIdentity, FIRST_REPLICA, Member};
@@ -54,11 +54,13 @@ pub(crate) async fn join_or_bootstrap(
         identity,
         peer_address,
     };
+
     let others: BTreeSet<&String> = config.peers.iter().filter(|p| *p != peer_address).collect();
-    let mut waiting = String::new();
+    let mut last_logged = String::new();
     loop {
         let hellos = join_all(others.iter().map(|peer| peers.hello(peer))).await;
-        // Each reason to wait is logged once.
+
+        // Try to join through each peer that is in a cluster. A peer without one reports the replica id 0.
         let mut waits = Vec::new();
         for (peer, answer) in others.iter().zip(&hellos) {
             match answer {
@@ -75,6 +77,7 @@ pub(crate) async fn join_or_bootstrap(
                 Err(error) => waits.push(format!("{peer} does not answer yet: {error}")),
             }
         }
+
         let hellos: Result<Vec<_>, _> = hellos.into_iter().collect();
         if let Some(expect) = joiner.expect()
             && let Ok(hellos) = hellos
@@ -82,13 +85,15 @@ pub(crate) async fn join_or_bootstrap(
         {
             return Ok(identity.first_replica());
         }
+
+        // Log the reasons to wait only when they change.
         if waits.is_empty() {
             waits.push("waiting for other replicas, or for one that starts a cluster".to_owned());
         }
         let waits = waits.join("; ");
-        if waits != waiting {
+        if waits != last_logged {
             tracing::info!("in no cluster yet: {waits}");
-            waiting = waits;
+            last_logged = waits;
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
@@ -108,6 +113,7 @@ fn should_bootstrap(
         .filter(|other| other.installation[..] != me)
         .map(|other| (&other.installation[..], other))
         .collect();
+
     let goes_first = |other: &&wire::HelloResponse| {
         other.replica != 0 || other.would_bootstrap && other.peer_address.as_str() < peer_address
     };
@@ -120,6 +126,12 @@ enum JoinError {
     Transient(String),
     /// An operator has to correct something first.
     Permanent(Error),
+}
+
+impl From<PeerError> for JoinError {
+    fn from(error: PeerError) -> Self {
+        Self::Transient(error.to_string())
+    }
 }
 
 impl From<String> for JoinError {
@@ -157,6 +169,7 @@ impl Joiner<'_> {
             feature_level: FEATURE_LEVEL,
             ..wire::JoinRequest::default()
         };
+
         if let Security::BuiltIn(built_in) = self.security {
             let join_token = built_in.join_token.as_ref().ok_or_else(|| {
                 let needed = Refusal::JoinTokenNeeded;
@@ -168,16 +181,18 @@ impl Joiner<'_> {
                 .map_err(JoinError::Permanent)?;
             request.certificate_request = asked.into();
         }
+
         sign_join(&self.config.keyring, challenge, &mut request);
         let mut client = self.peers.joining_client(peer)?;
         let joining = tokio::time::timeout(self.config.timing.propose, client.join(request));
-        let answer = joining.await.map_err(|_| "no answer in time".to_owned())?;
+        let answer = joining.await.map_err(|_| PeerError::Timeout)?;
         let answer = answer.map_err(|status| match status.code() {
             Code::PermissionDenied | Code::Unauthenticated => {
                 permanent(format!("{peer}: {}", status.message()))
             }
             _ => JoinError::Transient(status.message().to_owned()),
         })?;
+
         let answer = answer.into_inner();
         if !answer.keks_lacking.is_empty() {
             return Err(JoinError::Permanent(Error::WrongKek {
@@ -188,6 +203,7 @@ impl Joiner<'_> {
         if let Security::BuiltIn(built_in) = self.security {
             built_in.store_join_response(&answer)?;
         }
+
         let cluster = <[u8; 16]>::try_from(&answer.cluster[..]);
         let cluster = cluster.map_err(|_| "an answer without a cluster".to_owned())?;
         Ok(Member {
@@ -207,13 +223,16 @@ pub(crate) async fn bootstrap_if_first(
     if local.me != identity.first_replica() || is_bootstrapped(local) {
         return Ok(());
     }
+
     let stopped = |e: &dyn std::fmt::Display| Error::Stopped(e.to_string());
     let bootstrap = config.bootstrap.as_ref();
     let initialized = local.raft.is_initialized().await.map_err(|e| stopped(&e))?;
+
     // A copy from before the first start must not begin the cluster again. It catches up with the peers instead.
     if !local.trust.may_vote(local.trust.log.last().map(Into::into)) {
         return Ok(());
     }
+
     if !initialized {
         bootstrap.ok_or_else(interrupted_bootstrap)?;
         let me = Peer::new(peer_address);
@@ -221,11 +240,13 @@ pub(crate) async fn bootstrap_if_first(
         let begun = local.raft.initialize(members).await;
         begun.map_err(|e| stopped(&e))?;
     }
+
     while !is_bootstrapped(local) {
         if !local.leads() {
             tokio::time::sleep(POLL_INTERVAL).await;
             continue;
         }
+
         let bootstrap = bootstrap.ok_or_else(interrupted_bootstrap)?;
         let command = Command::Bootstrap(Bootstrap {
             settings: bootstrap.settings.clone(),

@@ -29,7 +29,7 @@ pub(crate) enum JoinRefusal {
 
 impl JoinRefusal {
     /// Returns the reason if a call was refused because of its sender.
-    pub(crate) fn of(status: &Status) -> Option<Self> {
+    pub(crate) fn from_status(status: &Status) -> Option<Self> {
         match status.code() {
             Code::Unauthenticated => Some(Self::Unauthenticated),
             Code::PermissionDenied => Some(Self::PermissionDenied),

@@ -79,7 +79,7 @@ pub(crate) async fn shares_history(local: &Local, leader: ReplicaId) -> bool {
     let Some(address) = local.address(leader) else {
         return false;
     };
-    let peer = Survey::of(local)
+    let peer = Survey::from_local(local)
         .history(&local.views.state(), leader, &address)
         .await;
     peer.is_some_and(|peer| !peer.conflicts)
@@ -94,7 +94,7 @@ async fn watch_histories(local: &Local, configured: &[String]) -> Error {
         let strangers = callers::strangers(local);
         let mut addresses = configured.to_vec();
         addresses.extend(strangers.iter().filter_map(|id| local.address(*id)));
-        findings = Survey::of(local).run(&state, &addresses).await;
+        findings = Survey::from_local(local).run(&state, &addresses).await;
 
         let voters = members::voters(&membership(&local.raft));
         if let Err(error) = fork::check(&state, &voters, local.trust.log.committed(), &findings) {
@@ -229,7 +229,7 @@ fn learn_committed(trust: &DiskTrust, findings: &Findings) {
 /// Restores lost data, and returns if a copy of this replica has taken its place.
 async fn watch_own_disk(local: &Local, address: &str) -> Error {
     let me = local.me.replica;
-    let survey = Survey::of(local);
+    let survey = Survey::from_local(local);
     loop {
         sleep(POLL_INTERVAL).await;
         if local.trust.has_lost_data() {

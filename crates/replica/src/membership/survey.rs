@@ -64,7 +64,7 @@ pub(crate) struct PeerHistory {
 }
 
 impl<'a> Survey<'a> {
-    pub(crate) fn of(local: &'a Local) -> Self {
+    pub(crate) fn from_local(local: &'a Local) -> Self {
         Self {
             me: local.me,
             peers: &local.peers,

@@ -37,7 +37,10 @@ fn next_level(local: &Local, state: &State) -> Option<u32> {
 /// A replica that does not know the level stops at the entry, even if `apply` refuses it. So the entry is written only
 /// if the log has no other replicas than those whose versions were seen.
 async fn raise(local: &Local) -> Result<(), String> {
-    local.confirmed_position().await?;
+    local
+        .confirmed_position()
+        .await
+        .map_err(|e| e.to_string())?;
     let state = local.views.state();
     let Some(level) = next_level(local, &state) else {
         return Ok(());

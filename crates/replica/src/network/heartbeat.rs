@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use evermint_core::id::{Position, ReplicaId, SessionId};
-use evermint_core::time::UnixMs;
+use evermint_core::time::{CalendarMs, UnixMs};
 use evermint_core::version::FEATURE_LEVEL;
 use evermint_proto::replica::v1 as wire;
 use evermint_proto::replica::v1::heartbeat_response::Result as HeartbeatResult;
@@ -25,7 +25,7 @@ use crate::network::peer_status::{
     BackupStatus, HeartbeatReport, health_from_wire, health_to_wire, impairment_from_wire,
     impairment_to_wire, known_to_all, names,
 };
-use crate::network::peers::TrafficClass;
+use crate::network::peers::{PeerError, TrafficClass};
 use crate::raft::digests::{Differs, StateDigest};
 use crate::raft::instance::membership;
 
@@ -50,7 +50,7 @@ async fn send_all(local: &Local) {
         tokio::select! {
             sent = sent => match sent {
                 Ok(Ok(())) => {}
-                Ok(Err(error)) => tracing::debug!(error, "heartbeat failed"),
+                Ok(Err(error)) => tracing::debug!(%error, "heartbeat failed"),
                 Err(_) => tracing::debug!("heartbeat timed out"),
             },
             _ = local.leader_changed(local.leader()) => {}
@@ -69,7 +69,7 @@ async fn confirm_all(local: &Local) {
                 running.push(timeout(local.patience(), local.confirm()));
             },
             Some(confirmed) = running.next() => if let Ok(Err(error)) = confirmed {
-                tracing::debug!(error, "no quorum has confirmed this leader");
+                tracing::debug!(%error, "no quorum has confirmed this leader");
             },
         }
     }
@@ -90,7 +90,7 @@ async fn track(local: &Local) {
 }
 
 /// Sends one heartbeat.
-pub(crate) async fn send_status(local: &Local) -> Result<(), String> {
+pub(crate) async fn send_status(local: &Local) -> Result<(), PeerError> {
     let Some(leader) = local.leader() else {
         return Ok(());
     };
@@ -110,8 +110,12 @@ pub(crate) async fn send_status(local: &Local) -> Result<(), String> {
     let asked = local.clock.boot();
     let mut client = local.client(leader)?;
     let response = client.beat(request(local, leader)).await;
-    let response = response.map_err(|e| e.to_string())?.into_inner();
+    let response = response
+        .map_err(|e| PeerError::Heartbeat(Box::new(e)))?
+        .into_inner();
+
     local.announce(response.leader.unwrap_or_default());
+
     let leader_status = match response.result {
         Some(HeartbeatResult::LeaderStatus(leader_status)) => leader_status,
         Some(HeartbeatResult::NotMember(_)) => {
@@ -126,12 +130,15 @@ pub(crate) async fn send_status(local: &Local) -> Result<(), String> {
         Some(HeartbeatResult::NotLeader(_)) | None => return Ok(()),
     };
     local.removed.store(false, Ordering::Relaxed);
+
+    // The leader's digest of the state differs from this replica's.
     if leader_status.differs {
         if rejoin::shares_history(local, leader).await {
             stop_diverged(local);
         }
         return Ok(());
     }
+
     let leader_time = UnixMs(leader_status.clock_ms);
     // A leader without a quorum may have missed a jump of the cluster clock, so it must not set this one back.
     let moved = if leader_status.confirmed.is_some() {
@@ -140,6 +147,7 @@ pub(crate) async fn send_status(local: &Local) -> Result<(), String> {
         local.clock.synchronize(leader_time)
     };
     local.views.clock_pushed(moved);
+
     raise(&local.erase_up_to, Position(leader_status.erase_up_to));
     local.peer_status.set_reports(leader_status.reports, asked);
     local
@@ -158,10 +166,10 @@ pub(crate) async fn announce_address(
     local: &Local,
     replica: ReplicaId,
     address: &str,
-) -> Result<(), String> {
+) -> Result<(), PeerError> {
     let mut client = local.peers.client(replica, address, TrafficClass::Bulk)?;
     let told = client.beat(request(local, replica)).await;
-    let response = told.map_err(|e| e.message().to_owned())?.into_inner();
+    let response = told.map_err(PeerError::call)?.into_inner();
     local.announce(response.leader.unwrap_or_default());
     Ok(())
 }
@@ -226,7 +234,7 @@ fn result(local: &Local, from: ReplicaId, request: &wire::HeartbeatRequest) -> H
         let report = HeartbeatReport {
             session,
             at: local.clock.boot(),
-            wall: UnixMs(request.envelope.as_ref().map_or(0, |e| e.wall_ms)),
+            wall: CalendarMs(request.envelope.as_ref().map_or(0, |e| e.wall_ms)),
             applied: Position(request.applied),
             purged: Position(request.purged),
             keks: names(request.keks.clone()),

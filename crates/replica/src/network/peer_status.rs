@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use evermint_core::id::{Position, ReplicaId, SessionId};
-use evermint_core::time::{MonoMs, UnixMs, millis};
+use evermint_core::time::{CalendarMs, MonoMs, millis};
 use evermint_proto::replica::v1 as wire;
 use evermint_protocol::clock::{PeerWall, ROUND_TRIP_MAX};
 use evermint_protocol::progress::Impairment;
@@ -56,7 +56,7 @@ pub(crate) struct HeartbeatReport {
     /// The time of the heartbeat since boot.
     pub(crate) at: MonoMs,
     /// Its wall clock then.
-    pub(crate) wall: UnixMs,
+    pub(crate) wall: CalendarMs,
     pub(crate) applied: Position,
     /// Its log contains nothing up to this position.
     pub(crate) purged: Position,
@@ -72,7 +72,7 @@ pub(crate) struct HeartbeatReport {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BackupStatus {
     /// The date of the newest one.
-    pub newest: Option<UnixMs>,
+    pub newest: Option<CalendarMs>,
     /// Why the last attempt failed; empty if it did not.
     pub problem: String,
 }
@@ -91,7 +91,7 @@ impl BackupStatus {
     pub(crate) fn from_wire(backups: Option<wire::Backups>) -> Self {
         let backups = backups.unwrap_or_default();
         Self {
-            newest: backups.newest_ms.map(UnixMs),
+            newest: backups.newest_ms.map(CalendarMs),
             problem: backups.problem.chars().take(PROBLEM_MAX).collect(),
         }
     }
@@ -172,11 +172,11 @@ impl PeerStatus {
     pub(crate) fn set_wall(&self, replica: ReplicaId, wall_ms: u64, sent_at: MonoMs) {
         let now = self.clock.boot();
         if now.since(sent_at) <= self.round_trip_max {
-            self.heard_wall(replica, UnixMs(wall_ms), now);
+            self.heard_wall(replica, CalendarMs(wall_ms), now);
         }
     }
 
-    fn heard_wall(&self, replica: ReplicaId, wall: UnixMs, at: MonoMs) {
+    fn heard_wall(&self, replica: ReplicaId, wall: CalendarMs, at: MonoMs) {
         if wall.0 != 0 {
             let mut senders = lock(&self.senders);
             let known = &mut senders.entry(replica).or_default().wall;
@@ -203,7 +203,7 @@ impl PeerStatus {
     }
 
     /// The wall clock of another replica `now`, by its messages and reports.
-    pub(crate) fn wall(&self, replica: ReplicaId, now: MonoMs) -> Option<UnixMs> {
+    pub(crate) fn wall(&self, replica: ReplicaId, now: MonoMs) -> Option<CalendarMs> {
         Some(lock(&self.senders).get(&replica)?.wall?.read(now))
     }
 
@@ -224,7 +224,7 @@ impl PeerStatus {
                 impairment: impairment_from_wire(report.impairment()),
                 session: SessionId(u128::from_be_bytes(session)),
                 at: now - Duration::from_millis(report.age_ms),
-                wall: UnixMs(report.wall_ms),
+                wall: CalendarMs(report.wall_ms),
                 applied: Position(report.applied),
                 purged: Position(report.purged),
                 keks: names(report.keks),
@@ -284,7 +284,7 @@ impl PeerStatus {
     /// Returns the status of all members at `date`. Removes the reports of other replicas.
     pub(crate) fn members(
         &self,
-        date: UnixMs,
+        date: CalendarMs,
         is_member: impl Fn(ReplicaId) -> bool,
     ) -> BTreeMap<ReplicaId, ReplicaStatus> {
         let now = self.clock.boot();
@@ -408,7 +408,7 @@ mod tests {
             installation: InstallationId(2),
             peer_address: address.to_owned(),
             api_address: String::new(),
-            joined_at: UnixMs(0),
+            joined_at: CalendarMs(0),
         };
         state.replicas.insert(id, Arc::new(replica));
         state
@@ -438,14 +438,14 @@ mod tests {
         let report = |age| HeartbeatReport {
             session: SessionId(9),
             at: now - Duration::from_millis(age),
-            wall: UnixMs(7_000_000),
+            wall: CalendarMs(7_000_000),
             applied: Position(40),
             purged: Position(30),
             keks: vec!["k".to_owned()],
             feature_level: 1,
             impairment: Some(Impairment::DiskHangs),
             backups: BackupStatus {
-                newest: Some(UnixMs(6_000_000)),
+                newest: Some(CalendarMs(6_000_000)),
                 problem: "the disk is full".to_owned(),
             },
         };
@@ -453,7 +453,7 @@ mod tests {
         leader.set_report(ReplicaId(2), report(30_000));
         follower.set_report(ReplicaId(3), report(0));
         follower.set_reports(leader.reports(), follower.now());
-        let known = follower.members(UnixMs(7_000_000), |_| true);
+        let known = follower.members(CalendarMs(7_000_000), |_| true);
         assert_eq!(known.len(), 2, "the leader did not name the third");
         let second = &known[&ReplicaId(2)];
         assert_eq!(second.age.as_secs() / 10, 3);
@@ -463,7 +463,7 @@ mod tests {
             (second.purged, &second.backups),
             (Position(30), &report(0).backups)
         );
-        let members = follower.members(UnixMs(7_000_000), |id| id == ReplicaId(1));
+        let members = follower.members(CalendarMs(7_000_000), |id| id == ReplicaId(1));
         assert_eq!(members.len(), 1);
     }
 
@@ -476,7 +476,7 @@ mod tests {
         assert_eq!(peers.wall(other, now), None);
 
         peers.set_wall(other, 7_000_000, now + Duration::from_secs(60));
-        assert_eq!(peers.wall(other, now), Some(UnixMs(7_000_000)));
+        assert_eq!(peers.wall(other, now), Some(CalendarMs(7_000_000)));
     }
 
     #[test]

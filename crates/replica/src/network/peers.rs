@@ -15,9 +15,40 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::mutex::lock;
-use crate::network::security::{CertificateNames, ProofSigner, Security};
+use crate::network::security::{CertificateNames, InvalidHost, ProofSigner, Security};
 use crate::network::transport;
 use crate::storage::identity::Member;
+
+/// Why another replica cannot be called, or did not respond.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum PeerError {
+    #[error("this replica is in no cluster yet")]
+    NotJoined,
+    #[error("this replica has no certificate yet")]
+    NoCertificate,
+    #[error("no address of replica {0} is known")]
+    NoAddress(ReplicaId),
+    #[error("peer address {address}: {cause}")]
+    InvalidAddress {
+        address: String,
+        cause: tonic::transport::Error,
+    },
+    #[error(transparent)]
+    InvalidHost(#[from] InvalidHost),
+    #[error("no answer in time")]
+    Timeout,
+    #[error("{}", .0.message())]
+    Call(Box<tonic::Status>),
+    /// Unlike [`Call`](Self::Call), this shows the status code and the cause.
+    #[error("{0}")]
+    Heartbeat(Box<tonic::Status>),
+}
+
+impl PeerError {
+    pub(crate) fn call(status: tonic::Status) -> Self {
+        Self::Call(Box::new(status))
+    }
+}
 
 /// Maximum length of a message between replicas, in bytes: more than an append of one entry of the maximum
 /// size, or a chunk of a snapshot.
@@ -82,21 +113,23 @@ impl PeerClients {
         replica: ReplicaId,
         address: &str,
         class: TrafficClass,
-    ) -> Result<PeerClient, String> {
-        let me = self.me.get().ok_or("this replica is in no cluster yet")?;
+    ) -> Result<PeerClient, PeerError> {
+        let me = self.me.get().ok_or(PeerError::NotJoined)?;
         let mut connections = lock(&self.connections);
         let key = (replica, address.to_owned(), class);
         if let Some(client) = connections.get(&key) {
             return Ok(client.clone());
         }
+
         let names = self.security.names();
-        let name = names.map(|names| names.of(replica, Some(address)));
+        let name = names.map(|names| names.for_replica(replica, Some(address)));
         let name = name.transpose()?.flatten();
         let channel = channel(address, self.security.client(), name)?;
         let credentials = ProofSigner::new(&self.keyring, *me, replica);
         let client = ReplicaClient::with_interceptor(channel, credentials)
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
+
         // Remove the connection to the old address of a member that moved.
         connections.retain(|(of, _, on), _| *of != replica || *on != class);
         connections.insert(key, client.clone());
@@ -104,20 +137,23 @@ impl PeerClients {
     }
 
     /// Asks which replica is at `address`.
-    pub(crate) async fn hello(&self, address: &str) -> Result<HelloResponse, String> {
+    pub(crate) async fn hello(&self, address: &str) -> Result<HelloResponse, PeerError> {
         let mut client = self.joining_client(address)?;
         let asked = tokio::time::timeout(HELLO_TIMEOUT, client.hello(HelloRequest {}));
-        let answer = asked.await.map_err(|_| "no answer in time".to_owned())?;
-        Ok(answer.map_err(|e| e.message().to_owned())?.into_inner())
+        let answer = asked.await.map_err(|_| PeerError::Timeout)?;
+        Ok(answer.map_err(PeerError::call)?.into_inner())
     }
 
     /// Returns a client without a membership, for any replica at `address`.
     ///
     /// # Errors
     /// If `address` is not `host:port`.
-    pub(crate) fn joining_client(&self, address: &str) -> Result<AdmissionClient<Channel>, String> {
+    pub(crate) fn joining_client(
+        &self,
+        address: &str,
+    ) -> Result<AdmissionClient<Channel>, PeerError> {
         let names = self.security.names().unwrap_or(CertificateNames::Hosts);
-        let name = names.of(ReplicaId(0), Some(address))?;
+        let name = names.for_replica(ReplicaId(0), Some(address))?;
         let channel = channel(address, self.security.joining_client(), name)?;
         Ok(AdmissionClient::new(channel))
     }
@@ -128,10 +164,13 @@ fn channel(
     address: &str,
     configs: Option<ClientConfigs>,
     name: Option<ServerName<'static>>,
-) -> Result<Channel, String> {
+) -> Result<Channel, PeerError> {
     // The connector does TLS, so tonic sees a plain connection.
     let endpoint = Endpoint::from_shared(format!("http://{address}"))
-        .map_err(|e| format!("peer address {address}: {e}"))?
+        .map_err(|cause| PeerError::InvalidAddress {
+            address: address.to_owned(),
+            cause,
+        })?
         .connect_timeout(CONNECT_TIMEOUT)
         .tcp_nodelay(true)
         .http2_keep_alive_interval(KEEP_ALIVE)
@@ -143,7 +182,7 @@ fn channel(
         (Some(configs), Some(name)) => {
             endpoint.connect_with_connector_lazy(Connector::new(configs, name))
         }
-        (Some(_), None) => return Err("this replica has no certificate yet".to_owned()),
+        (Some(_), None) => return Err(PeerError::NoCertificate),
         (None, _) => transport::plain_channel(&endpoint, address),
     })
 }

@@ -88,7 +88,7 @@ impl PeerLink {
         let known = self.network.peer_status.address(self.to);
         let address = known.as_ref().unwrap_or(&self.address);
         let client = self.network.peers.client(self.to, address, class);
-        client.map_err(Status::unavailable)
+        client.map_err(|e| Status::unavailable(e.to_string()))
     }
 
     fn appends(&self) -> AppendLink {

@@ -8,7 +8,7 @@ use evermint_core::id::ReplicaId;
 
 use crate::local::Local;
 use crate::network::heartbeat;
-use crate::network::peers::HELLO_TIMEOUT;
+use crate::network::peers::{HELLO_TIMEOUT, PeerError};
 use crate::storage::identity::ClusterId;
 
 /// Searches for the other replicas while this one has no contact to a leader, at the registered addresses and
@@ -20,13 +20,15 @@ pub(crate) async fn run(local: Arc<Local>, peers: Vec<String>) {
         if has_leader && local.contact_duration() > Duration::ZERO {
             continue;
         }
+
         let state = local.views.state();
         let registered = state.replicas.values().map(|r| r.peer_address.clone());
         let addresses: BTreeSet<String> = peers.iter().cloned().chain(registered).collect();
+
         let local = &local;
         let asked = addresses.iter().map(async |address| {
             if let Err(error) = probe_address(local, address).await {
-                tracing::debug!(%address, error, "found no replica");
+                tracing::debug!(%address, %error, "found no replica");
             }
         });
         futures::future::join_all(asked).await;
@@ -35,16 +37,17 @@ pub(crate) async fn run(local: Arc<Local>, peers: Vec<String>) {
 
 /// Asks which replica is at `address`. The response is not authenticated, so it is used only to send a heartbeat
 /// to that replica.
-async fn probe_address(local: &Local, address: &str) -> Result<(), String> {
+async fn probe_address(local: &Local, address: &str) -> Result<(), PeerError> {
     let hello = local.peers.hello(address).await?;
     let cluster = <[u8; 16]>::try_from(&hello.cluster[..]).map(u128::from_be_bytes);
     let replica = ReplicaId(hello.replica);
     if cluster.ok().map(ClusterId) != Some(local.me.cluster) || replica == local.me.replica {
         return Ok(());
     }
-    let there = heartbeat::announce_address(local, replica, address);
-    let there = tokio::time::timeout(HELLO_TIMEOUT, there).await;
-    there.map_err(|_| "no answer in time".to_owned())??;
+
+    let announced = heartbeat::announce_address(local, replica, address);
+    let announced = tokio::time::timeout(HELLO_TIMEOUT, announced).await;
+    announced.map_err(|_| PeerError::Timeout)??;
     local.peer_status.set_address(replica, address);
     Ok(())
 }

@@ -1,4 +1,6 @@
-//! Runs the tasks of the leader: passes input to [`Leader`](evermint_protocol::leader::Leader), and writes its decisions into the local log.
+//! Drives the [`Leader`](evermint_protocol::leader::Leader) state machine, which expires tickets and assigns shards.
+//!
+//! The loop feeds it the applied state and the changes of leadership, and writes the commands that it returns into the local log.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +21,8 @@ const FOLLOWER_INTERVAL: Duration = Duration::from_millis(200);
 pub(crate) async fn run(local: Arc<Local>) {
     let mut metrics = local.raft.server_metrics();
     let mut applied = local.views.watch();
-    // The term changes if leadership was lost and won again.
+
+    // The term in which this replica leads, if it does. It changes if leadership was lost and won again.
     let mut leading: Option<u64> = None;
     loop {
         // The clock is read after the state, so that no timer starts before its ticket was applied.
@@ -30,6 +33,7 @@ pub(crate) async fn run(local: Arc<Local>) {
             let leads = metrics.state == ServerState::Leader;
             leads.then_some(metrics.vote.leader_id.term)
         };
+
         if term != leading {
             tracing::info!(replica = %local.me.replica, ?term, "leadership changed");
             local.leader_tasks.with(|leader| match term {
@@ -42,6 +46,7 @@ pub(crate) async fn run(local: Arc<Local>) {
             });
             leading = term;
         }
+
         let (mut commands, wake) = local.leader_tasks.with(|leader| {
             leader.applied(&state, now);
             if !has_defect(Defect::RestartsTicketTimers) {
@@ -52,11 +57,12 @@ pub(crate) async fn run(local: Arc<Local>) {
         if has_defect(Defect::NoTicketFencing) && leading.is_some() {
             commands.extend(tickets_elsewhere(&state));
         }
+
         for command in commands {
             let local = local.clone();
             tokio::spawn(async move {
                 let name = command.name();
-                let points = points(&command);
+                let points = failpoints(&command);
                 if let Some((before, _, subject)) = &points {
                     reach(*before, subject);
                 }
@@ -70,6 +76,8 @@ pub(crate) async fn run(local: Arc<Local>) {
                 }
             });
         }
+
+        // Wait for the next timer, heartbeat, applied entry or change of leadership.
         let sleep = async {
             match wake {
                 Some(at) => tokio::time::sleep(at.since(local.clock.mono())).await,
@@ -92,7 +100,7 @@ pub(crate) async fn run(local: Arc<Local>) {
 }
 
 /// Failpoints before and after a command, and their subject.
-fn points(command: &Command) -> Option<(Point, Point, String)> {
+fn failpoints(command: &Command) -> Option<(Point, Point, String)> {
     match command {
         Command::ExpireTicket(ExpireTicket { credential, .. }) => {
             let subject = credential.key.to_string();

@@ -155,13 +155,13 @@ async fn ask_leader(local: &Local) -> Result<Position, ProposeError> {
         if leader == local.me.replica {
             return match local.confirmed_position().await {
                 Ok(position) => AttemptOutcome::Done(position),
-                Err(problem) => AttemptOutcome::NotApplied(problem),
+                Err(error) => AttemptOutcome::NotApplied(error.to_string()),
             };
         }
 
         let mut client = match local.client(leader) {
             Ok(client) => client,
-            Err(problem) => return AttemptOutcome::NotApplied(problem),
+            Err(error) => return AttemptOutcome::NotApplied(error.to_string()),
         };
 
         let envelope = local.peer_status.envelope(leader);
@@ -213,7 +213,7 @@ async fn submit_for(local: &Local, sender: ReplicaId, bytes: &[u8]) -> Result<An
 async fn forward(local: &Local, leader: ReplicaId, proposal: &Proposal) -> AttemptOutcome<Answer> {
     let client = match local.client(leader) {
         Ok(client) => client,
-        Err(problem) => return AttemptOutcome::NotApplied(problem),
+        Err(error) => return AttemptOutcome::NotApplied(error.to_string()),
     };
     let forwarded = Forwarded {
         leader,

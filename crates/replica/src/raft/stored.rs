@@ -166,7 +166,7 @@ pub(crate) enum UnreadableBytes {
 
 impl UnreadableBytes {
     /// Converts to an error of one record: damage, unless a newer version wrote it.
-    pub(crate) fn of(self, record: impl Into<String>) -> StoreError {
+    pub(crate) fn into_store_error(self, record: impl Into<String>) -> StoreError {
         match self {
             Self::Newer(newer) => newer.into(),
             Self::Damaged(_) => Damage::new(record, self.to_string()).into(),

@@ -153,7 +153,7 @@ fn ended(error: io::Error) -> BackupError {
 mod tests {
     use evermint_core::id::{InstallationId, ReplicaId};
     use evermint_core::state::Replica;
-    use evermint_core::time::UnixMs;
+    use evermint_core::time::CalendarMs;
     use evermint_seal::Kek;
 
     use super::*;
@@ -166,7 +166,7 @@ mod tests {
                 installation: InstallationId(u128::from(id)),
                 peer_address: "p".repeat(1_000),
                 api_address: "PLAINTEXT".to_owned(),
-                joined_at: UnixMs(id),
+                joined_at: CalendarMs(id),
             };
             state.replicas.insert(ReplicaId(id), Arc::new(replica));
         }

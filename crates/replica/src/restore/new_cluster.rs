@@ -99,7 +99,7 @@ impl Survivor {
     /// # Errors
     /// Errors of either directory; [`Error::Config`] for a wrong key.
     pub async fn read(config: &Config, path: &Path) -> Result<Self, Error> {
-        let identity = DiskIdentity::of(path)?;
+        let identity = DiskIdentity::from_directory(path)?;
         let identity =
             identity.ok_or_else(|| unusable(path, "is not the data directory of a replica"))?;
         let member = identity.member.filter(|_| !identity.left);
@@ -208,7 +208,7 @@ pub(crate) async fn begin_with(
         api_address: config.api_address.clone(),
         survivor,
     };
-    let mut restarted = restart(&mut state, &how, SystemClock.read().wall);
+    let mut restarted = restart(&mut state, &how, SystemClock.read().date());
     adjust(&mut state, &mut restarted);
     identity.member = Some(Member {
         cluster: ClusterId(identity.installation.0),

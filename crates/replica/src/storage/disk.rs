@@ -66,7 +66,7 @@ impl DataDir {
         create_dir(path)?;
         let hold = Hold::lock(path)?;
         salvage::finish_repair(path)?;
-        let mut known = DiskIdentity::of(path)?;
+        let mut known = DiskIdentity::from_directory(path)?;
         if known.is_some_and(|identity| identity.left) {
             // The other replicas have all its data. An interrupted removal continues.
             tracing::info!("this replica had left its cluster: it starts as a new one");

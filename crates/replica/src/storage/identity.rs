@@ -61,7 +61,7 @@ impl DiskIdentity {
     }
 
     /// The identity of a data directory. The text has no checksum, so an intact copy counts more.
-    pub(crate) fn of(dir: &Path) -> Result<Option<Self>, Error> {
+    pub(crate) fn from_directory(dir: &Path) -> Result<Option<Self>, Error> {
         let text = Self::read(&dir.join(IDENTITY));
         // An earlier release leaves the copy behind when it joins as a new replica.
         let log = slots::read::<Head>(&dir.join(LOG).join(HEAD), "log").ok();

@@ -32,7 +32,7 @@ pub enum Inspection {
 /// The error with which a replica would refuse to start.
 pub async fn inspect(data_dir: &Path, scratch: &Path) -> Result<Inspection, Error> {
     check_format(data_dir)?;
-    let identity = DiskIdentity::of(data_dir)?;
+    let identity = DiskIdentity::from_directory(data_dir)?;
     if identity.is_none_or(|identity| identity.left) {
         return Ok(Inspection::Unused);
     }

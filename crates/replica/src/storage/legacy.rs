@@ -165,7 +165,7 @@ fn parse(key: &[u8], value: Vec<u8>) -> Result<Entry, StoreError> {
         index,
     };
     entry(id.into(), Bytes::from(value).split_off(16))
-        .map_err(|e| e.of(format!("log entry {index}")))
+        .map_err(|e| e.into_store_error(format!("log entry {index}")))
 }
 
 #[cfg(test)]

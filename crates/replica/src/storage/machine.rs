@@ -123,7 +123,7 @@ impl Machine {
     ) -> Result<Vec<Answer>, StoreError> {
         let batch = batch
             .decode()
-            .map_err(|e| e.of(format!("log entry {}", id.index)))?;
+            .map_err(|e| e.into_store_error(format!("log entry {}", id.index)))?;
         self.views.clock_pushed(self.clock.observe(batch.at));
 
         // This replica could not read the entries after a level that it does not know.

@@ -34,7 +34,7 @@ impl DiskSpace {
     ///
     /// # Errors
     /// The error of the system.
-    pub fn of(path: &Path) -> io::Result<Self> {
+    pub fn measure(path: &Path) -> io::Result<Self> {
         let stats = rustix::fs::statvfs(path)?;
         let has_inodes = stats.f_files == 0 || stats.f_favail > 0;
         let blocks = if has_inodes { stats.f_bavail } else { 0 };
@@ -58,7 +58,7 @@ pub(crate) fn test(data_dir: &Path, now: MonoMs) -> io::Result<()> {
 /// Whether the disk would still count as healthy after `bytes` more were written. Blocks.
 pub(crate) fn has_room_for(data_dir: &Path, bytes: u64) -> bool {
     let is_short = |space: DiskSpace| space.total > 0 && space.free < bytes + ROOM_BYTES as u64;
-    !DiskSpace::of(data_dir).is_ok_and(is_short)
+    !DiskSpace::measure(data_dir).is_ok_and(is_short)
 }
 
 /// Whether a write has failed for lack of room.

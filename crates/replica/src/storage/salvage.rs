@@ -236,7 +236,7 @@ pub(crate) fn apply<'a>(
         if let EntryPayload::Normal(batch) = &entry.payload {
             let batch = batch
                 .decode()
-                .map_err(|e| e.of(format!("log entry {}", entry.log_id.index)))?;
+                .map_err(|e| e.into_store_error(format!("log entry {}", entry.log_id.index)))?;
             apply_all(state, &batch.proposals, batch.at);
         }
     }

@@ -101,7 +101,7 @@ fn damaged(problem: &str) -> BadRecord {
 mod tests {
     use evermint_core::id::{InstallationId, ReplicaId};
     use evermint_core::state::Replica;
-    use evermint_core::time::UnixMs;
+    use evermint_core::time::CalendarMs;
 
     use super::*;
 
@@ -113,7 +113,7 @@ mod tests {
                 installation: InstallationId(u128::from(id)),
                 peer_address: "p".repeat(1_000),
                 api_address: String::new(),
-                joined_at: UnixMs(id),
+                joined_at: CalendarMs(id),
             };
             state.replicas.insert(ReplicaId(id), Arc::new(replica));
         }

@@ -6,7 +6,7 @@ use std::time::Duration;
 pub use evermint_clock::SystemClock;
 use evermint_core::clock_changes::JUMP_MIN;
 use evermint_core::port::Clock;
-use evermint_core::time::{MonoMs, UnixMs};
+use evermint_core::time::{CalendarMs, MonoMs, UnixMs};
 use evermint_protocol::clock::ClusterClock;
 
 use crate::mutex::lock;
@@ -130,13 +130,13 @@ impl SharedClock {
     }
 
     /// The wall clock of this machine. The cluster clock uses those of a majority.
-    pub(crate) fn wall(&self) -> UnixMs {
-        self.clock.read().wall
+    pub(crate) fn wall(&self) -> CalendarMs {
+        self.clock.read().date()
     }
 
     /// Returns the time stamp for an entry, when the wall clocks of a majority show `wall`. `ahead` is the
     /// recorded difference between the cluster clock and real time.
-    pub(crate) fn stamp(&self, wall: UnixMs, ahead: Duration) -> UnixMs {
+    pub(crate) fn stamp(&self, wall: CalendarMs, ahead: Duration) -> UnixMs {
         let boot = self.boot();
         lock(&self.cluster).stamp(wall, ahead, boot)
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use evermint_core::clock_changes::JUMP_MIN;
 use evermint_core::command::{Command, NoteClockJump};
 use evermint_core::id::ReplicaId;
-use evermint_core::time::UnixMs;
+use evermint_core::time::{CalendarMs, UnixMs};
 use evermint_core::version::Feature;
 use evermint_failpoint::{Defect, has_defect};
 use evermint_protocol::clock::majority;
@@ -51,7 +51,7 @@ impl Stamper {
     }
 
     /// The wall clock readings of a majority, as far as this replica knows them.
-    pub(crate) fn majority_wall(&self) -> Option<UnixMs> {
+    pub(crate) fn majority_wall(&self) -> Option<CalendarMs> {
         let membership = membership(&self.raft);
         // A majority that can commit an entry can also provide the time.
         let voters: Vec<_> = membership.membership().voter_ids().map(ReplicaId).collect();

@@ -59,7 +59,7 @@ async fn stopped() -> Home {
 struct Saved(tempfile::TempDir);
 
 impl Saved {
-    fn of(home: &Home) -> Self {
+    fn from_home(home: &Home) -> Self {
         let saved = Self(tempfile::tempdir().unwrap());
         copy(home.dir.path(), saved.0.path());
         saved
@@ -144,7 +144,7 @@ async fn an_undamaged_state_store_is_used_as_it_is() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_missing_piece_is_named() {
     let home = stopped().await;
-    let saved = Saved::of(&home);
+    let saved = Saved::from_home(&home);
     for (files, record) in [
         (&["guard", "log"][..], "guard"),
         (&["log", "raft"], "log"),
@@ -164,7 +164,7 @@ async fn an_older_copy_of_the_store_is_refused() {
     let (home, node) = cluster(1).await.remove(0);
     write(&node, 0).await;
     node.shutdown().await;
-    let older = Saved::of(&home);
+    let older = Saved::from_home(&home);
     let node = home.restart().await;
     write(&node, 1).await;
     node.shutdown().await;
@@ -181,10 +181,10 @@ async fn a_state_store_that_is_missing_older_or_foreign_is_rebuilt() {
     let home = stopped().await;
     remove(&home.dir.path().join("raft"));
     starts_whole(&home, "missing").await;
-    Saved::of(&other).put_back(&home, "raft");
+    Saved::from_home(&other).put_back(&home, "raft");
     starts_whole(&home, "foreign").await;
 
-    let older = Saved::of(&home);
+    let older = Saved::from_home(&home);
     let node = start(Config {
         log_bytes: 1,
         ..home.config()
@@ -204,7 +204,7 @@ async fn a_state_store_that_is_missing_older_or_foreign_is_rebuilt() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_damaged_state_store_is_rebuilt() {
     let home = stopped().await;
-    let saved = Saved::of(&home);
+    let saved = Saved::from_home(&home);
     for part in 0..24 {
         saved.put_all_back(&home);
         let what = spoil(&home.dir.path().join("raft/db"), part, 24);
@@ -226,7 +226,7 @@ async fn a_damaged_checkpoint_is_written_again() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_damaged_log_never_starts_with_less() {
     let home = stopped().await;
-    let saved = Saved::of(&home);
+    let saved = Saved::from_home(&home);
     for part in 0..24 {
         saved.put_all_back(&home);
         let log = files(&saved.put_back(&home, "log"));
@@ -248,7 +248,7 @@ async fn a_damaged_log_never_starts_with_less() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_file_that_others_make_up_for_is_written_again() {
     let home = stopped().await;
-    let saved = Saved::of(&home);
+    let saved = Saved::from_home(&home);
     for name in ["identity", "member", "guard", "log", "log/head"] {
         saved.put_all_back(&home);
         remove(&home.dir.path().join(name));
@@ -291,7 +291,7 @@ async fn a_follower_that_was_set_back_does_not_vote_until_it_has_its_entries_aga
     let (first_home, first) = nodes.remove(leader(&nodes).await);
     let ((home, node), (late_home, late)) = (nodes.remove(0), nodes.remove(0));
     node.shutdown().await;
-    let older = Saved::of(&home);
+    let older = Saved::from_home(&home);
     let node = home.restart().await;
     late.shutdown().await;
     write(&first, 1).await;
@@ -330,7 +330,7 @@ async fn an_only_voter_that_was_set_back_stops_if_its_standby_has_more() {
     let mut nodes = cluster(2).await;
     let (home, node) = nodes.remove(0);
     node.shutdown().await;
-    let older = Saved::of(&home);
+    let older = Saved::from_home(&home);
     let node = home.restart().await;
     write(&node, 1).await;
     all_equal([&node, &nodes[0].1]).await;

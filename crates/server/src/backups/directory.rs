@@ -16,7 +16,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use anyhow::{Context, Result, ensure};
 use evermint_core::id::{InstallationId, ReplicaId};
 use evermint_core::state::State;
-use evermint_core::time::UnixMs;
+use evermint_core::time::CalendarMs;
 use evermint_seal::Keyring;
 
 const PREFIX: &str = "evermint-";
@@ -39,7 +39,7 @@ pub(super) struct Directory {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Backup {
     pub(super) name: String,
-    pub(super) date: UnixMs,
+    pub(super) date: CalendarMs,
 }
 
 /// Who wrote a backup.
@@ -54,7 +54,7 @@ enum Writer {
 /// The parts of a backup's name.
 struct FileName<'a> {
     replica: ReplicaId,
-    date: UnixMs,
+    date: CalendarMs,
     cluster: Option<&'a str>,
 }
 
@@ -82,7 +82,7 @@ impl Directory {
 
     /// This replica's backups; the oldest is first. One from the future was made while the clock was wrong, and
     /// counts as the oldest.
-    pub(super) fn own(&self, state: &State, now: UnixMs) -> Result<Vec<Backup>> {
+    pub(super) fn own(&self, state: &State, now: CalendarMs) -> Result<Vec<Backup>> {
         let mut backups = self.written_by(Writer::ThisReplica, state)?;
         backups.sort_by_key(|backup| (backup.date <= now, backup.date));
         Ok(backups)
@@ -96,7 +96,7 @@ impl Directory {
     }
 
     /// Writes a backup, reads it back, and deletes this replica's oldest ones.
-    pub(super) fn write(&self, state: &Arc<State>, now: UnixMs) -> Result<PathBuf> {
+    pub(super) fn write(&self, state: &Arc<State>, now: CalendarMs) -> Result<PathBuf> {
         let path = self.file(now);
         let unfinished = format!("{PREFIX}{}-unfinished-{}", self.replica.0, self.cluster);
         let unfinished = self.path.join(unfinished);
@@ -117,7 +117,7 @@ impl Directory {
         Ok(path)
     }
 
-    fn file(&self, date: UnixMs) -> PathBuf {
+    fn file(&self, date: CalendarMs) -> PathBuf {
         let seconds = i64::try_from(date.0 / 1_000).unwrap_or(i64::MAX);
         let date = jiff::Timestamp::from_second(seconds).unwrap_or(jiff::Timestamp::MAX);
         let (replica, date, cluster) = (self.replica.0, date.strftime(DATE), &self.cluster);
@@ -191,7 +191,7 @@ impl<'a> FileName<'a> {
 
         let date = jiff::civil::DateTime::strptime(DATE, parts.next()?).ok()?;
         let date = date.to_zoned(jiff::tz::TimeZone::UTC).ok()?;
-        let date = UnixMs(u64::try_from(date.timestamp().as_millisecond()).ok()?);
+        let date = CalendarMs(u64::try_from(date.timestamp().as_millisecond()).ok()?);
 
         // A name that somebody has extended, as in `-copy`, is not that of a scheduled backup.
         let cluster = parts.next();
@@ -258,7 +258,7 @@ mod tests {
             installation: InstallationId(installation),
             peer_address: String::new(),
             api_address: String::new(),
-            joined_at: UnixMs(0),
+            joined_at: CalendarMs(0),
         };
         let mut state = State::default();
         state.replicas.insert(ME, Arc::new(replica));
@@ -296,11 +296,11 @@ mod tests {
             fs::write(dir.path().join(other), "x").unwrap();
         }
         // Made while the clock was wrong.
-        let future = backups.file(UnixMs(1_000 * 365 * DAY / 10));
+        let future = backups.file(CalendarMs(1_000 * 365 * DAY / 10));
         fs::write(future, "x").unwrap();
 
         for day in 1..=4 {
-            let now = UnixMs(day * DAY);
+            let now = CalendarMs(day * DAY);
             backups.write(&state(1), now).unwrap();
             let own = backups.own(&state(1), now).unwrap();
             assert_eq!(own.last().unwrap().date, now);
@@ -333,7 +333,7 @@ mod tests {
         .unwrap();
         write_verified(&dir.path().join(unreadable), &state(1), &other_key).unwrap();
 
-        backups.write(&state(1), UnixMs(4 * DAY)).unwrap();
+        backups.write(&state(1), CalendarMs(4 * DAY)).unwrap();
 
         let new = "evermint-1-19700105T000000Z-0000000a.backup";
         assert_eq!(names(dir.path()), [of_lost_cluster, unreadable, new]);
@@ -344,13 +344,13 @@ mod tests {
     fn a_failed_backup_leaves_the_old_ones() {
         let dir = tempfile::tempdir().unwrap();
         let backups = directory(dir.path(), 1);
-        backups.write(&state(1), UnixMs(DAY)).unwrap();
+        backups.write(&state(1), CalendarMs(DAY)).unwrap();
         let before = names(dir.path());
         // Not even the superuser can replace a directory by a file.
-        fs::create_dir(backups.file(UnixMs(2 * DAY))).unwrap();
-        let error = backups.write(&state(1), UnixMs(2 * DAY)).unwrap_err();
+        fs::create_dir(backups.file(CalendarMs(2 * DAY))).unwrap();
+        let error = backups.write(&state(1), CalendarMs(2 * DAY)).unwrap_err();
         assert!(error.to_string().contains("cannot write to"), "{error:#}");
-        fs::remove_dir(backups.file(UnixMs(2 * DAY))).unwrap();
+        fs::remove_dir(backups.file(CalendarMs(2 * DAY))).unwrap();
         assert_eq!(names(dir.path()), before);
     }
 }

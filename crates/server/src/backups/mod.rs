@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use evermint_core::apply::is_restarted;
 use evermint_core::port::StateView;
-use evermint_core::time::UnixMs;
+use evermint_core::time::CalendarMs;
 use evermint_replica::Node;
 use evermint_report::words::counted;
 use evermint_seal::Keyring;
@@ -138,7 +138,7 @@ impl BackupSchedule {
         }
     }
 
-    async fn write(&self, now: UnixMs) -> Result<()> {
+    async fn write(&self, now: CalendarMs) -> Result<()> {
         let position = self.node.read_index().await?;
         ensure!(
             self.node.reached(position, CATCH_UP).await,
@@ -152,7 +152,7 @@ impl BackupSchedule {
         Ok(())
     }
 
-    fn report(&self, newest: Option<UnixMs>, problem: String) {
+    fn report(&self, newest: Option<CalendarMs>, problem: String) {
         let backups = evermint_replica::BackupStatus { newest, problem };
         self.node.report_backups(backups);
     }

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use evermint_console::TlsFiles;
 use evermint_core::state::State;
-use evermint_core::time::UnixMs;
+use evermint_core::time::CalendarMs;
 use evermint_files::validity;
 use evermint_proto::v1::ClusterCheck;
 
@@ -66,7 +66,7 @@ impl Certificates {
     }
 
     /// As the listeners do, keeps the former certificate while its files cannot be used.
-    pub(super) fn update(&mut self, read: Self, now: UnixMs) {
+    pub(super) fn update(&mut self, read: Self, now: CalendarMs) {
         self.by_use.extend(read.by_use);
         let ClusterCheck {
             finding, remedy, ..
@@ -78,14 +78,14 @@ impl Certificates {
     }
 
     /// The seconds until each one expires; negative if it has.
-    pub(crate) fn remaining(&self, now: UnixMs) -> impl Iterator<Item = (&'static str, i64)> {
+    pub(crate) fn remaining(&self, now: CalendarMs) -> impl Iterator<Item = (&'static str, i64)> {
         let now = (now.0 / 1_000).cast_signed();
         self.by_use
             .iter()
             .map(move |(name, valid)| (*name, valid.end - now))
     }
 
-    pub(super) fn check(&self, now: UnixMs) -> ClusterCheck {
+    pub(super) fn check(&self, now: CalendarMs) -> ClusterCheck {
         let notice = |valid: &Range<i64>| NOTICE_SECONDS.min((valid.end - valid.start) / 4);
         let due = self
             .remaining(now)
@@ -127,7 +127,7 @@ mod tests {
                 by_use: [("api", 0..lifetime * 3_600)].into(),
                 ..Certificates::default()
             };
-            let check = certificates.check(UnixMs(hour * 3_600_000));
+            let check = certificates.check(CalendarMs(hour * 3_600_000));
             assert_eq!(
                 (!check.finding.is_empty()).then_some(check.critical),
                 expected,

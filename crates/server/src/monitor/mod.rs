@@ -103,7 +103,7 @@ impl Monitor {
         let state = self.node.state();
         let certificates = Certificates::read(&self.settings, &state);
         let disk = (
-            DiskSpace::of(&self.settings.data_dir).ok(),
+            DiskSpace::measure(&self.settings.data_dir).ok(),
             self.node.disk_bytes(),
         );
         let (calls, dropped) = (&self.api.requests, &self.api.dropped_connections);

@@ -7,7 +7,7 @@ use evermint_core::material_expiry::URGENT;
 use evermint_core::revocation::{End, Stage};
 use evermint_core::state::State;
 use evermint_core::time::UnixMs;
-use evermint_core::webhook::ends_soon;
+use evermint_core::webhook::expires_soon;
 use evermint_proto::v1::ClusterCheck;
 use evermint_seal::rotation;
 
@@ -59,7 +59,7 @@ pub(super) fn checks(state: &State, now: UnixMs) -> [ClusterCheck; 8] {
     let ending = state
         .credentials
         .values()
-        .filter(|c| !c.is_connection() && ends_soon(c, now));
+        .filter(|c| !c.is_connection() && expires_soon(c, now, state.clock_ahead()));
     // A client that was made for a few days is meant to end.
     let clients = state.clients.values().filter(|client| {
         client.is_expired(now + URGENT)

@@ -119,7 +119,7 @@ impl<T: Proposer> Proposer for Metered<T> {
     ) -> Result<Answer, ProposeError> {
         let _timer = matches!(command, Command::GrantTicket(_))
             .then(|| self.metrics.ticket_wait.start_timer());
-        let step = MintStep::of(&command);
+        let step = MintStep::from_command(&command);
         let answer = self.port.propose_for(by, command).await;
         if let (Some(traces), Some(step)) = (&self.traces, step) {
             let problem = match &answer {

@@ -9,7 +9,7 @@ use evermint_core::port::StateView as _;
 use evermint_core::refresh::due_after_ms;
 use evermint_core::state::State;
 use evermint_core::time::{UnixMs, millis};
-use evermint_core::webhook::{end_of, ends_soon};
+use evermint_core::webhook::{expires_soon, fixed_expiry};
 use evermint_gateway::{MemberRole, RaftStatus};
 use evermint_metrics::Collectors;
 
@@ -168,12 +168,18 @@ impl Snapshot {
     }
 
     fn material(&self, state: &State, now: UnixMs) {
+        let ahead = state.clock_ahead();
         let ending = state
             .credentials
             .values()
-            .filter(|c| !c.is_connection() && ends_soon(c, now));
+            .filter(|c| !c.is_connection() && expires_soon(c, now, ahead));
         let mut ends: Vec<_> = ending
-            .filter_map(|c| Some((end_of(c)?, state.providers.get(&c.id.provider)?)))
+            .filter_map(|c| {
+                Some((
+                    fixed_expiry(c, ahead)?,
+                    state.providers.get(&c.id.provider)?,
+                ))
+            })
             .collect();
         ends.sort_by_key(|(end, _)| *end);
         // The first end of a provider is set last.

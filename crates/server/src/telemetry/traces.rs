@@ -51,7 +51,7 @@ impl MintStep {
     }
 
     /// The step that a command belongs to, if it is one of a mint.
-    pub(crate) fn of(command: &Command) -> Option<Self> {
+    pub(crate) fn from_command(command: &Command) -> Option<Self> {
         match command {
             Command::GrantTicket(c) => Some(Self::new("ticket", &c.credential, c.ticket)),
             Command::CommitMint(c) => Some(Self::new("commit", &c.credential, c.ticket)),

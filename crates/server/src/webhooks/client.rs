@@ -1,4 +1,6 @@
-//! Posts events to receivers, by [Standard Webhooks](https://www.standardwebhooks.com) 1.0.0 and the rules for issuers.
+//! Posts events to receivers, as specified by [Standard Webhooks](https://www.standardwebhooks.com) 1.0.0.
+//!
+//! The same address rules as for issuers apply, so that a webhook cannot be used for SSRF.
 
 use std::time::Duration;
 
@@ -6,7 +8,7 @@ use aws_lc_rs::hmac;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use evermint_core::secret::Secret;
-use evermint_core::time::UnixMs;
+use evermint_core::time::CalendarMs;
 use evermint_minter::{Config, Error, IssuerRequest, NoAnswer, WebClient};
 use reqwest::StatusCode;
 use reqwest::header::{HeaderName, HeaderValue};
@@ -24,7 +26,7 @@ pub(crate) struct WebhookMessage {
     /// The same in each attempt; letters, digits and `_`.
     pub(crate) id: String,
     /// The time of this attempt.
-    pub(crate) at: UnixMs,
+    pub(crate) at: CalendarMs,
     /// JSON.
     pub(crate) body: String,
 }
@@ -36,9 +38,9 @@ pub(crate) struct NotDelivered {
     pub(crate) cause: String,
     /// The wait that the receiver has asked for.
     pub(crate) retry_after: Duration,
-    /// Whether it wants no more events.
+    /// Whether it responded with `410 Gone`, and wants no more events.
     pub(crate) is_gone: bool,
-    /// Whether it got the event and did not say that it is unavailable, so that it may accept others.
+    /// Whether the failure may be specific to this event: the receiver got it, and did not report that it is unavailable.
     pub(crate) is_of_event: bool,
 }
 
@@ -85,7 +87,9 @@ impl WebhookClient {
     /// # Errors
     /// What is wrong with the URL, as the end of a sentence.
     pub(crate) fn check(&self, url: &str) -> Result<(), String> {
-        self.0.check_listed(url).map_err(|refused| refused.0)
+        self.0
+            .check_listed(url)
+            .map_err(|refused| refused.0.to_string())
     }
 
     /// Posts a message with one signature for each key.
@@ -99,6 +103,7 @@ impl WebhookClient {
         keys: &[Secret],
     ) -> Result<(), NotDelivered> {
         self.check(url).map_err(|why| format!("the URL {why}"))?;
+
         let signatures = Vec::from_iter(keys.iter().map(|key| message.signature(key)));
         let headers = [
             ("webhook-timestamp", message.timestamp()),
@@ -110,15 +115,17 @@ impl WebhookClient {
             let value = HeaderValue::try_from(value).map_err(|e| format!("{name}: {e}"))?;
             request = request.header(HeaderName::from_static(name), value);
         }
+
         let answer = self.0.send_within(ATTEMPT_TIMEOUT, request).await;
-        let answer = answer.map_err(|no| NotDelivered {
-            is_of_event: matches!(no, NoAnswer::Lost { .. }),
-            cause: match no {
+        let answer = answer.map_err(|error| NotDelivered {
+            is_of_event: matches!(error, NoAnswer::Lost { .. }),
+            cause: match error {
                 NoAnswer::Refused(refused) => format!("the URL {}", refused.0),
                 NoAnswer::Unsent { cause, .. } | NoAnswer::Lost { cause } => cause,
             },
             ..NotDelivered::default()
         })?;
+
         match answer.status {
             status if status.is_success() => Ok(()),
             status => Err(NotDelivered {
@@ -141,7 +148,7 @@ mod tests {
         let key = STANDARD.decode("MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw").unwrap();
         let message = WebhookMessage {
             id: "msg_p5jXN8AQM9LWM0D4loKWxJek".to_owned(),
-            at: UnixMs(1_614_265_330_999),
+            at: CalendarMs(1_614_265_330_999),
             body: r#"{"test": 2432232314}"#.to_owned(),
         };
         assert_eq!(

@@ -30,13 +30,16 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The wait after a failed retry, which limits the load on a receiver that refuses everything.
 const RETRY_GAP: Duration = Duration::from_millis(100);
 
-/// How often it looks for credentials whose end has come near.
+/// How often the leader looks for credentials that expire soon.
 const ENDS_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Deliveries are recorded in the log after this number, or this time. The next leader repeats those that are not.
-const ROUND: (usize, Duration) = (100, Duration::from_secs(1));
+/// Deliveries are recorded in the log after this many events, or after [`ROUND_TIME`]. The next leader repeats unrecorded ones.
+const ROUND_EVENTS_MAX: usize = 100;
 
-/// What deliveries need.
+/// The time after which a round of deliveries is recorded in the log.
+const ROUND_TIME: Duration = Duration::from_secs(1);
+
+/// Delivers the stored events of all webhooks.
 pub(crate) struct Courier {
     pub(crate) proposer: Arc<dyn Proposer>,
     pub(crate) view: Arc<dyn StateView>,
@@ -53,6 +56,7 @@ impl Courier {
             sleep(POLL_INTERVAL).await;
             let leads = raft.borrow().role == MemberRole::Leader;
             let webhooks = courier.view.state().webhooks.all.clone();
+
             let has_ended = |id: &WebhookId, task: &mut AbortHandle| {
                 !leads || !webhooks.contains_key(id) || task.is_finished()
             };
@@ -60,6 +64,7 @@ impl Courier {
                 task.abort();
             }
             while tasks.try_join_next().is_some() {}
+
             for id in webhooks.keys().filter(|_| leads) {
                 let serve = || tasks.spawn(Arc::clone(&courier).serve(*id));
                 running.entry(*id).or_insert_with(serve);
@@ -67,13 +72,15 @@ impl Courier {
         }
     }
 
+    /// Delivers the events of one webhook, until the task is aborted.
     async fn serve(self: Arc<Self>, id: WebhookId) {
-        let mut look_for_ends = Instant::now();
+        let mut next_expiry_check = Instant::now();
         loop {
-            if look_for_ends <= Instant::now() {
-                look_for_ends = Instant::now() + ENDS_INTERVAL;
+            if next_expiry_check <= Instant::now() {
+                next_expiry_check = Instant::now() + ENDS_INTERVAL;
                 self.announce_ends(id).await;
             }
+
             match self.deliver(id).await {
                 Some(round) => {
                     let has_failed_again = round.failed.as_ref().is_some_and(|f| f.failures > 0);
@@ -87,6 +94,7 @@ impl Courier {
         }
     }
 
+    /// Proposes to store events for the credentials that expire soon, if there are any that the webhook has not been told of.
     async fn announce_ends(&self, id: WebhookId) {
         let (state, now) = (self.view.state(), self.view.now());
         let any = tokio::task::spawn_blocking(move || {
@@ -102,12 +110,13 @@ impl Courier {
         }
     }
 
+    /// Proposes a command and waits until this replica has applied it, so that the next round does not repeat its events.
     async fn propose(&self, command: Command) {
         match self.proposer.propose(command).await {
-            Ok(answer) => drop(self.view.reached(answer.position, ROUND.1).await),
+            Ok(answer) => drop(self.view.reached(answer.position, ROUND_TIME).await),
             Err(error) => {
                 tracing::info!(%error, "events of a webhook may be delivered again");
-                sleep(ROUND.1).await;
+                sleep(ROUND_TIME).await;
             }
         }
     }
@@ -116,7 +125,8 @@ impl Courier {
     async fn deliver(&self, id: WebhookId) -> Option<SettleDeliveries> {
         let (state, now, began) = (self.view.state(), self.view.now(), Instant::now());
         let webhook = state.webhooks.all.get(&id)?;
-        let due: Vec<_> = state.webhooks.due(id, now).take(ROUND.0).collect();
+        let due: Vec<_> = state.webhooks.due(id, now).take(ROUND_EVENTS_MAX).collect();
+
         let (mut delivered, mut failed) = (Vec::new(), None);
         for &(number, event) in &due {
             let message = WebhookMessage {
@@ -124,26 +134,28 @@ impl Courier {
                 at: self.view.wall(),
                 body: body(&state, webhook, event),
             };
-            if let Err(not) = self.post(webhook, message, now).await
+            if let Err(failure) = self.post(webhook, message, now).await
                 && !has_defect(Defect::RefusedEventDropped)
             {
-                let (workspace, name, cause) = (&webhook.workspace, &webhook.name, not.cause);
+                let (workspace, name, cause) = (&webhook.workspace, &webhook.name, failure.cause);
                 tracing::warn!(%workspace, webhook = %name, cause, "an event was not delivered");
                 failed = Some(FailedDelivery {
                     event: number,
                     failures: event.failures,
                     cause,
-                    retry_after_ms: millis(not.retry_after),
-                    is_gone: not.is_gone,
-                    is_of_event: not.is_of_event && state.has(Feature::FairQueues),
+                    retry_after_ms: millis(failure.retry_after),
+                    is_gone: failure.is_gone,
+                    is_of_event: failure.is_of_event && state.has(Feature::FairQueues),
                 });
                 break;
             }
+
             delivered.push(number);
-            if began.elapsed() >= ROUND.1 {
+            if began.elapsed() >= ROUND_TIME {
                 break;
             }
         }
+
         (!due.is_empty()).then_some(SettleDeliveries {
             id,
             delivered,
@@ -151,6 +163,7 @@ impl Courier {
         })
     }
 
+    /// Posts a message that is signed with the webhook's key, and with its previous key during the grace period.
     async fn post(
         &self,
         webhook: &Webhook,
@@ -166,7 +179,7 @@ impl Courier {
     }
 }
 
-/// All types of events have the same fields.
+/// The JSON body of an event. All types of events have the same fields.
 fn body(state: &State, webhook: &Webhook, event: &Event) -> String {
     let date = |at: UnixMs| {
         let at = jiff::Timestamp::from_millisecond(state.date(at).0.cast_signed());

@@ -108,7 +108,7 @@ pub(super) fn kubernetes(settings: &Settings) -> Result<Option<KubernetesApi>> {
         return Ok(None);
     };
     let account = &settings.issuers_kubernetes_account;
-    let api = KubernetesApi::new(server, account).map_err(usage)?;
+    let api = KubernetesApi::new(server, account).map_err(|error| usage(error.to_string()))?;
     let token = account.join("token").canonicalize()?;
     let contains_token = |dir: &Path| dir.canonicalize().is_ok_and(|dir| token.starts_with(dir));
     let mut dirs = settings.issuers_token_file_dirs.iter();
@@ -118,7 +118,7 @@ pub(super) fn kubernetes(settings: &Settings) -> Result<Option<KubernetesApi>> {
              token to an issuer; mount a token with the issuer's audience in another directory",
         ));
     }
-    let issuer = api.issuer().map_err(usage)?;
+    let issuer = api.issuer().map_err(|error| usage(error.to_string()))?;
     tracing::info!(issuer, "the issuer of this Kubernetes cluster");
     Ok(Some(api))
 }

@@ -68,7 +68,7 @@ impl RunningReplica {
     /// # Errors
     /// The problem with the settings, the key, the data directory or the addresses, and its remedy.
     pub async fn start(settings: Settings) -> Result<Self> {
-        Box::pin(Self::start_on(settings, HostVariables::of_process())).await
+        Box::pin(Self::start_on(settings, HostVariables::from_process())).await
     }
 
     /// Like [`start`](Self::start), but finds the cloud's metadata service through `host` instead of the variables of

@@ -79,7 +79,7 @@ pub(super) struct MinterWeb(
 #[async_trait]
 impl evermint_gateway::Web for MinterWeb {
     async fn get(&self, url: &str) -> Result<Vec<u8>, String> {
-        self.0.get(url).await
+        self.0.get(url).await.map_err(|error| error.to_string())
     }
 
     fn check_receiver(&self, url: &str) -> Result<(), String> {
@@ -91,7 +91,7 @@ impl evermint_gateway::Web for MinterWeb {
         if api.issuer().ok()? != issuer {
             return None;
         }
-        Some(api.keys().await)
+        Some(api.keys().await.map_err(|error| error.to_string()))
     }
 }
 

@@ -1,4 +1,4 @@
-//! Every fault took effect: a run with faults that did not proves nothing.
+//! Checks that every injected fault took effect. Otherwise a run could pass without having tested anything.
 
 use std::collections::BTreeSet;
 

@@ -95,9 +95,10 @@ fn is_linearizable(calls: &[&OperatorCall<'_>]) -> bool {
     events.sort_by_key(|(at, is_response, n, _)| (*at, *is_response, *n));
     // Each call has its own process id, so that a call without a response blocks no others.
     let actions = events.into_iter().map(|(_, is_response, n, op)| {
-        let action = match is_response {
-            false => Action::Call(op),
-            true => Action::Response(op),
+        let action = if is_response {
+            Action::Response(op)
+        } else {
+            Action::Call(op)
         };
         (n, action)
     });

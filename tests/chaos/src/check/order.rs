@@ -1,4 +1,4 @@
-//! G6 (G6): a reader never receives an older generation than before, across replicas, reconnects and
+//! G6: a reader never receives an older generation than before, across replicas, reconnects and
 //! restarts.
 
 use std::collections::BTreeMap;
@@ -39,7 +39,7 @@ pub(super) fn check(seen: &Seen<'_>) -> Vec<Violation> {
         *newest = (*newest).max(*generation);
         for served in content.map(|c| seen.content(c)).unwrap_or_default() {
             // A user's next connection counts from the start.
-            if served.token.is_none() || !crate::users::of_sandbox(sandbox).is_empty() {
+            if served.token.is_none() || !crate::users::sandbox_user(sandbox).is_empty() {
                 continue;
             }
             let whose = (

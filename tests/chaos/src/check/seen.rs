@@ -248,9 +248,12 @@ impl<'a> Seen<'a> {
         let is_shared = self.has_several_credentials(client);
         let mints = self.trail.values().flatten().copied();
         mints
-            .filter(|mint| match is_shared {
-                true => mint.key.split('~').next() == Some(key),
-                false => mint.key == key && [provider, ""].contains(&mint.provider.as_str()),
+            .filter(|mint| {
+                if is_shared {
+                    mint.key.split('~').next() == Some(key)
+                } else {
+                    mint.key == key && [provider, ""].contains(&mint.provider.as_str())
+                }
             })
             .collect()
     }

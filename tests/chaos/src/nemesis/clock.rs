@@ -108,10 +108,7 @@ impl Nemesis for Jump {
     }
 
     fn name(&self) -> &'static str {
-        match self.back {
-            true => "jump back",
-            false => "jump ahead",
-        }
+        if self.back { "jump back" } else { "jump ahead" }
     }
 
     async fn inject(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Injected, Missed> {
@@ -146,10 +143,7 @@ impl Nemesis for Drift {
     }
 
     fn name(&self) -> &'static str {
-        match self.slow {
-            true => "run slow",
-            false => "run fast",
-        }
+        if self.slow { "run slow" } else { "run fast" }
     }
 
     async fn inject(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Injected, Missed> {
@@ -208,13 +202,14 @@ async fn is_ahead(world: &Arc<World>, place: Place, by: i64) -> Result<String, M
                 continue;
             };
             let ahead = it - own;
-            return match ahead.abs_diff(by) < ERROR_MS {
-                true => Ok(format!(
+            return if ahead.abs_diff(by) < ERROR_MS {
+                Ok(format!(
                     "replica {witness} sees it {ahead} ms ahead of its own"
-                )),
-                false => Err(format!(
+                ))
+            } else {
+                Err(format!(
                     "replica {witness} sees it {ahead} ms ahead, not {by}"
-                )),
+                ))
             };
         }
         Err("no replica knows its clock".to_owned())

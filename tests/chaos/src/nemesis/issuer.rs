@@ -213,9 +213,10 @@ impl Nemesis for LoseAnswer {
     }
 
     fn name(&self) -> &'static str {
-        match self.torn {
-            true => "tear an answer",
-            false => "lose an answer",
+        if self.torn {
+            "tear an answer"
+        } else {
+            "lose an answer"
         }
     }
 
@@ -224,9 +225,10 @@ impl Nemesis for LoseAnswer {
     }
 
     async fn inject(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Injected, Missed> {
-        let mode = match self.torn {
-            true => Mode::Torn,
-            false => Mode::DropAfter,
+        let mode = if self.torn {
+            Mode::Torn
+        } else {
+            Mode::DropAfter
         };
         one_answer(self, world, rng, mode, EFFECT_TIMEOUT).await
     }

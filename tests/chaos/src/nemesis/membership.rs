@@ -72,9 +72,10 @@ async fn joined(world: &Arc<World>, place: Place) -> Result<u64, Missed> {
         .until("a replica joins", MEMBERSHIP_TIMEOUT, || async {
             let status = world.status(place).await.ok_or("it does not answer")?;
             let mut members = status.replicas.iter();
-            match members.any(|r| r.id == status.replica && r.voter) {
-                true => Ok(status.replica),
-                false => Err(format!("replica {} does not vote", status.replica)),
+            if members.any(|r| r.id == status.replica && r.voter) {
+                Ok(status.replica)
+            } else {
+                Err(format!("replica {} does not vote", status.replica))
             }
         })
         .await;
@@ -94,9 +95,10 @@ async fn removed(world: &Arc<World>, id: u64) -> Result<(), Missed> {
             let _ = world.anywhere(ask).await;
             let leader = world.leader().ok_or("no leader")?;
             let status = world.status(leader).await.ok_or("it does not answer")?;
-            match status.replicas.iter().any(|r| r.id == id) {
-                true => Err(format!("{id} is still a member")),
-                false => Ok(()),
+            if status.replicas.iter().any(|r| r.id == id) {
+                Err(format!("{id} is still a member"))
+            } else {
+                Ok(())
             }
         })
         .await;

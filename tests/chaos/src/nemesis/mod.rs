@@ -16,6 +16,7 @@ pub mod storage;
 
 use std::sync::Arc;
 
+use crate::error::Error;
 use crate::net::Network;
 use crate::rng::SeededRng;
 use crate::world::World;
@@ -28,6 +29,12 @@ pub struct Missed(pub String);
 impl From<String> for Missed {
     fn from(why: String) -> Self {
         Self(why)
+    }
+}
+
+impl From<Error> for Missed {
+    fn from(error: Error) -> Self {
+        Self(error.to_string())
     }
 }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use super::{Injected, Missed, Nemesis};
+use crate::error::Error;
 use crate::history::Place;
 use crate::net::netem::Netem;
 use crate::net::{Harm, Network, Rule};
@@ -207,37 +208,41 @@ async fn harm_ways(
         format!("{ways:?} {length:?}"),
     );
     let mut rules = Vec::new();
-    let mut told = Ok(());
+    let mut result = Ok(());
     for (from, to) in ways {
         match world.net.harm(*from, *to, harm).await {
             Ok(rule) => rules.push(rule),
-            Err(why) => told = Err(why),
+            Err(why) => result = Err(why),
         }
     }
-    if told.is_ok() {
-        told = wait_for_hits(world, &rules)
+    if result.is_ok() {
+        result = wait_for_hits(world, &rules)
             .await
             .map(|hits| fault.took_effect(format!("{hits} packets hit")));
         sleep(length).await;
     }
     for rule in &rules {
         if let Err(why) = world.net.lift(rule).await {
-            told = Err(why);
+            result = Err(why);
         }
     }
-    if let Err(why) = &told {
+    if let Err(why) = &result {
         fault.missed(why);
     }
-    told.map(|()| Injected::Yes).map_err(Missed)
+    result.map(|()| Injected::Yes).map_err(Missed::from)
 }
 
 /// Waits until a rule has affected a packet. Replicas that are down send none.
-pub(super) async fn wait_for_hits(world: &Arc<World>, rules: &[Rule]) -> Result<u64, String> {
+pub(super) async fn wait_for_hits(world: &Arc<World>, rules: &[Rule]) -> Result<u64, Error> {
     world
         .until("a rule hits", EFFECT_TIMEOUT, || async {
             let mut hits = 0;
             for rule in rules {
-                hits += world.net.hits(rule).await?;
+                hits += world
+                    .net
+                    .hits(rule)
+                    .await
+                    .map_err(|error| error.to_string())?;
             }
             match hits {
                 0 => Err(format!("{rules:?}")),
@@ -350,9 +355,10 @@ impl Nemesis for Delay {
     }
 
     fn name(&self) -> &'static str {
-        match self.reorder {
-            true => "delay and reorder",
-            false => "delay",
+        if self.reorder {
+            "delay and reorder"
+        } else {
+            "delay"
         }
     }
 
@@ -385,7 +391,7 @@ impl Nemesis for Delay {
             }
             Err(why) => {
                 fault.missed(&why);
-                Err(Missed(why))
+                Err(why.into())
             }
         }
     }

@@ -12,6 +12,7 @@ use futures::future::{join_all, try_join_all};
 use tokio::time::{Instant, sleep};
 
 use super::{Injected, Missed, Nemesis, network, storage};
+use crate::error::Error;
 use crate::history::{Event, Place, Progress};
 use crate::net::netem::Netem;
 use crate::net::{Harm, Network};
@@ -76,7 +77,7 @@ impl Nemesis for Partial {
 
     async fn inject(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Injected, Missed> {
         let members: Vec<Place> = world.members().collect();
-        world.well(&members, times::RECOVERY).await?;
+        world.wait_until_healthy(&members, times::RECOVERY).await?;
         let leader = world.leader();
         let mut fitting = members.clone();
         fitting.retain(|place| (Some(*place) == leader) == self.of_leader);
@@ -112,7 +113,7 @@ impl Nemesis for Partial {
         evermint_harness::say(&format!("{progress:?}"));
         world.recorder.note(Event::Progress(progress));
         fault.took_effect(evidence?);
-        world.well(&members, times::RECOVERY).await?;
+        world.wait_until_healthy(&members, times::RECOVERY).await?;
         Ok(Injected::Yes)
     }
 }
@@ -201,14 +202,14 @@ async fn slowest_write(world: &World, place: Place, began: Instant) -> Duration 
     slowest
 }
 
-async fn harm_disk(world: &World, place: Place, fault: &str) -> Result<String, String> {
+async fn harm_disk(world: &World, place: Place, fault: &str) -> Result<String, Error> {
     let script = storage::script(world, place);
-    let io = |e: std::io::Error| format!("{}: {e}", script.display());
+    let io = |e: std::io::Error| Error::context(script.display(), e);
     std::fs::write(&script, fault).map_err(io)?;
     sleep(world.settings.length).await;
     std::fs::remove_file(&script).map_err(io)?;
     let hit = std::fs::remove_file(script.with_extension("hit"));
-    hit.map_err(|e| format!("no sync met the fault: {e}"))?;
+    hit.map_err(|e| Error::context("no sync met the fault", e))?;
     Ok(format!("a sync met {fault}"))
 }
 
@@ -216,7 +217,7 @@ async fn harm_ways(
     world: &Arc<World>,
     ways: &[(Place, Place)],
     harm: Harm,
-) -> Result<String, String> {
+) -> Result<String, Error> {
     let rules = ways
         .iter()
         .map(|(from, to)| world.net.harm(*from, *to, harm));
@@ -227,7 +228,7 @@ async fn harm_ways(
     Ok(format!("{} packets hit", hits?))
 }
 
-async fn delay_packets(world: &Arc<World>) -> Result<String, String> {
+async fn delay_packets(world: &Arc<World>) -> Result<String, Error> {
     let netem = Netem {
         delay: ONE_WAY_DELAY,
         jitter: Duration::ZERO,
@@ -242,7 +243,7 @@ async fn delay_packets(world: &Arc<World>) -> Result<String, String> {
         Some(packets @ 1..) => Ok(format!(
             "at least {packets} packets delayed at each replica"
         )),
-        Some(0) | None => Err("no packet was delayed".to_owned()),
+        Some(0) | None => Err("no packet was delayed".into()),
     }
 }
 

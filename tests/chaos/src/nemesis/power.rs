@@ -17,6 +17,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::process::{acknowledged_write, back, failed_reads};
 use super::{Injected, Missed, Nemesis, storage};
 use crate::disk::{Cutter, Disk};
+use crate::error::Error;
 use crate::history::{Call, Event, Failover, Place};
 use crate::operator::Operator;
 use crate::rng::SeededRng;
@@ -54,7 +55,7 @@ impl Grid {
     ///
     /// # Errors
     /// If a requirement is missing: root, a loop device, ext4, python3 or cc.
-    pub async fn install(world: &World) -> Result<Arc<Self>, String> {
+    pub async fn install(world: &World) -> Result<Arc<Self>, Error> {
         let mut disks = Vec::new();
         for place in &world.places {
             let image = world.settings.dir.join(format!("disk-{}.img", place.place));
@@ -74,7 +75,7 @@ impl Grid {
     }
 
     /// Cuts the power of the replicas at these places, all at once.
-    async fn cut(&self, world: &World, places: &[Place]) -> Result<(), String> {
+    async fn cut(&self, world: &World, places: &[Place]) -> Result<(), Error> {
         for place in places {
             world.places[*place].may_end(true);
         }
@@ -358,14 +359,14 @@ async fn read(
             Ok(found.config.into_keys().collect())
         })
         .await;
-    found.map_err(Missed)
+    found.map_err(Missed::from)
 }
 
 /// Checks whether power cuts are possible on this machine.
 ///
 /// # Errors
 /// The missing requirement.
-pub async fn available(dir: &Path) -> Result<(), String> {
+pub async fn available(dir: &Path) -> Result<(), Error> {
     let disk = Disk::make(dir.join("probe.img"), dir.join("probe")).await?;
     let cut = Cutter::start().and_then(|mut cutter| cutter.cut(&[&disk]));
     disk.unmount().await?;

@@ -291,7 +291,11 @@ impl Nemesis for Replace {
             return Ok(Injected::No);
         };
         let members = claim.places.clone();
-        if world.well(&members, Duration::from_secs(20)).await.is_err() {
+        if world
+            .wait_until_healthy(&members, Duration::from_secs(20))
+            .await
+            .is_err()
+        {
             return Ok(Injected::No);
         }
         let Some(place) = rng.pick(&members) else {
@@ -313,15 +317,16 @@ impl Nemesis for Replace {
                         .replicas
                         .iter()
                         .any(|r| r.id == status.replica && r.voter);
-                    match votes && Some(status.replica) != old {
-                        true => Ok(()),
-                        false => Err(format!("id {}, votes: {votes}", status.replica)),
+                    if votes && Some(status.replica) != old {
+                        Ok(())
+                    } else {
+                        Err(format!("id {}, votes: {votes}", status.replica))
                     }
                 },
             )
             .await?;
         fault.took_effect("it is a voter with another id");
-        world.well(&members, REJOIN_TIMEOUT).await?;
+        world.wait_until_healthy(&members, REJOIN_TIMEOUT).await?;
         Ok(Injected::Yes)
     }
 }
@@ -497,9 +502,10 @@ impl Flight {
 pub(super) async fn acknowledged_write(world: &Arc<World>, provider: &str) -> bool {
     let written = world
         .until("a write is acknowledged", WRITE_TIMEOUT, || async {
-            match world.touch(provider).await {
-                true => Ok(()),
-                false => Err("no replica accepted it".to_owned()),
+            if world.touch(provider).await {
+                Ok(())
+            } else {
+                Err("no replica accepted it".to_owned())
             }
         })
         .await;
@@ -514,9 +520,10 @@ pub(super) async fn minted_after(
     let minted = world
         .until("it is minted", MINT_TIMEOUT, || async {
             let status = world.refresh_status(credential).await.ok_or("no status")?;
-            match status.generation > generation {
-                true => Ok(()),
-                false => Err(format!("{status:?}")),
+            if status.generation > generation {
+                Ok(())
+            } else {
+                Err(format!("{status:?}"))
             }
         })
         .await;
@@ -530,9 +537,10 @@ pub(super) fn failed_reads(world: &World) -> u64 {
 }
 
 pub(super) fn kill(world: &World, place: Place) -> Result<(), Missed> {
-    match world.places[place].kill() {
-        true => Ok(()),
-        false => Err(Missed(format!("replica {place} did not run"))),
+    if world.places[place].kill() {
+        Ok(())
+    } else {
+        Err(Missed(format!("replica {place} did not run")))
     }
 }
 
@@ -549,5 +557,5 @@ pub(super) async fn back(world: &Arc<World>, place: Place) -> Result<(), Missed>
             }
         })
         .await;
-    answers.map_err(Missed)
+    answers.map_err(Missed::from)
 }

@@ -325,7 +325,7 @@ async fn ended(world: &Arc<World>, place: Place) -> Result<(), Missed> {
             }
         })
         .await;
-    ended.map_err(Missed)
+    ended.map_err(Missed::from)
 }
 
 /// Gives up the kill. Restarts replicas that reached a failpoint before it was disarmed.

@@ -13,6 +13,7 @@ use tokio::time::sleep;
 use super::power::Grid;
 use super::process::{acknowledged_write, back, kill};
 use super::{Injected, Missed, Nemesis};
+use crate::error::Error;
 use crate::history::Place;
 use crate::rng::SeededRng;
 use crate::world::{Claim, Fault, World};
@@ -32,7 +33,7 @@ const FLIPPED: [usize; 4] = [1, 10, 100, usize::MAX];
 ///
 /// # Errors
 /// The error of the compiler.
-pub fn install(world: &World) -> Result<(), String> {
+pub fn install(world: &World) -> Result<(), Error> {
     let library = disk_faults::compile(&world.settings.dir)?;
     for place in &world.places {
         place.env(PATH, Some(&place.data_dir.display().to_string()));
@@ -123,7 +124,7 @@ impl Nemesis for Storage {
         };
         if damages
             && world
-                .well(&claim.places, REPLACEMENT_TIMEOUT)
+                .wait_until_healthy(&claim.places, REPLACEMENT_TIMEOUT)
                 .await
                 .is_err()
         {
@@ -221,7 +222,9 @@ impl Storage {
         std::fs::remove_dir_all(&snapshot).map_err(io)?;
         fault.took_effect("its log lacks entries that it had stored");
         home.start(&world.net);
-        Ok(world.well(&claim.places, START_TIMEOUT).await?)
+        Ok(world
+            .wait_until_healthy(&claim.places, START_TIMEOUT)
+            .await?)
     }
 
     /// Starts the replica on a read-only disk: it must refuse to run.
@@ -235,8 +238,8 @@ impl Storage {
         let disk = self.grid.disk(place);
         // A killed process may take a moment to close its files.
         world
-            .until("the disk is read-only", START_TIMEOUT, || {
-                disk.remount("ro")
+            .until("the disk is read-only", START_TIMEOUT, || async {
+                disk.remount("ro").await.map_err(|error| error.to_string())
             })
             .await?;
         let refused = refuses_to_start(world, place).await;
@@ -262,9 +265,10 @@ impl Storage {
         std::fs::write(&script, script_text).map_err(io)?;
         let met = world
             .until("a sync meets the fault", EFFECT_TIMEOUT, || async {
-                match hit.exists() {
-                    true => Ok(()),
-                    false => Err("none has yet".to_owned()),
+                if hit.exists() {
+                    Ok(())
+                } else {
+                    Err("none has yet".to_owned())
                 }
             })
             .await;
@@ -312,13 +316,17 @@ impl Storage {
             }
             if repairs() > before {
                 fault.took_effect(format!("{done:?}, and it replaced its log"));
-                return Ok(world.well(&claim.places, START_TIMEOUT).await?);
+                return Ok(world
+                    .wait_until_healthy(&claim.places, START_TIMEOUT)
+                    .await?);
             }
             // Only unused data was hit: the checks will find a loss.
             if done.len() == FLIPPED.len() {
                 return Err(Missed(format!("{done:?}, and it starts")));
             }
-            world.well(&claim.places, START_TIMEOUT).await?;
+            world
+                .wait_until_healthy(&claim.places, START_TIMEOUT)
+                .await?;
             kill(world, place)?;
         };
         let what = done.join(", then ");
@@ -339,14 +347,17 @@ impl Storage {
                     let status = world.status(place).await.ok_or("it does not answer")?;
                     let mut voters = status.replicas.iter().filter(|r| r.voter);
                     let votes = voters.any(|r| r.id == status.replica);
-                    match votes && Some(status.replica) != old {
-                        true => Ok(()),
-                        false => Err(format!("id {}, votes: {votes}", status.replica)),
+                    if votes && Some(status.replica) != old {
+                        Ok(())
+                    } else {
+                        Err(format!("id {}, votes: {votes}", status.replica))
                     }
                 },
             )
             .await?;
-        world.well(&claim.places, START_TIMEOUT).await?;
+        world
+            .wait_until_healthy(&claim.places, START_TIMEOUT)
+            .await?;
         Ok(())
     }
 }
@@ -430,7 +441,7 @@ fn tear(file: &Path, rng: &mut SeededRng) -> std::io::Result<String> {
 }
 
 /// Starts a replica whose data may be corrupted. Returns its last log line if it refuses to start.
-async fn refuses_to_start(world: &Arc<World>, place: Place) -> Result<Option<String>, String> {
+async fn refuses_to_start(world: &Arc<World>, place: Place) -> Result<Option<String>, Error> {
     let home = &world.places[place];
     let length = |path: &Path| std::fs::metadata(path).map_or(0, |m| m.len());
     let before = usize::try_from(length(home.log())).unwrap_or(usize::MAX);
@@ -447,7 +458,7 @@ async fn refuses_to_start(world: &Arc<World>, place: Place) -> Result<Option<Str
     if home.pid().is_some() {
         return Ok(None);
     }
-    let log = std::fs::read_to_string(home.log()).map_err(|e| e.to_string())?;
+    let log = std::fs::read_to_string(home.log())?;
     let said = log.get(before..).unwrap_or_default();
     let last = said.lines().rfind(|line| !line.trim().is_empty());
     Ok(Some(last.unwrap_or("nothing").to_owned()))
@@ -455,9 +466,10 @@ async fn refuses_to_start(world: &Arc<World>, place: Place) -> Result<Option<Str
 
 /// Checks that a disk fault of one replica does not affect the others.
 async fn others_go_on(world: &Arc<World>) -> Result<(), Missed> {
-    match acknowledged_write(world, &world.credentials[0].provider).await {
-        true => Ok(()),
-        false => Err(Missed("no write is acknowledged any more".to_owned())),
+    if acknowledged_write(world, &world.credentials[0].provider).await {
+        Ok(())
+    } else {
+        Err(Missed("no write is acknowledged any more".to_owned()))
     }
 }
 
@@ -472,7 +484,11 @@ async fn well_again(world: &Arc<World>, place: Place) -> Result<(), Missed> {
     back(world, place).await?;
     let members: Vec<Place> = world.members().collect();
     // The replica answers. Contact to the leader shows whether its Raft task still runs too.
-    if world.well(&members, EFFECT_TIMEOUT).await.is_err() {
+    if world
+        .wait_until_healthy(&members, EFFECT_TIMEOUT)
+        .await
+        .is_err()
+    {
         home.kill();
         home.start(&world.net);
         back(world, place).await?;

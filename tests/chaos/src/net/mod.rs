@@ -15,6 +15,7 @@ use std::time::Duration;
 use namespaces::Namespaces;
 use proxies::Proxies;
 
+use crate::error::Error;
 use crate::history::Place;
 
 /// A fault of the packets, or bytes, from one place to another.
@@ -96,7 +97,7 @@ impl Network {
     ///
     /// # Errors
     /// If a command fails.
-    pub async fn harm(&self, from: Place, to: Place, harm: Harm) -> Result<Rule, String> {
+    pub async fn harm(&self, from: Place, to: Place, harm: Harm) -> Result<Rule, Error> {
         match self {
             Self::Namespaces(net) => net.harm(from, to, harm).await,
             Self::Proxies(net) => net.harm(from, to, harm),
@@ -107,7 +108,7 @@ impl Network {
     ///
     /// # Errors
     /// If a command fails.
-    pub async fn hits(&self, rule: &Rule) -> Result<u64, String> {
+    pub async fn hits(&self, rule: &Rule) -> Result<u64, Error> {
         match self {
             Self::Namespaces(net) => net.hits(rule).await,
             Self::Proxies(net) => Ok(net.hits(rule)),
@@ -118,7 +119,7 @@ impl Network {
     ///
     /// # Errors
     /// If a command fails.
-    pub async fn lift(&self, rule: &Rule) -> Result<(), String> {
+    pub async fn lift(&self, rule: &Rule) -> Result<(), Error> {
         match self {
             Self::Namespaces(net) => net.lift(rule).await,
             Self::Proxies(net) => {

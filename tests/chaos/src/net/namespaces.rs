@@ -11,17 +11,18 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use super::netem::QUEUE;
 use super::{Harm, Rule};
+use crate::error::Error;
 use crate::history::Place;
 use crate::tool::run;
 
 /// Directory in which iproute2 keeps the names of namespaces.
-const NAMED: &str = "/run/netns";
+const NAMESPACE_DIRECTORY: &str = "/run/netns";
 /// Prefix of the names; the id of the process that created them follows.
 const PREFIX: &str = "evermint-chaos-";
 /// Private network of the run, which is not routed anywhere.
-const NET: [u8; 3] = [10, 77, 0];
+const SUBNET: [u8; 3] = [10, 77, 0];
 /// The harness's address in this network.
-const HARNESS: u8 = 254;
+const HARNESS_HOST: u8 = 254;
 const API_PORT: u16 = 7443;
 const PEER_PORT: u16 = 7444;
 
@@ -38,8 +39,8 @@ impl Namespaces {
     ///
     /// # Errors
     /// If a requirement is missing: root, iproute2, nftables, or kernel support.
-    pub async fn up(places: usize) -> Result<Self, String> {
-        sweep().await;
+    pub async fn up(places: usize) -> Result<Self, Error> {
+        remove_leftovers().await;
         let net = Self {
             prefix: format!("{PREFIX}{}-", std::process::id()),
             places,
@@ -51,7 +52,7 @@ impl Namespaces {
         Ok(net)
     }
 
-    async fn build(&self) -> Result<(), String> {
+    async fn build(&self) -> Result<(), Error> {
         let switch = self.name("switch");
         ip(["netns", "add", &switch]).await?;
         ip(["-n", &switch, "link", "add", "br0", "type", "bridge"]).await?;
@@ -63,12 +64,15 @@ impl Namespaces {
             self.nft(place, &["add", "chain", "inet", "chaos", "in", chain])
                 .await?;
         }
-        self.plug("harness", &Ipv4Addr::new(NET[0], NET[1], NET[2], HARNESS))
-            .await
+        self.plug(
+            "harness",
+            &Ipv4Addr::new(SUBNET[0], SUBNET[1], SUBNET[2], HARNESS_HOST),
+        )
+        .await
     }
 
     /// Creates a namespace with an address on the bridge.
-    async fn plug(&self, what: &str, address: &Ipv4Addr) -> Result<(), String> {
+    async fn plug(&self, what: &str, address: &Ipv4Addr) -> Result<(), Error> {
         let (switch, name) = (self.name("switch"), self.name(what));
         let port = format!("v-{what}");
         ip(["netns", "add", &name]).await?;
@@ -97,7 +101,7 @@ impl Namespaces {
     ///
     /// # Errors
     /// If the kernel refuses.
-    pub fn move_in(&self) -> Result<(), String> {
+    pub fn move_in(&self) -> Result<(), Error> {
         enter_thread(&self.path("harness"))
     }
 
@@ -105,7 +109,7 @@ impl Namespaces {
     ///
     /// # Errors
     /// If the kernel refuses.
-    pub fn at<T: Send>(&self, place: Place, make: impl FnOnce() -> T + Send) -> Result<T, String> {
+    pub fn at<T: Send>(&self, place: Place, make: impl FnOnce() -> T + Send) -> Result<T, Error> {
         let path = self.path(&place.to_string());
         std::thread::scope(|scope| {
             let made = scope.spawn(|| enter_thread(&path).map(|()| make()));
@@ -127,7 +131,8 @@ impl Namespaces {
         (address(place), PEER_PORT).into()
     }
 
-    pub(super) async fn harm(&self, from: Place, to: Place, harm: Harm) -> Result<Rule, String> {
+    /// Adds an nftables rule at `to` for the packets that come from `from`. Its counter shows whether it took effect.
+    pub(super) async fn harm(&self, from: Place, to: Place, harm: Harm) -> Result<Rule, Error> {
         let from_address = address(from).to_string();
         let percent;
         let port = PEER_PORT.to_string();
@@ -135,24 +140,25 @@ impl Namespaces {
         match harm {
             Harm::Drop => rule.extend(["counter", "drop"]),
             Harm::Refuse => rule.extend(["tcp", "dport", &port, "counter", "drop"]),
-            Harm::Delay(_) => return Err("a rule cannot delay packets".to_owned()),
+            Harm::Delay(_) => return Err("a rule cannot delay packets".into()),
             Harm::Reset => {
                 rule.extend(["meta", "l4proto", "tcp", "counter", "reject"]);
                 rule.extend(["with", "tcp", "reset"]);
             }
-            Harm::Lose(of_hundred) => {
-                percent = of_hundred.to_string();
+            Harm::Lose(loss_percent) => {
+                percent = loss_percent.to_string();
                 rule.extend(["numgen", "random", "mod", "100", "<", &percent]);
                 rule.extend(["counter", "drop"]);
             }
         }
+
         let mut words = vec!["-a", "-e", "add", "rule", "inet", "chaos", "in"];
         words.extend(rule);
-        let said = self.nft(to, &words).await?;
-        let handle = said
+        let output = self.nft(to, &words).await?;
+        let handle = output
             .rsplit_once("# handle ")
             .and_then(|(_, handle)| handle.split_whitespace().next()?.parse().ok())
-            .ok_or(format!("nft gave no handle: {said}"))?;
+            .ok_or(format!("nft gave no handle: {output}"))?;
         Ok(Rule {
             from,
             to,
@@ -161,20 +167,22 @@ impl Namespaces {
         })
     }
 
-    pub(super) async fn hits(&self, rule: &Rule) -> Result<u64, String> {
-        let said = self
+    pub(super) async fn hits(&self, rule: &Rule) -> Result<u64, Error> {
+        let output = self
             .nft(rule.to, &["-a", "list", "chain", "inet", "chaos", "in"])
             .await?;
         let handle = format!("# handle {}", rule.handle);
-        let line = said.lines().find(|line| line.trim_end().ends_with(&handle));
+        let line = output
+            .lines()
+            .find(|line| line.trim_end().ends_with(&handle));
         let packets = line.and_then(|line| {
             let (_, after) = line.split_once("packets ")?;
             after.split_whitespace().next()?.parse().ok()
         });
-        packets.ok_or(format!("nft knows no rule {}: {said}", rule.handle))
+        packets.ok_or_else(|| format!("nft knows no rule {}: {output}", rule.handle).into())
     }
 
-    pub(super) async fn lift(&self, rule: &Rule) -> Result<(), String> {
+    pub(super) async fn lift(&self, rule: &Rule) -> Result<(), Error> {
         let handle = rule.handle.to_string();
         let words = ["delete", "rule", "inet", "chaos", "in", "handle", &handle];
         self.nft(rule.to, &words).await.map(drop)
@@ -184,7 +192,7 @@ impl Namespaces {
     ///
     /// # Errors
     /// If a command fails.
-    pub async fn cable(&self, place: Place, plugged: bool) -> Result<(), String> {
+    pub async fn cable(&self, place: Place, plugged: bool) -> Result<(), Error> {
         let (switch, port) = (self.name("switch"), format!("v-{place}"));
         let state = if plugged { "up" } else { "down" };
         ip(["-n", &switch, "link", "set", &port, state]).await
@@ -194,7 +202,7 @@ impl Namespaces {
     ///
     /// # Errors
     /// If a command fails.
-    pub async fn rate(&self, place: Place, kbit: Option<u32>) -> Result<(), String> {
+    pub async fn rate(&self, place: Place, kbit: Option<u32>) -> Result<(), Error> {
         let name = self.name(&place.to_string());
         let Some(kbit) = kbit else {
             let words = ["tc", "-n", &name, "qdisc", "del", "dev", "eth0", "root"];
@@ -212,14 +220,14 @@ impl Namespaces {
     ///
     /// # Errors
     /// If a command fails.
-    pub async fn limited(&self, place: Place) -> Result<u64, String> {
+    pub async fn limited(&self, place: Place) -> Result<u64, Error> {
         let name = self.name(&place.to_string());
-        let said = run(&[
+        let output = run(&[
             "tc", "-n", &name, "-s", "qdisc", "show", "dev", "eth0", "root",
         ])
         .await?;
         let number = |before: &str| -> u64 {
-            let after = said.split_once(before).map_or("", |(_, after)| after);
+            let after = output.split_once(before).map_or("", |(_, after)| after);
             let digits: String = after.chars().take_while(char::is_ascii_digit).collect();
             digits.parse().unwrap_or(0)
         };
@@ -230,7 +238,7 @@ impl Namespaces {
     ///
     /// # Errors
     /// If a command fails.
-    pub async fn queue(&self, place: Place, on: bool) -> Result<(), String> {
+    pub async fn queue(&self, place: Place, on: bool) -> Result<(), Error> {
         let name = self.name(&place.to_string());
         let action = if on { "-A" } else { "-D" };
         let queue = QUEUE.to_string();
@@ -254,7 +262,7 @@ impl Namespaces {
         run(&words).await.map(drop)
     }
 
-    async fn nft(&self, place: Place, words: &[&str]) -> Result<String, String> {
+    async fn nft(&self, place: Place, words: &[&str]) -> Result<String, Error> {
         let name = self.name(&place.to_string());
         let line = ["ip", "netns", "exec", &name, "nft"];
         run(&[&line, words].concat()).await
@@ -270,31 +278,31 @@ impl Namespaces {
     }
 
     fn path(&self, what: &str) -> PathBuf {
-        Path::new(NAMED).join(self.name(what))
+        Path::new(NAMESPACE_DIRECTORY).join(self.name(what))
     }
 }
 
 fn address(place: Place) -> Ipv4Addr {
     let host = u8::try_from(place + 1).expect("a few places");
-    Ipv4Addr::new(NET[0], NET[1], NET[2], host)
+    Ipv4Addr::new(SUBNET[0], SUBNET[1], SUBNET[2], host)
 }
 
-fn enter_thread(path: &Path) -> Result<(), String> {
-    let say = |e: &dyn std::fmt::Display| format!("{}: {e}", path.display());
-    let file = File::open(path).map_err(|e| say(&e))?;
+/// Moves the calling thread into the network namespace at `path`.
+fn enter_thread(path: &Path) -> Result<(), Error> {
+    let file = File::open(path).map_err(|e| Error::context(path.display(), e))?;
     move_into_link_name_space(
         std::os::fd::AsFd::as_fd(&file),
         Some(LinkNameSpaceType::Network),
     )
-    .map_err(|e| say(&e))
+    .map_err(|e| Error::context(path.display(), e))
 }
 
-async fn ip<const N: usize>(words: [&str; N]) -> Result<(), String> {
+async fn ip<const N: usize>(words: [&str; N]) -> Result<(), Error> {
     run(&[&["ip"], &words[..]].concat()).await.map(drop)
 }
 
 /// Removes the namespaces of earlier runs that were killed.
-async fn sweep() {
+async fn remove_leftovers() {
     remove(|name| {
         let pid = name
             .strip_prefix(PREFIX)
@@ -306,7 +314,7 @@ async fn sweep() {
 }
 
 async fn remove(which: impl Fn(&str) -> bool) {
-    let Ok(named) = fs::read_dir(NAMED) else {
+    let Ok(named) = fs::read_dir(NAMESPACE_DIRECTORY) else {
         return;
     };
     for name in named.flatten().map(|entry| entry.file_name()) {

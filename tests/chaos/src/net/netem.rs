@@ -12,6 +12,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use super::Network;
+use crate::error::Error;
 use crate::history::Place;
 use crate::spawn::spawn;
 use crate::world::World;
@@ -48,11 +49,11 @@ impl Netem {
         world: &Arc<World>,
         place: Place,
         length: Duration,
-    ) -> Result<u64, String> {
+    ) -> Result<u64, Error> {
         let Network::Namespaces(net) = &world.net else {
-            return Err("only in a namespace".to_owned());
+            return Err("only in a namespace".into());
         };
-        let program = std::env::current_exe().map_err(|e| e.to_string())?;
+        let program = std::env::current_exe()?;
         let mut words: Vec<std::ffi::OsString> =
             vec!["setpriv".into(), "--pdeathsig".into(), "KILL".into()];
         words.extend(world.net.enter(place));
@@ -79,11 +80,11 @@ impl Netem {
         process.kill();
         unqueued?;
         ended?;
-        let said = std::fs::read_to_string(&log).map_err(|e| e.to_string())?;
+        let said = std::fs::read_to_string(&log)?;
         let packets = said
             .split_once(" packets")
             .and_then(|(n, _)| n.trim().parse().ok());
-        packets.ok_or(format!("netem said: {said}"))
+        packets.ok_or_else(|| format!("netem said: {said}").into())
     }
 
     /// Returns the arguments of the process that handles the queue.
@@ -106,10 +107,10 @@ impl Netem {
     ///
     /// # Errors
     /// If the arguments are invalid, or the kernel provides no queue.
-    pub fn serve(words: &[String]) -> Result<u64, String> {
+    pub fn serve(words: &[String]) -> Result<u64, Error> {
         let numbers: Vec<u64> = words.iter().filter_map(|word| word.parse().ok()).collect();
         let &[delay, jitter, loss, reorder, seed, length] = &numbers[..] else {
-            return Err("usage: netem DELAY_MS JITTER_MS LOSS REORDER SEED LENGTH_MS".to_owned());
+            return Err("usage: netem DELAY_MS JITTER_MS LOSS REORDER SEED LENGTH_MS".into());
         };
         let netem = Self {
             delay: Duration::from_millis(delay),
@@ -120,7 +121,7 @@ impl Netem {
         };
         netem
             .pass(Duration::from_millis(length))
-            .map_err(|e| format!("the kernel's queue: {e}"))
+            .map_err(|e| Error::context("the kernel's queue", e))
     }
 
     fn pass(&self, length: Duration) -> std::io::Result<u64> {

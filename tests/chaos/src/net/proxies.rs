@@ -16,6 +16,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::{Harm, Rule};
+use crate::error::Error;
 use crate::history::Place;
 
 /// How long a proxy searches for the owner of a connection.
@@ -59,7 +60,7 @@ impl Proxies {
     ///
     /// # Errors
     /// If no port is available.
-    pub async fn up(places: usize) -> Result<Self, String> {
+    pub async fn up(places: usize) -> Result<Self, Error> {
         let shared = Arc::new(Shared {
             state: Mutex::default(),
             rules: watch::channel(Vec::new()).0,
@@ -101,9 +102,9 @@ impl Proxies {
         (Ipv4Addr::LOCALHOST, self.ports[place].proxy).into()
     }
 
-    pub(super) fn harm(&self, from: Place, to: Place, harm: Harm) -> Result<Rule, String> {
+    pub(super) fn harm(&self, from: Place, to: Place, harm: Harm) -> Result<Rule, Error> {
         if let Harm::Lose(_) = harm {
-            return Err("proxies cannot lose single packets".to_owned());
+            return Err("proxies cannot lose single packets".into());
         }
         let handle = {
             let mut state = self.shared.state();
@@ -164,6 +165,8 @@ impl Shared {
     }
 }
 
+/// Forwards the connections to place `to`. It first finds out which place has opened each one, because the rules depend
+/// on both ends.
 async fn serve(listener: TcpListener, to: Place, port: u16, shared: Arc<Shared>) {
     let mut open = JoinSet::new();
     while let Ok((stream, from)) = listener.accept().await {
@@ -184,9 +187,9 @@ async fn serve(listener: TcpListener, to: Place, port: u16, shared: Arc<Shared>)
             let mut rules = shared.rules.subscribe();
             tokio::select! {
                 biased;
-                refusal = begins(&mut rules, from, to, Harm::Refuse) => shared.hit(refusal),
-                () = pass(near.0, far.1, from, to, &shared) => {}
-                () = pass(far.0, near.1, to, from, &shared) => {}
+                refusal = wait_for_rule(&mut rules, from, to, Harm::Refuse) => shared.hit(refusal),
+                () = forward(near.0, far.1, from, to, &shared) => {}
+                () = forward(far.0, near.1, to, from, &shared) => {}
             }
         });
         while open.try_join_next().is_some() {}
@@ -194,7 +197,7 @@ async fn serve(listener: TcpListener, to: Place, port: u16, shared: Arc<Shared>)
 }
 
 /// Forwards bytes until either side closes the connection, as far as the rules allow.
-async fn pass(
+async fn forward(
     source: OwnedReadHalf,
     mut sink: OwnedWriteHalf,
     from: Place,
@@ -228,17 +231,19 @@ async fn read(
     loop {
         let read = tokio::select! {
             read = source.read(&mut bytes) => read,
-            reset = begins(&mut rules, from, to, Harm::Reset) => {
+            reset = wait_for_rule(&mut rules, from, to, Harm::Reset) => {
                 shared.hit(reset);
                 return;
             }
         };
         let Ok(n @ 1..) = read else { return };
+
+        // TCP loses no bytes, so a rule that drops packets is emulated by holding the chunk until the rule is lifted.
         let mut due = Instant::now();
         loop {
             let rule = {
                 let rules = rules.borrow_and_update();
-                applies(&rules, from, to)
+                rule_for_bytes(&rules, from, to)
             };
             let Some(rule) = rule else { break };
             shared.hit(rule.handle);
@@ -260,13 +265,18 @@ async fn read(
     }
 }
 
-fn applies(rules: &[Rule], from: Place, to: Place) -> Option<Rule> {
+fn rule_for_bytes(rules: &[Rule], from: Place, to: Place) -> Option<Rule> {
     let fits = |rule: &&Rule| (rule.from, rule.to) == (from, to) && rule.harm != Harm::Refuse;
     rules.iter().find(fits).cloned()
 }
 
 /// Waits until there is a rule with this harm from one place to another.
-async fn begins(rules: &mut watch::Receiver<Vec<Rule>>, from: Place, to: Place, harm: Harm) -> u64 {
+async fn wait_for_rule(
+    rules: &mut watch::Receiver<Vec<Rule>>,
+    from: Place,
+    to: Place,
+    harm: Harm,
+) -> u64 {
     let handle = |rules: &[Rule]| {
         let mut rules = rules.iter();
         let rule = rules.find(|rule| (rule.from, rule.to, rule.harm) == (from, to, harm));

@@ -8,9 +8,9 @@ use crate::check::Violation;
 use crate::history::{Event, Line, Nanos};
 
 /// Pixels for one second.
-const SCALE: f64 = 6.0;
+const PIXELS_PER_SECOND: f64 = 6.0;
 /// Height of a replica's lane with the space below it, in pixels.
-const LANE: usize = 46;
+const LANE_HEIGHT: usize = 46;
 /// Left edge of the lanes, in pixels.
 const LEFT: f64 = 90.0;
 const TOP: usize = 30;
@@ -25,26 +25,26 @@ pub fn draw(history: &[Line], summary: &Summary, violations: &[Violation]) -> St
         })
         .max()
         .unwrap_or(summary.run.replicas);
-    let width = LEFT + x(summary.length) + 40.0;
-    let height = TOP + (places + 3) * LANE;
+    let width = LEFT + to_pixels(summary.length) + 40.0;
+    let height = TOP + (places + 3) * LANE_HEIGHT;
     let mut svg = String::new();
     // Writing to a string does not fail.
     let _ = writeln!(
         svg,
         r#"<svg xmlns="http://www.w3.org/2000/svg" width="{width:.0}" height="{height}" font-family="system-ui" font-size="11">"#
     );
-    axis(&mut svg, summary.length, height);
+    draw_axis(&mut svg, summary.length, height);
     for place in 0..places {
-        label(&mut svg, place, &format!("replica {place}"));
+        draw_label(&mut svg, place, &format!("replica {place}"));
     }
-    label(&mut svg, places, "everyone");
-    label(&mut svg, places + 1, "mints");
-    label(&mut svg, places + 2, "reads");
-    leaders(&mut svg, history, summary.length);
-    injections(&mut svg, summary, places);
-    dots(&mut svg, history, places);
+    draw_label(&mut svg, places, "everyone");
+    draw_label(&mut svg, places + 1, "mints");
+    draw_label(&mut svg, places + 2, "reads");
+    draw_leaders(&mut svg, history, summary.length);
+    draw_faults(&mut svg, summary, places);
+    draw_mints_and_reads(&mut svg, history, places);
     for violation in violations {
-        let at = LEFT + x(violation.at);
+        let at = LEFT + to_pixels(violation.at);
         let _ = writeln!(
             svg,
             r##"<line x1="{at:.1}" x2="{at:.1}" y1="{TOP}" y2="{height}" stroke="#d00" stroke-width="2"><title>{}</title></line>"##,
@@ -74,9 +74,9 @@ fn page(summary: &Summary, violations: &[Violation], svg: &str) -> String {
     )
 }
 
-fn axis(svg: &mut String, length: Nanos, height: usize) {
+fn draw_axis(svg: &mut String, length: Nanos, height: usize) {
     for tick in (0..=length / 1_000_000_000).step_by(10) {
-        let at = LEFT + x(tick * 1_000_000_000);
+        let at = LEFT + to_pixels(tick * 1_000_000_000);
         let _ = writeln!(
             svg,
             r##"<line x1="{at:.1}" x2="{at:.1}" y1="{TOP}" y2="{height}" stroke="#eee"/><text x="{at:.1}" y="{}" fill="#888">{tick} s</text>"##,
@@ -85,17 +85,17 @@ fn axis(svg: &mut String, length: Nanos, height: usize) {
     }
 }
 
-fn label(svg: &mut String, lane: usize, text: &str) {
-    let y = TOP + lane * LANE + 20;
+fn draw_label(svg: &mut String, lane: usize, text: &str) {
+    let y = TOP + lane * LANE_HEIGHT + 20;
     let _ = writeln!(svg, r#"<text x="4" y="{y}">{}</text>"#, escape(text));
 }
 
 /// Draws the times of each leader.
-fn leaders(svg: &mut String, history: &[Line], length: Nanos) {
+fn draw_leaders(svg: &mut String, history: &[Line], length: Nanos) {
     let mut leadership: Option<(usize, Nanos)> = None;
     let close = |svg: &mut String, leadership: Option<(usize, Nanos)>, until: Nanos| {
         if let Some((place, since)) = leadership {
-            bar(svg, place, 30, (since, until), "#9c9", "leads");
+            draw_bar(svg, place, 30, (since, until), "#9c9", "leads");
         }
     };
     for line in history {
@@ -107,13 +107,15 @@ fn leaders(svg: &mut String, history: &[Line], length: Nanos) {
     close(svg, leadership, length);
 }
 
-fn injections(svg: &mut String, summary: &Summary, places: usize) {
+/// Draws each fault in the lanes of its replicas, or in the lane "everyone" if it has none.
+fn draw_faults(svg: &mut String, summary: &Summary, places: usize) {
     for injection in &summary.injections {
-        let lanes = match injection.replicas.is_empty() {
-            true => vec![places],
-            false => injection.replicas.clone(),
+        let lanes = if injection.replicas.is_empty() {
+            vec![places]
+        } else {
+            injection.replicas.clone()
         };
-        let told = format!(
+        let tooltip = format!(
             "{}: {} · {}",
             injection.family,
             injection.name,
@@ -125,21 +127,21 @@ fn injections(svg: &mut String, summary: &Summary, places: usize) {
             _ => (20, "#a6a"),
         };
         for lane in lanes {
-            bar(
+            draw_bar(
                 svg,
                 lane,
                 row,
                 (injection.began, injection.ended),
                 colour,
-                &told,
+                &tooltip,
             );
         }
     }
 }
 
-fn dots(svg: &mut String, history: &[Line], places: usize) {
+fn draw_mints_and_reads(svg: &mut String, history: &[Line], places: usize) {
     for line in history {
-        let (lane, at, colour, told) = match &line.event {
+        let (lane, at, colour, tooltip) = match &line.event {
             Event::Mint {
                 arrived, record, ..
             } => {
@@ -156,35 +158,36 @@ fn dots(svg: &mut String, history: &[Line], places: usize) {
             }
             _ => continue,
         };
-        let (cx, cy) = (LEFT + x(at), TOP + lane * LANE + 18);
+        let (cx, cy) = (LEFT + to_pixels(at), TOP + lane * LANE_HEIGHT + 18);
         let _ = writeln!(
             svg,
             r#"<circle cx="{cx:.1}" cy="{cy}" r="2.5" fill="{colour}"><title>{}</title></circle>"#,
-            escape(&told)
+            escape(&tooltip)
         );
     }
 }
 
-fn bar(
+/// Draws a period, `row` pixels below the top of a lane.
+fn draw_bar(
     svg: &mut String,
     lane: usize,
     row: usize,
     (from, until): (Nanos, Nanos),
     colour: &str,
-    told: &str,
+    tooltip: &str,
 ) {
-    let (left, y) = (LEFT + x(from), TOP + lane * LANE + row);
-    let width = (x(until) - x(from)).max(2.0);
+    let (left, y) = (LEFT + to_pixels(from), TOP + lane * LANE_HEIGHT + row);
+    let width = (to_pixels(until) - to_pixels(from)).max(2.0);
     let _ = writeln!(
         svg,
         r#"<rect x="{left:.1}" y="{y}" width="{width:.1}" height="9" fill="{colour}" opacity="0.85"><title>{}</title></rect>"#,
-        escape(told)
+        escape(tooltip)
     );
 }
 
 #[allow(clippy::cast_precision_loss, reason = "pixels")]
-fn x(at: Nanos) -> f64 {
-    at as f64 / 1e9 * SCALE
+fn to_pixels(at: Nanos) -> f64 {
+    at as f64 / 1e9 * PIXELS_PER_SECOND
 }
 
 fn escape(text: &str) -> String {

@@ -8,6 +8,7 @@ use std::time::Duration;
 use std::{fs, io};
 
 use evermint_chaos::check::check;
+use evermint_chaos::error::Error;
 use evermint_chaos::failpoint::Armed;
 use evermint_chaos::history::{self, Call, Issuer, Place};
 use evermint_chaos::net::Network;
@@ -33,7 +34,7 @@ const DOUBT_TIMEOUT: Duration = Duration::from_secs(90);
 async fn is_caught(
     bug: Defect,
     promise: &str,
-    script: impl AsyncFn(Arc<World>) -> Result<(), String>,
+    script: impl AsyncFn(Arc<World>) -> Result<(), Error>,
 ) {
     let with = broken(Some(bug), &script).await;
     assert!(
@@ -47,7 +48,7 @@ async fn is_caught(
 /// Runs the script and returns the violations as text.
 async fn broken(
     bug: Option<Defect>,
-    script: &impl AsyncFn(Arc<World>) -> Result<(), String>,
+    script: &impl AsyncFn(Arc<World>) -> Result<(), Error>,
 ) -> Vec<String> {
     let dir = tempfile::tempdir().unwrap();
     let settings = Settings {
@@ -71,7 +72,7 @@ async fn broken(
 }
 
 /// Returns a credential of the strict issuer that accepts used refresh tokens, and its owner.
-async fn replayable(world: &Arc<World>) -> Result<(Credential, Place), String> {
+async fn replayable(world: &Arc<World>) -> Result<(Credential, Place), Error> {
     let credentials = world.credentials.iter();
     let mut fitting = credentials.filter(|c| c.issuer == Issuer::Strict && c.replay_safe);
     let credential = fitting.next().ok_or("there is no such credential")?.clone();
@@ -97,7 +98,7 @@ async fn minted(
     credential: &Credential,
     after: u64,
     bound: Duration,
-) -> Result<(), String> {
+) -> Result<(), Error> {
     world
         .until("it is minted", bound, || async {
             let now = world.refresh_status(credential).await.ok_or("no status")?;
@@ -148,7 +149,7 @@ async fn a_write_that_is_acknowledged_before_it_is_on_the_disk_is_caught() {
             fs::rename(disk, &place.data_dir).map_err(|e| e.to_string())?;
             place.start(&world.net);
         }
-        world.well(&members, WAIT_TIMEOUT).await
+        world.wait_until_healthy(&members, WAIT_TIMEOUT).await
     })
     .await;
 }

@@ -20,7 +20,7 @@ use evermint_core::port::{Change, Clock as _, ProposeError, Proposer, StateView,
 use evermint_core::record::Key;
 use evermint_core::settings::Settings;
 use evermint_core::state::State;
-use evermint_core::time::{UnixMs, millis};
+use evermint_core::time::{CalendarMs, UnixMs, millis};
 use evermint_seal::{Kek, Keyring, generate_data_key};
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
@@ -457,11 +457,11 @@ impl StateView for FakeCluster {
 
     fn now(&self) -> UnixMs {
         let ahead = self.lock().ahead;
-        self.wall() + ahead
+        self.wall().to_cluster_time(ahead)
     }
 
-    fn wall(&self) -> UnixMs {
-        self.0.clock.read().wall
+    fn wall(&self) -> CalendarMs {
+        self.0.clock.read().date()
     }
 
     fn identity(&self) -> (ReplicaId, SessionId) {

@@ -166,9 +166,9 @@ impl Minter for FakeMinter {
     }
 
     async fn mint(&self, order: MintOrder) -> Result<Minted, Failure> {
-        order.deadline.confirm().await.map_err(|cause| Failure {
+        order.deadline.confirm().await.map_err(|error| Failure {
             class: FailureClass::Unsent,
-            cause,
+            cause: error.to_string(),
             remedy: String::new(),
             kind: Default::default(),
             retry_after_ms: None,

@@ -88,9 +88,9 @@ impl Signature {
 
         let authorization = header(AUTHORIZATION.as_str());
         let signature = match authorization.filter(|v| v.starts_with("AWS") && is_placeholder(v)) {
-            Some(value) => Self::of_header(value, header("x-amz-date")),
+            Some(value) => Self::from_header(value, header("x-amz-date")),
             None if parameter("X-Amz-Credential").is_some_and(|v| is_placeholder(&v)) => {
-                Self::of_query(parameter)
+                Self::from_query(parameter)
             }
             // Version 2, which boto3 uses for some presigned URLs.
             None if parameter("AWSAccessKeyId").is_some_and(|v| is_placeholder(&v)) => None,
@@ -111,13 +111,13 @@ impl Signature {
         Ok(Some(signature))
     }
 
-    fn of_header(value: &str, time: Option<&str>) -> Option<Self> {
+    fn from_header(value: &str, time: Option<&str>) -> Option<Self> {
         let fields = value.strip_prefix(ALGORITHM)?.strip_prefix(' ')?;
         let field = |name: &str| fields.split(',').find_map(|f| f.trim().strip_prefix(name));
         Self::new(field("Credential=")?, field("SignedHeaders=")?, time, None)
     }
 
-    fn of_query(parameter: impl Fn(&str) -> Option<String>) -> Option<Self> {
+    fn from_query(parameter: impl Fn(&str) -> Option<String>) -> Option<Self> {
         parameter("X-Amz-Algorithm").filter(|name| name == ALGORITHM)?;
         let expires = Duration::from_secs(parameter("X-Amz-Expires")?.parse().ok()?);
         Self::new(

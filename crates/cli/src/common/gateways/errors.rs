@@ -13,7 +13,7 @@ use crate::personal;
 /// Metadata key of a gateway's error reason, which is stable.
 pub(super) const REASON: &str = "evermint-reason";
 
-/// The advice for a change that waits for a mint.
+/// The advice for a change that the cluster refuses while a mint is running.
 pub const AFTER_THE_MINT: &str = "repeat the command when the running mint has finished; by default, that takes at most \
      a minute";
 
@@ -25,8 +25,8 @@ pub fn explain(url: &str, status: &Status) -> anyhow::Error {
     let problem = match field_errors(status).as_slice() {
         [] | [_] => format!("{message} (gateway {url})"),
         problems => {
-            let told: String = problems.iter().map(|p| format!("\n  {p}")).collect();
-            format!("{} fields are wrong (gateway {url}){told}", problems.len())
+            let lines: String = problems.iter().map(|p| format!("\n  {p}")).collect();
+            format!("{} fields are wrong (gateway {url}){lines}", problems.len())
         }
     };
 
@@ -36,6 +36,7 @@ pub fn explain(url: &str, status: &Status) -> anyhow::Error {
     }
 }
 
+/// What the operator can do about an error, chosen by its gRPC code and the gateway's reason.
 fn remedy(url: &str, code: Code, reason: &str) -> Option<&'static str> {
     let advice = match (code, reason) {
         (Code::NotFound, _) => {
@@ -100,12 +101,13 @@ fn remedy(url: &str, code: Code, reason: &str) -> Option<&'static str> {
 }
 
 pub(super) fn connection_failure(error: tonic::transport::Error) -> Status {
-    let mut status = Status::unavailable(causes(&error));
+    let mut status = Status::unavailable(describe_causes(&error));
     status.set_source(Arc::new(error));
     status
 }
 
-/// An `io::Error` does not list the TLS error that it wraps among its sources.
+/// Whether the server's certificate was rejected. An `io::Error` does not list the TLS error that it wraps among its
+/// sources, so this looks inside.
 fn is_certificate_error(error: &(dyn std::error::Error + 'static)) -> bool {
     let wrapped = error.downcast_ref().and_then(std::io::Error::get_ref);
     matches!(
@@ -115,43 +117,44 @@ fn is_certificate_error(error: &(dyn std::error::Error + 'static)) -> bool {
 }
 
 /// Returns the causes of a transport error in one line, without its own generic text.
-fn causes(error: &tonic::transport::Error) -> String {
-    let mut told: Vec<String> = Vec::new();
+fn describe_causes(error: &tonic::transport::Error) -> String {
+    let mut lines: Vec<String> = Vec::new();
     for cause in anyhow::Chain::new(error).skip(1) {
         let text = cause.to_string();
-        if !told.iter().any(|t| t.contains(&text)) {
-            told.push(text);
+        if !lines.iter().any(|t| t.contains(&text)) {
+            lines.push(text);
         }
     }
-    told.join(": ")
+    lines.join(": ")
 }
 
 /// Returns the error if no gateway carried out the call.
-pub(super) fn no_gateway_error(missed: &[(&str, Status)]) -> anyhow::Error {
-    let mut told = Vec::new();
-    let mut answered = false;
-    let mut untrusted = false;
-    for (url, status) in missed {
-        told.push(format!("{url}: {}", status.message()));
-        answered |= status.metadata().contains_key(REASON);
-        untrusted |= anyhow::Chain::new(status).any(is_certificate_error);
+pub(super) fn no_gateway_error(failures: &[(&str, Status)]) -> anyhow::Error {
+    let mut lines = Vec::new();
+    let mut any_responded = false;
+    let mut is_untrusted = false;
+    for (url, status) in failures {
+        lines.push(format!("{url}: {}", status.message()));
+        any_responded |= status.metadata().contains_key(REASON);
+        is_untrusted |= anyhow::Chain::new(status).any(is_certificate_error);
     }
 
-    let advice = if untrusted {
+    let advice = if is_untrusted {
         "set --tls-ca to the gateways' CA certificate, and use a host name from the gateway's certificate"
-    } else if answered {
+    } else if any_responded {
         "again in a moment: the cluster may be electing a leader; `evermint cluster status` lists the replicas"
-    } else if missed.iter().all(|(url, _)| personal::is_local(url)) {
+    } else if failures.iter().all(|(url, _)| personal::is_local(url)) {
         "start your local replica with `evermint up` or a demonstration with `evermint dev`, or name a running cluster with --gateway"
     } else {
         "check that the replicas are running and reachable; `evermint context list` shows the stored gateways"
     };
     advised(
-        format!("no gateway could serve the call ({})", told.join("; ")),
+        format!("no gateway could serve the call ({})", lines.join("; ")),
         advice,
     )
 }
 
+/// The invalid fields that a gateway lists in the `BadRequest` details of a status.
 pub(super) fn field_errors(status: &Status) -> Vec<FieldError> {
     let request = status.get_details_bad_request().into_iter();
     let violations = request.flat_map(|request| request.field_violations);

@@ -1,11 +1,16 @@
 //! Sends calls to the cluster, trying one gateway after another until one responds.
+//!
+//! A *gateway* is the API server of one replica. Commands call [`Gateways::read`] or [`Gateways::write`], or one of
+//! their variants. They differ in one point: after a connection breaks, an idempotent call is retried at the next
+//! gateway, while any other call fails, because it may have taken effect. Each call sees the earlier writes of the same
+//! command, whichever replica serves it.
 
 mod args;
 mod errors;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
@@ -29,12 +34,14 @@ use self::args::refuse_conflicts;
 pub use self::args::{ClientArgs, Conflict, absolute};
 pub use self::errors::{AFTER_THE_MINT, explain};
 use self::errors::{REASON, connection_failure, field_errors, no_gateway_error};
+use crate::common::rotation::Rotation;
 use crate::personal;
 
 /// Time to connect to one gateway.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How often a call is repeated after a replica was behind. Behind a load balancer, the same URL leads to another replica.
+/// Extra attempts after a replica has responded that it lags behind. Even with a single URL they help, because a load
+/// balancer may send the next connection to another replica.
 const BEHIND_RETRIES: usize = 3;
 
 /// A connection to one gateway.
@@ -42,20 +49,18 @@ pub type GatewayConnection = InterceptedService<Channel, CallMetadata>;
 
 /// The gateways of one cluster.
 pub struct Gateways {
-    endpoints: Vec<Gateway>,
+    endpoints: Rotation<Gateway>,
     /// The file with the operator's token. It is read for each call, because another process may renew it.
     token_file: Option<PathBuf>,
-    /// The gateway that answered last.
-    current: AtomicUsize,
-    /// The position of this command's newest write, which its later calls have to see.
+    /// The log position of this command's newest write, which its later calls have to see.
     written: AtomicU64,
     /// The context that the gateways come from.
     context: Option<String>,
     /// Whether destructive calls report the cluster and the workspace that they went to.
     reports_cluster: bool,
-    /// The workspaces that have been reported.
+    /// The workspaces that [`report_target`](Self::report_target) has printed.
     reported: Mutex<BTreeSet<String>>,
-    /// With any of these, writes are refused.
+    /// Settings that disagree on the cluster to call. If there are any, writes are refused.
     conflicts: Vec<Conflict>,
 }
 
@@ -120,7 +125,7 @@ impl Gateways {
     pub(crate) fn personal_replica(&self) -> Option<personal::ReplicaDirectory> {
         personal::ReplicaDirectory::personal().filter(|replica| {
             let token_file = self.token_file.as_deref();
-            let mut gateways = self.endpoints.iter();
+            let mut gateways = self.endpoints.all().iter();
             gateways.all(|gateway| replica.is_target(&gateway.url, token_file))
         })
     }
@@ -131,7 +136,7 @@ impl Gateways {
 
         let mut endpoints = Vec::new();
         for url in &args.gateway {
-            let gateway = gateway(url, args)?;
+            let gateway = parse_gateway(url, args)?;
             if args.client_cert.is_some() && gateway.tls.is_none() {
                 return Err(usage(format!(
                     "a client certificate is not sent to {url}: use https"
@@ -149,9 +154,8 @@ impl Gateways {
         }
 
         Ok(Self {
-            endpoints,
+            endpoints: Rotation::new(endpoints),
             token_file: args.admin_token_file.clone(),
-            current: AtomicUsize::new(0),
             written: AtomicU64::new(0),
             context: args.context.clone(),
             reports_cluster: args.reports_cluster,
@@ -160,30 +164,30 @@ impl Gateways {
         })
     }
 
-    /// Makes a call that changes something. Asks another gateway only if the first one certainly did nothing.
+    /// Makes a call that changes something. Tries another gateway only if the call certainly had no effect.
     pub async fn write<M: Method>(&self, request: M) -> Result<M::Response> {
         refuse_conflicts(&self.conflicts)?;
-        let call = async |wire| self.send_write(wire, request.clone()).await;
-        self.attempt(Retry::IfNotExecuted, call).await
+        let call = async |connection| self.send_write(connection, request.clone()).await;
+        self.call_with_failover(Retry::IfNotExecuted, call).await
     }
 
-    /// Makes a write that may be repeated. Asks another gateway if its answer is lost.
+    /// Makes a write that is safe to repeat. Tries another gateway even if the response was lost.
     pub async fn write_again<M: Method>(&self, request: M) -> Result<M::Response> {
         refuse_conflicts(&self.conflicts)?;
-        self.open(async |wire| self.send_write(wire, request.clone()).await)
+        self.open(async |connection| self.send_write(connection, request.clone()).await)
             .await
     }
 
-    /// Makes writes that may be repeated, side by side on one connection. Those that fail are made again one by one.
+    /// Sends idempotent writes concurrently on one connection, and then retries the failed ones one by one.
     pub async fn write_each<M: Method>(&self, requests: &[M]) -> Result<Vec<Result<M::Response>>> {
         refuse_conflicts(&self.conflicts)?;
-        let together = async |wire: GatewayConnection| {
+        let send_all = async |connection: GatewayConnection| {
             let calls = requests.iter();
-            let calls = calls.map(|request| self.send_write(wire.clone(), request.clone()));
+            let calls = calls.map(|request| self.send_write(connection.clone(), request.clone()));
             Ok(Response::new(futures::future::join_all(calls).await))
         };
         let mut results = Vec::new();
-        for (request, first) in requests.iter().zip(self.open(together).await?) {
+        for (request, first) in requests.iter().zip(self.open(send_all).await?) {
             results.push(match first {
                 Ok(response) => Ok(response.into_inner()),
                 Err(_) => self.write(request.clone()).await,
@@ -192,13 +196,14 @@ impl Gateways {
         Ok(results)
     }
 
+    /// Sends one write, and remembers its log position for the later calls of this command.
     async fn send_write<M: Method>(
         &self,
-        wire: GatewayConnection,
+        connection: GatewayConnection,
         request: M,
     ) -> Result<Response<M::Response>, Status> {
         let workspace = request.workspace().to_owned();
-        let response = unary(wire, request).await?;
+        let response = call_unary(connection, request).await?;
         if is_destructive(M::PATH) {
             self.report_target(&workspace);
         }
@@ -210,14 +215,15 @@ impl Gateways {
         Ok(response)
     }
 
-    /// Like [`write_again`](Self::write_again), but returns the invalid fields, for a command that knows their source.
+    /// Like [`write_again`](Self::write_again), but returns invalid fields as a value, so that the command can report
+    /// the option or line that each field came from.
     pub async fn checked<M: Method>(
         &self,
         request: M,
     ) -> Result<Result<M::Response, Vec<FieldError>>> {
         refuse_conflicts(&self.conflicts)?;
         self.open(
-            async |wire| match self.send_write(wire, request.clone()).await {
+            async |connection| match self.send_write(connection, request.clone()).await {
                 Err(status) if !field_errors(&status).is_empty() => {
                     Ok(Response::new(Err(field_errors(&status))))
                 }
@@ -233,28 +239,31 @@ impl Gateways {
         code: Code,
         request: M,
     ) -> Result<Option<M::Response>> {
-        self.open(async |wire| match unary(wire, request.clone()).await {
-            Err(status) if status.code() == code => Ok(Response::new(None)),
-            result => Ok(result?.map(Some)),
-        })
+        self.open(
+            async |connection| match call_unary(connection, request.clone()).await {
+                Err(status) if status.code() == code => Ok(Response::new(None)),
+                result => Ok(result?.map(Some)),
+            },
+        )
         .await
     }
 
     /// Makes a call that changes nothing. Asks another gateway if one cannot be reached.
     pub async fn read<M: Method>(&self, request: M) -> Result<M::Response> {
-        self.open(async |wire| unary(wire, request.clone()).await)
+        self.open(async |connection| call_unary(connection, request.clone()).await)
             .await
     }
 
-    /// Opens a stream of a method that changes nothing.
+    /// Makes an idempotent call with a generated gRPC client, for example to open a stream.
     pub async fn open<T>(
         &self,
         call: impl AsyncFn(GatewayConnection) -> Result<Response<T>, Status>,
     ) -> Result<T> {
-        self.attempt(Retry::Idempotent, call).await
+        self.call_with_failover(Retry::Idempotent, call).await
     }
 
-    /// Tells the operator where a destructive call went, once for each workspace. That is empty for the cluster itself.
+    /// Tells the operator where a destructive call went, once per workspace. `workspace` is empty for a call that
+    /// concerns the whole cluster.
     pub(crate) fn report_target(&self, workspace: &str) {
         let mut reported = self.reported.lock().unwrap_or_else(PoisonError::into_inner);
         if !self.reports_cluster || !reported.insert(workspace.to_owned()) {
@@ -276,35 +285,32 @@ impl Gateways {
         }
     }
 
-    /// The URL of the gateway that is asked first.
+    /// The URL of the gateway that gets the next call. After a successful call, this is the gateway that served it.
     pub fn first(&self) -> &str {
-        &self.current().url
-    }
-
-    fn current(&self) -> &Gateway {
-        &self.endpoints[self.current.load(Ordering::Relaxed) % self.endpoints.len()]
+        &self.endpoints.current().url
     }
 
     /// The number of gateways.
     pub fn count(&self) -> usize {
-        self.endpoints.len()
+        self.endpoints.all().len()
     }
 
-    /// Prefers another gateway from now on.
-    pub fn turn(&self) {
-        self.current.fetch_add(1, Ordering::Relaxed);
+    /// Sends the following calls to the next gateway.
+    pub fn advance(&self) {
+        self.endpoints.advance();
     }
 
-    async fn attempt<T>(
+    /// Tries each gateway once, starting with the current one, until a call succeeds or must not be retried.
+    async fn call_with_failover<T>(
         &self,
         retry: Retry,
         call: impl AsyncFn(GatewayConnection) -> Result<Response<T>, Status>,
     ) -> Result<T> {
-        let mut missed = Vec::new();
-        let mut attempts = self.endpoints.len();
+        let mut failures = Vec::new();
+        let mut attempts = self.count();
 
-        while missed.len() < attempts {
-            let gateway = self.current();
+        while failures.len() < attempts {
+            let gateway = self.endpoints.current();
             let channel = match &gateway.tls {
                 Some(tls) => gateway.endpoint.connect_with_connector(tls.clone()).await,
                 None => gateway.endpoint.connect().await,
@@ -316,32 +322,33 @@ impl Gateways {
                     let unreadable =
                         |e| explain(&gateway.url, &Status::unauthenticated(format!("{e}")));
                     let bearer = Bearer::read(self.token_file.as_deref()).map_err(unreadable)?;
-                    let added = CallMetadata {
+                    let call_metadata = CallMetadata {
                         bearer,
                         min_position: self.written.load(Ordering::Relaxed),
                     };
-                    match call(InterceptedService::new(channel, added)).await {
+                    match call(InterceptedService::new(channel, call_metadata)).await {
                         Ok(response) => return Ok(response.into_inner()),
-                        Err(status) if may_ask_another(&status, retry) => status,
+                        Err(status) if may_retry_elsewhere(&status, retry) => status,
                         Err(status) => return Err(explain(&gateway.url, &status)),
                     }
                 }
             };
 
             if status.metadata().get(REASON).is_some_and(|r| r == "behind") {
-                attempts = self.endpoints.len() + BEHIND_RETRIES;
+                attempts = self.count() + BEHIND_RETRIES;
             }
-            missed.push((gateway.url.as_str(), status));
-            self.turn();
+            failures.push((gateway.url.as_str(), status));
+            self.advance();
         }
 
-        if let [(url, status)] = missed.as_slice()
+        // If the only gateway is the personal replica, say that it is stopped instead of showing a network error.
+        if let [(url, status)] = failures.as_slice()
             && !status.metadata().contains_key(REASON)
             && let Some(stopped) = personal::stopped(url, self.token_file.as_deref())
         {
             return Err(stopped);
         }
-        Err(no_gateway_error(&missed))
+        Err(no_gateway_error(&failures))
     }
 }
 
@@ -352,8 +359,8 @@ fn is_destructive(path: &str) -> bool {
         .any(|verb| path.contains(verb))
 }
 
-/// Whether another gateway may be asked after a failed call.
-fn may_ask_another(status: &Status, retry: Retry) -> bool {
+/// Whether a failed call may be sent to another gateway.
+fn may_retry_elsewhere(status: &Status, retry: Retry) -> bool {
     let is_idempotent = retry == Retry::Idempotent;
     let has_reason = status.metadata().contains_key(REASON);
 
@@ -367,11 +374,11 @@ fn may_ask_another(status: &Status, retry: Retry) -> bool {
     }
 }
 
-async fn unary<M: Method>(
-    wire: GatewayConnection,
+async fn call_unary<M: Method>(
+    connection: GatewayConnection,
     request: M,
 ) -> Result<Response<M::Response>, Status> {
-    let mut grpc = Grpc::new(wire);
+    let mut grpc = Grpc::new(connection);
     let ready = grpc.ready().await;
     ready.map_err(|error| Status::unknown(error.to_string()))?;
     let path = PathAndQuery::from_static(M::PATH);
@@ -379,7 +386,8 @@ async fn unary<M: Method>(
         .await
 }
 
-fn gateway(url: &str, args: &ClientArgs) -> Result<Gateway> {
+/// Prepares the connection settings for one `--gateway` URL, without connecting.
+fn parse_gateway(url: &str, args: &ClientArgs) -> Result<Gateway> {
     let wrong = || {
         usage(format!(
             "{url:?} is not the URL of a gateway: expected http://HOST:PORT or https://HOST:PORT"

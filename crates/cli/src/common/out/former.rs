@@ -1,4 +1,7 @@
-//! Fields that answers had in release 0.1.0, beside their successors.
+//! Keeps the JSON and YAML output compatible with scripts that were written for release 0.1.0.
+//!
+//! Some fields of that release have been renamed or moved in the API. This module computes them from the current
+//! fields, and adds them to the output.
 
 use evermint_report::page::span;
 use serde_json::{Value, json};
@@ -6,17 +9,18 @@ use serde_json::{Value, json};
 /// Calculates a field from the object that had it; `None` if the object is of another kind.
 type FromObject = fn(&Value) -> Option<Value>;
 
-/// The member of an answer with the object or a list of them (empty for the answer itself), and the former field.
+/// Each row has the member of the response that holds the object or a list of objects (empty for the response itself),
+/// the name of the former field, and the function that computes its value.
 #[rustfmt::skip]
 const FIELDS: &[(&str, &str, FromObject)] = &[
-    ("", "changed", |answer| answer.get("attached").or(answer.get("detached")).cloned()),
-    ("", "yaml", |answer| answer.pointer("/profile/yaml").cloned()),
+    ("", "changed", |response| response.get("attached").or(response.get("detached")).cloned()),
+    ("", "yaml", |response| response.pointer("/profile/yaml").cloned()),
     ("", "profiles", updated_profiles),
-    ("", "records", |answer| answer.pointer("/security/records").cloned()),
-    ("", "first", |answer| answer.pointer("/security/first").cloned()),
-    ("", "last", |answer| answer.pointer("/security/last").cloned()),
-    ("", "anchor", |answer| answer.pointer("/security/anchor").cloned()),
-    ("", "head", |answer| answer.pointer("/security/head").cloned()),
+    ("", "records", |response| response.pointer("/security/records").cloned()),
+    ("", "first", |response| response.pointer("/security/first").cloned()),
+    ("", "last", |response| response.pointer("/security/last").cloned()),
+    ("", "anchor", |response| response.pointer("/security/anchor").cloned()),
+    ("", "head", |response| response.pointer("/security/head").cloned()),
     ("", "refusal", refusal),
     ("records", "refusal", refusal),
     ("refresh", "replay_policy", replay_policy),
@@ -25,15 +29,16 @@ const FIELDS: &[(&str, &str, FromObject)] = &[
     ("findings", "severity", |finding| Some(json!(if finding.get("warning")?.as_bool()? { "warning" } else { "error" }))),
 ];
 
-/// Adds the former fields to an answer. Returns whether there are any.
-pub(super) fn add_fields(answer: &mut Value) -> bool {
+/// Adds the former fields to a response. Returns whether any of them applies to it.
+pub(super) fn add_fields(response: &mut Value) -> bool {
     let mut added = false;
     for (member, name, calculate) in FIELDS {
-        let place = match member.is_empty() {
-            true => Some(&mut *answer),
-            false => answer.get_mut(member),
+        let holder = if member.is_empty() {
+            Some(&mut *response)
+        } else {
+            response.get_mut(member)
         };
-        let objects = match place {
+        let objects = match holder {
             Some(Value::Array(list)) => list.as_mut_slice(),
             Some(object) => std::slice::from_mut(object),
             None => continue,
@@ -48,9 +53,9 @@ pub(super) fn add_fields(answer: &mut Value) -> bool {
     added
 }
 
-fn updated_profiles(answer: &Value) -> Option<Value> {
-    let is_updated = answer.get("updated")?.as_bool()?;
-    let profile = answer.get("profile")?;
+fn updated_profiles(response: &Value) -> Option<Value> {
+    let is_updated = response.get("updated")?.as_bool()?;
+    let profile = response.get("profile")?;
     Some(is_updated.then(|| profile.clone()).into_iter().collect())
 }
 
@@ -79,20 +84,20 @@ mod tests {
 
     #[test]
     fn former_fields_have_the_values_of_their_release() {
-        let mut answer = json!({
+        let mut response = json!({
             "detached": false,
             "refreshes": [{ "replay": { "kind": "grace", "grace_ms": 30_000 } }],
             "keks": [{ "needed_for": [] }],
             "findings": [{ "warning": false }],
             "records": [{ "event": "refused", "reason": "denied" }, { "event": "mint", "reason": "due" }],
         });
-        assert!(add_fields(&mut answer));
-        assert_eq!(answer["changed"], false);
-        assert_eq!(answer["refreshes"][0]["replay_policy"], "grace=30s");
-        assert_eq!(answer["keks"][0]["needed"], false);
-        assert_eq!(answer["findings"][0]["severity"], "error");
-        assert_eq!(answer["records"][0]["refusal"], "denied");
-        assert_eq!(answer["records"][1].get("refusal"), None);
+        assert!(add_fields(&mut response));
+        assert_eq!(response["changed"], false);
+        assert_eq!(response["refreshes"][0]["replay_policy"], "grace=30s");
+        assert_eq!(response["keks"][0]["needed"], false);
+        assert_eq!(response["findings"][0]["severity"], "error");
+        assert_eq!(response["records"][0]["refusal"], "denied");
+        assert_eq!(response["records"][1].get("refusal"), None);
         assert!(!add_fields(&mut json!({ "config": { "attached": "a" } })));
     }
 }

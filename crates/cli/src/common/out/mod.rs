@@ -27,63 +27,66 @@ pub trait Render {
 }
 
 impl OutputFormat {
+    /// Whether the output is JSON or YAML, so that standard output must contain nothing else.
     pub fn is_for_programs(self) -> bool {
         self != Self::Table
     }
 
     /// Shows one result.
-    pub fn show<T: Render + Serialize>(self, answer: &T) -> Result<()> {
-        self.show_as(answer, |page| answer.render(page))
+    pub fn show<T: Render + Serialize>(self, result: &T) -> Result<()> {
+        self.show_as(result, |page| result.render(page))
     }
 
     /// Shows one result, which `render` writes as text.
-    pub fn show_as(self, answer: &impl Serialize, render: impl FnOnce(&mut Page)) -> Result<()> {
+    pub fn show_as(self, result: &impl Serialize, render: impl FnOnce(&mut Page)) -> Result<()> {
         write(&match self {
-            Self::Json => json(answer, true)?,
-            Self::Yaml => yaml(answer)?,
+            Self::Json => to_json(result, true)?,
+            Self::Yaml => to_yaml(result)?,
             Self::Table => text(render),
         })
     }
 
     /// Writes a line in the text format only. For programs, the result contains the same information.
     pub fn say(self, line: &str) -> Result<()> {
-        match self.is_for_programs() {
-            true => Ok(()),
-            false => write(&text(|page| page.line(line))),
+        if self.is_for_programs() {
+            Ok(())
+        } else {
+            write(&text(|page| page.line(line)))
         }
     }
 
     /// Shows the result of a change; in the text format, after the line `done`.
-    pub fn report<T: Render + Serialize>(self, done: &str, answer: &T) -> Result<()> {
+    pub fn report<T: Render + Serialize>(self, done: &str, result: &T) -> Result<()> {
         self.say(done)?;
-        self.show(answer)
+        self.show(result)
     }
 
     /// Shows one of many results: one line each in JSON, documents after `---` in YAML.
-    pub fn show_next<T: Render + Serialize>(self, answer: &T) -> Result<()> {
+    pub fn show_next<T: Render + Serialize>(self, result: &T) -> Result<()> {
         write(&match self {
-            Self::Json => json(answer, false)?,
-            Self::Yaml => format!("---\n{}", yaml(answer)?),
-            Self::Table => text(|page| answer.render(page)),
+            Self::Json => to_json(result, false)?,
+            Self::Yaml => format!("---\n{}", to_yaml(result)?),
+            Self::Table => text(|page| result.render(page)),
         })
     }
 }
 
-/// The JSON form, with a line end. Fields are in the order of their type, unless former ones are added.
-fn json<T: Serialize>(answer: &T, is_pretty: bool) -> Result<String> {
-    let mut tree = serde_json::to_value(answer)?;
+/// The JSON form, with a line end. Fields keep the order of their Rust type, unless [`former`] adds fields: that goes
+/// through a [`serde_json::Value`].
+fn to_json<T: Serialize>(result: &T, is_pretty: bool) -> Result<String> {
+    let mut tree = serde_json::to_value(result)?;
     let text = match (former::add_fields(&mut tree), is_pretty) {
         (true, true) => serde_json::to_string_pretty(&tree),
         (true, false) => serde_json::to_string(&tree),
-        (false, true) => serde_json::to_string_pretty(answer),
-        (false, false) => serde_json::to_string(answer),
+        (false, true) => serde_json::to_string_pretty(result),
+        (false, false) => serde_json::to_string(result),
     };
     Ok(text? + "\n")
 }
 
 /// Converts the JSON form to YAML.
-fn yaml<T: Serialize>(answer: &T) -> Result<String> {
-    let mut tree = serde_json::to_value(answer)?;
+fn to_yaml<T: Serialize>(result: &T) -> Result<String> {
+    let mut tree = serde_json::to_value(result)?;
     former::add_fields(&mut tree);
     Ok(serde_saphyr::to_string(&tree)?)
 }
@@ -101,11 +104,11 @@ mod tests {
 
     #[test]
     fn yaml_says_what_json_says() {
-        let answer = serde_json::json!({
+        let result = serde_json::json!({
             "name": "no", "ends": null, "list": ["a: b", "- c"],
             "empty": [], "version": 3, "live": true, "lines": "a\nb\n", "colon": "x: 'y' #z",
         });
-        let yaml = yaml(&answer).unwrap();
+        let yaml = to_yaml(&result).unwrap();
         let expected = "\
 colon: \"x: 'y' #z\"
 empty: []

@@ -1,4 +1,5 @@
-//! The OAuth app of a connector. It is described like that of a provider's login, and nobody logs in.
+//! The options that describe the OAuth app of a new connector. They are processed like those of `provider login`,
+//! except that nobody logs in yet.
 
 use anyhow::{Context, Result};
 use clap::Args;

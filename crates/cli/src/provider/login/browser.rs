@@ -20,21 +20,21 @@ use super::args::PageOpener;
 
 /// Maximum size of a redirected request in bytes, and the time to read it. Browsers send all cookies of `localhost`.
 const REQUEST_MAX: usize = 64 * 1024;
-const REQUEST_TIME: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause after a connection could not be accepted.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-type Redirected<E> = Result<<E as Expected>::Outcome, LoginError>;
+type RedirectResult<E> = Result<<E as PendingLogin>::Outcome, LoginError>;
 
 /// A login that waits for its redirect.
-pub(super) trait Expected: Send + Sync + 'static {
+pub(super) trait PendingLogin: Send + Sync + 'static {
     type Outcome: Send;
 
     /// Fails with [`LoginError::Foreign`] if the URL does not belong to this login.
     fn redirected(&self, url: &Url) -> Result<Self::Outcome, LoginError>;
 }
 
-impl Expected for BrowserLogin {
+impl PendingLogin for BrowserLogin {
     type Outcome = LoginGrant;
 
     fn redirected(&self, url: &Url) -> Result<LoginGrant, LoginError> {
@@ -103,9 +103,10 @@ impl Redirect {
 
     /// Like [`open`](Self::open), for a client that the user has registered: says which URI it needs.
     pub(super) async fn announce(uri: RedirectUri) -> Result<Self> {
-        let any_port = match uri.is_local() && uri.url().port().is_none() {
-            true => " (with any port; if the issuer needs a fixed one, add --redirect-uri)",
-            false => "",
+        let any_port = if uri.is_local() && uri.url().port().is_none() {
+            " (with any port; if the issuer needs a fixed one, add --redirect-uri)"
+        } else {
+            ""
         };
         note(&format!(
             "register this redirect URI for the client at the issuer: {uri}{any_port}"
@@ -113,8 +114,9 @@ impl Redirect {
         Self::open(uri).await
     }
 
-    /// Shows the login page, and waits for the redirect.
-    pub(super) async fn receive<E: Expected>(
+    /// Shows the login page, and waits for the redirect. The local port and the terminal are watched at the same time,
+    /// and the first valid redirect wins.
+    pub(super) async fn receive<E: PendingLogin>(
         self,
         login: E,
         page: &Url,
@@ -127,7 +129,7 @@ impl Redirect {
         }
 
         let login = Arc::new(login);
-        let (found, mut redirected) = mpsc::channel(1);
+        let (outcomes, mut redirected) = mpsc::channel(1);
         if can_paste {
             note(match self.listener {
                 Some(_) => {
@@ -136,12 +138,12 @@ impl Redirect {
                 None => "then paste the address of the last page here",
             });
             // The runtime would wait for a blocking task before the program ends.
-            let (login, found) = (Arc::clone(&login), found.clone());
-            std::thread::spawn(move || read_pasted(&*login, &found));
+            let (login, outcomes) = (Arc::clone(&login), outcomes.clone());
+            std::thread::spawn(move || read_pasted(&*login, &outcomes));
         }
         match self.listener {
-            Some(listener) => drop(tokio::spawn(listen(listener, login, self.uri, found))),
-            None => drop(found),
+            Some(listener) => drop(tokio::spawn(listen(listener, login, self.uri, outcomes))),
+            None => drop(outcomes),
         }
 
         let grant = redirected.recv().await.ok_or_else(|| {
@@ -170,34 +172,35 @@ fn open(page: &Url) {
     let _ = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn();
 }
 
-/// Receives the browser when the issuer sends it back. Browsers open several connections, and some stay silent.
-async fn listen<E: Expected>(
+/// Serves the browser when the issuer redirects it back. Each connection has its own task, because browsers open
+/// several, and send nothing on some of them.
+async fn listen<E: PendingLogin>(
     listener: TcpListener,
     login: Arc<E>,
     base: RedirectUri,
-    found: mpsc::Sender<Redirected<E>>,
+    outcomes: mpsc::Sender<RedirectResult<E>>,
 ) {
     loop {
         let Ok((stream, _)) = listener.accept().await else {
             tokio::time::sleep(ACCEPT_PAUSE).await;
             continue;
         };
-        let (login, base, found) = (Arc::clone(&login), base.url().clone(), found.clone());
+        let (login, base, outcomes) = (Arc::clone(&login), base.url().clone(), outcomes.clone());
         tokio::spawn(async move {
-            let serving = answer(stream, &*login, &base);
-            if let Ok(Some(result)) = tokio::time::timeout(REQUEST_TIME, serving).await {
-                let _ = found.send(result).await;
+            let serving = serve_request(stream, &*login, &base);
+            if let Ok(Some(result)) = tokio::time::timeout(REQUEST_TIMEOUT, serving).await {
+                let _ = outcomes.send(result).await;
             }
         });
     }
 }
 
 /// Answers one request. `None` if it has nothing to do with this login.
-async fn answer<E: Expected>(
+async fn serve_request<E: PendingLogin>(
     mut stream: TcpStream,
     login: &E,
     base: &Url,
-) -> Option<Redirected<E>> {
+) -> Option<RedirectResult<E>> {
     let mut head = Vec::new();
     while !head.windows(4).any(|w| w == b"\r\n\r\n") {
         if head.len() > REQUEST_MAX || stream.read_buf(&mut head).await.ok()? == 0 {
@@ -230,14 +233,14 @@ async fn answer<E: Expected>(
 }
 
 /// Reads the address to which the browser was redirected from standard input.
-fn read_pasted<E: Expected>(login: &E, found: &mpsc::Sender<Redirected<E>>) {
+fn read_pasted<E: PendingLogin>(login: &E, outcomes: &mpsc::Sender<RedirectResult<E>>) {
     for line in std::io::stdin().lines().map_while(std::io::Result::ok) {
         let Ok(url) = line.trim().parse::<Url>() else {
             continue;
         };
         match login.redirected(&url) {
             Err(error @ LoginError::Foreign) => note(&error.to_string()),
-            result => return drop(found.blocking_send(result)),
+            result => return drop(outcomes.blocking_send(result)),
         }
     }
 }

@@ -1,4 +1,5 @@
-//! The two calls of a login: the cluster plans it before the user is asked for anything, and stores it afterwards.
+//! The two calls to the cluster in `provider login`. A dry run validates the settings before the user is asked to log
+//! in, and a second call stores the resulting grant.
 
 use std::process::ExitCode;
 
@@ -23,6 +24,7 @@ fn request(name: &str, draft: &Draft, flow: Flow, client: &ClientContext) -> v1:
     }
 }
 
+/// Lets the cluster validate the login, without changing anything.
 pub(super) async fn plan(
     name: &str,
     draft: &Draft,
@@ -37,7 +39,7 @@ pub(super) async fn plan(
         .gateways
         .checked(request)
         .await?
-        .map_err(|errors| incomplete(draft, &errors))
+        .map_err(|errors| missing_options_error(draft, &errors))
 }
 
 /// Creates or changes the provider, and waits for its first token.
@@ -72,11 +74,12 @@ pub(super) async fn store(
     .await
 }
 
-/// The problems of a request, with the options for their fields.
-fn incomplete(draft: &Draft, errors: &[FieldError]) -> anyhow::Error {
+/// Converts the cluster's field errors to a usage error that lists the options to add.
+fn missing_options_error(draft: &Draft, errors: &[FieldError]) -> anyhow::Error {
     let mut problems = Vec::new();
     let mut options = Vec::new();
     for FieldError { field, problem, .. } in errors {
+        // For an entry of a map, use the key, which the field's path has in quotes.
         let field = field.split('"').nth(1).unwrap_or(field);
         problems.push(format!("{field} {problem}"));
 

@@ -88,7 +88,7 @@ pub(super) async fn discover(
     };
     let resource = draft.given(RESOURCE).unwrap_or(&found.resource);
     let listed = rules.server_scopes(&found.scopes, resource, draft.spec.strategy);
-    let mut scopes = scopes(args, &listed, &old_scopes);
+    let mut scopes = login_scopes(args, &listed, &old_scopes);
     if has_user {
         rules.ask_for_offline_access(&mut scopes);
     }
@@ -102,7 +102,7 @@ pub(super) async fn discover(
         use_defaults_of(login, draft, flow);
     }
 
-    let client = Client {
+    let client = ClientSelection {
         web,
         args,
         issuer,
@@ -121,7 +121,7 @@ pub(super) async fn discover(
 
 /// The scopes of the login. A later login keeps the `old` ones (step-up), unless it starts anew with `--discover` and
 /// `--scope`.
-fn scopes(args: &LoginArgs, listed: &[String], old: &[String]) -> Vec<String> {
+fn login_scopes(args: &LoginArgs, listed: &[String], old: &[String]) -> Vec<String> {
     let (old, more) = match (args.discover.is_some(), args.scope.is_empty()) {
         (true, false) => (&[][..], &args.scope[..]),
         (false, false) => (old, &args.scope[..]),
@@ -141,9 +141,10 @@ fn scopes(args: &LoginArgs, listed: &[String], old: &[String]) -> Vec<String> {
 fn describe_server(draft: &mut Draft, server: &Url, found: &Discovered) {
     draft.set(setting::SERVER, server.as_str());
     draft.set(setting::ISSUER, &found.issuer.issuer);
-    match found.issuer.authorization_response_iss_parameter_supported {
-        true => draft.set(setting::RESPONSE_ISS, "required"),
-        false => draft.forgotten.push(setting::RESPONSE_ISS),
+    if found.issuer.authorization_response_iss_parameter_supported {
+        draft.set(setting::RESPONSE_ISS, "required")
+    } else {
+        draft.forgotten.push(setting::RESPONSE_ISS)
     }
     draft.token_url = Some(found.issuer.token_endpoint.clone());
 
@@ -215,7 +216,7 @@ fn set_pages(
 }
 
 /// Selects the client in the order of MCP: a pre-registered one, a metadata document, a dynamic one.
-struct Client<'a> {
+struct ClientSelection<'a> {
     web: &'a WebClient,
     args: &'a LoginArgs,
     issuer: &'a IssuerMetadata,
@@ -225,7 +226,9 @@ struct Client<'a> {
     has_new_scopes: bool,
 }
 
-impl Client<'_> {
+impl ClientSelection<'_> {
+    /// Puts a client into the draft. For a dynamically registered one, it returns the redirect that it was registered
+    /// with.
     async fn select(&self, draft: &mut Draft) -> Result<Option<Redirect>> {
         let old_id = draft.status.public_material.get(CLIENT_ID).cloned();
         let old_kind = draft.stored(setting::REGISTRATION).map(str::to_owned);
@@ -344,22 +347,23 @@ impl Client<'_> {
             return None;
         }
 
-        let redirect = match draft.is_hosted {
-            true => Redirect::remote(uri.parse().ok()?),
-            false => Redirect::open(uri.parse().ok()?).await.ok()?,
+        let redirect = if draft.is_hosted {
+            Redirect::remote(uri.parse().ok()?)
+        } else {
+            Redirect::open(uri.parse().ok()?).await.ok()?
         };
         note("if the login page does not know the client, repeat the command with --discover");
         Some(redirect)
     }
 
-    /// Registers a client. The port comes first, because many issuers compare it.
+    /// Registers a client (RFC 7591). The local port is opened first, because many issuers match the redirect URI
+    /// exactly.
     async fn register(&self, draft: &mut Draft, was_dynamic: bool) -> Result<Option<Redirect>> {
         if self.issuer.registration_endpoint.is_empty() {
-            let or_document = match self.issuer.client_id_metadata_document_supported {
-                true => {
-                    ", or publish a client ID metadata document and add --client-metadata-url URL"
-                }
-                false => "",
+            let or_document = if self.issuer.client_id_metadata_document_supported {
+                ", or publish a client ID metadata document and add --client-metadata-url URL"
+            } else {
+                ""
             };
             return Err(advised(
                 format!(
@@ -421,7 +425,7 @@ pub(crate) fn here() -> Result<Config> {
     let everywhere = ["0.0.0.0/0", "::/0"].map(str::parse);
     Ok(Config {
         allow_networks: everywhere.into_iter().collect::<Result<_, _>>()?,
-        proxies: proxies::of_environment(),
+        proxies: proxies::from_environment(),
         // The retries of a login have their own bounds.
         breaker_failures: u32::MAX,
         ..Config::loopback()

@@ -1,4 +1,5 @@
-//! The request of a login, while the options, discovery and the user fill it in. The cluster merges it with what it has.
+//! The request of a login while it is being filled in by the options, by discovery and by the user. It holds only the
+//! changes; the cluster merges them with the stored provider.
 
 use std::collections::BTreeMap;
 
@@ -19,8 +20,10 @@ pub(super) use evermint_core::profile::login::setting;
 
 pub(super) struct Draft {
     pub profile: Profile,
+    /// How the profile mints the credential with the chosen strategy.
     pub spec: RefreshSpec,
     pub key: Option<CredentialKey>,
+    /// The stored provider; `None` if this login creates it.
     pub known: Option<v1::Provider>,
     /// The stored refresh of this strategy; empty if there is none.
     pub status: v1::RefreshStatus,
@@ -157,6 +160,7 @@ impl Draft {
         Ok(())
     }
 
+    /// Stores the options of this login as settings, so that the next login can omit them.
     fn remember(&mut self, args: &LoginArgs) {
         let is_first = self.status.strategy.is_empty();
         for (name, value) in [
@@ -299,7 +303,8 @@ impl Draft {
         }
     }
 
-    /// Takes over the values of the connection, except for those that the command line has set.
+    /// Takes over settings that the issuer has returned with the login, such as the user's tenant, unless the command
+    /// line has set them.
     pub(super) fn connect(
         &mut self,
         found: &BTreeMap<String, Vec<String>>,

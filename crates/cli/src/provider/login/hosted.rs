@@ -1,5 +1,7 @@
-//! A login whose redirect the cluster receives, at its public HTTPS address. The browser then brings a confirmation to
-//! this program, so that somebody else who opens the link cannot complete the login.
+//! A *hosted* login: the issuer redirects the browser to the cluster's public HTTPS address instead of this computer.
+//!
+//! The cluster then sends the browser on to a local port of this program, with a confirmation code. Only this code
+//! completes the login, so somebody else who opens the link cannot complete it.
 
 use std::process::ExitCode;
 
@@ -12,7 +14,7 @@ use tonic::Code;
 use url::Url;
 
 use super::args::{Flow, LoginArgs};
-use super::browser::{Expected, Redirect};
+use super::browser::{PendingLogin, Redirect};
 use super::cluster;
 use super::draft::{Draft, setting};
 use crate::common::context::ClientContext;
@@ -112,7 +114,7 @@ pub(super) async fn log_in(
 /// The parameter with which the cluster sends the browser back.
 struct Confirmation;
 
-impl Expected for Confirmation {
+impl PendingLogin for Confirmation {
     type Outcome = String;
 
     fn redirected(&self, url: &Url) -> Result<String, LoginError> {

@@ -95,7 +95,7 @@ pub(super) async fn log_in(
         endpoints: [provider.authorization_endpoint, provider.token_endpoint],
     };
     let login = login.at(Some(issuer));
-    let page = page.map_err(usage)?;
+    let page = page.map_err(|error| usage(error.to_string()))?;
     let code = redirect.receive(login, &page, opener).await?;
 
     let (id_token, refresh_token) = minter.id_token(&config, &secrets, &code.material).await?;

@@ -1,4 +1,9 @@
-//! `evermint provider login`: the terminal's side of a login. The protocols are in `evermint-minter`.
+//! `evermint provider login`: lets the operator authorize a provider at its issuer, and stores the grant in the
+//! cluster.
+//!
+//! The options fill a `Draft` of the request, and `--discover` completes it from the server's metadata. The cluster
+//! validates the draft, the user logs in with a browser or a device code, and the cluster stores the result. The OAuth
+//! protocols themselves are in `evermint-minter`.
 
 mod app;
 mod args;
@@ -68,7 +73,7 @@ pub async fn login(args: LoginArgs, client: &ClientContext) -> Result<ExitCode> 
     }
 
     let identity_provider = draft.setting(setting::IDENTITY_PROVIDER).map(str::to_owned);
-    let user = async {
+    let user_login = async {
         if draft.spec.strategy == Strategy::OAuth2RefreshToken {
             return log_in(&args, &mut draft, discovery, flow, client).await;
         }
@@ -81,7 +86,7 @@ pub async fn login(args: LoginArgs, client: &ClientContext) -> Result<ExitCode> 
         }
         Ok(())
     };
-    let done = tokio::time::timeout(args.timeout.get(), user).await;
+    let done = tokio::time::timeout(args.timeout.get(), user_login).await;
     done.map_err(|_| anyhow!("there was no login within {}", args.timeout))??;
 
     cluster::store(&args.name, &draft, flow, client).await
@@ -143,8 +148,8 @@ fn refuse_unused_options(args: &LoginArgs, draft: &Draft, has_server: bool) -> R
 
     let has_user = strategy == OAuth2RefreshToken;
     let has_identity_provider = draft.setting(setting::IDENTITY_PROVIDER).is_some();
-    let of_server = "without --discover";
-    let of_user = "with this strategy";
+    let without_server = "without --discover";
+    let without_user = "with this strategy";
     let has_device_page = args.device_authorization_endpoint.is_some();
     let has_redirect = args.browser || args.redirect_uri.is_some();
 
@@ -152,26 +157,30 @@ fn refuse_unused_options(args: &LoginArgs, draft: &Draft, has_server: bool) -> R
         (
             !has_server && args.client_metadata_url.is_some(),
             "--client-metadata-url",
-            of_server,
+            without_server,
         ),
-        (!has_server && args.assume_pkce, "--assume-pkce", of_server),
+        (
+            !has_server && args.assume_pkce,
+            "--assume-pkce",
+            without_server,
+        ),
         (
             !has_server && args.identity_provider.is_some(),
             "--identity-provider",
-            of_server,
+            without_server,
         ),
-        (!has_server && !has_user, "--strategy", of_server),
+        (!has_server && !has_user, "--strategy", without_server),
         (
             !has_user && (args.device || has_device_page),
             "--device",
-            of_user,
+            without_user,
         ),
-        (!has_user && args.assume_pkce, "--assume-pkce", of_user),
-        (!has_user && args.hosted, "--hosted", of_user),
+        (!has_user && args.assume_pkce, "--assume-pkce", without_user),
+        (!has_user && args.hosted, "--hosted", without_user),
         (
             !has_user && !has_identity_provider && has_redirect,
             "a redirect",
-            of_user,
+            without_user,
         ),
     ];
 
@@ -284,6 +293,8 @@ async fn in_browser(
         .material
         .get("client_id")
         .context("the plan has no client_id")?;
-    let page = login.url(&plan.page, client_id).map_err(usage)?;
+    let page = login
+        .url(&plan.page, client_id)
+        .map_err(|error| usage(error.to_string()))?;
     redirect.receive(login, &page, args.page_opener()).await
 }

@@ -1,4 +1,4 @@
-//! `evermint provider test`
+//! `evermint provider test`: lets a replica try the steps of a mint without storing anything.
 
 pub mod view;
 
@@ -42,9 +42,9 @@ pub struct TestArgs {
 pub async fn test(args: TestArgs, client: &ClientContext) -> Result<ExitCode> {
     let keys = match args.credential_key {
         Some(key) => vec![key],
-        None => keys(client, &args.provider).await?,
+        None => credential_keys(client, &args.provider).await?,
     };
-    let mut many = DryRunViews::default();
+    let mut views = DryRunViews::default();
     for credential_key in keys {
         let request = v1::TestCredentialRequest {
             workspace: client.workspace.clone(),
@@ -54,19 +54,19 @@ pub async fn test(args: TestArgs, client: &ClientContext) -> Result<ExitCode> {
             explain: args.explain,
         };
         // Nothing is changed, so another gateway can be asked.
-        many.credentials.push(DryRunView {
+        views.credentials.push(DryRunView {
             provider: args.provider.clone(),
             credential_key: request.credential_key.clone(),
             answer: client.gateways.read(request).await?,
         });
     }
-    client.out.show(&many)?;
-    let failed = many.credentials.iter().any(DryRunView::has_failed);
+    client.out.show(&views)?;
+    let failed = views.credentials.iter().any(DryRunView::has_failed);
     Ok(success_if(!failed))
 }
 
 /// The keys of a provider's credentials.
-async fn keys(client: &ClientContext, name: &str) -> Result<Vec<String>> {
+async fn credential_keys(client: &ClientContext, name: &str) -> Result<Vec<String>> {
     let found = queries::provider(name, false, client).await?.provider;
     let credentials = found.unwrap_or_default().credentials;
     if credentials.is_empty() {

@@ -1,4 +1,4 @@
-//! Dry runs of mints.
+//! The output of `evermint provider test`: one line per step of each credential's dry run.
 
 use evermint_proto::v1;
 use evermint_proto::v1::test_step::Outcome;
@@ -51,9 +51,10 @@ impl DryRunView {
                 Some(ms) => format!("  lifetime: {}", span(ms)),
                 None => "  lifetime: not reported; the cluster's default applies".to_owned(),
             });
-            page.line(match mint.scopes.is_empty() {
-                true => "  scopes: as requested".to_owned(),
-                false => format!("  scopes: {}", mint.scopes.join(" ")),
+            page.line(if mint.scopes.is_empty() {
+                "  scopes: as requested".to_owned()
+            } else {
+                format!("  scopes: {}", mint.scopes.join(" "))
             });
         }
     }

@@ -1,4 +1,4 @@
-//! `evermint explain`
+//! `evermint explain`: shows the state of a provider's credentials, their last mints, and what happens next.
 
 pub mod view;
 
@@ -15,7 +15,7 @@ use crate::refresh::explain::view::Explanations;
 use crate::{connector, refresh};
 
 /// Maximum number of shown mints of a credential.
-const MINTS: u32 = 10;
+const SHOWN_MINTS_MAX: u32 = 10;
 
 #[derive(clap::Args, Debug)]
 pub struct ExplainArgs {
@@ -34,6 +34,8 @@ impl ExplainArgs {
     pub async fn run(self, client: &ClientContext) -> Result<()> {
         let key = self.credential_key.as_deref().unwrap_or_default();
         let answer = refresh::statuses(client, &self.provider, key, false).await;
+
+        // The name may be that of a connector. If it is neither, report the error about the provider.
         if answer.is_err() || self.user.is_some() {
             match connector::explain::find(&self.provider, client).await {
                 Ok(found) => return connector::explain::show(found, self.user, client).await,
@@ -41,6 +43,7 @@ impl ExplainArgs {
                 Err(_) => {}
             }
         }
+
         let answer = answer?;
         if answer.refreshes.is_empty() {
             let provider = &self.provider;
@@ -54,6 +57,7 @@ impl ExplainArgs {
                 ),
             ));
         }
+
         let cluster = queries::cluster(client).await?;
         let mut credentials = Vec::new();
         for status in answer.refreshes {
@@ -61,7 +65,7 @@ impl ExplainArgs {
                 provider: self.provider.clone(),
                 workspace: client.workspace.clone(),
                 credential_key: status.credential_key.clone(),
-                limit: MINTS,
+                limit: SHOWN_MINTS_MAX,
                 newest: true,
                 kind: "mint".to_owned(),
                 ..Default::default()
@@ -69,6 +73,7 @@ impl ExplainArgs {
             let mints = client.gateways.read(request).await.map(|list| list.records);
             credentials.push(Explanation::new(status, mints, &cluster));
         }
+
         client.out.show(&Explanations {
             server_time: Date(cluster.server_time_ms),
             credentials,

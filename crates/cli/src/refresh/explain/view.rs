@@ -1,4 +1,4 @@
-//! The answer of `explain`.
+//! The output of `evermint explain`: for each credential its state, its upcoming events and its last mints.
 
 use evermint_proto::json::Date;
 use evermint_report::explain::Explanation;

@@ -88,7 +88,7 @@ impl CleanupArgs {
             .unwrap_or((&deletion.name, ""));
         let is_meant =
             |r: &v1::Revocation| r.user.is_empty() && (key.is_empty() || r.credential_key == key);
-        let earlier = of_earlier_deletion(provider, is_meant, bound, client).await?;
+        let earlier = find_for_earlier_deletion(provider, is_meant, bound, client).await?;
         if earlier.is_empty() {
             note(&format!(
                 "warning: nothing of {} was revoked, and no earlier revocation is known",
@@ -101,7 +101,7 @@ impl CleanupArgs {
 
 /// The revocations of the newest deletion that `is_meant` selects. A script that repeats a deletion still has to learn
 /// whether the grant is revoked.
-pub(crate) async fn of_earlier_deletion(
+pub(crate) async fn find_for_earlier_deletion(
     provider: &str,
     is_meant: impl Fn(&v1::Revocation) -> bool,
     bound: Duration,

@@ -1,4 +1,4 @@
-//! Revocations at issuers.
+//! The output about revocations at issuers: a table, and a summary line per revocation.
 
 use evermint_proto::v1;
 use evermint_proto::v1::revocation::State;

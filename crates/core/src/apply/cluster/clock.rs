@@ -42,7 +42,8 @@ impl Tx<'_> {
         }
 
         self.move_dated_values(|at| {
-            UnixMs(at.0.saturating_sub(before_ms).saturating_add(ahead_ms))
+            let date = at.to_date(Duration::from_millis(before_ms));
+            date.to_cluster_time(Duration::from_millis(ahead_ms))
         });
         if ahead_ms > before_ms && self.state.has(Feature::ClockChanges) {
             let length = Duration::from_millis(ahead_ms - before_ms);

@@ -1,4 +1,5 @@
-//! The cluster CA and join tokens.
+//! Applies the commands for the [cluster CA](crate::cluster_ca), which signs the certificates of replicas, and for the
+//! single-use join tokens with which new replicas get one.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,6 +23,7 @@ impl Tx<'_> {
         if self.state.cluster_ca.is_some() {
             return Err(Refusal::ClusterCaExists);
         }
+
         self.state.cluster_ca = Some(Arc::new(ClusterCa {
             certificate: certificate.to_vec(),
             key: key.clone(),
@@ -91,7 +93,7 @@ impl Tx<'_> {
         }
     }
 
-    /// Also removes expired tokens.
+    /// Stores a new join token, and removes those that have certainly expired.
     pub(crate) fn create_join_token(&mut self, command: &CreateJoinToken) -> Outcome {
         let CreateJoinToken { id, lifetime_ms } = *command;
         self.stable_cluster_ca()?;
@@ -99,6 +101,7 @@ impl Tx<'_> {
         if tokens.contains_key(&id) {
             return changed(false);
         }
+
         let now = self.stamp.at;
         let valid = tokens.values().filter(|token| now < token.expires_at);
         check_count("join tokens", valid.count() + 1, JOIN_TOKENS_MAX)?;
@@ -111,6 +114,7 @@ impl Tx<'_> {
             self.state.join_tokens.remove(&id);
             self.touched.insert(Key::JoinToken(id));
         }
+
         let lifetime = Duration::from_millis(lifetime_ms).min(JOIN_TOKEN_LIFETIME_MAX);
         let token = JoinToken {
             expires_at: self.stamp.at + lifetime,
@@ -121,7 +125,7 @@ impl Tx<'_> {
         Ok(Done::Ok)
     }
 
-    /// A replica that has used a token may repeat the request until the expiry, unless it was removed.
+    /// Registers a replica that presents a join token. The same replica may retry until the token expires, unless it was removed.
     pub(crate) fn admit_replica(&mut self, command: &AdmitReplica) -> Outcome {
         let (id, installation, key) = (command.token, command.installation, command.key);
         let bad = |why| Err(Refusal::BadJoinToken(why));
@@ -137,6 +141,7 @@ impl Tx<'_> {
                 return bad(BadJoinToken::Used);
             }
         }
+
         let done = self.put_replica(installation, &command.peer_address, &command.api_address)?;
         if let (None, Done::Replica(replica)) = (token.used, &done) {
             let used = Some(JoinedReplica {

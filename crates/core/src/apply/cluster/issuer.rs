@@ -1,4 +1,7 @@
-//! Changes of the cluster's OpenID issuer.
+//! Applies changes to the [cluster's OpenID issuer](crate::cluster_issuer): its settings, and the rotation of its keys.
+//!
+//! A new key is published before it signs, so that relying parties can fetch it first. If operators export the keys by
+//! hand, the new key waits until an operator activates it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,7 +14,7 @@ use crate::command::{Done, Outcome, Refusal};
 use crate::record::Key;
 use crate::version::Feature;
 
-/// Most workspaces that the issuer names.
+/// Maximum number of workspaces that may use the issuer.
 const WORKSPACES_MAX: usize = 1024;
 
 impl Tx<'_> {
@@ -21,6 +24,7 @@ impl Tx<'_> {
             signs_from,
             ..key.clone()
         };
+
         let mut issuer = match (self.state.issuer.as_deref(), command) {
             (Some(issuer), _) => issuer.clone(),
             (
@@ -39,9 +43,12 @@ impl Tx<'_> {
             },
             (None, _) => return Err(Refusal::BadSetting("issuer is missing".to_owned())),
         };
+
+        // Drop the keys that are no longer published.
         issuer.keys = issuer.published(now).to_vec();
         let next = issuer.next(now).map(|key| key.id);
         let waiting = issuer.keys.last_mut().filter(|_| next.is_some());
+
         let (name, object) = match command {
             ChangeIssuer::Set {
                 url,
@@ -53,6 +60,7 @@ impl Tx<'_> {
                 issuer.url = url.clone().unwrap_or(issuer.url);
                 issuer.workspaces = &(&issuer.workspaces | allow) - remove;
                 check_count("workspaces", issuer.workspaces.len(), WORKSPACES_MAX)?;
+
                 issuer.is_exported = is_exported.unwrap_or(issuer.is_exported);
                 if is_exported.is_some() {
                     issuer.unexported = None;
@@ -60,6 +68,7 @@ impl Tx<'_> {
                 if let Some(key) = waiting.filter(|_| issuer.is_exported) {
                     key.signs_from = None;
                 }
+
                 let (url, exported) = (&issuer.url, issuer.is_exported);
                 (
                     "set-cluster-identity",
@@ -88,6 +97,7 @@ impl Tx<'_> {
                 ("revoke-identity-keys", format!("all before key {}", key.id))
             }
         };
+
         self.put_issuer(issuer);
         self.audit_change(name, format_args!("{object}"));
         Ok(Done::Ok)

@@ -1,4 +1,5 @@
-//! Data keys: adds new ones, wraps all of them with another KEK, and replaces sealed values.
+//! Applies the steps of a [key rotation](crate::keys): adding a data key, wrapping all data keys with another key-encryption
+//! key (KEK), and replacing sealed values.
 //!
 //! The leader prepares these commands outside of the log, based on a state that may be outdated. So each command
 //! contains the values that it replaces, and skips those that have changed. Repeated, delayed or concurrent commands
@@ -20,11 +21,12 @@ impl Tx<'_> {
     /// open existing values can also open new ones.
     pub(crate) fn add_data_key(&mut self, command: &AddDataKey) -> Outcome {
         let AddDataKey { id, ref wrapped } = *command;
-        let (newest, under) = keys::newest(self.state).ok_or(Refusal::KeysChanged)?;
-        if newest.0.checked_add(1) != Some(id.0) || wrapped.kek != under.kek {
+        let (newest, newest_wrapped) = keys::newest(self.state).ok_or(Refusal::KeysChanged)?;
+        if newest.0.checked_add(1) != Some(id.0) || wrapped.kek != newest_wrapped.kek {
             return Err(Refusal::KeysChanged);
         }
         check_count("data keys", self.state.data_keys.len() + 1, DATA_KEYS_MAX)?;
+
         self.put_data_key(id, wrapped.clone());
         self.audit_change("add-data-key", format_args!("data key {}", id.0));
         Ok(Done::Ok)
@@ -33,16 +35,20 @@ impl Tx<'_> {
     /// Replaces all wrappings or none. The logs must then be purged, because they contain the old ones.
     pub(crate) fn rewrap_data_keys(&mut self, command: &RewrapDataKeys) -> Outcome {
         let RewrapDataKeys { joined, ref keys } = *command;
-        let stands = |rewrapped: &Rewrapped| {
-            let is = self.state.data_keys.get(&rewrapped.key);
-            is.is_some_and(|is| is.nonce == rewrapped.from)
+        let is_unchanged = |rewrapped: &Rewrapped| {
+            let stored = self.state.data_keys.get(&rewrapped.key);
+            stored.is_some_and(|stored| stored.nonce == rewrapped.from)
         };
-        if joined != self.state.meta.next_replica || !keys.iter().all(stands) {
+
+        // A replica that joined after the leader prepared the command may not have the new KEK.
+        if joined != self.state.meta.next_replica || !keys.iter().all(is_unchanged) {
             return Err(Refusal::KeysChanged);
         }
+
         for rewrapped in keys {
             self.put_data_key(rewrapped.key, rewrapped.to.clone());
         }
+
         let kek = keys.last().map_or("", |rewrapped| &rewrapped.to.kek);
         self.audit_change("rewrap-data-keys", format_args!("KEK {kek}"));
         self.require_log_purge();
@@ -58,12 +64,13 @@ impl Tx<'_> {
         Ok(Done::Resealed(u32::try_from(done).unwrap_or(u32::MAX)))
     }
 
-    /// `None` if the value is skipped.
+    /// Replaces one sealed value. Returns `None` if its place no longer holds the value that the command names.
     fn reseal_one(&mut self, item: &Resealed) -> Option<()> {
         let is_newer = item.to.key > item.from.key;
         if !is_newer || !self.state.data_keys.contains_key(&item.to.key) {
             return None;
         }
+
         let replace = |old: &mut Sealed| (old.id() == item.from).then(|| *old = item.to.clone());
         match &item.place {
             Place::Value { credential, output } => {
@@ -133,19 +140,19 @@ impl Tx<'_> {
                 self.state.cluster_ca = Some(Arc::new(cluster_ca));
             }
             Place::RevokedMaterial { revocation, name } => {
-                let (mut revocation, mut work) = self.open_revocation(revocation).ok()?;
+                let (mut revocation, mut work) = self.load_open_revocation(revocation).ok()?;
                 replace(work.material.get_mut(name)?)?;
                 revocation.stage = Stage::Open(work);
                 self.put_revocation(revocation);
             }
             Place::RevokedPendingMaterial { revocation, name } => {
-                let (mut revocation, mut work) = self.open_revocation(revocation).ok()?;
+                let (mut revocation, mut work) = self.load_open_revocation(revocation).ok()?;
                 replace(work.pending_material.get_mut(name)?)?;
                 revocation.stage = Stage::Open(work);
                 self.put_revocation(revocation);
             }
             Place::RevokedToken { revocation, index } => {
-                let (mut revocation, mut work) = self.open_revocation(revocation).ok()?;
+                let (mut revocation, mut work) = self.load_open_revocation(revocation).ok()?;
                 replace(work.tokens.get_mut(*index)?)?;
                 revocation.stage = Stage::Open(work);
                 self.put_revocation(revocation);

@@ -1,4 +1,5 @@
-//! Bootstrap, members and the assignment of shards.
+//! Applies the commands that concern the cluster as a whole: its bootstrap, settings and feature level, its replicas and
+//! voters, and the assignment of shards.
 
 mod clock;
 pub(crate) mod cluster_ca;
@@ -29,6 +30,7 @@ impl Tx<'_> {
         settings
             .validate()
             .map_err(|e| Refusal::BadSetting(e.to_string()))?;
+
         self.state.meta.settings = Some(settings.clone());
         self.put_data_key(command.data_key, command.wrapped.clone());
         self.audit_change("bootstrap", installation);
@@ -46,6 +48,7 @@ impl Tx<'_> {
         self.put_replica(installation, &command.peer_address, &command.api_address)
     }
 
+    /// Registers the replica with this data directory (`installation`), or updates its addresses if it is already registered.
     pub(super) fn put_replica(
         &mut self,
         installation: InstallationId,
@@ -68,6 +71,7 @@ impl Tx<'_> {
                 (id, self.date())
             }
         };
+
         let replica = Replica {
             id,
             installation,
@@ -80,13 +84,14 @@ impl Tx<'_> {
         Ok(Done::Replica(id))
     }
 
-    /// A ticket that is already granted keeps its lifetime.
+    /// Changes cluster-wide settings. A ticket that is already granted keeps its lifetime.
     pub(super) fn change_settings(&mut self, command: &ChangeSettings) -> Outcome {
         let changes = &command.changes;
         let old = self.settings();
         let new = old
             .changed(changes)
             .map_err(|e| Refusal::BadSetting(e.to_string()))?;
+
         if new != old {
             let texts = changes
                 .iter()
@@ -98,7 +103,7 @@ impl Tx<'_> {
         changed(new != old)
     }
 
-    /// The caller of `apply` has checked that this build knows the level.
+    /// Raises the [feature level](crate::version). The caller of `apply` has checked that this build knows the level.
     pub(super) fn raise_feature_level(&mut self, command: &RaiseFeatureLevel) -> Outcome {
         let level = command.level;
         let is_higher = level > self.state.meta.feature_level;
@@ -108,6 +113,7 @@ impl Tx<'_> {
             if !had_retries && self.state.has(Feature::RetriedRefusals) {
                 self.resume_refused_refreshes();
             }
+
             if level >= GROUPED_RECORDS {
                 self.state
                     .meta
@@ -119,12 +125,14 @@ impl Tx<'_> {
         changed(is_higher)
     }
 
-    /// The time is limited, so a removal that is interrupted leaves a replica that works.
+    /// Stops granting tickets to a replica that is about to be removed. This expires by itself, so that an interrupted removal
+    /// leaves a working replica.
     pub(super) fn drain_replica(&mut self, command: &DrainReplica) -> Outcome {
         let (replica, now) = (command.replica, self.stamp.at);
         if !self.state.replicas.contains_key(&replica) {
             return changed(false);
         }
+
         if !self.state.is_draining(replica, now) {
             self.audit_change("drain-replica", replica);
         }
@@ -133,7 +141,7 @@ impl Tx<'_> {
         changed(true)
     }
 
-    /// The replica's tickets stay until the leader expires them.
+    /// Removes a replica from the state. Its tickets stay until the leader expires them.
     pub(super) fn remove_replica(&mut self, command: &RemoveReplica) -> Outcome {
         let replica = command.replica;
         let removed = self.state.replicas.remove(&replica).is_some();
@@ -149,12 +157,14 @@ impl Tx<'_> {
         changed(removed)
     }
 
+    /// Stores the voters that an operator chose. With an empty set, the leader chooses them.
     pub(super) fn choose_voters(&mut self, command: &ChooseVoters) -> Outcome {
         let voters = &command.voters;
         let replicas = &self.state.replicas;
         if !voters.iter().all(|id| replicas.contains_key(id)) {
             return Err(Refusal::NotFound(Kind::Replica));
         }
+
         let is_new = self.state.meta.voters != *voters;
         if is_new {
             self.state.meta.voters.clone_from(voters);
@@ -172,6 +182,7 @@ impl Tx<'_> {
         if command.based_on != current {
             return Err(Refusal::PlacementChanged(current));
         }
+
         let shards = self.settings().shards;
         for (shard, replica, _) in &command.moves {
             if shard.0 >= shards {
@@ -181,6 +192,7 @@ impl Tx<'_> {
                 return Err(Refusal::NotFound(Kind::Replica));
             }
         }
+
         for (shard, replica, session) in &command.moves {
             let last = self.state.shards.get(shard).map_or(0, |a| a.epoch.0);
             let assignment = Assignment {

@@ -16,9 +16,10 @@ use crate::identity::Identity;
 use crate::legacy_causes::RESTORED;
 use crate::mint::FailureKind;
 use crate::state::{Replica, State};
-use crate::time::{Stamp, UnixMs};
+use crate::time::{CalendarMs, Stamp};
 
-/// Number of skipped positions. Sandboxes accept no bundle that is older than one they have seen.
+/// The number of log positions that a new cluster skips. Sandboxes refuse a bundle whose position is lower than one that they
+/// have seen, so the new cluster must start beyond any position of the old one.
 const SKIPPED: u64 = 1 << 40;
 
 /// The only replica of the new cluster.
@@ -34,7 +35,7 @@ pub struct Restart {
     pub survivor: Option<ReplicaId>,
 }
 
-/// The result.
+/// What [`restart`] has done, for the report to the operator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Restarted {
     /// The id of the replica.
@@ -54,14 +55,15 @@ pub fn is_restarted(state: &State) -> bool {
 }
 
 /// Converts `state` to that of a new cluster with one replica.
-pub fn restart(state: &mut State, restart: &Restart, now: UnixMs) -> Restarted {
+pub fn restart(state: &mut State, restart: &Restart, now: CalendarMs) -> Restarted {
     let stamp = Stamp {
         position: Position(state.meta.position.0 + SKIPPED),
-        at: state.meta.clock.max(now + state.clock_ahead()),
+        at: state.meta.clock.max(state.time_at(now)),
     };
     let saved_at = state.meta.clock;
     state.meta.position = stamp.position;
     state.meta.clock = stamp.at;
+
     let mut tx = Tx {
         state,
         stamp,
@@ -69,15 +71,18 @@ pub fn restart(state: &mut State, restart: &Restart, now: UnixMs) -> Restarted {
         touched: BTreeSet::new(),
     };
     tx.note_clock_jump(saved_at);
-    let replica = tx.only_replica(restart);
-    // Some of them may have been used since.
+    let replica = tx.replace_replicas(restart);
+
+    // Join tokens and logins work only once, and the old cluster may have used them after the state was saved.
     tx.state.join_tokens = OrdMap::new();
     tx.state.logins = OrdMap::new();
+
     let credentials: Vec<_> = tx.state.credentials.values().cloned().collect();
     let stopped = credentials
         .iter()
         .filter_map(|credential| tx.restart_credential(credential, restart.survivor))
         .collect();
+
     tx.audit_change("restart-cluster", format_args!("replica {replica}"));
     Restarted {
         replica,
@@ -88,12 +93,14 @@ pub fn restart(state: &mut State, restart: &Restart, now: UnixMs) -> Restarted {
 }
 
 impl Tx<'_> {
-    fn only_replica(&mut self, restart: &Restart) -> ReplicaId {
+    /// Replaces all replicas with the single one of the new cluster, and returns its id.
+    fn replace_replicas(&mut self, restart: &Restart) -> ReplicaId {
         let meta = &mut self.state.meta;
         let id = restart.survivor.unwrap_or(ReplicaId(meta.next_replica));
         meta.next_replica = meta.next_replica.max(id.0 + 1);
         meta.voters.clear();
         meta.draining.clear();
+
         let replica = Replica {
             id,
             installation: restart.installation,
@@ -105,7 +112,8 @@ impl Tx<'_> {
         id
     }
 
-    /// Returns the credential's id if this stops its refresh.
+    /// Settles the credential's open ticket, and stops its refresh if its refresh token may be spent. Returns the credential's id
+    /// if it was stopped.
     fn restart_credential(
         &mut self,
         credential: &Credential,
@@ -117,11 +125,13 @@ impl Tx<'_> {
             true => credential.doubt().map(|doubt| doubt.ticket.clone()),
             false => credential.open_ticket().cloned(),
         };
+
         if let Some(refresh) = &mut credential.refresh {
             // The old cluster may have used the token of a trial, too.
             let cause = "the cluster was restored before it had minted".to_owned();
             self.reject_trial(refresh, cause);
         }
+
         credential.phase = Phase::Idle;
         if let Some(ticket) = open {
             if Some(ticket.owner) == survivor {
@@ -140,6 +150,8 @@ impl Tx<'_> {
                 });
             }
         }
+
+        // Sending a spent single-use refresh token can make the issuer revoke the whole grant.
         let may_be_spent = credential.refresh.as_mut().filter(|refresh| {
             refresh.has_single_use_token()
                 && refresh.config.narrowing.is_none()
@@ -161,6 +173,7 @@ impl Tx<'_> {
             refresh.backoff = None;
             credential.id.clone()
         });
+
         self.put_credential(credential);
         stopped
     }

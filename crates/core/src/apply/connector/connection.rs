@@ -1,4 +1,5 @@
-//! The beginning and the end of connections.
+//! Applies the commands that create, import and delete *connections*. A connection holds one user's grant for a
+//! [connector](crate::connector), and is stored as a provider with a single credential.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,10 +20,11 @@ use crate::id::ProviderId;
 use crate::provider::Provider;
 use crate::record::Key;
 use crate::spent::REFRESH_TOKEN;
-use crate::time::UnixMs;
+use crate::time::CalendarMs;
 use crate::version::Feature;
 
 impl Tx<'_> {
+    /// Stores the result of a user's login, as a new connection or in the user's existing one.
     pub(crate) fn connect(&mut self, command: &Connect) -> Outcome {
         let connector = self.connector(command.connector)?;
         let template = self.template_config(&connector)?;
@@ -31,6 +33,7 @@ impl Tx<'_> {
             let rule = "it has got another client since the login began; log in again";
             return Err(refusal(&connector, rule));
         }
+
         let known = self.state.connection(connector.id, &command.user).cloned();
         let (mut provider, mut credential) = match (known, command.is_new) {
             (None, true) if !self.state.providers.contains_key(&command.id) => {
@@ -45,10 +48,13 @@ impl Tx<'_> {
         if credential.is_on_trial() {
             return Err(Refusal::TicketOutstanding);
         }
+
         let ends_at = command.login_ends_at;
         let mut next = self.user_refresh(&connector, &credential, command.refresh.clone(), ends_at);
         next.granted.clone_from(&command.granted);
         let epoch = next.epoch;
+
+        // A working grant is replaced only after the new one has minted. Any other grant is replaced immediately.
         let is_working = credential.has_working_grant();
         match credential.refresh.as_mut().filter(|_| is_working) {
             Some(refresh) => {
@@ -70,8 +76,9 @@ impl Tx<'_> {
                 credential.touched = self.stamp.position;
             }
         }
+
         provider.version += 1;
-        self.audit_routine_change("connect", described(&provider));
+        self.audit_routine_change("connect", audit_description(&provider));
         self.put_provider(provider);
         self.put_credential(credential);
         if command.is_new {
@@ -80,11 +87,13 @@ impl Tx<'_> {
         Ok(Done::Configured(epoch))
     }
 
+    /// Creates connections from refresh tokens that another system obtained. Skips users who are already connected.
     pub(crate) fn import_connections(&mut self, command: &ImportConnections) -> Outcome {
         let connector = self.connector(command.connector)?;
         check_count("grants", command.grants.len(), BATCH_MAX)?;
         let template = self.template_config(&connector)?;
         let holder = self.sole_credential(&connector)?.id;
+
         let mut users = BTreeSet::new();
         for grant in &command.grants {
             if self.state.has(Feature::ConnectionCleanup)
@@ -97,9 +106,11 @@ impl Tx<'_> {
             if is_known || self.state.providers.contains_key(&grant.id) {
                 continue;
             }
+
             let (mut provider, mut credential) =
                 self.new_connection(&connector, grant.id, &grant.user)?;
             self.add_settings(&mut provider, &grant.settings);
+
             let token = (REFRESH_TOKEN.to_owned(), grant.refresh_token.clone());
             let new = NewRefresh {
                 config: grant.config.as_deref().unwrap_or(&template).clone(),
@@ -107,13 +118,17 @@ impl Tx<'_> {
             };
             let mut refresh = self.user_refresh(&connector, &credential, new, None);
             refresh.granted.clone_from(&grant.granted);
+
+            // An imported grant is not minted until it is read or needs a keep-alive.
             let used_at = self.stamp.at.minus(Duration::from_millis(grant.unused_ms));
             refresh.due_at = self.keep_alive_at(&credential, &refresh, used_at);
             credential.refresh = Some(refresh);
+
             self.put_provider(provider);
             self.put_credential(credential);
             users.insert(&grant.user);
         }
+
         if !users.is_empty() {
             self.touch_sandboxes(connector.id, &users);
             let (workspace, name, count) = (&connector.workspace, &connector.name, users.len());
@@ -121,6 +136,7 @@ impl Tx<'_> {
             self.audit_change("import-connections", object);
             self.replace_lost_testers(&holder);
         }
+
         let count = u32::try_from(users.len()).unwrap_or(u32::MAX);
         Ok(Done::Imported(count))
     }
@@ -133,6 +149,7 @@ impl Tx<'_> {
         }) else {
             return changed(false);
         };
+
         let credential = self.sole_credential(&provider)?;
         let template = self.template_config(&self.connector(connection.connector)?)?;
         let holder = credential.client_holder();
@@ -149,7 +166,9 @@ impl Tx<'_> {
         let user = (connection.connector, connection.user.clone());
         self.state.connections.remove(&user);
         self.touch_sandboxes(connection.connector, &BTreeSet::from([&connection.user]));
-        self.audit_routine_change("delete-connection", described(&provider));
+        self.audit_routine_change("delete-connection", audit_description(&provider));
+
+        // This connection was testing a pending change of the connector, so another one has to take over.
         if was_tester {
             self.update_pending(&holder, Pending::restart);
             self.wake_tester(&holder);
@@ -183,7 +202,7 @@ impl Tx<'_> {
         Ok(refresh.ok_or(Refusal::NoRefresh)?.config)
     }
 
-    /// A connection whose credential has no refresh yet.
+    /// Builds the records of a connection, without a refresh.
     fn new_connection(
         &self,
         connector: &Provider,
@@ -210,13 +229,14 @@ impl Tx<'_> {
             })),
             set: String::new(),
         };
+
         let key = connector.credentials.first();
         let key = key.ok_or(Refusal::NotFound(Kind::Credential))?;
         let credential = self.blank_credential(&provider, key);
         Ok((provider, credential))
     }
 
-    /// The refresh of a connection, which is due at once.
+    /// Builds the refresh of a connection, which is due immediately.
     fn user_refresh(
         &self,
         connector: &Provider,
@@ -225,10 +245,11 @@ impl Tx<'_> {
             mut config,
             material,
         }: NewRefresh,
-        login_ends_at: Option<UnixMs>,
+        login_ends_at: Option<CalendarMs>,
     ) -> Refresh {
-        // The ends of the app's secrets are a matter of the connector.
+        // Only the connector warns about the expiry of the app's secrets.
         config.material_ends.clear();
+
         let configure = ConfigureRefresh {
             credential: credential.id.clone(),
             config,
@@ -245,8 +266,7 @@ impl Tx<'_> {
         }
     }
 
-    /// Records that the sandboxes of these users get another credential from the connector. Takes time for all
-    /// sandboxes.
+    /// Marks the sandboxes of these users as changed, so that their bundles are rebuilt. Scans all sandboxes.
     fn touch_sandboxes(&mut self, connector: ProviderId, users: &BTreeSet<&UserId>) {
         let affected = self.state.sandboxes.values().filter(|sandbox| {
             sandbox
@@ -263,8 +283,8 @@ impl Tx<'_> {
     }
 }
 
-/// A connection in audit records. Those of its mints have only its id.
-fn described(connection: &Provider) -> String {
+/// Describes a connection for the audit trail. This links the user to the id, which is all that the records of mints contain.
+fn audit_description(connection: &Provider) -> String {
     let Provider {
         workspace,
         name,

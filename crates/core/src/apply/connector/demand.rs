@@ -1,4 +1,7 @@
-//! Mints that readers ask for, and the keep-alives of connections that nobody reads.
+//! Schedules the mints of users' connections.
+//!
+//! A connection is minted *on demand*, when a reader needs its token. Otherwise it is minted only as a *keep-alive*, often
+//! enough that the issuer does not expire an unused refresh token.
 
 use std::time::Duration;
 
@@ -27,6 +30,7 @@ impl Tx<'_> {
         let Some(refresh) = &mut credential.refresh else {
             return changed(false);
         };
+
         let is_brought_forward = wanted_from.is_some() && now < refresh.due_at;
         if !is_brought_forward && !is_promoted {
             return changed(false);
@@ -44,6 +48,7 @@ impl Tx<'_> {
         changed(true)
     }
 
+    /// Removes the expired access tokens of connections, so that idle connections take less space.
     pub(crate) fn drop_expired_tokens(&mut self, command: &DropExpiredTokens) -> Outcome {
         check_count("connections", command.credentials.len(), BATCH_MAX)?;
         let (now, mut is_changed) = (self.stamp.at, false);
@@ -60,8 +65,14 @@ impl Tx<'_> {
         changed(is_changed)
     }
 
-    /// Lets a connection that has minted follow its connector, and rest until its keep-alive.
-    pub(crate) fn rest(&self, credential: &Credential, refresh: &mut Refresh, used_at: UnixMs) {
+    /// After a mint, updates a connection's configuration from its connector, and makes it due at its next keep-alive.
+    /// Does nothing for other credentials.
+    pub(crate) fn schedule_keep_alive(
+        &self,
+        credential: &Credential,
+        refresh: &mut Refresh,
+        used_at: UnixMs,
+    ) {
         let template = refresh.connector().and_then(|connector| {
             let connector = self.state.providers.get(&connector)?;
             self.state.sole_credential(connector)?.refresh.as_ref()
@@ -69,6 +80,7 @@ impl Tx<'_> {
         let Some(template) = template else {
             return;
         };
+
         refresh.config = refresh.config.following(&template.config).interned();
         if refresh.due_reason != Reason::Rotate {
             refresh.is_wanted = false;
@@ -77,8 +89,8 @@ impl Tx<'_> {
         }
     }
 
-    /// When a refresh token that the issuer has seen at `used_at` is used again: by the connector's interval, or after
-    /// three quarters of a lifetime that the issuer has named and that mints extend.
+    /// Returns when a refresh token that was last used at `used_at` needs a keep-alive: after the connector's interval, or after
+    /// three quarters of the token's remaining lifetime if that is shorter and mints extend it.
     pub(super) fn keep_alive_at(
         &self,
         credential: &Credential,
@@ -90,16 +102,19 @@ impl Tx<'_> {
             .and_then(|id| self.state.providers.get(&id));
         let connector = provider.and_then(|provider| provider.connector.as_ref());
         let usual = connector.map_or(0, |connector| connector.keep_alive_ms);
+
         let date = self.state.date(used_at);
         let sliding = refresh.learned_expiries.values();
         let sliding = sliding.filter(|expiry| !expiry.is_fixed && expiry.at > date);
         let lifetimes = sliding.map(|expiry| millis(expiry.at.since(date)) / 4 * 3);
         let least = lifetimes.fold(usual, u64::min);
+
         let after = keep_alive_after_ms(&credential.id, credential.generation, least);
         used_at + Duration::from_millis(after)
     }
 
-    /// Passes a change of a connector on to the connections that wait for it. Takes time for all credentials.
+    /// Reschedules the connections that a change of their connector affects: misconfigured ones after a new configuration,
+    /// those that a restore stopped, and idle ones if the keep-alive interval `is_sooner`. Scans all credentials.
     pub(super) fn reschedule_connections(&mut self, command: &UpdateConnector, is_sooner: bool) {
         let credentials = self.state.credentials.clone();
         for known in credentials.values() {
@@ -107,6 +122,7 @@ impl Tx<'_> {
             let Some(old) = refresh.filter(|r| r.connector() == Some(command.id)) else {
                 continue;
             };
+
             let used_at = old.last_mint_at.unwrap_or(old.health.since);
             let may_be_repaired =
                 command.template.is_some() && old.health.verdict == Verdict::Misconfigured;
@@ -118,6 +134,7 @@ impl Tx<'_> {
             if !may_be_repaired && !is_resumed && sooner.is_none() {
                 continue;
             }
+
             let mut refresh = old.clone();
             if may_be_repaired {
                 make_due(&mut refresh, self.stamp.at);

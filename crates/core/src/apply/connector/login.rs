@@ -1,4 +1,5 @@
-//! [Hosted logins](crate::connector::login).
+//! Applies the steps of [hosted logins](crate::connector::login): creating the link, advancing it through the user's browser
+//! flow, and storing the settings that the login found.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,12 +23,16 @@ impl Tx<'_> {
         if logins.contains_key(&login.id) {
             return Err(Refusal::AlreadyExists(Kind::Login));
         }
+
+        // The limit is per workspace. The total is checked first to avoid counting in the usual case.
         if logins.len() >= LOGINS_MAX {
             let others = logins.values().filter(|other| {
                 other.workspace == login.workspace && !self.state.has_login_expired(other, now)
             });
             check_count("unfinished logins", others.count() + 1, LOGINS_MAX)?;
         }
+
+        // Remove expired logins. Their ids sort by expiry, so the loop can stop at the first one that may still be valid.
         for id in logins.keys().take(EXPIRIES_MAX) {
             let deadline = id.deadline(LoginStage::Returned);
             if now < deadline + self.state.meta.clock_changes.jumped_since(deadline) {
@@ -36,6 +41,7 @@ impl Tx<'_> {
             self.state.logins.remove(id);
             self.touched.insert(Key::Login(*id));
         }
+
         let user = user.as_ref().map(|user| format!(" user={user}"));
         let (workspace, target, user) = (&login.workspace, &login.target, user.unwrap_or_default());
         self.audit_routine_change("create-link", format_args!("{workspace}/{target}{user}"));
@@ -43,12 +49,14 @@ impl Tx<'_> {
         Ok(Done::Ok)
     }
 
+    /// Moves a login on from the stage `from`, or removes it if no stage follows. Each step therefore succeeds only once.
     pub(crate) fn advance_login(&mut self, command: &AdvanceLogin) -> Outcome {
         let AdvanceLogin { id, from, .. } = *command;
         let login = self.state.logins.get(&id).cloned();
         let login =
             login.filter(|l| l.stage == from && !self.state.has_login_expired(l, self.stamp.at));
         let login = login.ok_or(Refusal::NotFound(Kind::Login))?;
+
         let next = match from {
             LoginStage::Created => Some(LoginStage::Opened),
             LoginStage::Opened => Some(LoginStage::Returned),
@@ -68,7 +76,7 @@ impl Tx<'_> {
         Ok(Done::Ok)
     }
 
-    /// Stores what the mint of a login's code has found in the provider. Does nothing for another mint.
+    /// Stores in the provider the settings that came with the exchange of a login's code. Does nothing for any other mint.
     pub(crate) fn finish_login(
         &mut self,
         credential: &Credential,
@@ -78,10 +86,12 @@ impl Tx<'_> {
         if !refresh.is_logging_in() {
             return;
         }
+
         refresh.material.retain(|name, _| name != LOGIN_VALUES);
         let Ok(mut provider) = self.provider(credential.id.provider) else {
             return;
         };
+
         self.add_settings(&mut provider, &mint.settings);
         if let Some(connection) = &mut provider.connection {
             connection.connected_at = self.date();

@@ -1,4 +1,5 @@
-//! What the deletion of a connection revokes.
+//! Opens the [revocations](crate::revocation) for a user's connection when it is deleted, and decides when the user's grant
+//! has to stay valid at the issuer.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,33 +22,46 @@ impl Tx<'_> {
         command: &DeleteConnection,
     ) -> Result<(), Refusal> {
         let is_lasting = self.state.has(Feature::LastingRevocations);
+
         let mut opened = Vec::new();
         if !command.keeps_grant {
             opened.extend(self.revocation_of(credential));
-            opened.extend(self.of_running_login(credential).filter(|_| is_lasting));
+            opened.extend(
+                self.running_login_revocation(credential)
+                    .filter(|_| is_lasting),
+            );
         }
+
+        // Use the connector's current client and endpoint. It may have got an endpoint only after the user connected.
         for work in opened.iter_mut().filter_map(Revocation::work_mut) {
             work.config = work.config.following(template);
-            let late = is_lasting
+            let has_new_endpoint = is_lasting
                 && work.config.revoke_url.is_empty()
                 && work.config.has_client_of(template);
-            if let Some(endpoint) = command.endpoint.as_deref().or(late.then_some(template)) {
+            if let Some(endpoint) = command
+                .endpoint
+                .as_deref()
+                .or(has_new_endpoint.then_some(template))
+            {
                 work.config.revoke_as(endpoint);
             }
         }
+
         if opened
             .iter()
             .filter_map(Revocation::work)
             .any(Work::has_endpoint)
         {
-            self.check_room(&credential.id, 1)?;
-            opened.extend(self.of_replaced(credential));
+            self.check_revocation_limit(&credential.id, 1)?;
+            opened.extend(self.replaced_grant_revocations(credential));
         } else if !is_lasting {
             return Ok(());
         }
+
         // The revocation of a replaced grant may be running with the connector's secrets.
         let known = self.state.revocations_of(&credential.id).map(Arc::as_ref);
         opened.extend(known.filter(|r| r.is_running()).cloned());
+
         for mut revocation in opened {
             // These secrets are sealed for this connection, and the list can include grants of earlier holders.
             if revocation.id.credential == credential.id
@@ -55,15 +69,15 @@ impl Tx<'_> {
             {
                 work.material.extend(command.material.clone());
             }
-            if !self.withhold(&revocation, Some(&credential.id))? {
+            if !self.withhold_revocation(&revocation, Some(&credential.id))? {
                 self.put_revocation(revocation);
             }
         }
         Ok(())
     }
 
-    /// The revocation of the grant that a second login is fetching at this moment.
-    fn of_running_login(&self, credential: &Credential) -> Option<Revocation> {
+    /// Builds the revocation for a new login whose code is being exchanged at this moment. It waits for the result of that mint.
+    fn running_login_revocation(&self, credential: &Credential) -> Option<Revocation> {
         let (trial, ticket) = (
             credential.trial()?,
             credential.ticket().filter(|_| credential.is_on_trial())?,
@@ -71,6 +85,7 @@ impl Tx<'_> {
         let mut revocation = self.revocation_of(&credential.with_trial(trial))?;
         (revocation.id.asked, revocation.resumed) =
             (trial.refresh.revision(), Some(self.stamp.position));
+
         let work = revocation.work_mut()?;
         work.tokens.clear();
         (work.awaits, work.lacks_token, work.token_ends_at) = (Some(ticket.id), false, None);
@@ -78,19 +93,22 @@ impl Tx<'_> {
         Some(revocation)
     }
 
-    /// Why a user's grant has to stay at the issuer. Asked before each attempt, because the user may connect again.
+    /// Returns the reason why a user's grant must not be revoked, if there is one. It is checked before each attempt, because the
+    /// user may have connected again.
     pub(crate) fn why_kept(&self, revocation: &Revocation) -> Option<String> {
         let (user, work) = (revocation.user.as_ref()?, revocation.work()?);
         if !work.has_endpoint() {
             return Some(NO_ENDPOINT.to_owned());
         }
 
-        // From feature level 5 on, `withhold` looks at all holders of the account instead.
+        // From feature level 5 on, `withhold_revocation` looks at all holders of the account instead.
         if self.state.has(Feature::SharedGrants)
             || work.config.revocation.reach != Some(Reach::Account)
         {
             return None;
         }
+
+        // The issuer revokes all of the account's grants for this app, so look for another connection that would lose its grant.
         let names = self.state.provider_names.iter();
         let mut own = names.filter(|((workspace, _), _)| *workspace == revocation.workspace);
         own.find_map(|((_, name), connector)| {

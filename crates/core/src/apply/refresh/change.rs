@@ -1,4 +1,7 @@
-//! Operator commands that keep a working grant (guarantee G13), and the ends of their first mints.
+//! Applies the commands that change a refresh without risking its working grant (guarantee G13).
+//!
+//! [`ReplaceGrant`] stores a new grant as a *trial*, which replaces the working one only after it has minted. [`AmendRefresh`]
+//! keeps the grant, and changes its client, request or timing. This module also handles the outcome of a trial's mint.
 //!
 //! A gateway opens the stored material to prepare these commands. Each names the
 //! [revision](Refresh::revision) that the gateway saw, and is refused as stale for another one.
@@ -54,6 +57,7 @@ pub(crate) enum Testing {
 }
 
 impl Tx<'_> {
+    /// Starts a trial of the new grant, or configures it directly if there is no working grant to protect.
     pub(crate) fn replace_grant(&mut self, command: &ReplaceGrant, testing: Testing) -> Outcome {
         let ReplaceGrant {
             ref configure,
@@ -68,20 +72,25 @@ impl Tx<'_> {
                 Some(_) => Err(Refusal::NoRefresh),
             };
         };
+
         let refresh = credential.refresh.as_ref();
         let is_spent = refresh.zip(token).is_some_and(|(r, t)| r.has_spent(t));
         if is_spent || refresh.map(Refresh::revision) != based_on {
             return Err(stale(&credential));
         }
+
+        // A running or lost mint may have spent the stored refresh token that the new grant reuses.
         let is_awaited = credential.doubt().map(|d| d.prospect) == Some(Prospect::Awaited);
         let may_be_spent = is_stored_token && (credential.ticket().is_some() || is_awaited);
         if may_be_spent || credential.is_on_trial() {
             return Err(Refusal::TicketOutstanding);
         }
+
         let is_tested = testing == Testing::Always;
         if !(is_tested || credential.has_working_grant()) {
             return self.configure_refresh(configure);
         }
+
         let ConfigureRefresh {
             config, material, ..
         } = configure;
@@ -92,6 +101,7 @@ impl Tx<'_> {
         }
         let entries = config.material.len() + material.len();
         check_count("material entries", entries, limit::MATERIAL)?;
+
         let mut provider = self.provider(id.provider)?;
         let next = self.new_refresh(configure, None, (self.stamp.at, Reason::First));
         let epoch = next.epoch;
@@ -103,6 +113,7 @@ impl Tx<'_> {
         if replaced.is_some() {
             self.require_log_purge();
         }
+
         self.audit_change("configure-refresh", id);
         self.put_credential(credential);
         provider.version += 1;
@@ -110,12 +121,13 @@ impl Tx<'_> {
         Ok(Done::Configured(epoch))
     }
 
-    /// Keeps the epoch, so a running mint stays valid, and so does a doubt.
+    /// Changes a refresh, but keeps its grant and its epoch. A running mint therefore stays valid, and so does a doubt.
     pub(crate) fn amend_refresh(&mut self, command: &AmendRefresh, testing: Testing) -> Outcome {
         let (id, config) = (&command.credential, &command.config);
         let mut credential = self.credential(id)?;
         let is_working = credential.has_working_grant();
         let mut refresh = credential.refresh.take().ok_or(Refusal::NoRefresh)?;
+
         let old = refresh.config.clone();
         let is_same_grant = (old.strategy, &old.token_url, &old.outputs)
             == (config.strategy, &config.token_url, &config.outputs)
@@ -123,16 +135,19 @@ impl Tx<'_> {
         if refresh.revision() != command.based_on || !is_same_grant {
             return Err(stale(&credential));
         }
+
         let mut material = refresh.material.clone();
         material.retain(|name, _| name == REFRESH_TOKEN || !command.removed.contains(name));
         material.extend(command.material.clone());
         let entries = config.material.len() + material.len();
         check_count("material entries", entries, limit::MATERIAL)?;
+
         let changes_request = material != refresh.material || old.with_timing_of(config) != *config;
         // The failure of a running mint would be taken for that of the change.
         if refresh.trial().is_some() || (changes_request && credential.ticket().is_some()) {
             return Err(Refusal::TicketOutstanding);
         }
+
         let is_changed =
             changes_request || *old != *config || command.expires_at.is_some() || command.withdraws;
         let retries = command.retries && refresh.failures > 0;
@@ -141,12 +156,16 @@ impl Tx<'_> {
             return changed(false);
         }
 
-        let can_return = testing == Testing::Always
+        // Whether the stored refresh is worth keeping as a fallback, in case the issuer rejects the change.
+        let has_fallback = testing == Testing::Always
             || (is_working && refresh.health.verdict != Verdict::Misconfigured);
 
         // An undo from before the upgrade means that the stored material is itself untested.
         let has_undo = refresh.legacy_undo().is_some();
-        if changes_request && can_return && !has_undo && self.state.has(Feature::PendingAmendments)
+        if changes_request
+            && has_fallback
+            && !has_undo
+            && self.state.has(Feature::PendingAmendments)
         {
             self.stage_amendment(&mut refresh, command);
             if let (Some(value), Some(end)) = (&mut credential.value, command.expires_at) {
@@ -170,7 +189,7 @@ impl Tx<'_> {
         }
 
         if changes_request {
-            self.keep_undo(&credential, &mut refresh, can_return);
+            self.keep_undo(&credential, &mut refresh, has_fallback);
         } else {
             retime_undo(&mut refresh, config);
         }
@@ -187,11 +206,13 @@ impl Tx<'_> {
             self.expire_by_date(value, end.time());
             credential.touched = self.stamp.position;
         }
+
         if mints {
             make_due(&mut refresh, self.stamp.at);
         } else if is_changed && refresh.due_reason == Reason::Due {
-            self.schedule(&credential, &mut refresh);
+            self.reschedule(&credential, &mut refresh);
         }
+
         credential.refresh = Some(refresh);
         if old.replay != config.replay {
             self.reconsider_doubt(&mut credential);
@@ -211,8 +232,8 @@ impl Tx<'_> {
         Ok(())
     }
 
-    /// Calculates again when the current value is replaced.
-    fn schedule(&self, credential: &Credential, refresh: &mut Refresh) {
+    /// Recalculates when the current value is due for replacement, after a change of the timing.
+    fn reschedule(&self, credential: &Credential, refresh: &mut Refresh) {
         let Some(value) = served(credential) else {
             return;
         };
@@ -267,11 +288,13 @@ impl Tx<'_> {
                 self.reject_trial(refresh, cause.to_owned());
             }
         }
-        // A token that has minted and was not replaced can be shared.
+
+        // If the issuer did not replace the token, it is reusable, and other credentials may hold it too.
         if let Some(tokens) = &mut refresh.spent {
             tokens.unused = mint.unused;
         }
         refresh.spent.take_if(|tokens| is_default(&**tokens));
+
         let Some(changes) = &mut refresh.changes else {
             return;
         };
@@ -293,6 +316,8 @@ impl Tx<'_> {
             Some(doubt) => Phase::InDoubt(Box::new(doubt)),
             None => Phase::Idle,
         };
+
+        // With a `cause`, the trial is rejected. Without one, it is tried again.
         let (settled, audited, cause) = match *end {
             TrialEnd::Abandoned => (TicketEnd::Abandoned, MintEnd::Abandoned, None),
             TrialEnd::Excused(failure) => (
@@ -310,21 +335,23 @@ impl Tx<'_> {
                 let wait_ms = failure.retry_after_ms.unwrap_or(0);
                 let backoff_ms = self.settings().backoff_base_ms << (next.failures - 1);
                 next.due_at = self.stamp.at + Duration::from_millis(wait_ms.max(backoff_ms));
+
                 let is_temporary = matches!(
                     failure.class,
                     FailureClass::Unsent | FailureClass::Transient | FailureClass::Throttled
                 );
-                let goes_on =
+                let is_retried =
                     is_temporary && next.failures < TRIES_MAX && wait_ms <= RETRY_AFTER_MAX_MS;
                 let cause = failure.cause.clone();
                 let audited = MintEnd::Failed(cause.clone());
-                (TicketEnd::Failed, audited, (!goes_on).then_some(cause))
+                (TicketEnd::Failed, audited, (!is_retried).then_some(cause))
             }
         };
         if let Some(cause) = cause {
             self.reject_trial(refresh, cause);
         }
-        // No answer was accepted during the trial's ticket, so a replica that has returned gets time for it.
+
+        // No journal could settle the doubt during the trial's ticket, so a replica that has returned gets some time for that.
         if let Phase::InDoubt(doubt) = &credential.phase
             && doubt.waits()
             && !doubt.is_lost()
@@ -332,6 +359,7 @@ impl Tx<'_> {
             let wait = JOURNAL_WAIT.min(Duration::from_millis(self.settings().doubt_wait_ms));
             refresh.due_at = refresh.due_at.max(self.stamp.at + wait);
         }
+
         credential.settled = Some(Settled {
             ticket: ticket.id,
             end: settled,
@@ -349,6 +377,7 @@ impl Tx<'_> {
         Some(*trial)
     }
 
+    /// Records that the change that was requested at `asked` was rejected, so that the status can report it.
     pub(crate) fn reject(&mut self, refresh: &mut Refresh, asked: Position, cause: String) {
         let at = self.stamp.at;
         refresh

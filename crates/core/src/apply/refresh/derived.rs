@@ -1,4 +1,10 @@
-//! [Derived credentials](crate::derived): their beginning and end, and the mints under a parent's ticket.
+//! Creates and removes [derived credentials](crate::derived), and settles the mints that run under a parent's ticket.
+//!
+//! Terms in this module:
+//!
+//! - A *family* is a parent credential together with the credentials that are derived from it, its *children*.
+//! - A *borrower* is a child that is minted with the parent's refresh token, and therefore under the parent's ticket.
+//! - A *spare* is a child that nobody uses, but whose token is kept for the next task with the same narrowing.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,7 +32,7 @@ const ORPHANED: &str =
 const ORPHANED_REMEDY: &str = "configure that refresh again, or detach the provider";
 
 impl Tx<'_> {
-    /// Checks that a use, as a command names it, is possible.
+    /// Checks that the narrowing that a sandbox or a client asks for is possible.
     pub(crate) fn check_narrowed(
         &self,
         provider: ProviderId,
@@ -42,6 +48,7 @@ impl Tx<'_> {
         if refresh.config.strategy != wanted.narrowing.strategy {
             return Err(Refusal::EpochMismatch);
         }
+
         let others = derived::children(self.state, &parent.id);
         let others = others
             .filter(|child| !child.is_spare() && child.narrowing() != Some(&wanted.narrowing));
@@ -49,8 +56,8 @@ impl Tx<'_> {
         check_count(what, others.count() + 1, NARROWINGS_MAX)
     }
 
-    /// Finds or creates the derived credential of a [checked](Self::check_narrowed) use, and writes its key into it.
-    pub(crate) fn derive(
+    /// Finds or creates the derived credential for a [checked](Self::check_narrowed) narrowing, and stores its key in `wanted`.
+    pub(crate) fn acquire_derived(
         &mut self,
         provider: ProviderId,
         wanted: &mut Narrowed,
@@ -58,6 +65,8 @@ impl Tx<'_> {
         let key = wanted.key.base();
         let parent = self.credential(&CredentialId { provider, key })?;
         self.drop_spares(&parent.id, SPARES_MAX);
+
+        // Users with the same narrowing share one derived credential.
         let equal = derived::children(self.state, &parent.id)
             .find(|child| child.narrowing() == Some(&wanted.narrowing));
         if let Some(child) = equal.cloned() {
@@ -67,28 +76,33 @@ impl Tx<'_> {
             }
             return Ok(());
         }
+
         let refresh = parent.refresh.as_ref();
         let config = refresh.and_then(|r| r.config.narrowed(&wanted.narrowing));
         let config = config.ok_or(Refusal::NoRefresh)?;
         wanted.key = parent.id.key.derived(self.stamp.position);
+
         let mut child = self.blank_credential(&self.provider(provider)?, &wanted.key);
         self.configure_derived(&mut child, config);
         let id = child.id.clone();
         self.put_credential(child);
         self.hasten_retry(&id);
+
         if refresh.is_some_and(Refresh::shrinks) {
             self.stop_borrowers(&parent.id);
         }
         Ok(())
     }
 
-    /// Ends the derived credential of a use that has ended, unless it has other users.
-    pub(crate) fn release(&mut self, provider: ProviderId, ended: Option<&Narrowed>) {
+    /// Releases a derived credential that a sandbox or a client no longer uses. Without other users, it becomes a spare, or is
+    /// revoked and removed.
+    pub(crate) fn release_derived(&mut self, provider: ProviderId, ended: Option<&Narrowed>) {
         let child = ended.and_then(|ended| derived::used(self.state, provider, ended));
         let unused = child.filter(|child| !derived::is_used(self.state, &child.id));
         let Some(child) = unused.cloned() else {
             return;
         };
+
         if self.state.has(Feature::SparedGrants) && is_reusable(&child, self.stamp.at) {
             self.drop_spares(&child.id.with_key(child.id.key.base()), SPARES_MAX - 1);
             self.set_spare(&child, true);
@@ -98,7 +112,7 @@ impl Tx<'_> {
         }
     }
 
-    /// Like [`release`](Self::release). The token of a sandbox whose login was revoked may have leaked, so no later task
+    /// Like [`release_derived`](Self::release_derived). The token of a sandbox whose login was revoked may have leaked, so no later task
     /// gets it.
     pub(crate) fn release_attachment(
         &mut self,
@@ -106,7 +120,8 @@ impl Tx<'_> {
         ended: &Attachment,
         token_epoch: u64,
     ) {
-        self.release(provider, ended.narrowed.as_ref());
+        self.release_derived(provider, ended.narrowed.as_ref());
+
         let child = ended
             .narrowed
             .as_ref()
@@ -126,7 +141,8 @@ impl Tx<'_> {
         }
         let parent = derived::parent(self.state, &child.id).cloned();
         self.put_credential(child);
-        // The retry of a doubt comes before the first token in use expires.
+
+        // A mint in doubt is retried before the first token in use expires, and this token now counts as one.
         if let Some(parent) = parent.filter(|p| !is_spare && p.doubt().is_some_and(|d| d.waits())) {
             let mut parent = Credential::clone(&parent);
             self.reconsider_doubt(&mut parent);
@@ -139,6 +155,7 @@ impl Tx<'_> {
         let spares = derived::children(self.state, parent).filter(|child| child.is_spare());
         let mut spares = Vec::from_iter(spares.cloned());
         spares.sort_by_key(|child| std::cmp::Reverse(child.touched));
+
         for (newer, child) in spares.iter().enumerate() {
             if newer >= kept || !is_reusable(child, self.stamp.at) {
                 self.remove_credential(&child.id);
@@ -146,11 +163,12 @@ impl Tx<'_> {
         }
     }
 
-    /// Ends the tokens that are derived from a grant that is being revoked.
+    /// Revokes the tokens that are derived from a grant that is being revoked, and stops serving them.
     pub(crate) fn revoke_family(&mut self, parent: &CredentialId) {
-        for revocation in self.of_family(parent) {
+        for revocation in self.family_revocations(parent) {
             self.put_revocation(revocation);
         }
+
         for mut child in self.children(parent) {
             child.value = None;
             child.touched = self.stamp.position;
@@ -158,34 +176,38 @@ impl Tx<'_> {
         }
     }
 
-    /// Passes the change of a credential on to the other members of its family.
-    pub(crate) fn tell_family(&mut self, was: Option<&Credential>, is: &Credential) {
+    /// Propagates the change of a credential from `was` to `is` to the other members of its family.
+    pub(crate) fn propagate_to_family(&mut self, was: Option<&Credential>, is: &Credential) {
         if is.borrows_tickets() {
             // The parent's actor mints it.
             let parent = is.id.parent();
             self.touched.extend(parent.map(Key::Credential));
         }
+
         let Some(was) = was.filter(|_| !is.is_derived()) else {
             return;
         };
+
         let (old, new) = (was.refresh.as_ref(), is.refresh.as_ref());
         let is_same_grant = old.map(|r| r.epoch) == new.map(|r| r.epoch);
         if !is_same_grant || old.map(|r| &r.config) != new.map(|r| &r.config) {
             self.drop_spares(&is.id, 0);
             for child in self.children(&is.id) {
-                self.follow(child, new, is_same_grant);
+                self.follow_parent(child, new, is_same_grant);
             }
         }
+
         if is.generation > was.generation {
             self.drop_spares(&is.id, SPARES_MAX);
             self.retry_children(is);
         }
+
         if new.is_some_and(Refresh::shrinks) {
             self.stop_borrowers(&is.id);
         }
     }
 
-    /// Says in the status of each borrower why it gets no further ticket.
+    /// Stops the borrowers of a parent whose issuer shrinks grants, and gives the reason in their status.
     fn stop_borrowers(&mut self, parent: &CredentialId) {
         let running = derived::borrowers(self.state, parent).filter(|child| child.due().is_some());
         for mut child in Vec::from_iter(running.map(|child| child.as_ref().clone())) {
@@ -202,12 +224,18 @@ impl Tx<'_> {
     }
 
     /// Gives a derived credential the configuration of its parent. Its value stays, as the parent's does.
-    fn follow(&mut self, mut child: Credential, parent: Option<&Refresh>, is_same_grant: bool) {
+    fn follow_parent(
+        &mut self,
+        mut child: Credential,
+        parent: Option<&Refresh>,
+        is_same_grant: bool,
+    ) {
         let both = parent.zip(child.narrowing());
         let config = both.and_then(|(parent, narrowing)| parent.config.narrowed(narrowing));
         let Some(refresh) = &mut child.refresh else {
             return;
         };
+
         match config {
             Some(config) if is_same_grant => {
                 if refresh.config.with_timing_of(&config) != config {
@@ -216,6 +244,7 @@ impl Tx<'_> {
                 refresh.config = config.interned();
             }
             Some(config) => self.configure_derived(&mut child, config),
+            // The parent has no refresh that fits the narrowing any more.
             None => {
                 let config = refresh.config.as_ref().clone();
                 self.configure_derived(&mut child, config);
@@ -226,17 +255,19 @@ impl Tx<'_> {
                 }
             }
         }
+
         child.touched = self.stamp.position;
         self.put_credential(child);
     }
 
-    /// The parent has minted, so the cause of earlier failures may be gone.
+    /// Retries the failing children after their parent has minted, because the cause of their failures may be gone.
     fn retry_children(&mut self, parent: &Credential) {
         let strategy = parent.refresh.as_ref().map(|r| r.config.strategy);
         let failing = derived::children(self.state, &parent.id)
             .filter(|child| child.narrowing().map(|n| n.strategy) == strategy)
             .filter(|child| child.refresh.iter().any(|r| r.failures > 0));
         let failing: Vec<_> = failing.map(|child| child.as_ref().clone()).collect();
+
         for mut child in failing {
             if let Some(refresh) = &mut child.refresh {
                 refresh.due_at = refresh.due_at.min(self.stamp.at);
@@ -263,7 +294,7 @@ impl Tx<'_> {
         children.cloned().collect()
     }
 
-    /// Puts a derived credential at the end of the line for its parent's tickets, because it gets this one.
+    /// Checks that the child `key` may use the parent's next ticket, and moves it to the back of the queue of borrowers.
     pub(crate) fn lend_ticket(
         &mut self,
         parent: &Credential,
@@ -276,6 +307,7 @@ impl Tx<'_> {
         if !parent.can_lend_ticket() || child.due().is_none() {
             return Err(Refusal::Stopped);
         }
+
         if let Some(refresh) = &mut child.refresh {
             (refresh.due_at, refresh.due_reason) = (self.stamp.at, Reason::Retry);
         }
@@ -283,7 +315,8 @@ impl Tx<'_> {
         Ok(())
     }
 
-    /// Stores the new material in the parent, whatever becomes of the token.
+    /// Commits a mint that ran for a child under its parent's ticket. The parent stores the new material even if the child is
+    /// gone or its token is rejected, because the old refresh token may be spent.
     pub(crate) fn commit_lent(
         &mut self,
         parent: Credential,
@@ -294,12 +327,15 @@ impl Tx<'_> {
         refresh.material.extend(mint.new_material.clone());
         self.after_commit(&mut refresh, ticket, mint);
         self.suspect_shrinking(&mut refresh, &ticket.subject(&parent.id), mint);
+
         let id = parent.id.clone();
         self.return_ticket(parent, refresh, ticket, TicketEnd::Committed);
-        let Some(credential) = self.hand_over(&id, ticket, mint.excess.is_none().then_some(mint))
+        let Some(credential) =
+            self.pass_ticket_to_child(&id, ticket, mint.excess.is_none().then_some(mint))
         else {
             return Ok(Done::Settled);
         };
+
         if let Some(cause) = &mint.excess {
             return self.fail_mint(&FailMint {
                 credential,
@@ -307,6 +343,8 @@ impl Tx<'_> {
                 failure: Failure::of_excess(cause),
             });
         }
+
+        // The child gets only the token.
         let mut mint = mint.clone();
         mint.new_material.clear();
         mint.material_lifetimes_ms.clear();
@@ -318,7 +356,7 @@ impl Tx<'_> {
         })
     }
 
-    /// Records a failure that has not used the material as one of the derived credential.
+    /// Records the failure of a mint under a lent ticket against the child. The parent's material was not used up.
     pub(crate) fn fail_lent(
         &mut self,
         parent: Credential,
@@ -329,6 +367,7 @@ impl Tx<'_> {
         let mut failure = failure.clone();
         let child = self.state.credentials.get(&ticket.subject(&parent.id));
         let has_failed = child.is_some_and(|c| c.refresh.iter().any(|r| r.failures > 0));
+
         // Some issuers refuse a scope with `invalid_grant`. A mint of the parent tells whether the grant has ended.
         if failure.class == FailureClass::GrantRefused {
             failure.class = FailureClass::ConfigRefused;
@@ -336,9 +375,10 @@ impl Tx<'_> {
                 refresh.due_at = refresh.due_at.min(self.stamp.at);
             }
         }
+
         let id = parent.id.clone();
         self.return_ticket(parent, refresh, ticket, |_| TicketEnd::Failed);
-        match self.hand_over(&id, ticket, None) {
+        match self.pass_ticket_to_child(&id, ticket, None) {
             Some(credential) => self.fail_mint(&FailMint {
                 credential,
                 ticket: ticket.id,
@@ -362,6 +402,7 @@ impl Tx<'_> {
             let cause = "the outcome of a mint in doubt has arrived".to_owned();
             refresh.health = self.health(Verdict::Retrying, cause, String::new());
         }
+
         let child = self.state.credentials.get(&ticket.subject(&parent.id));
         let generation = child.map_or(parent.generation, |child| child.generation.next());
         parent.phase = Phase::Idle;
@@ -373,9 +414,9 @@ impl Tx<'_> {
         self.put_credential(parent);
     }
 
-    /// Gives a returned ticket to its derived credential, which settles it in the same command as if it were its own.
-    /// `None` if that credential has ended, or if `mint` is not for it.
-    fn hand_over(
+    /// Moves a returned ticket to its derived credential, which settles it in the same command as if it were its own.
+    /// Returns `None` if that credential was removed, or if `mint` is not for it.
+    fn pass_ticket_to_child(
         &mut self,
         parent: &CredentialId,
         ticket: &Ticket,
@@ -388,6 +429,7 @@ impl Tx<'_> {
             self.audit_mint(parent, ticket, MintEnd::Voided);
             return None;
         };
+
         child.attempt = child.attempt.next();
         child.phase = Phase::Ticketed(Box::new(Ticket {
             attempt: child.attempt,
@@ -400,7 +442,8 @@ impl Tx<'_> {
     }
 }
 
-/// Whether the token of a derived credential stays valid at its end, and is as good for another task as a new one.
+/// Whether the token of a derived credential can become a spare: it is not revoked when its last user leaves, is not tied to
+/// a session name, and is not due yet.
 fn is_reusable(child: &Credential, now: UnixMs) -> bool {
     let both = child.refresh.as_ref().zip(child.value.as_ref());
     both.is_some_and(|(refresh, value)| {

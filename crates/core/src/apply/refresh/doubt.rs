@@ -1,4 +1,7 @@
-//! Mints in doubt: their beginning, and what moves their retry.
+//! Puts a mint *in doubt* when its outcome is unknown, and schedules its retry by the rules in [`crate::doubt`].
+//!
+//! The issuer may have replaced a single-use refresh token in the lost response. The cluster therefore prefers to wait for the
+//! journal of the replica that sent the request. The doubt's [`Prospect`] says whether that journal may still have the response.
 
 use std::time::Duration;
 
@@ -14,7 +17,7 @@ use crate::refresh::{self, RETRY_AFTER_MAX_MS};
 use crate::time::UnixMs;
 use crate::version::Feature;
 
-/// The remedy while a token waits for its retry, and no journal has the answer.
+/// The remedy while a mint waits for its retry, and no journal has the response.
 const NO_JOURNAL: &str = "wait: the old refresh token is tried once more before the access token expires, or at once after a `rotate`; if the issuer has replaced it, authorize again";
 
 impl Tx<'_> {
@@ -32,11 +35,13 @@ impl Tx<'_> {
         let prospect = match failure {
             _ if !self.state.has(Feature::DoubtProspects) || !consumes => Prospect::Unknown,
             None if is_member => Prospect::Awaited,
-            None | Some(_) => self.lost(failure),
+            None | Some(_) => self.lost_prospect(failure),
         };
+
         if failure.is_none() || self.state.has(Feature::DoubtProspects) {
             refresh.failures = refresh.failures.saturating_add(1);
         }
+
         let mut doubt = Doubt {
             ticket,
             since: self.stamp.at,
@@ -45,6 +50,7 @@ impl Tx<'_> {
             is_wanted: self.state.has(Feature::FairQueues)
                 && derived::has_waiting_borrower(self.state, &credential.id, self.stamp.at),
         };
+
         // Retries in doubt use the same material, so the first lost mint is the relevant one.
         if consumes {
             refresh.lost.get_or_insert_with(|| Box::new(doubt.lost()));
@@ -53,6 +59,7 @@ impl Tx<'_> {
             refresh.due_reason = Reason::AfterDoubt;
         }
         self.plan_retry(&credential, &mut refresh, &mut doubt);
+
         let expired = "the mint did not end before its ticket expired";
         let (cause, remedy) = failure.map_or((expired, ""), |f| (&f.cause, &f.remedy));
         refresh.health = match doubt.waits() {
@@ -68,6 +75,7 @@ impl Tx<'_> {
             false if refresh.refused_since().is_some() => refresh.health.clone(),
             false => self.health(Verdict::Retrying, cause.to_owned(), String::new()),
         };
+
         let id = credential.id.clone();
         let ticket = doubt.ticket.clone();
         credential.phase = Phase::InDoubt(Box::new(doubt));
@@ -76,7 +84,8 @@ impl Tx<'_> {
         self.audit_mint(&id, &ticket, MintEnd::InDoubt);
     }
 
-    fn lost(&self, failure: Option<&Failure>) -> Prospect {
+    /// The prospect of a doubt whose response no journal has. It respects the issuer's `Retry-After`.
+    fn lost_prospect(&self, failure: Option<&Failure>) -> Prospect {
         let wait_ms = failure.and_then(|f| f.retry_after_ms);
         let after = |ms: u64| self.stamp.at + Duration::from_millis(ms.min(RETRY_AFTER_MAX_MS));
         Prospect::Lost {
@@ -92,6 +101,7 @@ impl Tx<'_> {
             refresh.due_at = doubt.until;
             return;
         }
+
         let (id, attempt) = (&credential.id, credential.attempt.0);
         let (settings, failures) = (self.settings(), refresh.failures.max(1));
         let served = served(credential);
@@ -119,7 +129,8 @@ impl Tx<'_> {
         }
     }
 
-    /// Somebody needs a new token of `id`, so a doubt of its grant waits only for a journal. Returns whether that is new.
+    /// Records that somebody needs a new token of `id`. A doubt of its grant then waits only for a journal, and no longer for the
+    /// current token to run out. Returns whether that is a change.
     pub(crate) fn hasten_retry(&mut self, id: &CredentialId) -> bool {
         let Some(mut holder) = doubt::deferred_retry(self.state, id).cloned() else {
             return false;
@@ -134,16 +145,17 @@ impl Tx<'_> {
         true
     }
 
-    /// Stops waiting for the journal of a mint in doubt: its replica has no answer, or was removed.
+    /// Stops waiting for the journal of a mint in doubt, because it has no response or its replica was removed.
     pub(crate) fn give_up_journal(
         &mut self,
         mut credential: Credential,
         failure: Option<&Failure>,
     ) {
-        let prospect = self.lost(failure);
+        let prospect = self.lost_prospect(failure);
         let Some(refresh) = &mut credential.refresh else {
             return;
         };
+
         let consumes = refresh.config.strategy.consumes_material();
         let trial = refresh.trial_mut();
         let doubt = match &mut credential.phase {
@@ -153,17 +165,19 @@ impl Tx<'_> {
         let Some(doubt) = doubt.filter(|doubt| consumes && !doubt.is_lost()) else {
             return;
         };
+
         doubt.prospect = prospect;
         let remedy = failure.map(|f| f.remedy.clone()).filter(|r| !r.is_empty());
         let remedy = remedy.unwrap_or_else(|| usual_remedy(doubt));
         if refresh.health.verdict == Verdict::InDoubt {
             refresh.health.remedy = remedy;
         }
+
         self.reconsider_doubt(&mut credential);
         self.put_credential(credential);
     }
 
-    /// Stops waiting for all answers in the journal of a removed replica.
+    /// Stops waiting for the journal of a removed replica, for all mints in doubt.
     pub(crate) fn give_up_journals_of(&mut self, replica: ReplicaId) {
         let credentials = self.state.credentials.clone();
         for credential in credentials.values() {
@@ -176,7 +190,8 @@ impl Tx<'_> {
         }
     }
 
-    /// Moves the next mint after a failed retry: into the grace period, or after it to the end of the access token.
+    /// Reschedules the next mint after a failed retry: within the issuer's grace period if that is still possible, and otherwise
+    /// shortly before the access token expires.
     pub(crate) fn keep_to_grace(&self, credential: &Credential, refresh: &mut Refresh) {
         let Some(window) = GraceWindow::after_lost_mint(self.state, refresh) else {
             return;

@@ -1,4 +1,7 @@
-//! Operator commands for refreshes: configure, rotate, delete.
+//! Applies the commands that configure, rotate and delete a *refresh*: the configuration and material with which a
+//! credential's tokens are minted.
+//!
+//! The submodules handle what else can happen to a refresh, such as pending changes, doubts, backoff and revocation.
 
 mod amendment;
 mod backoff;
@@ -16,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::provider::{check_count, insert_key, names_once};
+use super::provider::{check_count, insert_key, unique_variables};
 use super::{Tx, changed};
 use crate::command::{
     ConfigureRefresh, DeleteRefresh, Done, Kind, MintEarly, Outcome, Refusal, ReplaceMaterial,
@@ -43,12 +46,14 @@ impl Tx<'_> {
             expires_at,
         } = *command;
         let expires_at = expires_at.map(ValueEnd::time);
+
         let mut provider = self.provider(id.provider)?;
         check_count(
             "material entries",
             config.material.len() + material.len(),
             limit::MATERIAL,
         )?;
+
         let mut credential = match self.state.credentials.get(id) {
             Some(known) => known.as_ref().clone(),
             None => {
@@ -57,15 +62,19 @@ impl Tx<'_> {
                 self.blank_credential(&provider, &id.key)
             }
         };
+
+        // Older log entries still contain the replaced material.
         if credential.refresh.is_some() {
             self.require_log_purge();
         }
         drop_doubt(&mut credential);
+
         // Placeholders of the old configuration become invalid.
         credential.touched = self.stamp.position;
         if let (Some(value), Some(end)) = (&mut credential.value, expires_at) {
             self.expire_by_date(value, end);
         }
+
         // Test a new configuration with an immediate mint, unless the operator has confirmed the current value by
         // giving its expiry.
         let due = match (&credential.value, expires_at) {
@@ -79,6 +88,8 @@ impl Tx<'_> {
         let refresh = self.new_refresh(command, credential.refresh.as_ref(), due);
         let epoch = refresh.epoch;
         credential.refresh = Some(refresh);
+
+        // The credential and its additional outputs each need a variable name that nothing else uses.
         let mut distinct = BTreeSet::from([&id.key]);
         if let Some(key) = config.outputs.values().find(|key| !distinct.insert(key)) {
             return Err(Refusal::OutputOf {
@@ -91,8 +102,9 @@ impl Tx<'_> {
         }
         let others = self.state.credentials_of(&provider).map(Arc::as_ref);
         let others = others.filter(|c| c.id != *id);
-        let names = names_once(others.chain([&credential]))?;
+        let names = unique_variables(others.chain([&credential]))?;
         check_count("credentials", names.len(), limit::CREDENTIALS)?;
+
         self.audit_change("configure-refresh", id);
         self.put_credential(credential);
         provider.version += 1;
@@ -100,7 +112,7 @@ impl Tx<'_> {
         Ok(Done::Configured(epoch))
     }
 
-    /// The refresh that a command configures, in place of `old`.
+    /// Returns the refresh that `command` configures. It inherits the limits and history that must outlast the `old` one.
     pub(super) fn new_refresh(
         &self,
         command: &ConfigureRefresh,
@@ -152,6 +164,7 @@ impl Tx<'_> {
         if credential.ticket().is_some() {
             return Err(Refusal::TicketOutstanding);
         }
+
         let refresh = credential.refresh.as_mut().ok_or(Refusal::NoRefresh)?;
         refresh.material.extend(material.clone());
         Arc::make_mut(&mut refresh.config)
@@ -165,6 +178,7 @@ impl Tx<'_> {
             refresh.config.material.len() + refresh.material.len(),
             limit::MATERIAL,
         )?;
+
         make_due(refresh, self.stamp.at);
         self.require_log_purge();
         self.audit_change("replace-material", id);
@@ -173,7 +187,7 @@ impl Tx<'_> {
     }
 
     /// Makes the next mint due immediately. A stopped refresh is tried once more. A mint in doubt still waits
-    /// for a journal that may have the answer.
+    /// for a journal that may have the issuer's response.
     pub(super) fn rotate_credential(&mut self, command: &RotateCredential) -> Outcome {
         let id = &command.credential;
         let mut credential = self.credential(id)?;
@@ -181,12 +195,14 @@ impl Tx<'_> {
         if refresh.config.strategy.is_pushed() {
             return Err(Refusal::Pushed);
         }
+
         make_due(refresh, self.stamp.at);
         refresh.is_wanted = self.marks_demand(refresh);
         if let Some(pending) = refresh.pending_mut() {
             // The operator wants a token even if the amendment is rejected.
             pending.former_due = None;
         }
+
         self.audit_change("rotate-credential", id);
         self.put_credential(credential);
         self.hasten_retry(id);
@@ -208,6 +224,8 @@ impl Tx<'_> {
             let is_useless = early == Early::Rejected && generation == credential.generation;
             return changed(is_useless && self.hasten_retry(id));
         }
+
+        // No mint can replace this token, so the API's refusal is only recorded.
         if early == Early::Irreplaceable {
             credential.count_refusal(self.stamp, self.storable(FailureKind::RefusedByApi));
             self.audit_routine_change(
@@ -217,6 +235,7 @@ impl Tx<'_> {
             self.put_credential(credential);
             return changed(true);
         }
+
         let value = credential.value.as_ref();
         let lifetime = value.and_then(|v| Some(v.expires_at?.since(v.issued_at)));
         let refresh = credential.refresh.as_mut().ok_or(Refusal::NoRefresh)?;
@@ -224,11 +243,13 @@ impl Tx<'_> {
         refresh.due_reason = early.into();
         refresh.is_wanted = self.marks_demand(refresh);
         refresh.early_from = now + refresh::early_gap(lifetime);
+
         self.audit_change("mint-early", format_args!("{id} generation {generation}"));
         self.put_credential(credential);
         changed(true)
     }
 
+    /// Whether a requested mint is marked as wanted, which queues it ahead of the keep-alives of other connections.
     fn marks_demand(&self, refresh: &Refresh) -> bool {
         refresh.connector().is_some() && self.state.has(Feature::FairQueues)
     }
@@ -245,6 +266,7 @@ impl Tx<'_> {
         if credential.refresh.take().is_none() {
             return changed(false);
         }
+
         self.require_log_purge();
         drop_doubt(&mut credential);
         credential.touched = self.stamp.position;
@@ -266,8 +288,8 @@ pub(super) fn make_due(refresh: &mut Refresh, at: UnixMs) {
     refresh.backoff = None;
 }
 
-/// Ends a doubt about the old grant. Its request has ended with its ticket, and the new configuration does not depend
-/// on the outcome.
+/// Gives up a mint in doubt when its refresh is replaced or deleted. The request is over, because its ticket has expired,
+/// and nothing depends on the outcome any more.
 pub(super) fn drop_doubt(credential: &mut Credential) {
     if let Phase::InDoubt(doubt) = &credential.phase {
         credential.settled = Some(Settled {

@@ -15,11 +15,12 @@ use crate::revocation::{End, HELD_MAX, Revocation, Target};
 use crate::spent::REFRESH_TOKEN;
 use crate::version::Feature;
 
-const TOO_MANY: &str =
+const TOO_MANY_HELD: &str =
     "later logins have replaced it, and its revocation could have ended the newest one";
 
 impl Tx<'_> {
-    /// Keeps a grant that this change replaces, and forgets the kept ones of a refresh that it deletes.
+    /// Handles the change of a credential from `was` to `is`: prepares the revocation of a grant that it replaces, or drops the
+    /// held revocations if it deletes the refresh.
     pub(crate) fn track_replaced(&mut self, was: Option<&Credential>, is: Option<&Credential>) {
         let Some((was, old)) = was.and_then(|was| Some((was, was.refresh.as_ref()?))) else {
             return;
@@ -27,13 +28,13 @@ impl Tx<'_> {
         match is.and_then(|is| is.refresh.as_ref()) {
             Some(new) if new.epoch == old.epoch => {}
             Some(new) => {
-                self.hold(was, old, new);
+                self.hold_replaced_grant(was, old, new);
                 self.hold_token_of(was, new);
                 self.pass_on_deferred(was, new);
             }
             None => {
                 // A deletion with revocation has already taken these, and stores them again.
-                for held in [self.held(&was.id), self.released_by(was, None)].concat() {
+                for held in [self.held_revocations(&was.id), self.released_by(was, None)].concat() {
                     self.remove_revocation(&held.id);
                 }
             }
@@ -53,29 +54,43 @@ impl Tx<'_> {
         }
     }
 
-    fn hold(&mut self, was: &Credential, old: &Refresh, new: &Refresh) -> Option<()> {
+    /// Stores the revocation of the replaced grant `old`, and holds it back unless it cannot affect `new`. Returns `None` if there
+    /// is nothing to revoke.
+    fn hold_replaced_grant(
+        &mut self,
+        was: &Credential,
+        old: &Refresh,
+        new: &Refresh,
+    ) -> Option<()> {
         if !(self.state.has(Feature::LastingRevocations)
             && !was.is_derived()
             && was.has_working_grant())
         {
             return None;
         }
-        let mut revocation = self.of_grant(was)?;
+
+        let mut revocation = self.grant_revocation(was)?;
         let work = revocation.work_mut()?;
         // An operator may use a provider's refresh token elsewhere, so only `--revoke` ends it.
         work.is_held = !(was.is_connection() && are_independent(old, new));
         (work.awaits, work.lacks_token) = (None, false);
         self.put_revocation(revocation);
-        for oldest in self.held(&was.id).into_iter().rev().skip(HELD_MAX) {
+
+        for oldest in self
+            .held_revocations(&was.id)
+            .into_iter()
+            .rev()
+            .skip(HELD_MAX)
+        {
             let work = oldest.work()?.clone();
-            self.end_revocation(oldest, &work, End::Kept(TOO_MANY.to_owned()))
+            self.end_revocation(oldest, &work, End::Kept(TOO_MANY_HELD.to_owned()))
                 .ok()?;
         }
         Some(())
     }
 
     /// The held revocations of a credential, the oldest first.
-    pub(super) fn held(&self, id: &CredentialId) -> Vec<Revocation> {
+    pub(super) fn held_revocations(&self, id: &CredentialId) -> Vec<Revocation> {
         let all = self.state.revocations_of(id).map(Arc::as_ref);
         all.filter(|r| {
             r.work()
@@ -85,14 +100,15 @@ impl Tx<'_> {
         .collect()
     }
 
-    /// The held revocations of a credential whose grant this command revokes, made due.
-    pub(crate) fn of_replaced(&self, credential: &Credential) -> Vec<Revocation> {
-        let mut all = self.held(&credential.id);
+    /// Returns the held revocations of a credential whose current grant is being revoked, changed so that they are due immediately.
+    pub(crate) fn replaced_grant_revocations(&self, credential: &Credential) -> Vec<Revocation> {
+        let mut all = self.held_revocations(&credential.id);
         for revocation in &mut all {
             revocation.resumed = Some(self.stamp.position);
             if let Some(provider) = self.state.providers.get(&credential.id.provider) {
                 revocation.provider = provider.name.clone();
             }
+
             let target = revocation.target;
             let Some((work, refresh)) = revocation.work_mut().zip(credential.refresh.as_ref())
             else {

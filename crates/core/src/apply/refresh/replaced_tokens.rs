@@ -44,7 +44,7 @@ impl Tx<'_> {
             credential: was.id.clone(),
             asked: self.stamp.position,
         };
-        self.put_revocation(self.open(id, was, Target::Value(value.generation), work)?);
+        self.put_revocation(self.new_revocation(id, was, Target::Value(value.generation), work)?);
         for oldest in self.held_tokens(&was.id).iter().rev().skip(HELD_MAX) {
             self.remove_revocation(&oldest.id);
         }
@@ -79,7 +79,7 @@ impl Tx<'_> {
 
     /// The held revocations of a credential's tokens, the oldest first.
     pub(super) fn held_tokens(&self, id: &CredentialId) -> Vec<Revocation> {
-        let mut held = self.held(id);
+        let mut held = self.held_revocations(id);
         held.retain(|revocation| revocation.target != Target::Grant);
         held
     }

@@ -1,4 +1,10 @@
-//! Revocation at the issuer: deletions and rotations create revocations; shard owners claim and settle them.
+//! Applies the commands that start and run [revocations](crate::revocation) at the issuer.
+//!
+//! 1. A deletion or a rotation *opens* a revocation, and moves the tokens and the material into it.
+//! 2. The owner of the credential's shard *claims* an attempt, and sends the request to the issuer.
+//! 3. The owner *settles* the attempt. A success or a final failure ends the revocation; any other failure schedules a retry.
+//!
+//! An ended revocation keeps only its result, until newer results displace it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,33 +32,40 @@ use crate::strategy::Strategy;
 use crate::time::UnixMs;
 use crate::version::Feature;
 
-/// Results displace only those of their own kind, so that a failure stays until somebody has seen it.
+/// Each group of results has its own limit, so that successes do not displace a failure before somebody has seen it.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Shelf {
+enum ResultGroup {
     Done,
     Failed,
     Kept,
 }
 
 impl Tx<'_> {
+    /// Deletes a provider, and opens revocations for its grants and for the tokens that depend on them.
     pub(crate) fn revoke_provider(&mut self, command: &RevokeProvider) -> Outcome {
         let id = command.id;
         let Ok(provider) = self.provider(id) else {
             return crate::apply::changed(false);
         };
+
         let credentials = self.state.credentials_of(&provider).map(Arc::as_ref);
-        let mut opened: Vec<_> = credentials.filter_map(|c| self.of_grant(c)).collect();
+        let mut opened: Vec<_> = credentials
+            .filter_map(|c| self.grant_revocation(c))
+            .collect();
         let Some(first) = provider.credentials.first() else {
             return self.delete_provider(&DeleteProvider { id });
         };
         if opened.is_empty() {
             return Err(Refusal::NotRevocable(first.clone()));
         }
-        self.check_room(&opened[0].id.credential, opened.len())?;
+        self.check_revocation_limit(&opened[0].id.credential, opened.len())?;
+
         for credential in self.state.credentials_of(&provider) {
-            opened.extend(self.of_replaced(credential));
-            opened.extend(self.of_family(&credential.id));
+            opened.extend(self.replaced_grant_revocations(credential));
+            opened.extend(self.family_revocations(&credential.id));
         }
+
+        // The deletion can still be refused, so the revocations are stored after it.
         let done = self.delete_provider(&DeleteProvider { id })?;
         for revocation in opened {
             self.put_revocation(revocation);
@@ -60,6 +73,7 @@ impl Tx<'_> {
         Ok(done)
     }
 
+    /// Deletes a refresh, and opens revocations for its grant and for the tokens that depend on it.
     pub(crate) fn revoke_refresh(&mut self, command: &RevokeRefresh) -> Outcome {
         let id = &command.credential;
         let known = self.state.credentials.get(id);
@@ -68,19 +82,23 @@ impl Tx<'_> {
                 credential: id.clone(),
             });
         };
+
         let revocation = self
-            .of_grant(&credential)
+            .grant_revocation(&credential)
             .ok_or_else(|| Refusal::NotRevocable(id.key.clone()))?;
-        self.check_room(id, 1)?;
+        self.check_revocation_limit(id, 1)?;
+
         self.revoke_family(id);
-        for replaced in self.of_replaced(&credential) {
+        for replaced in self.replaced_grant_revocations(&credential) {
             self.put_revocation(replaced);
         }
+
         let ends_value =
             minted_value(&credential).is_some() || self.state.has(Feature::RevocationOfValues);
         let done = self.delete_refresh(&DeleteRefresh {
             credential: id.clone(),
         })?;
+
         // A revoked value is not served, even if the issuer fails to revoke it.
         let mut credential = self.credential(id)?;
         credential.value.take_if(|_| ends_value);
@@ -103,10 +121,12 @@ impl Tx<'_> {
         if refresh.config.strategy.has_lasting_grant() {
             return Err(Refusal::GrantAtStake(id.key.clone()));
         }
-        self.check_room(id, 1)?;
+        self.check_revocation_limit(id, 1)?;
+
         let done = self.rotate_credential(&RotateCredential {
             credential: id.clone(),
         })?;
+
         let mut credential = self.credential(id)?;
         let generation = credential.generation;
         let has_tokens = minted_value(&credential).is_some() || !self.held_tokens(id).is_empty();
@@ -147,6 +167,7 @@ impl Tx<'_> {
         let (Some(old), Some(token)) = (&old, token) else {
             return;
         };
+
         let after = self.stamp.at + Duration::from_millis(pending.grace_ms);
         let due_at = old.expires_at.map_or(after, |end| end.min(after));
         let work = Work {
@@ -158,7 +179,9 @@ impl Tx<'_> {
             credential: credential.id.clone(),
             asked: pending.asked,
         };
-        if let Some(revocation) = self.open(id, credential, Target::Value(old.generation), work) {
+        if let Some(revocation) =
+            self.new_revocation(id, credential, Target::Value(old.generation), work)
+        {
             self.put_revocation(Revocation {
                 asked_at: pending.asked_at,
                 ..revocation
@@ -166,6 +189,7 @@ impl Tx<'_> {
         }
     }
 
+    /// Grants the shard's owner one attempt, or ends the revocation if it is no longer needed or has run out of time.
     pub(crate) fn claim_revocation(&mut self, command: &ClaimRevocation) -> Outcome {
         let ClaimRevocation {
             revocation: ref id,
@@ -174,7 +198,8 @@ impl Tx<'_> {
             shard_epoch,
             expected_tries,
         } = *command;
-        let (mut revocation, mut work) = self.open_revocation(id)?;
+        let (mut revocation, mut work) = self.load_open_revocation(id)?;
+
         let owns = self
             .state
             .shards
@@ -183,20 +208,23 @@ impl Tx<'_> {
         if !owns {
             return Err(Refusal::NotOwner);
         }
+
         let now = self.stamp.at;
         if work.tries != expected_tries || now < work.next_at() {
             return Err(Refusal::RevocationNotDue);
         }
+
         if work.needless_from.is_some_and(|end| end <= now) {
             return self.end_revocation(revocation, &work, End::Expired);
         }
-        if self.withhold(&revocation, None)? {
+        if self.withhold_revocation(&revocation, None)? {
             return Ok(Done::Settled);
         }
         if work.is_over(now) {
             let cause = work.why_over();
             return self.end_revocation(revocation, &work, End::NotRevoked(cause));
         }
+
         work.tries += 1;
         work.claim = Some(RevocationAttempt {
             owner,
@@ -210,19 +238,21 @@ impl Tx<'_> {
         Ok(Done::Granted { attempt })
     }
 
+    /// Records the result of an attempt, and either ends the revocation or schedules the next attempt.
     pub(crate) fn settle_revocation(&mut self, command: &SettleRevocation) -> Outcome {
         let SettleRevocation {
             revocation: ref id,
             tries,
             ref failure,
         } = *command;
-        let (mut revocation, mut work) = self.open_revocation(id)?;
+        let (mut revocation, mut work) = self.load_open_revocation(id)?;
         if work.tries != tries {
             return Err(Refusal::RevocationNotDue);
         }
         let Some(claim) = &work.claim else {
             return Ok(Done::Settled);
         };
+
         let now = self.stamp.at;
         let Some(failure) = failure else {
             if !claim.is_outdated {
@@ -232,12 +262,15 @@ impl Tx<'_> {
                 };
                 return self.end_revocation(revocation, &work, end);
             }
+
+            // A late mint has added a token that this attempt did not cover, so another attempt follows.
             work.claim = None;
             work.due_at = now.min(work.until);
             revocation.stage = Stage::Open(work);
             self.put_revocation(revocation);
             return Ok(Done::Settled);
         };
+
         let backoff = Duration::from_millis(work.backoff_ms(failure.retry_after_ms));
         work.cause.clone_from(&failure.cause);
         work.due_at = now + backoff;
@@ -250,14 +283,16 @@ impl Tx<'_> {
         if (is_final(failure.class, &work) && !is_correctable) || work.is_over(work.due_at) {
             return self.end_revocation(revocation, &work, End::NotRevoked(failure.cause.clone()));
         }
+
         work.claim = None;
         revocation.stage = Stage::Open(work);
         self.put_revocation(revocation);
         Ok(Done::Settled)
     }
 
+    /// Stores the token that an attempt has minted, for an issuer that revokes a grant only with a live access token.
     pub(crate) fn renew_revocation(&mut self, command: &RenewRevocation) -> Outcome {
-        let (mut revocation, mut work) = self.open_revocation(&command.revocation)?;
+        let (mut revocation, mut work) = self.load_open_revocation(&command.revocation)?;
         let lifetime =
             crate::refresh::lifetime_ms(&self.settings(), &work.config, command.lifetime_ms);
         work.tokens = vec![command.token.clone()];
@@ -268,7 +303,7 @@ impl Tx<'_> {
         Ok(Done::Ok)
     }
 
-    /// A mint that an open revocation waits for has ended: adds its result to the revocation. Returns whether
+    /// Adds the result of a mint that was still running at the deletion to the revocation that waits for it. Returns whether
     /// there is such a revocation.
     pub(crate) fn revoke_late(
         &mut self,
@@ -285,6 +320,7 @@ impl Tx<'_> {
         let Some(mut revocation) = known.map(|r| r.as_ref().clone()) else {
             return false;
         };
+
         if let Stage::Open(work) = &mut revocation.stage {
             work.awaits = None;
             if let Some(mint) = result {
@@ -305,21 +341,21 @@ impl Tx<'_> {
 
     /// Revokes the token of a derived credential, if its issuer can do that without harm to the grant.
     pub(crate) fn revoke_derived(&mut self, child: &Credential) {
-        if let Some(revocation) = self.of_derived(child, None) {
+        if let Some(revocation) = self.derived_revocation(child, None) {
             self.put_revocation(revocation);
         }
     }
 
-    /// The revocations of the tokens that are derived from a grant that is being revoked. Not every issuer ends them
-    /// with it.
-    pub(crate) fn of_family(&self, parent: &CredentialId) -> Vec<Revocation> {
+    /// Builds the revocations of the tokens that are derived from the grant of `parent`. Not every issuer revokes them together
+    /// with the grant.
+    pub(crate) fn family_revocations(&self, parent: &CredentialId) -> Vec<Revocation> {
         // Revoking a derived token may revoke its whole account (RFC 7009 §2.1).
         let grant = self
             .state
             .credentials
             .get(parent)
-            .and_then(|parent| self.of_grant(parent));
-        if grant.is_some_and(|grant| self.dependent(&grant, Some(parent)).is_some()) {
+            .and_then(|parent| self.grant_revocation(parent));
+        if grant.is_some_and(|grant| self.dependent_credential(&grant, Some(parent)).is_some()) {
             return Vec::new();
         }
 
@@ -335,12 +371,17 @@ impl Tx<'_> {
         });
         let children = derived::children(self.state, parent);
         children
-            .filter_map(|child| self.of_derived(child, refresh))
+            .filter_map(|child| self.derived_revocation(child, refresh))
             .collect()
     }
 
-    /// With `parent`, the token goes to the endpoint of that grant.
-    fn of_derived(&self, child: &Credential, parent: Option<&Refresh>) -> Option<Revocation> {
+    /// Builds the revocation of a derived credential's token; `None` without a token or an endpoint. With `parent`, the token is
+    /// sent to the parent's revocation endpoint.
+    fn derived_revocation(
+        &self,
+        child: &Credential,
+        parent: Option<&Refresh>,
+    ) -> Option<Revocation> {
         let mut revocation = self.revocation_of(child)?;
         revocation.target = Target::Value(child.generation);
         let work = revocation.work_mut()?;
@@ -360,6 +401,7 @@ impl Tx<'_> {
         let Some(narrowing) = &refresh.config.narrowing else {
             return refresh.material.clone().into();
         };
+
         // GitHub takes the token itself as the proof.
         let needs_client = narrowing.strategy != Strategy::GitHubAppInstallation;
         let parent = derived::parent(self.state, id).and_then(|p| p.refresh.as_ref());
@@ -369,18 +411,19 @@ impl Tx<'_> {
             .unwrap_or_default()
     }
 
-    /// Creates the revocation of a credential's grant; `None` if its issuer does not support it.
-    pub(crate) fn of_grant(&self, credential: &Credential) -> Option<Revocation> {
+    /// Builds the revocation of a credential's grant; `None` if its issuer has no revocation endpoint.
+    pub(crate) fn grant_revocation(&self, credential: &Credential) -> Option<Revocation> {
         self.revocation_of(credential)
             .filter(|r| r.work().is_some_and(Work::has_endpoint))
     }
 
-    /// Like [`of_grant`](Self::of_grant), also without an endpoint.
+    /// Builds the revocation of a credential's grant, whether or not it has an endpoint; `None` without a refresh.
     pub(crate) fn revocation_of(&self, credential: &Credential) -> Option<Revocation> {
         let refresh = credential.refresh.as_ref()?;
         let now = self.stamp.at;
         let token = minted_value(credential).filter(|v| !v.is_expired(now));
         let token = token.and_then(|v| v.outputs.get(&credential.id.key));
+
         let (awaits, due_at) = match &credential.phase {
             Phase::Idle => (None, now),
             // The result of a trial belongs to another grant.
@@ -392,12 +435,14 @@ impl Tx<'_> {
             }
             Phase::InDoubt(doubt) => (Some(doubt.ticket.id), now),
         };
+
         let counts_values = self.state.has(Feature::RevocationOfValues);
         let is_live = credential.value.as_ref().map(|v| !v.is_expired(now));
         // Without a lasting grant, only the token can be revoked.
         let has_ended = is_live == Some(false)
             && awaits.is_none()
             && !refresh.config.strategy.has_lasting_grant();
+
         let mut work = Work {
             tokens: token.cloned().into_iter().collect(),
             lacks_token: counts_values && is_live == Some(true) && token.is_none(),
@@ -414,13 +459,15 @@ impl Tx<'_> {
                 .token_ends_at
                 .filter(|_| credential.is_derived() && awaits.is_none());
         }
+
         let id = RevocationId {
             credential: credential.id.clone(),
             asked: self.stamp.position,
         };
-        self.open(id, credential, Target::Grant, work)
+        self.new_revocation(id, credential, Target::Grant, work)
     }
 
+    /// Returns the work for a revocation at the issuer of `refresh`, without any tokens yet.
     pub(super) fn new_work(&self, id: &CredentialId, refresh: &Refresh, due_at: UnixMs) -> Work {
         let is_lasting = self.state.has(Feature::LastingRevocations);
         let mut work = Work {
@@ -448,7 +495,8 @@ impl Tx<'_> {
         work
     }
 
-    pub(super) fn open(
+    /// Builds an open revocation without storing it; `None` if the credential's provider does not exist.
+    pub(super) fn new_revocation(
         &self,
         id: RevocationId,
         credential: &Credential,
@@ -469,7 +517,8 @@ impl Tx<'_> {
         })
     }
 
-    pub(crate) fn open_revocation(
+    /// Returns copies of a stored revocation and of its work, if it is still open.
+    pub(crate) fn load_open_revocation(
         &self,
         id: &RevocationId,
     ) -> Result<(Revocation, Box<Work>), Refusal> {
@@ -488,6 +537,7 @@ impl Tx<'_> {
         work: &Work,
         end: End,
     ) -> Outcome {
+        // The log must be purged of the material, unless a parent still stores the same material.
         let credential = &revocation.id.credential;
         let is_derived = credential.key.is_derived();
         let parent = derived::parent(self.state, credential).and_then(|p| p.refresh.as_ref());
@@ -497,6 +547,7 @@ impl Tx<'_> {
         if !is_derived || !work.material.iter().all(is_kept) {
             self.require_log_purge();
         }
+
         self.audit_routine(AuditEvent::Revocation {
             credential: revocation.id.credential.clone(),
             target: revocation.target,
@@ -504,13 +555,15 @@ impl Tx<'_> {
             tries: work.tries,
             end: end.clone(),
         });
-        // Each task ends such a token. Its result would displace those that operators look for.
+
+        // Every task revokes a narrowed token. Storing these successes would displace the results that operators look for.
         if is_derived && !matches!(end, End::NotRevoked(_)) {
             self.remove_revocation(&revocation.id);
             return Ok(Done::Settled);
         }
+
         revocation.user.take_if(|_| end == End::Revoked);
-        let shelf = self.shelf(&end);
+        let group = self.result_group(&end);
         revocation.stage = Stage::Ended(Ended {
             at: self.stamp.at,
             position: self.stamp.position,
@@ -518,54 +571,66 @@ impl Tx<'_> {
             end,
         });
         self.put_revocation(revocation);
-        self.forget_ended(shelf);
+        self.forget_ended(group);
         Ok(Done::Settled)
     }
 
-    fn shelf(&self, end: &End) -> Shelf {
+    fn result_group(&self, end: &End) -> ResultGroup {
         match end {
-            End::NotRevoked(_) if self.state.has(Feature::LastingRevocations) => Shelf::Failed,
-            End::Kept(_) => Shelf::Kept,
-            End::NotRevoked(_) | End::Revoked | End::Expired => Shelf::Done,
+            End::NotRevoked(_) if self.state.has(Feature::LastingRevocations) => {
+                ResultGroup::Failed
+            }
+            End::Kept(_) => ResultGroup::Kept,
+            End::NotRevoked(_) | End::Revoked | End::Expired => ResultGroup::Done,
         }
     }
 
-    fn forget_ended(&mut self, shelf: Shelf) {
+    /// Removes the oldest result of a group that has exceeded its limit.
+    fn forget_ended(&mut self, group: ResultGroup) {
         let ended = self
             .state
             .revocations
             .iter()
             .filter_map(|(id, r)| match &r.stage {
-                Stage::Ended(ended) if self.shelf(&ended.end) == shelf => {
+                Stage::Ended(ended) if self.result_group(&ended.end) == group => {
                     Some((ended.position, id))
                 }
                 Stage::Ended(_) | Stage::Open(_) => None,
             });
-        let most = if shelf == Shelf::Done {
+        let limit = if group == ResultGroup::Done {
             ENDED_MAX
         } else {
             UNREVOKED_MAX
         };
+
         let ended = Vec::from_iter(ended);
-        if let Some((_, oldest)) = ended.iter().min().filter(|_| ended.len() > most) {
+        if let Some((_, oldest)) = ended.iter().min().filter(|_| ended.len() > limit) {
             self.remove_revocation(&RevocationId::clone(oldest));
         }
     }
 
-    /// Checks that the provider or connector of a credential may have `more` revocations.
-    pub(crate) fn check_room(&self, id: &CredentialId, more: usize) -> Result<(), Refusal> {
+    /// Checks that `more` revocations fit within the limit. It applies per provider or connector, and below feature level 4 to
+    /// the whole cluster.
+    pub(crate) fn check_revocation_limit(
+        &self,
+        id: &CredentialId,
+        more: usize,
+    ) -> Result<(), Refusal> {
         let provider = self.state.providers.get(&id.provider);
         let own = provider.filter(|_| self.state.has(Feature::LastingRevocations));
-        let most = own.map_or(OPEN_MAX, |_| RUNNING_MAX);
-        if self.state.revocations.len() + more <= most {
+        let limit = own.map_or(OPEN_MAX, |_| RUNNING_MAX);
+
+        // Avoids counting in the usual case.
+        if self.state.revocations.len() + more <= limit {
             return Ok(());
         }
+
         let open = self.state.revocations.values().filter(|r| {
             r.is_running()
                 && !r.id.credential.key.is_derived()
                 && own.is_none_or(|own| (&own.workspace, &own.name) == (&r.workspace, &r.provider))
         });
-        crate::apply::provider::check_count("open revocations", open.count() + more, most)
+        crate::apply::provider::check_count("open revocations", open.count() + more, limit)
     }
 
     pub(crate) fn remove_revocation(&mut self, id: &RevocationId) {
@@ -591,7 +656,7 @@ pub(super) fn minted_value(credential: &Credential) -> Option<&Value> {
 fn is_final(class: FailureClass, work: &Work) -> bool {
     match class {
         FailureClass::GrantRefused | FailureClass::ConfigRefused => true,
-        // The proxy of an issuer that is down answers in such ways, too, and no operator watches a user's disconnect.
+        // A proxy in front of an issuer that is down also responds like this, and no operator is there to retry a user's disconnect.
         FailureClass::UnknownRefusal => work.connector.is_none(),
         FailureClass::Unsent
         | FailureClass::Transient

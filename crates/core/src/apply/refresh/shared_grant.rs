@@ -1,4 +1,5 @@
-//! Holds a revocation back while others [depend on its grant](crate::shared_grant).
+//! Holds a revocation back while other credentials [depend on its grant](crate::shared_grant), and releases it when the last
+//! of them is deleted.
 
 use crate::apply::Tx;
 use crate::command::Refusal;
@@ -11,7 +12,7 @@ use crate::version::Feature;
 impl Tx<'_> {
     /// Ends or defers a revocation that must not be sent now, and returns whether it did. `leaving` is the credential
     /// that this command deletes.
-    pub(crate) fn withhold(
+    pub(crate) fn withhold_revocation(
         &mut self,
         revocation: &Revocation,
         leaving: Option<&CredentialId>,
@@ -23,7 +24,7 @@ impl Tx<'_> {
             self.end_revocation(revocation.clone(), work, End::Kept(cause))?;
             return Ok(true);
         }
-        let Some(other) = self.dependent(revocation, leaving) else {
+        let Some(other) = self.dependent_credential(revocation, leaving) else {
             return Ok(false);
         };
 
@@ -59,7 +60,7 @@ impl Tx<'_> {
         Ok(true)
     }
 
-    /// The deferred revocations that waited only for the grant of `holder`, made due.
+    /// Returns the deferred revocations that were waiting only for `holder`, changed so that they are due immediately.
     pub(super) fn released_by(
         &self,
         holder: &Credential,
@@ -67,7 +68,7 @@ impl Tx<'_> {
     ) -> Vec<Revocation> {
         let free = self.deferred().filter(|revocation| {
             self.state.depends_on(holder, revocation)
-                && self.dependent(revocation, leaving).is_none()
+                && self.dependent_credential(revocation, leaving).is_none()
         });
 
         let mut released = Vec::from_iter(free.cloned());
@@ -105,7 +106,8 @@ impl Tx<'_> {
         }
     }
 
-    pub(super) fn dependent(
+    /// Returns a credential, other than `leaving`, that would lose its grant through this revocation.
+    pub(super) fn dependent_credential(
         &self,
         revocation: &Revocation,
         leaving: Option<&CredentialId>,
@@ -125,7 +127,7 @@ impl Tx<'_> {
         all.filter(|revocation| revocation.work().is_some_and(|work| work.is_deferred))
     }
 
-    /// Reveals neither other users nor the objects of other workspaces.
+    /// Describes the credential that shares a grant, without revealing other users or the objects of other workspaces.
     fn describe_holder(&self, holder: &Credential, revocation: &Revocation) -> String {
         let provider = self.state.providers.get(&holder.id.provider);
         match provider.filter(|provider| provider.workspace == revocation.workspace) {

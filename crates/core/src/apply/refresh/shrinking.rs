@@ -1,6 +1,8 @@
-//! Finds out whether an issuer narrows the refresh token together with the access token.
+//! Detects issuers that *shrink* a grant: asked for an access token with fewer scopes, they also return a refresh token
+//! with fewer scopes.
 //!
-//! Only a whole mint shows that, so one follows the first narrowed mint that could have done harm.
+//! Only a mint with all scopes shows whether that has happened. So one is scheduled immediately after the first narrowed
+//! mint that replaces the refresh token.
 
 use crate::apply::Tx;
 use crate::attachment::{NarrowedGrant, SCOPE};
@@ -28,6 +30,7 @@ impl Tx<'_> {
         if !is_at_risk || !self.state.has(Feature::SparedGrants) {
             return;
         }
+
         let asked = || {
             self.state
                 .credentials
@@ -37,54 +40,62 @@ impl Tx<'_> {
                 .get(SCOPE)
                 .cloned()
         };
-        let Some(left) = answered(mint)
+        let Some(remaining) = response_scopes(mint)
             .cloned()
             .or_else(|| asked().map(Scopes::from))
         else {
             return;
         };
+
+        // The grant's scopes are those that the issuer reported, or else the configured ones, or else those of the login.
         let configured = parent.config.scopes.join(" ");
-        let of_login = parent
+        let login_scopes = parent
             .config
             .material
             .get(LOGIN_SCOPE)
             .filter(|_| configured.is_empty());
-        let had = parent
+        let grant_scopes = parent
             .granted_scopes()
-            .unwrap_or(of_login.unwrap_or(&configured));
-        let taken = had.split_whitespace().filter(|scope| !left.covers(scope));
-        let taken: Vec<_> = taken.map(str::to_owned).collect();
-        if !taken.is_empty() {
-            parent.narrowed = Some(Box::new(NarrowedGrant::Unchecked(taken)));
+            .unwrap_or(login_scopes.unwrap_or(&configured));
+
+        let omitted = grant_scopes
+            .split_whitespace()
+            .filter(|scope| !remaining.covers(scope));
+        let omitted: Vec<_> = omitted.map(str::to_owned).collect();
+        if !omitted.is_empty() {
+            parent.narrowed = Some(Box::new(NarrowedGrant::Unchecked(omitted)));
             parent.due_at = parent.due_at.min(self.stamp.at);
         }
     }
 
-    /// Compares the outcome of a whole mint with the scopes that a narrowing has left out, and reports a loss.
+    /// Compares the outcome of a mint with all scopes with the scopes that a narrowed mint left out, and reports any that are lost.
     pub(crate) fn check_shrinking(
         &self,
         refresh: &mut Refresh,
         outcome: Result<&SealedMint, &Failure>,
     ) {
         let is_known = refresh.shrinks();
-        let Some(NarrowedGrant::Unchecked(taken) | NarrowedGrant::Shrunk(taken)) =
+        let Some(NarrowedGrant::Unchecked(omitted) | NarrowedGrant::Shrunk(omitted)) =
             refresh.narrowed.as_deref()
         else {
             return;
         };
-        let mut lost = taken.clone();
+
+        let mut lost = omitted.clone();
         match outcome {
             // An operator can accept the loss, by asking for the remaining scopes.
             Ok(mint) => lost.retain(|scope| {
-                answered(mint).is_some_and(|has| !has.covers(scope))
+                response_scopes(mint).is_some_and(|has| !has.covers(scope))
                     && Scopes::new(&refresh.config.scopes)
                         .is_none_or(|asked| !is_known || asked.covers(scope))
             }),
+            // The issuer refuses the full set of scopes, so all that were left out count as lost.
             Err(f)
                 if f.class == FailureClass::ConfigRefused
                     && self.kind_of(f) == FailureKind::InvalidScope => {}
             Err(_) => return,
         }
+
         if !lost.is_empty() {
             let cause = format!(
                 "the grant has lost the scopes {}: the issuer narrowed its refresh token together with a task's token",
@@ -93,6 +104,7 @@ impl Tx<'_> {
             refresh.health = self.health(Verdict::NeedsReauthorization, cause, REMEDY.to_owned());
             refresh.health.is_final = outcome.is_err();
         }
+
         let shrinks = is_known || !lost.is_empty();
         refresh.narrowed = Some(Box::new(if shrinks {
             NarrowedGrant::Shrunk(lost)
@@ -102,6 +114,7 @@ impl Tx<'_> {
     }
 }
 
-fn answered(mint: &SealedMint) -> Option<&Scopes> {
+/// The scopes that the issuer named in its response.
+fn response_scopes(mint: &SealedMint) -> Option<&Scopes> {
     mint.granted.as_ref()?.scopes.as_ref()
 }

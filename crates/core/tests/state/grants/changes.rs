@@ -74,7 +74,8 @@ pub(super) fn restore(w: &mut World) {
         api_address: String::new(),
         survivor: None,
     };
-    restart(&mut w.state, &only, w.now);
+    let date = w.date();
+    restart(&mut w.state, &only, date);
 }
 
 #[test]

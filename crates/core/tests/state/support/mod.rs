@@ -25,7 +25,7 @@ use evermint_core::secret::{DataKeyId, Sealed, WrappedKey};
 use evermint_core::settings::Settings;
 use evermint_core::state::State;
 use evermint_core::strategy::{ReplayPolicy, Strategy};
-use evermint_core::time::UnixMs;
+use evermint_core::time::{CalendarMs, UnixMs};
 use evermint_core::version::LEVEL_3;
 
 pub const START: UnixMs = UnixMs(1_000_000);
@@ -148,6 +148,11 @@ pub fn create_client(id: u128, name: &str, secret: &str) -> Command {
 }
 
 impl World {
+    /// The date at the cluster time `now`.
+    pub fn date(&self) -> CalendarMs {
+        self.state.date(self.now)
+    }
+
     pub fn empty() -> Self {
         Self {
             state: State::default(),

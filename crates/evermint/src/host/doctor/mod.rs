@@ -59,7 +59,7 @@ pub(crate) async fn examine(
     client: &ClientContext,
 ) -> CheckResults {
     let mut findings = CheckResults::default();
-    let mut proxies = proxies::of_environment();
+    let mut proxies = proxies::from_environment();
     let mut overrides = Vec::new();
 
     // A server runs no isolated commands.

@@ -1,11 +1,11 @@
-//! `evermint.v1.Audit`.
+//! The gRPC service `evermint.v1.Audit`, which lists the records of the audit trail.
 
 use evermint_core::id::Position;
 use evermint_proto::v1;
 use evermint_proto::v1::audit_server::Audit;
 use tonic::{Request, Response, Status};
 
-use super::{Services, encode, open};
+use super::{Services, encode, split_request};
 use crate::operations::cluster::audit::AuditFilter;
 use crate::operations::page::PageRequest;
 use crate::validate::RequestValidator;
@@ -16,7 +16,7 @@ impl Audit for Services {
         &self,
         request: Request<v1::ListAuditRequest>,
     ) -> Result<Response<v1::ListAuditResponse>, Status> {
-        let (call, request) = open(request)?;
+        let (call, request) = split_request(request)?;
         let mut fields = RequestValidator::default();
         let workspace = fields.workspace(&request.workspace);
         let provider = fields.optional("provider", &request.provider);
@@ -38,12 +38,14 @@ impl Audit for Services {
                 since: Position(request.since_position),
             })
         })?;
+
         let page = PageRequest::new(Some(request.since_number), request.limit);
         let audit = self
             .operations
             .audit(&call, &filter, page, request.newest)?;
         let state = &audit.state;
         let records = audit.records.iter();
+
         Ok(Response::new(v1::ListAuditResponse {
             records: records.map(|r| encode::audit(state, r)).collect(),
             position: state.meta.position.0,

@@ -1,4 +1,4 @@
-//! `evermint.v1.Clients`.
+//! The gRPC service `evermint.v1.Clients`, which manages the OAuth clients that read tokens from the cluster.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use evermint_core::client::{ClientAuthMethod, ClientBinding, IdentityRule, OAuthClient, limit};
 use evermint_core::id::{CredentialKey, Name};
 use evermint_core::state::State;
-use evermint_core::time::UnixMs;
+use evermint_core::time::{CalendarMs, UnixMs};
 use evermint_proto::v1;
 use evermint_proto::v1::client;
 use evermint_proto::v1::clients_server::Clients;
@@ -14,7 +14,7 @@ use evermint_proto::v1::create_client_request::Login as NewLogin;
 use tonic::{Request, Response, Status};
 
 use super::sandboxes::attachment;
-use super::{Services, duration, named, open, page};
+use super::{Services, duration, named, page, split_request};
 use crate::auth::identity::identity_rules::check_issuer;
 use crate::auth::identity::jwks::PublicKey;
 use crate::operations::clients::{ClientChanges, ClientWithSecret, NewClient};
@@ -26,13 +26,15 @@ impl Clients for Services {
         &self,
         request: Request<v1::CreateClientRequest>,
     ) -> Result<Response<v1::CreateClientResponse>, Status> {
-        let (call, request) = open(request)?;
+        let (call, request) = split_request(request)?;
         let mut fields = RequestValidator::default();
         let workspace = fields.workspace(&request.workspace);
         let name = fields.parse("name", &request.name);
         let credentials = credentials(&mut fields, "credentials", &request.credentials);
         fields.labels(&request.labels);
         let connector = fields.optional("connector", &request.connector);
+
+        // A client is exactly one of: a reader of providers, the app of a connector, or a shared agent.
         let reads_providers = !(request.credentials.is_empty() && request.labels.is_empty());
         match (reads_providers, request.connector.is_empty()) {
             (false, true) if request.agent => {}
@@ -76,7 +78,7 @@ impl Clients for Services {
             .as_ref()
             .map(|client| crate::operations::resources::Stored::Client(client));
         let warnings = created.map(|client| self.operations.narrowing_risks(&before, &client));
-        let (client, secret) = self.encode(&written.state, &written.result);
+        let (client, secret) = self.encode_with_secret(&written.state, &written.result);
         Ok(Response::new(v1::CreateClientResponse {
             warnings: warnings.unwrap_or_default(),
             client,
@@ -89,7 +91,7 @@ impl Clients for Services {
         &self,
         request: Request<v1::GetClientRequest>,
     ) -> Result<Response<v1::GetClientResponse>, Status> {
-        let (call, request) = open(request)?;
+        let (call, request) = split_request(request)?;
         let (workspace, name) = named(&request.workspace, "name", &request.name)?;
         let found =
             self.operations
@@ -105,8 +107,9 @@ impl Clients for Services {
         &self,
         request: Request<v1::ListClientsRequest>,
     ) -> Result<Response<v1::ListClientsResponse>, Status> {
-        let (call, request) = open(request)?;
-        let (token, size) = (&request.page_token, request.page_size);
+        let (call, request) = split_request(request)?;
+        let token = &request.page_token;
+        let size = request.page_size;
         let (workspace, page) =
             page::request(&request.workspace, request.all_workspaces, token, size)?;
         let list = self.operations.list(&call, workspace.as_ref(), page)?;
@@ -122,7 +125,7 @@ impl Clients for Services {
         &self,
         request: Request<v1::UpdateClientRequest>,
     ) -> Result<Response<v1::UpdateClientResponse>, Status> {
-        let (call, request) = open(request)?;
+        let (call, request) = split_request(request)?;
         let mut fields = RequestValidator::default();
         let workspace = fields.workspace(&request.workspace);
         let name = fields.parse("name", &request.name);
@@ -144,14 +147,16 @@ impl Clients for Services {
             add_networks: fields.list("add_networks", &request.add_networks, limit::NETWORKS),
             min_lifetime_ms: request.min_lifetime_ms,
             lifetime_ms: request.lifetime_ms,
-            expires_at: request.expires_at_ms.map(UnixMs),
+            expires_at: request.expires_at_ms.map(CalendarMs),
         };
         let (workspace, name) = fields.finish(|| workspace.zip(name))?;
+
         let written = self
             .operations
             .update_client(&call, &workspace, &name, changes)
             .await?;
         let (client, changed) = written.result;
+
         Ok(Response::new(v1::UpdateClientResponse {
             client: client.map(|c| encode(&written.state, &c, self.operations.replica.now())),
             changed,
@@ -163,14 +168,15 @@ impl Clients for Services {
         &self,
         request: Request<v1::RotateClientSecretRequest>,
     ) -> Result<Response<v1::RotateClientSecretResponse>, Status> {
-        let (call, request) = open(request)?;
+        let (call, request) = split_request(request)?;
         let (workspace, name) = named(&request.workspace, "name", &request.name)?;
         let keep_old = Duration::from_millis(request.keep_old_ms);
         let written = self
             .operations
             .rotate_client_secret(&call, &workspace, &name, keep_old);
         let written = written.await?;
-        let (client, secret) = self.encode(&written.state, &written.result);
+        let (client, secret) = self.encode_with_secret(&written.state, &written.result);
+
         Ok(Response::new(v1::RotateClientSecretResponse {
             client,
             secret,
@@ -182,10 +188,11 @@ impl Clients for Services {
         &self,
         request: Request<v1::TestIdentityIssuersRequest>,
     ) -> Result<Response<v1::TestIdentityIssuersResponse>, Status> {
-        let (call, request) = open(request)?;
+        let (call, request) = split_request(request)?;
         let mut fields = RequestValidator::default();
         let workspace = page::workspaces(&mut fields, &request.workspace, request.all_workspaces);
         let workspace = fields.finish(|| workspace)?;
+
         let tested = self
             .operations
             .test_identity_issuers(&call, workspace.as_ref());
@@ -196,6 +203,7 @@ impl Clients for Services {
             example: tested.example,
             problem: tested.problem.unwrap_or_default(),
         });
+
         Ok(Response::new(v1::TestIdentityIssuersResponse {
             issuers: issuers.collect(),
             untested: untested.try_into().unwrap_or(u32::MAX),
@@ -206,7 +214,7 @@ impl Clients for Services {
         &self,
         request: Request<v1::DeleteClientRequest>,
     ) -> Result<Response<v1::DeleteClientResponse>, Status> {
-        let (call, request) = open(request)?;
+        let (call, request) = split_request(request)?;
         let (workspace, name) = named(&request.workspace, "name", &request.name)?;
         let written = self.operations.delete_client(&call, &workspace, &name);
         let written = written.await?;
@@ -219,7 +227,11 @@ impl Clients for Services {
 
 impl Services {
     /// Encodes a client and its new secret, if it has one.
-    fn encode(&self, state: &State, new: &ClientWithSecret) -> (Option<v1::Client>, String) {
+    fn encode_with_secret(
+        &self,
+        state: &State,
+        new: &ClientWithSecret,
+    ) -> (Option<v1::Client>, String) {
         let now = self.operations.replica.now();
         let client = new.client.as_ref().map(|client| encode(state, client, now));
         let secret = new.secret.as_ref().and_then(|secret| secret.expose_str());
@@ -270,6 +282,7 @@ fn narrowings(
     narrowings
 }
 
+/// Decodes how a client authenticates, if not with a generated secret.
 fn login(fields: &mut RequestValidator, given: NewLogin) -> ClientAuthMethod {
     match given {
         NewLogin::PublicKey(v1::PublicKeyLogin { keys, audience }) => {
@@ -335,6 +348,7 @@ pub(super) fn identity(fields: &mut RequestValidator, given: v1::IdentityLogin) 
             );
         }
     }
+
     IdentityRule {
         issuer: given.issuer,
         audience: given.audience,
@@ -386,6 +400,7 @@ pub(super) fn encode(state: &State, client: &OAuthClient, now: UnixMs) -> v1::Cl
         }
         ClientAuthMethod::Identity(identity) => client::Login::Identity(encode_identity(identity)),
     };
+
     v1::Client {
         id: client.id.to_string(),
         workspace: client.workspace.to_string(),

@@ -1,4 +1,4 @@
-//! `evermint.v1.Cluster`.
+//! The gRPC service `evermint.v1.Cluster`: status, members, settings, backups and join tokens.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use super::{Services, encode, open, page};
+use super::{Services, encode, page, split_request};
 use crate::auth::caller::Caller;
 use crate::auth::roles::{Role, RoleTarget, Roles};
 use crate::error;
@@ -20,8 +20,8 @@ use crate::operations::cluster::{ClusterStatus, backup_failed};
 use crate::replica_state::ReplicaState;
 use crate::validate::RequestValidator;
 
-/// Pieces of a backup that wait to be sent, of about a megabyte each.
-const BACKUP_PIECES: usize = 2;
+/// Maximum number of pieces of a backup that wait to be sent. Each has about a megabyte.
+const BACKUP_QUEUE_LENGTH: usize = 2;
 
 #[tonic::async_trait]
 impl Cluster for Services {
@@ -29,7 +29,7 @@ impl Cluster for Services {
         &self,
         request: Request<v1::GetClusterStatusRequest>,
     ) -> Result<Response<v1::GetClusterStatusResponse>, Status> {
-        let (call, request) = open(request)?;
+        let (call, request) = split_request(request)?;
         let status = self
             .operations
             .cluster_status(&call, request.consistent, request.state_hash);
@@ -47,7 +47,7 @@ impl Cluster for Services {
         &self,
         request: Request<v1::GetCallerRequest>,
     ) -> Result<Response<v1::GetCallerResponse>, Status> {
-        let (call, _) = open(request)?;
+        let (call, _) = split_request(request)?;
         let (roles, expires_at) = if let Caller::Operator(operator) = &call.caller {
             (operator.roles.clone(), operator.expires_at)
         } else {
@@ -60,6 +60,7 @@ impl Cluster for Services {
                 role.to_string(),
             )
         });
+
         Ok(Response::new(v1::GetCallerResponse {
             name: call.caller.to_string(),
             roles: roles.collect(),
@@ -71,7 +72,7 @@ impl Cluster for Services {
         &self,
         request: Request<v1::ListWorkspacesRequest>,
     ) -> Result<Response<v1::ListWorkspacesResponse>, Status> {
-        let (call, request) = open(request)?;
+        let (call, request) = split_request(request)?;
         let all = self.operations.workspaces(&call)?.into_iter();
         let all = all.map(|(name, counts)| {
             let summary = v1::WorkspaceSummary {
@@ -86,6 +87,7 @@ impl Cluster for Services {
         });
         let (workspaces, next_page_token) =
             page::by_key(all, &request.page_token, request.page_size)?;
+
         Ok(Response::new(v1::ListWorkspacesResponse {
             workspaces,
             next_page_token,
@@ -96,7 +98,7 @@ impl Cluster for Services {
         &self,
         request: Request<v1::RemoveReplicaRequest>,
     ) -> Result<Response<v1::RemoveReplicaResponse>, Status> {
-        let (call, request) = open(request)?;
+        let (call, request) = split_request(request)?;
         if request.replica == 0 {
             let problem = "must be the id of a replica, which starts at 1";
             return Err(error::invalid_field("replica", problem).into());
@@ -110,7 +112,7 @@ impl Cluster for Services {
         &self,
         request: Request<v1::ChangeSettingsRequest>,
     ) -> Result<Response<v1::ChangeSettingsResponse>, Status> {
-        let (call, request) = open(request)?;
+        let (call, request) = split_request(request)?;
         let changes = request.changes.into_iter().collect();
         let settings = self.operations.change_settings(&call, changes).await?;
         Ok(Response::new(v1::ChangeSettingsResponse {
@@ -122,7 +124,7 @@ impl Cluster for Services {
         &self,
         request: Request<v1::ChooseVotersRequest>,
     ) -> Result<Response<v1::ChooseVotersResponse>, Status> {
-        let (call, request) = open(request)?;
+        let (call, request) = split_request(request)?;
         let voters = request.replicas.into_iter().map(ReplicaId).collect();
         self.operations.choose_voters(&call, voters).await?;
         Ok(Response::new(v1::ChooseVotersResponse {}))
@@ -134,9 +136,9 @@ impl Cluster for Services {
         &self,
         request: Request<v1::BackupRequest>,
     ) -> Result<Response<Self::BackupStream>, Status> {
-        let (call, _) = open(request)?;
+        let (call, _) = split_request(request)?;
         let pieces = self.operations.backup(&call).await?;
-        let (send, receive) = mpsc::channel(BACKUP_PIECES);
+        let (send, receive) = mpsc::channel(BACKUP_QUEUE_LENGTH);
         tokio::task::spawn_blocking(move || {
             for piece in pieces {
                 let piece = piece.map_err(|problem| backup_failed(problem).into());
@@ -154,7 +156,7 @@ impl Cluster for Services {
         &self,
         request: Request<v1::CreateJoinTokenRequest>,
     ) -> Result<Response<v1::CreateJoinTokenResponse>, Status> {
-        let (call, request) = open(request)?;
+        let (call, request) = split_request(request)?;
         let mut fields = RequestValidator::default();
         let secs = request.lifetime_secs;
         let lifetime = fields.lifetime("lifetime_secs", secs, JOIN_TOKEN_LIFETIME_MAX);
@@ -169,11 +171,13 @@ impl Cluster for Services {
 }
 
 fn encode_status(status: &ClusterStatus, replica: &ReplicaState) -> v1::GetClusterStatusResponse {
-    let (state, raft) = (&status.state, &status.raft);
-    let mut owned: BTreeMap<ReplicaId, u32> = BTreeMap::new();
+    let state = &status.state;
+    let raft = &status.raft;
+    let mut shard_counts: BTreeMap<ReplicaId, u32> = BTreeMap::new();
     for assignment in state.shards.values() {
-        *owned.entry(assignment.replica).or_default() += 1;
+        *shard_counts.entry(assignment.replica).or_default() += 1;
     }
+
     let replicas = state.replicas.values().map(|member| {
         let peer = raft.peers.get(&member.id).cloned().unwrap_or_default();
         v1::Replica {
@@ -185,22 +189,25 @@ fn encode_status(status: &ClusterStatus, replica: &ReplicaState) -> v1::GetClust
             session: encode::text(peer.session),
             lag: peer.lag,
             last_heard_ms: peer.last_contact.map(millis),
-            shards: owned.get(&member.id).copied().unwrap_or_default(),
+            shards: shard_counts.get(&member.id).copied().unwrap_or_default(),
             erased_position: peer.purged.map(|position| position.0),
             clock_ahead_ms: peer.clock_ahead_ms,
             health: encode::health(peer.health).into(),
             last_backup_ms: peer.last_backup.map(|at| at.0),
             backup_problem: peer.backup_problem.clone(),
             problem: peer.impairment.map(|i| i.to_string()).unwrap_or_default(),
-            standby_reason: match raft.voters.contains(&member.id) {
-                true => String::new(),
-                false if !state.meta.voters.is_empty() => "an operator chose the voters".to_owned(),
-                false => standby_reason(raft.voters.len(), peer.health),
+            standby_reason: if raft.voters.contains(&member.id) {
+                String::new()
+            } else if state.meta.voters.is_empty() {
+                standby_reason(raft.voters.len(), peer.health)
+            } else {
+                "an operator chose the voters".to_owned()
             },
         }
     });
     let settings = state.meta.settings.as_ref();
     let shards = settings.map_or(0, |s| u32::from(s.shards));
+
     v1::GetClusterStatusResponse {
         replica: replica.id().0,
         session: replica.view.identity().1.to_string(),
@@ -214,7 +221,7 @@ fn encode_status(status: &ClusterStatus, replica: &ReplicaState) -> v1::GetClust
         snapshot_index: raft.snapshot_index,
         settings: settings.map(encode::settings),
         placement_version: state.meta.placement_version,
-        unowned_shards: shards.saturating_sub(owned.values().sum()),
+        unowned_shards: shards.saturating_sub(shard_counts.values().sum()),
         counts: Some(v1::Counts {
             providers: (state.providers.len() - state.connection_count()) as u64,
             credentials: (state.credentials.len() - state.connection_count()) as u64,
@@ -235,6 +242,7 @@ fn encode_status(status: &ClusterStatus, replica: &ReplicaState) -> v1::GetClust
     }
 }
 
+/// Explains why the leader has not made a replica with this health a voter.
 fn standby_reason(voters: usize, health: Option<VoterHealth>) -> String {
     why_standby(voters, health.unwrap_or(VoterHealth::Silent)).to_owned()
 }

@@ -1,4 +1,4 @@
-//! Decodes and encodes the messages about the cluster's identity.
+//! Decodes and encodes the messages about the cluster's own OpenID issuer, which `evermint.v1.Keys` manages.
 
 use evermint_core::cluster_issuer::ALL_WORKSPACES;
 use evermint_core::id::Workspace;
@@ -15,6 +15,7 @@ use crate::validate::RequestValidator;
 /// The limit of AWS for the URL of an issuer, in characters.
 const URL_MAX: usize = 255;
 
+/// Maximum time between publishing a key and signing with it: 30 days.
 const GRACE_MAX_MS: u64 = 30 * 86_400_000;
 
 pub(super) fn settings(request: v1::SetClusterIdentityRequest) -> Result<IssuerSettings, Error> {
@@ -32,6 +33,7 @@ pub(super) fn settings(request: v1::SetClusterIdentityRequest) -> Result<IssuerS
              without port 443 or a query",
         );
     }
+
     for (field, names) in [
         ("allow_workspaces", &request.allow_workspaces),
         ("remove_workspaces", &request.remove_workspaces),
@@ -40,6 +42,7 @@ pub(super) fn settings(request: v1::SetClusterIdentityRequest) -> Result<IssuerS
             let _: Option<Workspace> = fields.parse(field, name);
         }
     }
+
     fields.finish(|| {
         Some(IssuerSettings {
             url: url.map(str::to_owned),
@@ -66,15 +69,16 @@ pub(super) fn rotation(request: v1::RotateIdentityKeyRequest) -> Result<Rotation
     }
 }
 
-/// The issuer, for a reader of one workspace, or with `None` of all.
+/// Encodes the issuer. With `only_workspace`, the names of the other allowed workspaces are left out.
 pub(super) fn encode(
     state: &State,
     now: UnixMs,
-    reader_of: Option<&Workspace>,
+    only_workspace: Option<&Workspace>,
 ) -> Option<v1::ClusterIdentity> {
-    let (issuer, now) = (state.issuer.as_ref()?, now.max(state.meta.clock));
+    let issuer = state.issuer.as_ref()?;
+    let now = now.max(state.meta.clock);
     let is_visible = |name: &&String| {
-        reader_of.is_none_or(|own| [ALL_WORKSPACES, own.as_str()].contains(&name.as_str()))
+        only_workspace.is_none_or(|own| [ALL_WORKSPACES, own.as_str()].contains(&name.as_str()))
     };
     let keys = issuer.published(now).iter().map(|key| v1::IdentityKey {
         id: key.id.to_string(),
@@ -82,6 +86,7 @@ pub(super) fn encode(
         needs_export: issuer.unexported == Some(key.id),
         signs_from_ms: key.signs_from.map(|from| state.date(from).0),
     });
+
     Some(v1::ClusterIdentity {
         issuer: issuer.url.clone(),
         workspaces: issuer

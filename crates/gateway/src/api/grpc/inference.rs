@@ -1,4 +1,5 @@
-//! `evermint.v1.Inference`.
+//! The gRPC service `evermint.v1.Inference`, which manages routes. A route tells agents which provider and model serve a
+//! sandbox's calls to a host such as `inference.local`.
 
 use evermint_core::id::Name;
 use evermint_core::provider::limit;
@@ -7,14 +8,14 @@ use evermint_proto::v1;
 use evermint_proto::v1::inference_server::Inference;
 use tonic::{Request, Response, Status};
 
-use super::{Services, encode, named, open};
+use super::{Services, encode, named, split_request};
 use crate::operations::page::PageRequest;
 use crate::operations::routes::NewRoute;
 use crate::validate::{RequestValidator, entry};
 
 /// The route of requests that name none.
 const DEFAULT_ROUTE: &str = "inference.local";
-/// Longest time limit of a call: one day.
+/// Maximum timeout of a call through a route: one day.
 const TIMEOUT_MAX_SECS: u64 = 86_400;
 
 #[tonic::async_trait]
@@ -23,7 +24,7 @@ impl Inference for Services {
         &self,
         request: Request<v1::SetRouteRequest>,
     ) -> Result<Response<v1::SetRouteResponse>, Status> {
-        let (call, request) = open(request)?;
+        let (call, request) = split_request(request)?;
         let mut fields = RequestValidator::default();
         let workspace = fields.workspace(&request.workspace);
         let name = fields.parse("name", route_name(&request.name));
@@ -44,6 +45,7 @@ impl Inference for Services {
             };
             Some((workspace?, new))
         })?;
+
         let written = self.operations.set_route(&call, workspace, new).await?;
         let route = written.result.route.as_ref();
         Ok(Response::new(v1::SetRouteResponse {
@@ -57,7 +59,7 @@ impl Inference for Services {
         &self,
         request: Request<v1::GetRouteRequest>,
     ) -> Result<Response<v1::GetRouteResponse>, Status> {
-        let (call, request) = open(request)?;
+        let (call, request) = split_request(request)?;
         let (workspace, name) = named(&request.workspace, "name", route_name(&request.name))?;
         let found = self
             .operations
@@ -73,7 +75,7 @@ impl Inference for Services {
         &self,
         request: Request<v1::ResolveRouteRequest>,
     ) -> Result<Response<v1::ResolveRouteResponse>, Status> {
-        let (call, request) = open(request)?;
+        let (call, request) = split_request(request)?;
         let (workspace, name) = named(&request.workspace, "name", route_name(&request.name))?;
         let route = self.operations.resolve_route(&call, workspace, name);
         Ok(Response::new(route.await?))
@@ -83,7 +85,7 @@ impl Inference for Services {
         &self,
         request: Request<v1::ListRoutesRequest>,
     ) -> Result<Response<v1::ListRoutesResponse>, Status> {
-        let (call, request) = open(request)?;
+        let (call, request) = split_request(request)?;
         let mut fields = RequestValidator::default();
         let workspace = fields.workspace(&request.workspace);
         let after = fields.optional::<Name>("page_token", &request.page_token);
@@ -101,7 +103,7 @@ impl Inference for Services {
         &self,
         request: Request<v1::DeleteRouteRequest>,
     ) -> Result<Response<v1::DeleteRouteResponse>, Status> {
-        let (call, request) = open(request)?;
+        let (call, request) = split_request(request)?;
         let (workspace, name) = named(&request.workspace, "name", route_name(&request.name))?;
         let written = self.operations.delete_route(&call, workspace, name).await?;
         Ok(Response::new(v1::DeleteRouteResponse {
@@ -147,7 +149,7 @@ fn upstream(fields: &mut RequestValidator, request: &v1::SetRouteRequest) -> Rou
         let name = match header_name(name) {
             Ok(name) => name,
             Err(problem) => {
-                fields.problem("headers", problem);
+                fields.problem("headers", problem.to_string());
                 continue;
             }
         };

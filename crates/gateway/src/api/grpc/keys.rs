@@ -1,4 +1,5 @@
-//! `evermint.v1.Keys`.
+//! The gRPC service `evermint.v1.Keys`: status and rotation of the data keys, the signing keys, the cluster's OpenID
+//! identity and its certificate authority.
 
 use std::sync::Arc;
 
@@ -12,7 +13,7 @@ use evermint_proto::v1;
 use evermint_proto::v1::keys_server::Keys;
 use tonic::{Request, Response, Status};
 
-use super::{Services, identity, open};
+use super::{Services, identity, split_request};
 use crate::auth::roles::{Role, RoleTarget};
 use crate::operations::cluster::keys::{KekStatus, KeyStatus};
 use crate::validate::RequestValidator;
@@ -23,7 +24,7 @@ impl Keys for Services {
         &self,
         request: Request<v1::GetKeyStatusRequest>,
     ) -> Result<Response<v1::GetKeyStatusResponse>, Status> {
-        let (call, request) = open(request)?;
+        let (call, request) = split_request(request)?;
         let status = self
             .operations
             .key_status(&call, request.consistent)
@@ -35,7 +36,7 @@ impl Keys for Services {
         &self,
         request: Request<v1::RotateDataKeyRequest>,
     ) -> Result<Response<v1::RotateDataKeyResponse>, Status> {
-        let (call, _) = open(request)?;
+        let (call, _) = split_request(request)?;
         let written = self.operations.rotate_data_key(&call).await?;
         Ok(Response::new(v1::RotateDataKeyResponse {
             data_key: written.result.0,
@@ -47,7 +48,7 @@ impl Keys for Services {
         &self,
         request: Request<v1::RotateSigningKeyRequest>,
     ) -> Result<Response<v1::RotateSigningKeyResponse>, Status> {
-        let (call, request) = open(request)?;
+        let (call, request) = split_request(request)?;
         let written = self
             .operations
             .rotate_signing_key(&call, request.revoke)
@@ -62,18 +63,20 @@ impl Keys for Services {
         &self,
         request: Request<v1::GetClusterIdentityRequest>,
     ) -> Result<Response<v1::GetClusterIdentityResponse>, Status> {
-        let (call, request) = open(request)?;
+        let (call, request) = split_request(request)?;
         let mut fields = RequestValidator::default();
         let workspace = fields.workspace(&request.workspace);
         let workspace = fields.finish(|| workspace)?;
         call.require(Role::Reader, &workspace)?;
-        let reader_of = call
+
+        // A caller who may not read all workspaces learns only about this one.
+        let only_workspace = call
             .require(Role::Reader, RoleTarget::Everywhere)
             .is_err()
             .then_some(&workspace);
         let state = self.operations.replica.read(request.consistent).await?;
         Ok(Response::new(v1::GetClusterIdentityResponse {
-            identity: identity::encode(&state, self.operations.replica.now(), reader_of),
+            identity: identity::encode(&state, self.operations.replica.now(), only_workspace),
         }))
     }
 
@@ -81,7 +84,7 @@ impl Keys for Services {
         &self,
         request: Request<v1::SetClusterIdentityRequest>,
     ) -> Result<Response<v1::SetClusterIdentityResponse>, Status> {
-        let (call, request) = open(request)?;
+        let (call, request) = split_request(request)?;
         let written = self
             .operations
             .set_issuer(&call, identity::settings(request)?)
@@ -96,7 +99,7 @@ impl Keys for Services {
         &self,
         request: Request<v1::RotateIdentityKeyRequest>,
     ) -> Result<Response<v1::RotateIdentityKeyResponse>, Status> {
-        let (call, request) = open(request)?;
+        let (call, request) = split_request(request)?;
         let written = self
             .operations
             .rotate_issuer_key(&call, identity::rotation(request)?)
@@ -111,7 +114,7 @@ impl Keys for Services {
         &self,
         request: Request<v1::ReplaceAuthorityRequest>,
     ) -> Result<Response<v1::ReplaceAuthorityResponse>, Status> {
-        let (call, _) = open(request)?;
+        let (call, _) = split_request(request)?;
         self.operations.replace_authority(&call).await?;
         Ok(Response::new(v1::ReplaceAuthorityResponse {}))
     }
@@ -122,6 +125,7 @@ fn encode_status(status: KeyStatus) -> v1::GetKeyStatusResponse {
     let secrets = keys::sealed_under(state);
     let newest = keys::newest(state).map(|(id, _)| id);
     let older = secrets.iter().filter(|(id, _)| Some(**id) < newest);
+
     v1::GetKeyStatusResponse {
         secrets_to_reseal: older.map(|(_, count)| *count as u64).sum(),
         data_keys: state

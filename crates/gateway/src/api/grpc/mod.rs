@@ -37,7 +37,7 @@ pub(crate) struct Services {
 }
 
 /// Separates the message from the call context that the middleware added.
-fn open<T>(mut request: Request<T>) -> Result<(Call, T), Status> {
+fn split_request<T>(mut request: Request<T>) -> Result<(Call, T), Status> {
     let call = request.extensions_mut().remove::<Call>();
     let call = call.ok_or_else(|| error::internal("the call was not authenticated"))?;
     Ok((call, request.into_inner()))

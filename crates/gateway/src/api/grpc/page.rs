@@ -1,9 +1,8 @@
-//! Page tokens of lists.
+//! Decodes and encodes the page tokens of the methods that return lists.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use evermint_core::id::Workspace;
-use evermint_core::time::UnixMs;
 
 use crate::error::{self, Error};
 use crate::operations::page::{Age, PageRequest};
@@ -11,7 +10,7 @@ use crate::validate::RequestValidator;
 
 /// Encodes where the next page begins; empty after the last page.
 pub(super) fn token(next: Option<Age>) -> String {
-    next.map(|(created_at, id)| format!("{:x}.{id:x}", created_at.0))
+    next.map(|(created_at, id)| format!("{created_at:x}.{id:x}"))
         .unwrap_or_default()
 }
 
@@ -28,7 +27,7 @@ pub(super) fn request(
     fields.finish(|| Some((workspace?, PageRequest::new(after?, size))))
 }
 
-/// Decodes the choice of one workspace, or with `None` of all.
+/// Decodes which workspace to list. The inner `None` means all of them, and the outer one that the field is invalid.
 pub(super) fn workspaces(
     fields: &mut RequestValidator,
     workspace: &str,
@@ -37,14 +36,16 @@ pub(super) fn workspaces(
     if all_workspaces && !workspace.is_empty() {
         fields.problem("workspace", "must be empty with all_workspaces");
     }
-    match all_workspaces {
-        true => Some(None),
-        false => fields.workspace(workspace).map(Some),
+    if all_workspaces {
+        Some(None)
+    } else {
+        fields.workspace(workspace).map(Some)
     }
 }
 
-/// A page of a short list whose entries have unique keys, and the token of the next page. Without a size, the page has
-/// all entries: callers of 0.1.2 do not ask for a second one.
+/// Returns a page of a short list whose entries have unique keys, and the token of the next page.
+///
+/// Without a size, the page has all entries, because clients of release 0.1.2 do not ask for a second one.
 pub(super) fn by_key<T>(
     entries: impl Iterator<Item = (String, T)>,
     token: &str,
@@ -77,7 +78,7 @@ fn decode(fields: &mut RequestValidator, token: &str) -> Option<Option<Age>> {
     let age = token.split_once('.').and_then(|(created_at, id)| {
         let created_at = u64::from_str_radix(created_at, 16).ok()?;
         let id = u128::from_str_radix(id, 16).ok()?;
-        Some((UnixMs(created_at), id))
+        Some((created_at, id))
     });
     if age.is_none() {
         fields.problem("page_token", "is not a valid page token for this list");
@@ -102,7 +103,7 @@ mod tests {
 
     #[test]
     fn a_page_token_is_decoded_as_it_was_encoded() {
-        let age = Some((UnixMs(7), 1 << 100));
+        let age = Some((7, 1 << 100));
         let mut fields = RequestValidator::default();
         assert_eq!(decode(&mut fields, &token(age)), Some(age));
         assert_eq!(decode(&mut fields, &token(None)), Some(None));

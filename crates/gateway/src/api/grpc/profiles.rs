@@ -1,4 +1,4 @@
-//! `evermint.v1.Profiles`.
+//! The gRPC service `evermint.v1.Profiles`, which lists, lints, imports, updates and deletes provider profiles.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,12 +10,12 @@ use evermint_proto::v1;
 use evermint_proto::v1::profiles_server::Profiles;
 use tonic::{Request, Response, Status};
 
-use super::{Services, open};
+use super::{Services, split_request};
 use crate::error::Error;
 use crate::operations::profiles::{ProfileFinding, ProfileText};
 use crate::validate::RequestValidator;
 
-/// Longest text of one request in bytes. An import is one log entry.
+/// Maximum total length of the profiles in one request, in bytes. An import is a single log entry.
 const TEXT_MAX: usize = 1 << 20;
 
 #[tonic::async_trait]
@@ -24,11 +24,13 @@ impl Profiles for Services {
         &self,
         request: Request<v1::ListProfilesRequest>,
     ) -> Result<Response<v1::ListProfilesResponse>, Status> {
-        let (call, request) = open(request)?;
+        let (call, request) = split_request(request)?;
         let workspace = workspace(&request.workspace)?;
         let profiles = self
             .operations
             .profiles(&call, &workspace, request.platform)?;
+
+        // Of several profiles with the same id, the first one shadows the others.
         let mut seen = BTreeMap::new();
         let all = profiles.iter().map(|found| {
             let id = &found.profile().id;
@@ -53,7 +55,7 @@ impl Profiles for Services {
         &self,
         request: Request<v1::GetProfileRequest>,
     ) -> Result<Response<v1::GetProfileResponse>, Status> {
-        let (call, request) = open(request)?;
+        let (call, request) = split_request(request)?;
         let mut fields = RequestValidator::default();
         let workspace = fields.workspace(&request.workspace);
         let id = fields.parse::<ProfileId>("id", &request.id);
@@ -68,7 +70,7 @@ impl Profiles for Services {
         &self,
         request: Request<v1::ImportProfilesRequest>,
     ) -> Result<Response<v1::ImportProfilesResponse>, Status> {
-        let (call, request) = open(request)?;
+        let (call, request) = split_request(request)?;
         let scope = scope(&request.workspace, request.platform)?;
         let texts = texts(request.texts)?;
         let (written, findings) = self
@@ -76,6 +78,7 @@ impl Profiles for Services {
             .import_profiles(&call, scope, &texts)
             .await?;
         let profiles = written.iter().flat_map(|written| &written.result);
+
         Ok(Response::new(v1::ImportProfilesResponse {
             imported: written.is_some(),
             findings: findings.into_iter().map(encode_finding).collect(),
@@ -88,7 +91,7 @@ impl Profiles for Services {
         &self,
         request: Request<v1::UpdateProfileRequest>,
     ) -> Result<Response<v1::UpdateProfileResponse>, Status> {
-        let (call, request) = open(request)?;
+        let (call, request) = split_request(request)?;
         let scope = scope(&request.workspace, request.platform)?;
         let texts = texts(request.text.into_iter().collect())?;
         let version = request.expected_version;
@@ -96,6 +99,7 @@ impl Profiles for Services {
             .operations
             .update_profile(&call, scope, &texts, version)
             .await?;
+
         Ok(Response::new(v1::UpdateProfileResponse {
             updated: written.is_some(),
             findings: findings.into_iter().map(encode_finding).collect(),
@@ -108,7 +112,7 @@ impl Profiles for Services {
         &self,
         request: Request<v1::DeleteProfileRequest>,
     ) -> Result<Response<v1::DeleteProfileResponse>, Status> {
-        let (call, request) = open(request)?;
+        let (call, request) = split_request(request)?;
         let scope = scope(&request.workspace, request.platform)?;
         let mut fields = RequestValidator::default();
         let id = fields.parse::<ProfileId>("id", &request.id);
@@ -124,7 +128,7 @@ impl Profiles for Services {
         &self,
         request: Request<v1::LintProfilesRequest>,
     ) -> Result<Response<v1::LintProfilesResponse>, Status> {
-        let (call, request) = open(request)?;
+        let (call, request) = split_request(request)?;
         let workspace = workspace(&request.workspace)?;
         let texts = texts(request.texts)?;
         let reviewed = self
@@ -145,9 +149,10 @@ fn workspace(text: &str) -> Result<Workspace, Error> {
 
 fn scope(name: &str, platform: bool) -> Result<Scope, Error> {
     let workspace = workspace(name)?;
-    Ok(match platform {
-        true => Scope::Platform,
-        false => Scope::Workspace(workspace),
+    Ok(if platform {
+        Scope::Platform
+    } else {
+        Scope::Workspace(workspace)
     })
 }
 
@@ -164,6 +169,7 @@ fn texts(texts: Vec<v1::ProfileText>) -> Result<Vec<ProfileText>, Error> {
             fields.too_long(field, text.source.len(), limit::TEXT);
         }
     }
+
     let texts = texts.into_iter().map(|text| ProfileText {
         source: text.source,
         yaml: text.yaml,
@@ -195,11 +201,13 @@ fn encode(found: &CatalogEntry) -> v1::Profile {
     let keys = profile.credentials.iter().flat_map(|c| &c.env_vars);
     let refreshes = profile.credentials.iter().flat_map(|c| &c.refresh);
     let strategies: BTreeSet<_> = refreshes.map(|spec| spec.strategy.as_str()).collect();
-    // An imported profile can claim anything.
+
+    // An imported profile can claim anything, so only built-in ones show how they were tested.
     let note = |name: &str| match found {
         CatalogEntry::Builtin(_) => profile.annotations.get(name).map_or("", String::as_str),
         CatalogEntry::Custom(_) => "",
     };
+
     v1::Profile {
         id: profile.id.to_string(),
         source: source.into(),

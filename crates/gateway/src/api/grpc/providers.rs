@@ -9,13 +9,13 @@ use evermint_core::id::CredentialKey;
 use evermint_core::labels::has_all;
 use evermint_core::provider::{Provider, limit};
 use evermint_core::secret::Secret;
-use evermint_core::time::UnixMs;
+use evermint_core::time::CalendarMs;
 use evermint_proto::v1;
 use evermint_proto::v1::providers_server::Providers;
 use tonic::{Request, Response, Status};
 
 use super::refreshes::refresh_request;
-use super::{Services, encode, named, open, page};
+use super::{Services, encode, named, page, split_request};
 use crate::error;
 use crate::operations::Written;
 use crate::operations::commit::{PENDING, Probe, Verification, Wait};
@@ -30,7 +30,7 @@ impl Providers for Services {
         &self,
         request: Request<v1::CreateProviderRequest>,
     ) -> Result<Response<v1::CreateProviderResponse>, Status> {
-        let (call, request) = open(request)?;
+        let (call, request) = split_request(request)?;
         let mut fields = RequestValidator::default();
         let new = new_provider(&mut fields, request);
         let (subject, change) = fields.finish(|| new)?;
@@ -41,7 +41,7 @@ impl Providers for Services {
             .change(&call, &subject, change, verification)
             .await?;
 
-        let (provider, refreshes) = self.registered(&written);
+        let (provider, refreshes) = self.encode_changed(&written);
         Ok(Response::new(v1::CreateProviderResponse {
             provider,
             position: written.position.0,
@@ -54,7 +54,7 @@ impl Providers for Services {
         &self,
         request: Request<v1::GetProviderRequest>,
     ) -> Result<Response<v1::GetProviderResponse>, Status> {
-        let (call, request) = open(request)?;
+        let (call, request) = split_request(request)?;
         let (workspace, name) = named(&request.workspace, "name", &request.name)?;
 
         let (state, provider) = self
@@ -78,7 +78,7 @@ impl Providers for Services {
         &self,
         request: Request<v1::ListProvidersRequest>,
     ) -> Result<Response<v1::ListProvidersResponse>, Status> {
-        let (call, request) = open(request)?;
+        let (call, request) = split_request(request)?;
         let (workspace, page) = page::request(
             &request.workspace,
             request.all_workspaces,
@@ -107,9 +107,10 @@ impl Providers for Services {
         &self,
         request: Request<v1::UpdateProviderRequest>,
     ) -> Result<Response<v1::UpdateProviderResponse>, Status> {
-        let (call, request) = open(request)?;
+        let (call, request) = split_request(request)?;
         let mut fields = RequestValidator::default();
-        let (waits, must_apply) = (request.wait, request.wait && !request.accept_pending);
+        let waits = request.wait;
+        let must_apply = request.wait && !request.accept_pending;
         let update = provider_update(&mut fields, request);
         let (subject, change) = fields.finish(|| update)?;
 
@@ -123,7 +124,7 @@ impl Providers for Services {
             return Err(error::new(Reason::OutcomeUnknown, PENDING).into());
         }
 
-        let (provider, refreshes) = self.registered(&written);
+        let (provider, refreshes) = self.encode_changed(&written);
         Ok(Response::new(v1::UpdateProviderResponse {
             pending: written.result.is_pending,
             unchanged_material: written.result.is_material_unchanged(),
@@ -139,7 +140,7 @@ impl Providers for Services {
         &self,
         request: Request<v1::DeleteProviderRequest>,
     ) -> Result<Response<v1::DeleteProviderResponse>, Status> {
-        let (call, request) = open(request)?;
+        let (call, request) = split_request(request)?;
         let (workspace, name) = named(&request.workspace, "name", &request.name)?;
 
         let written = self
@@ -155,7 +156,7 @@ impl Providers for Services {
 
 impl Services {
     /// Encodes the provider after a change, and the status of the refreshes that the change affected.
-    pub(super) fn registered(
+    pub(super) fn encode_changed(
         &self,
         written: &Written<Planned>,
     ) -> (Option<v1::Provider>, Vec<v1::RefreshStatus>) {
@@ -266,7 +267,7 @@ pub(super) fn values(
 fn expiry_changes(
     fields: &mut RequestValidator,
     expires_at_ms: &BTreeMap<String, u64>,
-) -> BTreeMap<CredentialKey, Option<UnixMs>> {
+) -> BTreeMap<CredentialKey, Option<CalendarMs>> {
     fields.count("expires_at_ms", expires_at_ms.len(), limit::CREDENTIALS);
     expires_at_ms
         .iter()
@@ -278,6 +279,6 @@ fn expiry_changes(
 }
 
 /// 0 means that a value does not expire.
-pub(super) fn expiry(at_ms: u64) -> Option<UnixMs> {
-    (at_ms != 0).then_some(UnixMs(at_ms))
+pub(super) fn expiry(at_ms: u64) -> Option<CalendarMs> {
+    (at_ms != 0).then_some(CalendarMs(at_ms))
 }

@@ -1,4 +1,4 @@
-//! Errors as gRPC status: the only place that builds one from an [`Error`].
+//! Converts an [`Error`] to a gRPC status. No other module does.
 
 use axum::http::HeaderMap;
 use evermint_core::field::FieldError;
@@ -32,11 +32,14 @@ impl From<Error> for Status {
         if code == Code::ResourceExhausted {
             details.set_retry_info(error.retry_after);
         }
-        let mut status =
-            match details.has_bad_request_violations() || details.retry_info().is_some() {
-                true => Self::with_error_details(code, error.message, details),
-                false => Self::new(code, error.message),
-            };
+
+        let has_details = details.has_bad_request_violations() || details.retry_info().is_some();
+        let mut status = if has_details {
+            Self::with_error_details(code, error.message, details)
+        } else {
+            Self::new(code, error.message)
+        };
+
         let metadata = status.metadata_mut();
         metadata.insert(REASON, MetadataValue::from_static(error.reason.as_str()));
         if let Some(delay) = error.retry_after {
@@ -60,7 +63,7 @@ pub(crate) fn code(headers: &HeaderMap) -> Code {
     code.map_or(Code::Ok, |code| Code::from_bytes(code.as_bytes()))
 }
 
-/// The invalid fields that a status of this server lists; for clients.
+/// Extracts the invalid fields from a status that this server has sent.
 pub fn field_errors(status: &Status) -> Vec<FieldError> {
     let request = status.get_details_bad_request().into_iter();
     request

@@ -1,4 +1,4 @@
-//! `evermint.v1.Webhooks`.
+//! The gRPC service `evermint.v1.Webhooks`, which manages the receivers of a workspace's events.
 
 use std::collections::BTreeSet;
 
@@ -8,11 +8,13 @@ use evermint_proto::v1;
 use evermint_proto::v1::webhooks_server::Webhooks;
 use tonic::{Request, Response, Status};
 
-use super::{Services, named, open};
+use super::{Services, named, split_request};
 use crate::operations::webhooks::WebhookChanges;
 use crate::validate::RequestValidator;
 
+/// Maximum length of a receiver's URL, in bytes.
 pub(super) const URL_MAX: usize = 2_048;
+/// Maximum time for which a replaced secret keeps signing: 30 days.
 const GRACE_MAX_MS: u64 = 30 * 86_400_000;
 
 #[tonic::async_trait]
@@ -21,20 +23,22 @@ impl Webhooks for Services {
         &self,
         request: Request<v1::CreateWebhookRequest>,
     ) -> Result<Response<v1::CreateWebhookResponse>, Status> {
-        let (call, request) = open(request)?;
+        let (call, request) = split_request(request)?;
         let mut fields = RequestValidator::default();
         let workspace = fields.workspace(&request.workspace);
         let name = fields.parse("name", &request.name);
         fields.text("url", &request.url, URL_MAX);
         let types = types(&mut fields, &request.events);
         let name = fields.finish(|| Some((workspace?, name?)))?;
+
         let written = self
             .operations
             .create_webhook(&call, name, request.url, types);
         let written = written.await?;
+
         Ok(Response::new(v1::CreateWebhookResponse {
             webhook: written.result.0.as_deref().map(encode),
-            secret: text(written.result.1.as_ref()),
+            secret: secret_text(written.result.1.as_ref()),
             position: written.position.0,
         }))
     }
@@ -43,7 +47,7 @@ impl Webhooks for Services {
         &self,
         request: Request<v1::ListWebhooksRequest>,
     ) -> Result<Response<v1::ListWebhooksResponse>, Status> {
-        let (call, request) = open(request)?;
+        let (call, request) = split_request(request)?;
         let mut fields = RequestValidator::default();
         let workspace = fields.workspace(&request.workspace);
         let workspace = fields.finish(|| workspace)?;
@@ -61,7 +65,7 @@ impl Webhooks for Services {
         &self,
         request: Request<v1::UpdateWebhookRequest>,
     ) -> Result<Response<v1::UpdateWebhookResponse>, Status> {
-        let (call, request) = open(request)?;
+        let (call, request) = split_request(request)?;
         let mut fields = RequestValidator::default();
         let workspace = fields.workspace(&request.workspace);
         let name = fields.parse("name", &request.name);
@@ -78,10 +82,11 @@ impl Webhooks for Services {
             fields.text("url", url, URL_MAX);
         }
         let name = fields.finish(|| Some((workspace?, name?)))?;
+
         let written = self.operations.update_webhook(&call, name, changes).await?;
         Ok(Response::new(v1::UpdateWebhookResponse {
             webhook: written.result.0.as_deref().map(encode),
-            secret: text(written.result.1.as_ref()),
+            secret: secret_text(written.result.1.as_ref()),
             position: written.position.0,
         }))
     }
@@ -90,7 +95,7 @@ impl Webhooks for Services {
         &self,
         request: Request<v1::DeleteWebhookRequest>,
     ) -> Result<Response<v1::DeleteWebhookResponse>, Status> {
-        let (call, request) = open(request)?;
+        let (call, request) = split_request(request)?;
         let name = named(&request.workspace, "name", &request.name)?;
         let written = self.operations.delete_webhook(&call, name).await?;
         Ok(Response::new(v1::DeleteWebhookResponse {
@@ -100,6 +105,7 @@ impl Webhooks for Services {
     }
 }
 
+/// Decodes the types of events to which a webhook subscribes.
 pub(super) fn types(fields: &mut RequestValidator, events: &[String]) -> BTreeSet<EventType> {
     fields.count("events", events.len(), EventType::ALL.len());
     let events = events.iter().take(EventType::ALL.len()).enumerate();
@@ -107,18 +113,21 @@ pub(super) fn types(fields: &mut RequestValidator, events: &[String]) -> BTreeSe
     types.collect()
 }
 
-fn text(secret: Option<&Secret>) -> String {
+fn secret_text(secret: Option<&Secret>) -> String {
     let text = secret.and_then(Secret::expose_str);
     text.unwrap_or_default().to_owned()
 }
 
 fn encode(webhook: &Webhook) -> v1::Webhook {
-    let (deliveries, types) = (&webhook.deliveries, &webhook.types);
+    let deliveries = &webhook.deliveries;
+    let types = &webhook.types;
     let wanted = |kind: &EventType| types.is_empty() || types.contains(kind);
     let events = EventType::ALL.into_iter().filter(wanted);
+
     v1::Webhook {
         workspace: webhook.workspace.to_string(),
         name: webhook.name.to_string(),
+        // The query can contain a secret of the receiver.
         url: webhook.url.split('?').next().unwrap_or_default().to_owned(),
         events: events.map(|kind| kind.as_str().to_owned()).collect(),
         created_at_ms: webhook.created_at.0,

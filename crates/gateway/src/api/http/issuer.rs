@@ -11,25 +11,26 @@ use super::response;
 use crate::operations::cluster::identity::{discovery, jwks};
 use crate::transport::http::HttpServer;
 
-/// Answers at the root, and below the path of the issuer's URL: a proxy may keep or remove that. Other paths do not exist.
+/// Serves the discovery document and the key set, both at the root and below the path of the issuer's URL, because a proxy
+/// may keep or remove that path. Any other path gets a 404.
 pub(super) async fn document(State(server): State<Arc<HttpServer>>, request: Request) -> Response {
     let replica = &server.operations.replica;
     let state = replica.latest();
-    let Some(issuer) = state
-        .issuer
-        .as_ref()
-        .filter(|_| matches!(*request.method(), Method::GET | Method::HEAD))
-    else {
+    let Some(issuer) = &state.issuer else {
         return response::not_found();
     };
-    let own = issuer
+    if !matches!(*request.method(), Method::GET | Method::HEAD) {
+        return response::not_found();
+    }
+
+    let issuer_path = issuer
         .url
         .splitn(4, '/')
         .nth(3)
         .map(|path| format!("/{path}"))
         .unwrap_or_default();
     let path = request.uri().path();
-    let (name, body) = match path.strip_prefix(&own).unwrap_or(path) {
+    let (name, body) = match path.strip_prefix(&issuer_path).unwrap_or(path) {
         DISCOVERY_PATH => ("GET /.well-known/openid-configuration", discovery(issuer)),
         JWKS_PATH => ("GET /.well-known/jwks.json", jwks(issuer, replica.now())),
         _ => return response::not_found(),

@@ -95,8 +95,9 @@ pub(crate) async fn answer(server: Arc<HttpServer>, request: Request) -> Respons
             Ok(refused)
         }
     };
+
     let mut response = exchange.end(result, |error| {
-        if is_passing(error) {
+        if is_temporary(error) {
             visit.view.busy()
         } else {
             visit.view.failed(error)
@@ -111,7 +112,7 @@ pub(crate) async fn answer(server: Arc<HttpServer>, request: Request) -> Respons
     response
 }
 
-/// One request, and what its answer gets also after an error.
+/// One request, with the app and the cookie that its response gets even after an error.
 struct Visit<'a> {
     operations: &'a Operations,
     head: &'a Parts,
@@ -119,7 +120,8 @@ struct Visit<'a> {
     set_cookie: Option<String>,
 }
 
-/// The least start page at which this request stops. Only a user may use a link up, and not the chat that shows it.
+/// The least [`StartPage`] setting for which this request gets the start page instead of the redirect, or `None` if it
+/// never does. Opening a link consumes it, which the preview of a chat program must not do.
 fn stops_at(head: &Parts) -> Option<StartPage> {
     let text = |name| {
         head.headers
@@ -131,6 +133,7 @@ fn stops_at(head: &Parts) -> Option<StartPage> {
     let is_script = agent.is_empty() || LIBRARIES.iter().any(|name| agent.starts_with(name));
     let is_navigation =
         text("sec-fetch-mode") == "navigate" && matches!(&*text("sec-fetch-dest"), "" | "document");
+
     if head.method == Method::POST {
         None
     } else if PREVIEWERS.iter().any(|word| agent.contains(word)) || !(is_script || is_navigation) {
@@ -142,8 +145,11 @@ fn stops_at(head: &Parts) -> Option<StartPage> {
     }
 }
 
+/// Handles the opening of a link: redirects to the issuer, or shows the start page.
 async fn open(visit: &mut Visit<'_>, link: &str) -> Result<Response, Error> {
-    let (operations, head, link) = (visit.operations, visit.head, StepToken::parse(link)?);
+    let operations = visit.operations;
+    let head = visit.head;
+    let link = StepToken::parse(link)?;
     let cookie = Cookie::for_login(operations, link.id);
     let browser = match cookie.read(head) {
         Some(known) => known,
@@ -151,19 +157,23 @@ async fn open(visit: &mut Visit<'_>, link: &str) -> Result<Response, Error> {
     };
     let opened = with_leader(|| operations.open_link(&link, &*browser, stops_at(head))).await;
     visit.view.app = App::for_login(&operations.replica.latest(), link.id);
+
     // The link may have been opened although the answer of the leader is lost. The start page sets the cookie too, so
     // that its button can be pressed twice.
-    if opened.as_ref().err().is_none_or(is_passing) {
+    if opened.as_ref().err().is_none_or(is_temporary) {
         visit.set_cookie = Some(cookie.header(&*browser, LINK_TTL_MAX + LOGIN_TIME));
     }
+
     Ok(match opened? {
         Opening::Issuer(url) => visit.view.redirect(&url),
         Opening::Start(invitation) => visit.view.start(&invitation),
     })
 }
 
+/// Handles the issuer's redirect back to the cluster.
 async fn callback(visit: &mut Visit<'_>) -> Result<Response, Error> {
-    let (operations, head) = (visit.operations, visit.head);
+    let operations = visit.operations;
+    let head = visit.head;
     let mut parameters = Redirect::new();
     let query = head.uri.query().unwrap_or_default();
     for (name, value) in form_urlencoded::parse(query.as_bytes()).into_owned() {
@@ -173,6 +183,7 @@ async fn callback(visit: &mut Visit<'_>) -> Result<Response, Error> {
             return Err(error::new(Reason::LoginFailed, message));
         }
     }
+
     let state = StepToken::parse(parameters.get("state").map_or("", String::as_str))?;
     visit.view.app = App::for_login(&operations.replica.latest(), state.id);
     let cookie = Cookie::for_login(operations, state.id);
@@ -189,7 +200,8 @@ async fn callback(visit: &mut Visit<'_>) -> Result<Response, Error> {
         }
         ending => ending?,
     };
-    // It stays for reloads.
+
+    // The cookie is kept, so that a reload shows the same page.
     visit.set_cookie = Some(cookie.header(&*browser, LOGIN_TIME));
     Ok(match ending {
         Ending::Return(url) => visit.view.redirect(&url),
@@ -209,14 +221,14 @@ where
     let until = Instant::now() + LEADER_WAIT;
     loop {
         match step().await {
-            Err(error) if is_passing(&error) && Instant::now() < until => {}
+            Err(error) if is_temporary(&error) && Instant::now() < until => {}
             result => return result,
         }
         tokio::time::sleep(RETRY_EVERY).await;
     }
 }
 
-fn is_passing(error: &Error) -> bool {
+fn is_temporary(error: &Error) -> bool {
     matches!(error.code(), Code::Unavailable | Code::DeadlineExceeded)
 }
 
@@ -251,7 +263,8 @@ impl Cookie {
     /// With `Lax`, the browser sends it when the issuer redirects it back.
     fn header(&self, browser: &[u8], lifetime: Duration) -> String {
         let value = URL_SAFE_NO_PAD.encode(browser);
-        let (name, secs) = (&self.name, lifetime.as_secs());
+        let name = &self.name;
+        let secs = lifetime.as_secs();
         let secure = if self.is_secure { "; Secure" } else { "" };
         format!("{name}={value}; Max-Age={secs}; Path=/; HttpOnly; SameSite=Lax{secure}")
     }

@@ -18,7 +18,7 @@ use crate::reason::Reason;
 
 const STYLE: &str = include_str!("login_view.css");
 
-/// Without `form-action`, which browsers would apply to each redirect of the issuer.
+/// The content security policy. It has no `form-action`, which browsers would apply to each redirect of the issuer.
 const POLICY: &str =
     "default-src 'none'; style-src 'unsafe-inline'; frame-ancestors 'none'; base-uri 'none'";
 
@@ -186,7 +186,7 @@ impl View {
     }
 }
 
-/// A scope that is a URL has its meaning at the end.
+/// Describes a scope for users. For a scope that is a URL, that is its last segment.
 fn meaning_of(scope: &str) -> Option<&str> {
     match scope {
         "openid" => Some("Know who you are"),

@@ -15,7 +15,8 @@ use crate::api::{json, oauth};
 use crate::auth::client::TOKEN_PATH;
 use crate::transport::http::HttpServer;
 
-/// All paths.
+/// Routes the paths of OAuth, of token reads and of the OpenAPI document. Other paths can be documents of the cluster's
+/// OpenID issuer.
 pub(crate) fn router(server: Arc<HttpServer>) -> Router {
     Router::new()
         .route(TOKEN_PATH, post(oauth::token))

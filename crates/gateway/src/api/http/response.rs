@@ -1,4 +1,4 @@
-//! Answers over plain HTTP: the only place that builds one from an [`Error`].
+//! Builds the responses of the HTTP API. No other module converts an [`Error`] to one.
 
 use std::io;
 use std::time::Duration;
@@ -13,15 +13,15 @@ use tonic::Code;
 
 use crate::error::Error;
 
-/// The ways to log in, for answers with status 401.
+/// The `WWW-Authenticate` header of responses with status 401.
 const CHALLENGE: HeaderValue = HeaderValue::from_static("Basic realm=\"evermint\", Bearer");
 
-/// Initial size of an answer in bytes: most tokens fit.
-const CAPACITY: usize = 2_048;
+/// Initial size of the buffer for a response, in bytes. Most tokens fit.
+const INITIAL_CAPACITY: usize = 2_048;
 
 /// An error in the form of [RFC 6749 §5.2](https://www.rfc-editor.org/rfc/rfc6749#section-5.2).
 #[derive(Serialize)]
-struct Refused<'a> {
+struct ErrorBody<'a> {
     error: &'a str,
     error_description: String,
     #[serde(flatten)]
@@ -58,10 +58,10 @@ pub(crate) fn status(code: Code) -> StatusCode {
     }
 }
 
-/// Refuses a request. `word` is the OAuth error code.
-pub(crate) fn refuse(error: &Error, status: StatusCode, word: &str) -> Response {
-    let body = Refused {
-        error: word,
+/// Refuses a request. `oauth_error` is the OAuth error code.
+pub(crate) fn refuse(error: &Error, status: StatusCode, oauth_error: &str) -> Response {
+    let body = ErrorBody {
+        error: oauth_error,
         error_description: printable(&error.message),
         login: error.login.as_deref().map(|login| Login {
             connector: &login.connector,
@@ -91,7 +91,7 @@ pub(crate) fn refuse(error: &Error, status: StatusCode, word: &str) -> Response 
 
 /// The answer to a path that does not exist.
 pub(crate) fn not_found() -> Response {
-    let body = Refused {
+    let body = ErrorBody {
         error: "not-found",
         error_description: "unknown path; /openapi.json lists the paths of this server".to_owned(),
         login: None,
@@ -101,22 +101,22 @@ pub(crate) fn not_found() -> Response {
 
 /// An answer in JSON, which no cache may keep.
 pub(crate) fn json(status: StatusCode, body: &impl Serialize) -> Response {
-    let mut buffer = Buffer(Secret::new(Vec::with_capacity(CAPACITY)));
+    let mut buffer = SecretBuffer(Secret::new(Vec::with_capacity(INITIAL_CAPACITY)));
     let _ = serde_json::to_writer(&mut buffer, body);
     let json = HeaderValue::from_static("application/json");
     secret(status, json, buffer.0)
 }
 
-/// The body of an answer. No part of it remains in freed memory.
-struct Buffer(Secret);
+/// The body of a response. Its memory is overwritten when it grows and when it is freed.
+struct SecretBuffer(Secret);
 
-impl AsRef<[u8]> for Buffer {
+impl AsRef<[u8]> for SecretBuffer {
     fn as_ref(&self) -> &[u8] {
         self.0.expose()
     }
 }
 
-impl io::Write for Buffer {
+impl io::Write for SecretBuffer {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.0.extend(bytes);
         Ok(bytes.len())
@@ -129,7 +129,7 @@ impl io::Write for Buffer {
 
 /// An answer that may contain a secret. Its memory is overwritten when it is freed.
 pub(crate) fn secret(status: StatusCode, content_type: HeaderValue, body: Secret) -> Response {
-    let mut response = Response::new(Body::from(Bytes::from_owner(Buffer(body))));
+    let mut response = Response::new(Body::from(Bytes::from_owner(SecretBuffer(body))));
     *response.status_mut() = status;
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, content_type);
@@ -137,7 +137,7 @@ pub(crate) fn secret(status: StatusCode, content_type: HeaderValue, body: Secret
     response
 }
 
-/// The characters that `error_description` may contain.
+/// Replaces the characters that RFC 6749 §5.2 does not allow in `error_description`.
 fn printable(text: &str) -> String {
     let allowed = |c: char| match c {
         '"' | '\\' => '\'',
@@ -153,8 +153,11 @@ mod tests {
 
     #[test]
     fn a_long_answer_is_complete() {
-        let body = vec!["\"".repeat(CAPACITY), "b".repeat(3 * CAPACITY)];
-        let mut buffer = Buffer(Secret::new(Vec::with_capacity(CAPACITY)));
+        let body = vec![
+            "\"".repeat(INITIAL_CAPACITY),
+            "b".repeat(3 * INITIAL_CAPACITY),
+        ];
+        let mut buffer = SecretBuffer(Secret::new(Vec::with_capacity(INITIAL_CAPACITY)));
         serde_json::to_writer(&mut buffer, &body).unwrap();
         assert_eq!(buffer.as_ref(), serde_json::to_vec(&body).unwrap());
     }

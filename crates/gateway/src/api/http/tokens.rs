@@ -10,7 +10,7 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, Version, header};
 use axum::response::{IntoResponse as _, Response};
 use evermint_core::id::{Generation, Position};
-use evermint_core::time::UnixMs;
+use evermint_core::time::CalendarMs;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -26,14 +26,14 @@ use crate::transport::http::{Exchange, HttpServer};
 use crate::validate::RequestValidator;
 
 /// The policy for operators and sandboxes.
-const READ: MethodPolicy = MethodPolicy {
+const READ_POLICY: MethodPolicy = MethodPolicy {
     path: "GET /v1/token",
     callers: AllowedCallers::SandboxOr(Role::Editor),
     scope: "sandbox:write",
     place: RoleScope::Workspace,
 };
 
-/// Longest time that a request waits for another token.
+/// Maximum time for which a request waits for a newer token.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// Maximum wait with HTTP/1.1, where a waiting client cannot show that it is still connected.
@@ -100,7 +100,7 @@ pub(crate) async fn read(
     names: Result<Path<Names>, PathRejection>,
     request: Request,
 ) -> Response {
-    let mut exchange = server.begin(READ.path, &request);
+    let mut exchange = server.begin(READ_POLICY.path, &request);
     let (head, _) = request.into_parts();
     let result = match names {
         Ok(Path(names)) => answer(&server, &mut exchange, &names, &head).await,
@@ -150,7 +150,7 @@ async fn answer(
         .identify_reader(&exchange.connection, &wanted)
         .await?;
     if !matches!(caller, Caller::Client(_)) {
-        policy::check(&READ, &caller)?;
+        policy::check(&READ_POLICY, &caller)?;
     }
     let call = exchange.admit(caller)?;
 
@@ -210,8 +210,8 @@ fn encode(token: &LiveToken, headers: &HeaderMap) -> Result<Response, Error> {
             .is_ok_and(|a| a.contains("application/json"))
     });
     let mut response = if wants_json {
-        let several = token.values.len() > 1;
-        let values = token.values.iter().filter(|_| several);
+        let has_several = token.values.len() > 1;
+        let values = token.values.iter().filter(|_| has_several);
         let values = values.filter_map(|(key, value)| Some((key.as_str(), value.expose_str()?)));
         let body = TokenBody {
             provider: token.provider.as_str(),
@@ -226,6 +226,7 @@ fn encode(token: &LiveToken, headers: &HeaderMap) -> Result<Response, Error> {
         let text = HeaderValue::from_static("text/plain; charset=utf-8");
         response::secret(StatusCode::OK, text, value.clone())
     };
+
     // The generation alone does not identify a value: a new provider with an old name starts again at 1.
     let tag = format!("\"{}.{}\"", token.generation, token.position);
     if let Ok(tag) = HeaderValue::try_from(tag) {
@@ -234,7 +235,7 @@ fn encode(token: &LiveToken, headers: &HeaderMap) -> Result<Response, Error> {
     Ok(response)
 }
 
-fn rfc3339(at: UnixMs) -> Option<String> {
+fn rfc3339(at: CalendarMs) -> Option<String> {
     let at = Timestamp::from_millisecond(i64::try_from(at.0).ok()?).ok()?;
     Some(format!("{at:.3}"))
 }

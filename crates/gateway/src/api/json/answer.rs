@@ -1,4 +1,4 @@
-//! Turns the gRPC response of a method into the HTTP answer.
+//! Converts the gRPC response of a method to the response of the JSON API.
 
 use std::time::Duration;
 
@@ -17,16 +17,16 @@ use crate::api::grpc::status::{REASON, RETRY, field_errors};
 use crate::api::http::response;
 use crate::error;
 use crate::reason::Reason;
-use crate::transport::message::FRAME;
+use crate::transport::message::PREFIX_LENGTH;
 
 /// Marks the answer to a request whose idempotency key was used before.
 pub(super) const REPLAYED: &str = "idempotent-replayed";
 
-/// Longest wait within a call. A connection of HTTP/1.1 is closed when its client was silent for 30 seconds.
+/// Maximum wait within a call. A connection of HTTP/1.1 is closed when its client was silent for 30 seconds.
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(25);
 
 /// All fields without presence are written, with the names of the protos. Numbers are numbers, as in `-o json`.
-const FORM: SerializeOptions = SerializeOptions::new()
+const JSON_OPTIONS: SerializeOptions = SerializeOptions::new()
     .use_proto_field_name(true)
     .skip_default_fields(false)
     .stringify_64_bit_integers(false);
@@ -41,7 +41,7 @@ impl Messages {
     /// # Errors
     /// The status of a call that failed at once.
     pub(super) fn from_response(response: Response) -> Result<Self, Status> {
-        check(response.headers())?;
+        check_status(response.headers())?;
         Ok(Self {
             body: response.into_body(),
             buffer: BytesMut::new(),
@@ -51,17 +51,22 @@ impl Messages {
     /// The next message; `None` at the end.
     async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         loop {
-            let length = self.buffer.get(1..FRAME).map(|mut b| b.get_u32() as usize);
-            if let Some(length) = length.filter(|length| self.buffer.len() >= FRAME + length) {
-                self.buffer.advance(FRAME);
+            let length = self
+                .buffer
+                .get(1..PREFIX_LENGTH)
+                .map(|mut b| b.get_u32() as usize);
+            if let Some(length) =
+                length.filter(|length| self.buffer.len() >= PREFIX_LENGTH + length)
+            {
+                self.buffer.advance(PREFIX_LENGTH);
                 return Ok(Some(self.buffer.split_to(length).freeze()));
             }
             let Some(frame) = self.body.frame().await else {
                 return Ok(None);
             };
-            let frame = frame.map_err(|_| broken())?;
+            let frame = frame.map_err(|_| unreadable())?;
             if let Some(trailers) = frame.trailers_ref() {
-                check(trailers)?;
+                check_status(trailers)?;
             }
             if let Some(data) = frame.data_ref() {
                 self.buffer.extend_from_slice(data);
@@ -71,34 +76,36 @@ impl Messages {
 
     /// The next message, which has to exist.
     pub(super) async fn one(&mut self) -> Result<Bytes, Status> {
-        self.next().await?.ok_or_else(broken)
+        self.next().await?.ok_or_else(unreadable)
     }
 }
 
-fn check(headers: &HeaderMap) -> Result<(), Status> {
+fn check_status(headers: &HeaderMap) -> Result<(), Status> {
     match Status::from_header_map(headers) {
         Some(status) if status.code() != Code::Ok => Err(status),
         _ => Ok(()),
     }
 }
 
-fn broken() -> Status {
+fn unreadable() -> Status {
     error::internal("the answer of the method cannot be read").into()
 }
 
 /// A message in JSON. Its keys are sorted, so equal messages have equal texts.
 pub(super) fn to_json(message: &DynamicMessage) -> Json {
-    let json = message.serialize_with_options(serde_json::value::Serializer, &FORM);
+    let json = message.serialize_with_options(serde_json::value::Serializer, &JSON_OPTIONS);
     let mut json = json.expect("messages of the API have no types without a JSON form");
     json.sort_all_objects();
     json
 }
 
 /// The HTTP answer for the response of a method.
-pub(super) async fn of(binding: &Binding, grpc: Response) -> Response {
-    let kept = [POSITION, REPLAYED].map(|name| (name, grpc.headers().get(name).cloned()));
-    let mut answer = succeed(binding, grpc).await.unwrap_or_else(|s| refuse(&s));
-    for (name, value) in kept {
+pub(super) async fn from_grpc(binding: &Binding, grpc: Response) -> Response {
+    let forwarded = [POSITION, REPLAYED].map(|name| (name, grpc.headers().get(name).cloned()));
+    let mut answer = convert_messages(binding, grpc)
+        .await
+        .unwrap_or_else(|s| refuse(&s));
+    for (name, value) in forwarded {
         if let Some(value) = value {
             answer.headers_mut().insert(name, value);
         }
@@ -106,15 +113,18 @@ pub(super) async fn of(binding: &Binding, grpc: Response) -> Response {
     answer
 }
 
-async fn succeed(binding: &Binding, grpc: Response) -> Result<Response, Status> {
+async fn convert_messages(binding: &Binding, grpc: Response) -> Result<Response, Status> {
     let mut messages = Messages::from_response(grpc)?;
     if let Some(field) = &binding.download {
         let first = messages.one().await?;
         return Ok(download(field.clone(), first, messages));
     }
-    let decode =
-        |bytes: Bytes| DynamicMessage::decode(binding.method.output(), bytes).map_err(|_| broken());
+
+    let decode = |bytes: Bytes| {
+        DynamicMessage::decode(binding.method.output(), bytes).map_err(|_| unreadable())
+    };
     let mut message = decode(messages.one().await?)?;
+
     // A watch is a long poll. If it starts with a heartbeat, the answer is the next change or heartbeat.
     if binding.method.is_server_streaming()
         && !message.has_field_by_name("bundle")
@@ -138,7 +148,7 @@ fn download(field: FieldDescriptor, first: Bytes, rest: Messages) -> Response {
                 return Ok(None);
             };
             let message = DynamicMessage::decode(field.parent_message().clone(), next);
-            let message = message.map_err(|_| broken())?;
+            let message = message.map_err(|_| unreadable())?;
             let part: Option<Bytes> = message.get_field(&field).as_bytes().cloned();
             Ok::<_, Status>(Some((part.unwrap_or_default(), (None, rest))))
         }
@@ -163,10 +173,12 @@ pub(super) fn refuse(status: &Status) -> Response {
             .map(|f| json!({"field": f.field, "problem": f.problem}))
             .collect();
     }
+
     // The request has a condition that this replica does not meet; nothing is wrong with the replica.
-    let code = match reason == Reason::Behind.as_str() {
-        true => StatusCode::PRECONDITION_FAILED,
-        false => response::status(status.code()),
+    let code = if reason == Reason::Behind.as_str() {
+        StatusCode::PRECONDITION_FAILED
+    } else {
+        response::status(status.code())
     };
     let mut answer = response::json(code, &body);
     let headers = answer.headers_mut();

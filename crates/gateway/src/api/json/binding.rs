@@ -52,6 +52,7 @@ impl Binding {
         let (template, http_method) = http_methods
             .into_iter()
             .find_map(|http| Some((text(&http.as_str().to_lowercase())?, http)))?;
+
         Some(Self {
             policy,
             http_method,
@@ -71,13 +72,15 @@ impl Binding {
     pub(super) fn values(&self, path: &str) -> Option<Vec<(String, String)>> {
         let (template, verb) = split_verb(&self.template);
         // The id of a user may have a colon, which many URL libraries leave as it is. No action follows such an id.
-        let (path, given_verb) = match self.template.ends_with("{user}") {
-            true => (path, None),
-            false => split_verb(path),
+        let (path, given_verb) = if self.template.ends_with("{user}") {
+            (path, None)
+        } else {
+            split_verb(path)
         };
         if verb != given_verb || template.split('/').count() != path.split('/').count() {
             return None;
         }
+
         let mut values = Vec::new();
         for (wanted, given) in template.split('/').zip(path.split('/')) {
             match variable(wanted) {

@@ -14,7 +14,7 @@ use crate::error::{self, Error};
 use crate::transport::message::ENTRIES_MAX;
 use crate::validate::RequestValidator;
 
-/// Most characters of a name that an error repeats.
+/// Maximum number of characters of a name that an error repeats.
 const ECHO_MAX: usize = 64;
 
 /// Decodes a request. `parameters` are those of the path and the query.
@@ -27,10 +27,11 @@ pub(super) fn request(
     body: &[u8],
 ) -> Result<DynamicMessage, Error> {
     let mut fields = RequestValidator::default();
-    let mut message = object(&mut fields, "", input, &parse(body)?);
-    let of_url = of_url(&mut fields, input, parameters);
-    let of_url = object(&mut fields, "", input, &of_url);
-    for (field, value) in of_url.fields() {
+    let mut message = decode_message(&mut fields, "", input, &parse(body)?);
+    let url_json = parameters_as_json(&mut fields, input, parameters);
+    let from_url = decode_message(&mut fields, "", input, &url_json);
+
+    for (field, value) in from_url.fields() {
         if message.has_field(&field) && *message.get_field(&field) != *value {
             fields.problem(field.name(), "has different values in the URL and the body");
         }
@@ -44,21 +45,25 @@ fn parse(body: &[u8]) -> Result<Map<String, Json>, Error> {
     if body.trim_ascii().is_empty() {
         return Ok(Map::new());
     }
-    let problem = match entries(body) > ENTRIES_MAX {
-        true => format!("has more than {ENTRIES_MAX} entries in its lists and maps"),
-        false => match serde_json::from_slice(body) {
-            Ok(Json::Object(object)) => return Ok(object),
-            Ok(_) => "must be a JSON object".to_owned(),
-            // Errors of syntax have a line and a column, and no text of the input.
-            Err(error) => format!("is not JSON: {error}"),
-        },
+    if count_entries(body) > ENTRIES_MAX {
+        let problem = format!("has more than {ENTRIES_MAX} entries in its lists and maps");
+        return Err(error::invalid_field("body", &problem));
+    }
+
+    let problem = match serde_json::from_slice(body) {
+        Ok(Json::Object(object)) => return Ok(object),
+        Ok(_) => "must be a JSON object".to_owned(),
+        // Errors of syntax have a line and a column, and no text of the input.
+        Err(error) => format!("is not JSON: {error}"),
     };
     Err(error::invalid_field("body", &problem))
 }
 
 /// Counts the entries of all arrays and objects, without allocating.
-fn entries(json: &[u8]) -> usize {
-    let (mut count, mut in_text, mut is_escaped) = (0, false, false);
+fn count_entries(json: &[u8]) -> usize {
+    let mut count = 0;
+    let mut in_text = false;
+    let mut is_escaped = false;
     for byte in json {
         match byte {
             _ if is_escaped => is_escaped = false,
@@ -73,11 +78,15 @@ fn entries(json: &[u8]) -> usize {
 
 /// The parameter for one entry of a map, as in `label=team=sales`. curl and some generated clients cannot send brackets.
 pub(super) fn entry_parameter(field: &FieldDescriptor) -> Option<&str> {
-    field.name().strip_suffix('s').filter(|_| field.is_map())
+    if field.is_map() {
+        field.name().strip_suffix('s')
+    } else {
+        None
+    }
 }
 
 /// The parameters as JSON. A list repeats its parameter. An entry of a map is `FIELD[KEY]=VALUE`, or an [`entry_parameter`].
-fn of_url(
+fn parameters_as_json(
     fields: &mut RequestValidator,
     input: &MessageDescriptor,
     parameters: &[(String, String)],
@@ -89,7 +98,7 @@ fn of_url(
         let map = input
             .fields()
             .find(|field| entry_parameter(field) == Some(name));
-        let Some(field) = map.or_else(|| find(fields, "", input, name)) else {
+        let Some(field) = map.or_else(|| find_field(fields, "", input, name)) else {
             continue;
         };
         let (key, text) = match text.split_once('=') {
@@ -127,7 +136,8 @@ fn of_url(
     object
 }
 
-fn find(
+/// Finds a field by its proto name or its JSON name, and reports a problem if there is none.
+fn find_field(
     fields: &mut RequestValidator,
     prefix: &str,
     message: &MessageDescriptor,
@@ -137,21 +147,24 @@ fn find(
     let found = found.or_else(|| message.get_field_by_json_name(name));
     if found.is_none() {
         let known: Vec<_> = message.fields().map(|f| f.name().to_owned()).collect();
-        let problem = match known.is_empty() {
-            true => "is not known; this request has no fields".to_owned(),
-            false => format!("is not known; the fields are {}", known.join(", ")),
+        let problem = if known.is_empty() {
+            "is not known; this request has no fields".to_owned()
+        } else {
+            format!("is not known; the fields are {}", known.join(", "))
         };
         fields.problem(format!("{prefix}{}", echo(name)), problem);
     }
     found
 }
 
+/// Shortens and escapes a name from the request for an error message.
 fn echo(name: &str) -> String {
     let short = name.chars().take(ECHO_MAX);
     short.flat_map(char::escape_debug).collect()
 }
 
-fn object(
+/// Decodes a JSON object as a message. `prefix` is the path of the object, for the names of invalid fields.
+fn decode_message(
     fields: &mut RequestValidator,
     prefix: &str,
     descriptor: &MessageDescriptor,
@@ -159,18 +172,18 @@ fn object(
 ) -> DynamicMessage {
     let mut message = DynamicMessage::new(descriptor.clone());
     for (name, json) in json {
-        let found = find(fields, prefix, descriptor, name);
+        let found = find_field(fields, prefix, descriptor, name);
         let Some(field) = found.filter(|_| !json.is_null()) else {
             continue;
         };
-        let place = format!("{prefix}{}", field.name());
+        let path = format!("{prefix}{}", field.name());
 
         // Protobuf cannot tell an empty list from a missing one, so the strictest-looking request would have no limit.
         if field.full_name() == "evermint.v1.CreateSandboxRequest.allowed_hosts"
             && json.as_array().is_some_and(Vec::is_empty)
         {
             fields.problem(
-                &place,
+                &path,
                 r#"is empty; use ["none"] to allow no host, or omit it to allow all"#,
             );
         }
@@ -181,8 +194,8 @@ fn object(
         };
         if let Some(rival) = rivals.iter().find(|rival| message.has_field(rival)) {
             let problem = format!("must not be given together with {}", rival.name());
-            fields.problem(place, problem);
-        } else if let Some(value) = field_value(fields, &place, &field, json) {
+            fields.problem(path, problem);
+        } else if let Some(value) = field_value(fields, &path, &field, json) {
             message.set_field(&field, value);
         }
     }
@@ -191,7 +204,7 @@ fn object(
 
 fn field_value(
     fields: &mut RequestValidator,
-    place: &str,
+    path: &str,
     field: &FieldDescriptor,
     json: &Json,
 ) -> Option<Value> {
@@ -201,8 +214,8 @@ fn field_value(
             let kind = kind.as_message()?.map_entry_value_field().kind();
             let mut map = HashMap::new();
             for (key, json) in entries {
-                let place = format!("{place}[\"{}\"]", echo(key));
-                if let Some(value) = single(fields, &place, &kind, json) {
+                let path = format!("{path}[\"{}\"]", echo(key));
+                if let Some(value) = single_value(fields, &path, &kind, json) {
                     map.insert(MapKey::String(key.clone()), value);
                 }
             }
@@ -211,28 +224,34 @@ fn field_value(
         Json::Array(items) if field.is_list() => {
             let mut list = Vec::new();
             for (i, json) in items.iter().enumerate() {
-                list.extend(single(fields, &format!("{place}[{i}]"), &kind, json));
+                list.extend(single_value(fields, &format!("{path}[{i}]"), &kind, json));
             }
             Some(Value::List(list))
         }
         _ if field.is_map() => {
-            fields.problem(place, "must be an object");
+            fields.problem(path, "must be an object");
             None
         }
         _ if field.is_list() => {
-            fields.problem(place, "must be an array");
+            fields.problem(path, "must be an array");
             None
         }
-        _ => single(fields, place, &kind, json),
+        _ => single_value(fields, path, &kind, json),
     }
 }
 
-fn single(fields: &mut RequestValidator, place: &str, kind: &Kind, json: &Json) -> Option<Value> {
+/// Decodes a value that is neither a list nor a map.
+fn single_value(
+    fields: &mut RequestValidator,
+    path: &str,
+    kind: &Kind,
+    json: &Json,
+) -> Option<Value> {
     let text = json.as_str();
     let value = match kind {
         Kind::Message(inner) => json
             .as_object()
-            .map(|json| Value::Message(object(fields, &format!("{place}."), inner, json))),
+            .map(|json| Value::Message(decode_message(fields, &format!("{path}."), inner, json))),
         Kind::Enum(values) => text
             .and_then(|name| values.get_value_by_name(name))
             .or_else(|| values.get_value(integer(json)?))
@@ -249,8 +268,9 @@ fn single(fields: &mut RequestValidator, place: &str, kind: &Kind, json: &Json) 
         Kind::Float => json.as_f64().map(|number| Value::F32(number as f32)),
         Kind::Double => json.as_f64().map(Value::F64),
     };
+
     if value.is_none() {
-        fields.problem(place, format_args!("must be {}", expected(kind)));
+        fields.problem(path, format_args!("must be {}", expected(kind)));
     }
     value
 }

@@ -18,12 +18,12 @@ use crate::auth::caller::{Call, Caller};
 use crate::error;
 use crate::operations::Operations;
 use crate::operations::idempotency::{Claim, Ending};
-use crate::transport::message::{self, FRAME};
+use crate::transport::message::{self, PREFIX_LENGTH};
 
 /// The name of the header.
 pub(super) const KEY: &str = "idempotency-key";
 
-/// Longest key in bytes.
+/// Maximum length of a key, in bytes.
 pub(super) const KEY_MAX: usize = 255;
 
 /// Passes an admitted gRPC request on, unless its key has an answer.
@@ -38,12 +38,13 @@ pub(super) async fn call(
         return grpc(request).await;
     };
     // In a task of its own, the call stores its answer also if the client is gone.
-    let ended = tokio::spawn(once(operations, binding, key, request, grpc)).await;
+    let ended = tokio::spawn(call_once(operations, binding, key, request, grpc)).await;
     let ended = ended.unwrap_or_else(|_| Err(error::internal("the call has failed").into()));
     ended.unwrap_or_else(|status| status.into_http::<Body>())
 }
 
-async fn once(
+/// Claims the key, runs the call and stores its response, or repeats the response that is stored already.
+async fn call_once(
     operations: Arc<Operations>,
     binding: &'static Binding,
     key: HeaderValue,
@@ -54,13 +55,17 @@ async fn once(
         let problem = format!("must have 1 to {KEY_MAX} characters");
         return Err(error::invalid_field("Idempotency-Key", &problem).into());
     }
-    let lost = || error::internal("the admitted request cannot be read");
+    let unreadable = || error::internal("the admitted request cannot be read");
     let (head, body) = request.into_parts();
-    let call = head.extensions.get::<Call>().cloned().ok_or_else(lost)?;
+    let call = head
+        .extensions
+        .get::<Call>()
+        .cloned()
+        .ok_or_else(unreadable)?;
     let body = axum::body::to_bytes(body, usize::MAX).await;
-    let body = body.map_err(|_| lost())?;
-    let message = DynamicMessage::decode(binding.method.input(), body.slice(FRAME..));
-    let message = message.map_err(|_| lost())?;
+    let body = body.map_err(|_| unreadable())?;
+    let message = DynamicMessage::decode(binding.method.input(), body.slice(PREFIX_LENGTH..));
+    let message = message.map_err(|_| unreadable())?;
     let request = Request::from_parts(head, Body::from(body));
     if !may_claim(&call.caller, binding, &message) {
         return Ok(grpc(request).await);
@@ -94,7 +99,8 @@ async fn once(
     Ok(respond(&result?))
 }
 
-/// A caller without the role gets no stored answer and takes no room. Calls of sandboxes can be repeated without a key.
+/// Whether the caller may use an idempotency key. One who lacks the role must neither get a stored response nor use up
+/// storage, and the calls of sandboxes are safe to repeat without a key.
 fn may_claim(caller: &Caller, binding: &Binding, message: &DynamicMessage) -> bool {
     let named = message.get_field_by_name("workspace");
     let workspace = match named.as_deref().and_then(|value| value.as_str()) {

@@ -34,7 +34,7 @@ pub(crate) use openapi::{PATH as OPENAPI_PATH, document as openapi};
 pub(crate) type Grpc = Box<dyn FnOnce(Request) -> BoxFuture<'static, Response> + Send>;
 
 /// The fields that let a call wait.
-const WAITS: [&str; 2] = ["wait_ms", "timeout_ms"];
+const WAIT_FIELDS: [&str; 2] = ["wait_ms", "timeout_ms"];
 
 /// Whether a method has this path.
 pub(crate) fn has_path(path: &str) -> bool {
@@ -44,24 +44,25 @@ pub(crate) fn has_path(path: &str) -> bool {
 
 /// Answers a request for a path that [`has_path`] knows.
 pub(crate) async fn answer(server: Arc<HttpServer>, mut request: Request, grpc: Grpc) -> Response {
-    let binding = match redirect(&mut request) {
+    let binding = match rewrite_as_grpc(&mut request) {
         Ok(binding) => binding,
         Err(refused) => return *refused,
     };
     let operations = Arc::clone(&server.operations);
     let call = move |request: Request| idempotency::call(operations, binding, request, grpc);
     let response = Box::pin(server.middleware.handle(request, call)).await;
-    answer::of(binding, response).await
+    answer::from_grpc(binding, response).await
 }
 
 /// Gives a request the path of its gRPC method, and the conversion of its body.
-fn redirect(request: &mut Request) -> Result<&'static Binding, Box<Response>> {
+fn rewrite_as_grpc(request: &mut Request) -> Result<&'static Binding, Box<Response>> {
     let bindings = BINDINGS.iter();
     let mut bindings = bindings.filter(|binding| binding.http_method == request.method());
     let found = bindings.find_map(|b| Some((b, b.values(request.uri().path())?)));
     let Some((binding, mut parameters)) = found else {
         return Err(Box::new(wrong_method(request.uri().path())));
     };
+
     // A page can send a form without CORS, but no JSON.
     let content = request.headers().get(header::CONTENT_TYPE);
     if binding.has_body && content.is_some_and(|content| !is_json(content)) {
@@ -69,7 +70,9 @@ fn redirect(request: &mut Request) -> Result<&'static Binding, Box<Response>> {
         *refused.status_mut() = StatusCode::UNSUPPORTED_MEDIA_TYPE;
         return Err(Box::new(refused));
     }
-    let (is_typed, version) = (content.is_some(), request.version());
+
+    let has_content_type = content.is_some();
+    let version = request.version();
     let query = request.uri().query().unwrap_or_default();
     parameters.extend(url::form_urlencoded::parse(query.as_bytes()).into_owned());
     let transcode = move |body: &[u8]| {
@@ -79,7 +82,7 @@ fn redirect(request: &mut Request) -> Result<&'static Binding, Box<Response>> {
                 "must be empty; this method takes its fields in the query",
             ));
         }
-        if !body.is_empty() && !is_typed {
+        if !body.is_empty() && !has_content_type {
             return Err(not_json());
         }
         encode(binding, &parameters, body, version)
@@ -89,6 +92,7 @@ fn redirect(request: &mut Request) -> Result<&'static Binding, Box<Response>> {
     let headers = request.headers_mut();
     headers.remove("grpc-encoding");
     headers.remove(header::CONTENT_LENGTH);
+
     // The authority stays, for the check against DNS rebinding.
     let mut uri = request.uri().clone().into_parts();
     uri.path_and_query = Some(PathAndQuery::from_static(binding.policy.path));
@@ -105,7 +109,7 @@ fn encode(
 ) -> Result<Bytes, Error> {
     let mut request = decode::request(&binding.method.input(), parameters, body)?;
     let max = millis(answer::WAIT_MAX);
-    for name in WAITS {
+    for name in WAIT_FIELDS {
         let wait = request.get_field_by_name(name).and_then(|v| v.as_u64());
         if version != Version::HTTP_2 && wait.is_some_and(|wait| wait > max) {
             request.set_field_by_name(name, Value::U64(max));

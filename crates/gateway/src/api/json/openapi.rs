@@ -36,7 +36,8 @@ pub(crate) async fn document() -> Response {
 pub(super) fn build() -> Json {
     let mut schemas = Schemas::default();
     let requests: Vec<_> = BINDINGS.iter().map(|b| request(b, &mut schemas)).collect();
-    let (mut paths, mut tags) = (json!({}), Vec::new());
+    let mut paths = json!({});
+    let mut tags = Vec::new();
     for (binding, mut operation) in BINDINGS.iter().zip(requests) {
         let content = match binding.download {
             Some(_) => {
@@ -54,14 +55,16 @@ pub(super) fn build() -> Json {
         });
         paths[&binding.template][binding.http_method.as_str().to_lowercase()] = operation;
         let service = binding.method.parent_service();
-        let about = comment(&service.parent_file(), service.path());
-        tags.push(described(json!({"name": service.name()}), &about));
+        let description = comment(&service.parent_file(), service.path());
+        tags.push(described(json!({"name": service.name()}), &description));
     }
+
     tags.dedup();
     tags.push(json!({"name": "Tokens", "description": "Live tokens, for OAuth clients, sandboxes and editors."}));
     paths["/v1/token/{provider}"]["get"] = read_token("readToken", &["provider"]);
     paths["/v1/token/{provider}/{key}"]["get"] = read_token("readTokenByKey", &["provider", "key"]);
     schemas.0.extend(own_schemas());
+
     json!({
         "openapi": "3.0.3",
         "info": {
@@ -78,9 +81,10 @@ pub(super) fn build() -> Json {
     })
 }
 
-/// An operation without its answers.
+/// Describes the request of a method as an OpenAPI operation. The caller adds the responses.
 fn request(binding: &Binding, schemas: &mut Schemas) -> Json {
-    let (method, input) = (&binding.method, binding.method.input());
+    let method = &binding.method;
+    let input = binding.method.input();
     let variables: Vec<_> = binding.variables().collect();
     let mut parameters = Vec::new();
     for field in input.fields() {
@@ -90,7 +94,7 @@ fn request(binding: &Binding, schemas: &mut Schemas) -> Json {
         }
         let schema = schemas.field(&field, Direction::Request);
         let place = if is_in_path { "path" } else { "query" };
-        let about = comment(&input.parent_file(), field.path());
+        let description = comment(&input.parent_file(), field.path());
         let entry = super::decode::entry_parameter(&field);
         if let Some(name) = entry {
             let pairs = json!({"type": "array", "items": {"type": "string", "pattern": "^[^=]+="}});
@@ -98,10 +102,10 @@ fn request(binding: &Binding, schemas: &mut Schemas) -> Json {
                 name,
                 place,
                 &pairs,
-                &format!("{about} Each is NAME=VALUE."),
+                &format!("{description} Each is NAME=VALUE."),
             ));
         }
-        let mut parameter = parameter(field.name(), place, &schema, &about);
+        let mut parameter = parameter(field.name(), place, &schema, &description);
         if field.is_map() {
             parameter["style"] = "deepObject".into();
             parameter["explode"] = true.into();
@@ -109,15 +113,16 @@ fn request(binding: &Binding, schemas: &mut Schemas) -> Json {
         }
         parameters.push(parameter);
     }
+
     if binding.is_write() {
         parameters.push(component("parameters", "IdempotencyKey"));
     }
     if binding.http_method == Method::GET {
         parameters.extend(["MinPosition", "CatchUp"].map(|name| component("parameters", name)));
     }
-    let mut about = comment(&method.parent_file(), method.path());
+    let mut description = comment(&method.parent_file(), method.path());
     if method.is_server_streaming() && binding.download.is_none() {
-        about = format!("{about} {WATCH}");
+        description = format!("{description} {WATCH}");
     }
     let callers = match binding.policy.callers {
         AllowedCallers::Anyone => "anyone".to_owned(),
@@ -127,6 +132,7 @@ fn request(binding: &Binding, schemas: &mut Schemas) -> Json {
         AllowedCallers::SandboxOr(role) => format!("sandbox, {role}"),
         AllowedCallers::ClientOr(role) => format!("connector's client, {role}"),
     };
+
     let (first, rest) = method.name().split_at(1);
     let mut operation = json!({
         "operationId": format!("{}{rest}", first.to_lowercase()),
@@ -138,18 +144,17 @@ fn request(binding: &Binding, schemas: &mut Schemas) -> Json {
     });
     if binding.has_body && input.fields().len() > variables.len() {
         // With fields in the path, the body is not the whole message.
-        let schema = match variables.is_empty() {
-            true => schemas.kind(&Kind::Message(input), Direction::Request),
-            false => {
-                let name = format!("{}Body", method.name());
-                let schema = schemas.object(&input, &variables, Direction::Request);
-                schemas.0.insert(name.clone(), schema);
-                named(&name)
-            }
+        let schema = if variables.is_empty() {
+            schemas.kind(&Kind::Message(input), Direction::Request)
+        } else {
+            let name = format!("{}Body", method.name());
+            let schema = schemas.object(&input, &variables, Direction::Request);
+            schemas.0.insert(name.clone(), schema);
+            named(&name)
         };
         operation["requestBody"] = json!({"content": content(&schema)});
     }
-    described(operation, &about)
+    described(operation, &description)
 }
 
 /// `GET /v1/token`, which has no gRPC method.
@@ -166,6 +171,7 @@ fn read_token(id: &str, variables: &[&str]) -> Json {
         parameter("If-None-Match", "header", &text, "The `ETag` of the previous response. An older token is never returned."),
     ]);
     let headers = json!({"ETag": {"schema": text}});
+
     json!({
         "operationId": id,
         "summary": format!("R{}", &id[1..]),
@@ -186,9 +192,16 @@ fn read_token(id: &str, variables: &[&str]) -> Json {
     })
 }
 
+/// The schemas that have no message in the protos.
 fn own_schemas() -> [(String, Json); 3] {
-    let text = |about: &str| described(json!({"type": "string"}), about);
-    let object = |required: &[&str], properties: Json| json!({"type": "object", "required": required, "properties": properties});
+    let text = |description: &str| described(json!({"type": "string"}), description);
+    let object = |required: &[&str], properties: Json| {
+        json!({
+            "type": "object",
+            "required": required,
+            "properties": properties,
+        })
+    };
     let token = json!({
         "provider": text(""),
         "key": text(""),
@@ -208,9 +221,9 @@ fn own_schemas() -> [(String, Json); 3] {
         "fields": {"type": "array", "items": named("FieldProblem")},
     });
     let problem = json!({"field": text(""), "problem": text("")});
-    let token_has = ["provider", "key", "value", "expires_at", "generation"];
+    let required_in_token = ["provider", "key", "value", "expires_at", "generation"];
     [
-        ("LiveToken", object(&token_has, token)),
+        ("LiveToken", object(&required_in_token, token)),
         ("ApiError", object(&["error", "error_description"], error)),
         ("FieldProblem", object(&["field", "problem"], problem)),
     ]
@@ -229,9 +242,13 @@ fn components(schemas: &Schemas) -> Json {
         ("MinPosition", MIN_POSITION, &number, "The response reflects the write at this position, or has status 412."),
         ("CatchUp", CATCH_UP, &one, "The replica first tries to catch up with the leader."),
     ];
-    for (id, name, schema, about) in headers {
-        parameters.insert(id.to_owned(), parameter(name, "header", schema, about));
+    for (id, name, schema, description) in headers {
+        parameters.insert(
+            id.to_owned(),
+            parameter(name, "header", schema, description),
+        );
     }
+
     json!({
         "schemas": schemas.0,
         "parameters": parameters,
@@ -255,10 +272,10 @@ fn components(schemas: &Schemas) -> Json {
     })
 }
 
-fn parameter(name: &str, place: &str, schema: &Json, about: &str) -> Json {
+fn parameter(name: &str, place: &str, schema: &Json, description: &str) -> Json {
     let parameter =
         json!({"name": name, "in": place, "required": place == "path", "schema": schema});
-    described(parameter, about)
+    described(parameter, description)
 }
 
 fn content(schema: &Json) -> Json {

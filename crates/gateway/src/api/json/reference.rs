@@ -29,7 +29,8 @@ type Field<'a> = (&'a str, &'a Json, &'a Json);
 /// Whether the table in [`HEAD`] says all about a field.
 fn is_common(place: &str, (name, schema, about): &Field<'_>) -> bool {
     let place = if place == "answer" { place } else { "request" };
-    text(about).is_empty() && HEAD.contains(&format!("| {place} | `{name}` | {} |", kind(schema)))
+    text(about).is_empty()
+        && HEAD.contains(&format!("| {place} | `{name}` | {} |", type_name(schema)))
 }
 
 fn text(json: &Json) -> &str {
@@ -42,22 +43,24 @@ fn entries(json: &Json) -> impl Iterator<Item = (&String, &Json)> {
     entries.into_iter()
 }
 
-fn target(schema: &Json) -> Option<&str> {
+fn referenced_schema(schema: &Json) -> Option<&str> {
     let reference = schema["$ref"].as_str();
     let reference = reference.or(schema["allOf"][0]["$ref"].as_str());
     reference?.rsplit('/').next()
 }
 
-fn kind(schema: &Json) -> String {
-    if let Some(name) = target(schema) {
+fn type_name(schema: &Json) -> String {
+    if let Some(name) = referenced_schema(schema) {
         return format!("[{name}](#{})", name.to_lowercase());
     }
+
     let kind = match text(&schema["type"]) {
-        "array" => format!("list of {}", kind(&schema["items"])),
-        "object" => format!("map of {}", kind(&schema["additionalProperties"])),
+        "array" => format!("list of {}", type_name(&schema["items"])),
+        "object" => format!("map of {}", type_name(&schema["additionalProperties"])),
         _ if schema["format"] == "byte" => "base64".to_owned(),
         other => other.to_owned(),
     };
+
     match schema.get("x-secret") {
         Some(_) => format!("{kind}, secret"),
         None => kind,
@@ -68,12 +71,14 @@ fn kind(schema: &Json) -> String {
 fn table_rows<'a>(place: &str, fields: impl Iterator<Item = Field<'a>>) -> String {
     let mut rows: Vec<(String, String, String)> = Vec::new();
     for (name, schema, about) in fields {
-        let (kind, about) = (kind(schema), text(about).replace('|', "\\|"));
+        let kind = type_name(schema);
+        let about = text(about).replace('|', "\\|");
         match rows.iter_mut().find(|row| row.1 == kind && row.2 == about) {
             Some(row) => write!(row.0, ", `{name}`").unwrap(),
             None => rows.push((format!("`{name}`"), kind, about)),
         }
     }
+
     let rows = rows
         .iter()
         .map(|(names, kind, about)| format!("{place}| {names} | {kind} | {about} |\n"));
@@ -87,8 +92,10 @@ fn fields(schema: &Json) -> impl Iterator<Item = Field<'_>> {
 
 /// One method. The fields of its body and its answer stand in its table, and their types are added to `shown`.
 fn method(operation: &Json, line: &str, schemas: &Json, shown: &mut BTreeSet<String>) -> String {
-    let (name, callers) = (text(&operation["summary"]), text(&operation["x-callers"]));
-    let (mut table, mut common) = (String::new(), Vec::new());
+    let name = text(&operation["summary"]);
+    let callers = text(&operation["x-callers"]);
+    let mut table = String::new();
+    let mut common = Vec::new();
     let mut add = |place: &str, fields: Vec<Field<'_>>| {
         let (known, own): (Vec<_>, Vec<_>) = fields.into_iter().partition(|f| is_common(place, f));
         common.extend(known.iter().map(|(name, ..)| format!("`{name}`")));
@@ -103,13 +110,16 @@ fn method(operation: &Json, line: &str, schemas: &Json, shown: &mut BTreeSet<Str
         let fields = shown.map(|p| (text(&p["name"]), &p["schema"], &p["description"]));
         add(place, fields.collect());
     }
-    let (body, answer) = (&operation["requestBody"], &operation["responses"]["200"]);
+
+    let body = &operation["requestBody"];
+    let answer = &operation["responses"]["200"];
     for (place, part) in [("body", body), ("answer", answer)] {
-        if let Some(name) = target(&part["content"]["application/json"]["schema"]) {
+        if let Some(name) = referenced_schema(&part["content"]["application/json"]["schema"]) {
             add(place, fields(&schemas[name]).collect());
             shown.insert(name.to_owned());
         }
     }
+
     let mut page = format!("\n### {name}\n\n`{line}` · {callers}");
     if !common.is_empty() {
         write!(page, " · {}", common.join(", ")).unwrap();
@@ -127,7 +137,8 @@ fn method(operation: &Json, line: &str, schemas: &Json, shown: &mut BTreeSet<Str
 fn page() -> String {
     let document = super::openapi::build();
     let schemas = &document["components"]["schemas"];
-    let (mut page, mut shown) = (HEAD.to_owned(), BTreeSet::new());
+    let mut page = HEAD.to_owned();
+    let mut shown = BTreeSet::new();
     for tag in document["tags"].as_array().unwrap() {
         writeln!(page, "\n## {}", text(&tag["name"])).unwrap();
         for (path, operations) in entries(&document["paths"]) {
@@ -139,6 +150,7 @@ fn page() -> String {
             }
         }
     }
+
     page += "\n## Types\n";
     // A request can also be the type of a field.
     let all = schemas.to_string();

@@ -65,7 +65,8 @@ impl Schemas {
         except: &[&str],
         direction: Direction,
     ) -> Json {
-        let (mut properties, mut required) = (Map::new(), Vec::new());
+        let mut properties = Map::new();
+        let mut required = Vec::new();
         let file = message.parent_file();
         for field in message.fields().filter(|f| !except.contains(&f.name())) {
             let mut schema = self.field(&field, direction);
@@ -78,6 +79,7 @@ impl Schemas {
                 required.push(field.name().to_owned());
             }
         }
+
         let mut schema = json!({"type": "object", "properties": properties});
         if !required.is_empty() {
             schema["required"] = required.into();
@@ -101,7 +103,8 @@ impl Schemas {
             }
             Kind::Enum(values) => {
                 let file = values.parent_file();
-                let (mut names, mut text) = (Vec::new(), comment(&file, values.path()));
+                let mut names = Vec::new();
+                let mut text = comment(&file, values.path());
                 for value in values.values() {
                     let meaning = comment(&file, value.path());
                     if !meaning.is_empty() {

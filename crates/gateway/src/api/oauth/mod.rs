@@ -24,7 +24,7 @@ use crate::transport::http::{Exchange, HttpServer};
 
 pub(crate) const METADATA_PATH: &str = "/.well-known/oauth-authorization-server";
 
-/// Longest request in bytes. It contains a signed token at most.
+/// Maximum size of a request, in bytes. Its largest part can be a signed token.
 const REQUEST_MAX: usize = 32 * 1024;
 
 /// A successful answer ([RFC 6749 §5.1](https://www.rfc-editor.org/rfc/rfc6749#section-5.1)).
@@ -90,7 +90,7 @@ fn encode(token: &LiveToken, is_exchange: bool) -> Result<Response, Error> {
 fn refuse(error: &Error, form: &Form) -> Response {
     let status = response::status(error.code());
     let bad = StatusCode::BAD_REQUEST;
-    let (status, word) = match status {
+    let (status, oauth_error) = match status {
         _ if error.reason == Reason::UnsupportedGrantType => (bad, "unsupported_grant_type"),
         // OpenID Connect Core §3.1.2.6.
         _ if error.reason == Reason::LoginRequired => (bad, "interaction_required"),
@@ -108,7 +108,7 @@ fn refuse(error: &Error, form: &Form) -> Response {
         StatusCode::INTERNAL_SERVER_ERROR => (status, "server_error"),
         _ => (bad, "invalid_request"),
     };
-    response::refuse(error, status, word)
+    response::refuse(error, status, oauth_error)
 }
 
 fn is_about_target(error: &Error) -> bool {

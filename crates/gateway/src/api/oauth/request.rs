@@ -20,11 +20,11 @@ pub(super) const CLIENT_CREDENTIALS: &str = "client_credentials";
 pub(super) const TOKEN_EXCHANGE: &str = "urn:ietf:params:oauth:grant-type:token-exchange";
 pub(super) const ACCESS_TOKEN: &str = "urn:ietf:params:oauth:token-type:access_token";
 
-/// Most parameters of a request. All that are defined fit.
+/// Maximum number of parameters in a request. It exceeds the number of defined ones.
 const PARAMETERS_MAX: usize = 32;
 
 /// The type of a request's body.
-const FORM: &str = "application/x-www-form-urlencoded";
+const FORM_CONTENT_TYPE: &str = "application/x-www-form-urlencoded";
 
 /// The type of a signed token as client authentication.
 const JWT_BEARER: &str = "urn:ietf:params:oauth:client-assertion-type:jwt-bearer";
@@ -63,8 +63,8 @@ impl Form {
     pub(super) fn new(headers: &HeaderMap, body: &[u8]) -> Result<Self, Error> {
         let mut fields = RequestValidator::default();
         let kind = headers.get(header::CONTENT_TYPE);
-        if !kind.is_some_and(|kind| kind.as_bytes().starts_with(FORM.as_bytes())) {
-            fields.problem("body", format!("must be a form ({FORM})"));
+        if !kind.is_some_and(|kind| kind.as_bytes().starts_with(FORM_CONTENT_TYPE.as_bytes())) {
+            fields.problem("body", format!("must be a form ({FORM_CONTENT_TYPE})"));
         }
         let mut form = Self::default();
         for (name, value) in parameters(body).filter(|(_, value)| !value.is_empty()) {
@@ -131,6 +131,7 @@ fn parameters(body: &[u8]) -> impl Iterator<Item = (Cow<'_, str>, Cow<'_, str>)>
     })
 }
 
+/// Truncates a parameter's name for an error message.
 fn shortened(name: &str) -> String {
     name.chars().take(64).collect()
 }
@@ -175,7 +176,12 @@ impl TokenRequest {
                 by_scope: None,
             });
         };
-        let scope = form.text("scope").filter(|_| field != "scope");
+
+        let scope = if field == "scope" {
+            None
+        } else {
+            form.text("scope")
+        };
         let by_scope = scope.and_then(|scope| name("scope", scope.trim()).ok());
         Ok(Self {
             login,
@@ -192,6 +198,7 @@ fn client_login(form: &Form, connection: &Credentials) -> Result<ClientLogin, Er
     let id = form.text("client_id").map(str::to_owned);
     let secret = form.get("client_secret").cloned();
     let assertion = form.get("client_assertion").cloned();
+
     match (basic, secret, assertion) {
         (Some((id, secret)), None, None) => Ok(ClientLogin::Secret { id, secret }),
         (None, Some(secret), None) => match id {
@@ -232,6 +239,7 @@ fn subject(form: &Form) -> Result<ClientLogin, Error> {
             "must be urn:ietf:params:oauth:token-type:jwt",
         ));
     }
+
     let wanted = form.text("requested_token_type");
     if wanted.is_some_and(|kind| kind != ACCESS_TOKEN) {
         return Err(invalid_field(
@@ -239,6 +247,7 @@ fn subject(form: &Form) -> Result<ClientLogin, Error> {
             "must be urn:ietf:params:oauth:token-type:access_token",
         ));
     }
+
     let token = form.get("subject_token").cloned();
     Ok(ClientLogin::Identity {
         id: form.text("client_id").map(str::to_owned),
@@ -253,6 +262,7 @@ fn name(field: &'static str, text: &str) -> Result<TokenName, Error> {
     let mut fields = RequestValidator::default();
     let provider = fields.parse(field, provider);
     let key = fields.optional(field, key);
+
     fields.finish(|| {
         Some(TokenName {
             workspace: None,
@@ -277,7 +287,7 @@ mod tests {
 
     #[test]
     fn a_form_with_too_many_parameters_is_refused() {
-        let form = HeaderValue::from_static(FORM);
+        let form = HeaderValue::from_static(FORM_CONTENT_TYPE);
         let headers = HeaderMap::from_iter([(header::CONTENT_TYPE, form)]);
         let body = |parameters: usize| {
             let parameters = (0..parameters).map(|number| format!("p{number}=1&"));

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use evermint_core::assertion::Assertion;
-use evermint_core::time::UnixMs;
+use evermint_core::time::CalendarMs;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::auth::identity::identity_token;
@@ -24,7 +24,7 @@ pub(crate) fn verify(
     id: &str,
     keys: &[String],
     audiences: Vec<String>,
-    now: UnixMs,
+    now: CalendarMs,
 ) -> Result<Option<Assertion>, Error> {
     let expected = Expected {
         issuer: id.to_owned(),
@@ -34,23 +34,27 @@ pub(crate) fn verify(
     let Ok(header) = jsonwebtoken::decode_header(token) else {
         return Ok(None);
     };
+
     let mut keys = keys.iter().filter_map(|pem| PublicKey::from_pem(pem));
     let claims =
         keys.find_map(|key| identity_token::verify(token, header.alg, &key, &expected, now).ok());
     let Some(claims) = claims.filter(|claims| claims.subject() == Some(id)) else {
         return Ok(None);
     };
+
     // The expiry contains the leeway once, and the client's clock may be ahead by as much.
     if claims.expires_at.since(now) > LIFETIME_MAX + 2 * LEEWAY {
         return Err(error::unauthenticated(
             "the client assertion is valid for more than an hour; sign a new one for each request, with an exp a few minutes ahead",
         ));
     }
-    // Never the signature: anybody can turn one of ECDSA into a second valid one.
+
+    // The id against replays never includes the signature: anybody can turn an ECDSA signature into a second valid one.
     let id = match claims.values("jti", false).first() {
         Some(jti) => xxh3_64(jti.as_bytes()),
         None => xxh3_64(token.split(|byte| *byte == b'.').nth(1).unwrap_or(token)),
     };
+
     Ok(Some(Assertion {
         end: claims.expires_at,
         id,

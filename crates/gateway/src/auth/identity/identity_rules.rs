@@ -1,8 +1,9 @@
-//! The identity rules of all clients and sandboxes, and what keeps those of different workspaces apart.
+//! The identity rules of all clients and sandboxes, and the checks that keep those of different workspaces apart.
 //!
-//! All workspaces share the issuers of identity tokens, so rules of several can accept one token. A request that names
-//! a workspace or a client meets only the rules there. For other requests, a token has one workspace, because
-//! [`check_new`] refuses a rule that could share a token with a rule of another workspace.
+//! An identity rule lets a workload log in with an identity token that has a given issuer, audience and claims. All
+//! workspaces share the issuers, so rules of several workspaces could accept the same token. A request that names a
+//! workspace or a client is matched only against the rules there. For other requests the token has to identify the
+//! workspace, so [`check_new`] refuses a rule that could share a token with a rule of another workspace.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,7 +13,7 @@ use evermint_core::id::Workspace;
 use evermint_core::network::is_loopback;
 use evermint_core::provider::Sandbox;
 use evermint_core::state::State;
-use evermint_core::time::UnixMs;
+use evermint_core::time::CalendarMs;
 use url::Url;
 
 use crate::auth::identity::overlap::{Overlap, overlap};
@@ -25,7 +26,7 @@ pub(crate) struct Rule<'a> {
     pub(crate) identity: &'a IdentityRule,
     pub(crate) workspace: &'a Workspace,
     pub(crate) owner: Owner<'a>,
-    pub(crate) created: UnixMs,
+    pub(crate) created: CalendarMs,
 }
 
 #[derive(Clone, Copy)]
@@ -66,8 +67,10 @@ pub(crate) fn keep_one_workspace(accepting: &mut Vec<Rule<'_>>) -> Result<(), Er
     let Some(oldest) = oldest.copied() else {
         return Ok(());
     };
-    let is_rival = |rule: &Rule<'_>| conflicts(rule, oldest.workspace, oldest.identity, |_| true);
-    if accepting.iter().any(is_rival) {
+
+    let is_conflicting =
+        |rule: &Rule<'_>| conflicts(rule, oldest.workspace, oldest.identity, |_| true);
+    if accepting.iter().any(is_conflicting) {
         return Err(error::unauthenticated(
             "clients or sandboxes of several workspaces accept this identity token; name the workspace \
              (?workspace=NAME) or the client_id",
@@ -77,13 +80,15 @@ pub(crate) fn keep_one_workspace(accepting: &mut Vec<Rule<'_>>) -> Result<(), Er
     Ok(())
 }
 
-/// Whether `rule` and a rule `new` of `workspace` could take each other's workloads. A caller who `edits` both workspaces
-/// may repeat a rule, and may rely on audiences and on claims that can be lists.
+/// Whether `rule` and the rule `new` of `workspace` could accept the same token.
+///
+/// `can_edit` tells whether the caller is an editor of a workspace. An editor of both may repeat a rule exactly, and may
+/// keep two rules apart only by their audiences or by claims that can be lists.
 fn conflicts(
     rule: &Rule<'_>,
     workspace: &Workspace,
     new: &IdentityRule,
-    edits: impl Fn(&Workspace) -> bool,
+    can_edit: impl Fn(&Workspace) -> bool,
 ) -> bool {
     let old = rule.identity;
     if rule.workspace == workspace || old.require_workspace || new.require_workspace {
@@ -91,8 +96,8 @@ fn conflicts(
     }
     match overlap(old, new) {
         Overlap::Never => false,
-        Overlap::ByLists => !edits(rule.workspace),
-        Overlap::Possible => old != new || !edits(rule.workspace),
+        Overlap::ByLists => !can_edit(rule.workspace),
+        Overlap::Possible => old != new || !can_edit(rule.workspace),
     }
 }
 
@@ -105,7 +110,7 @@ pub(crate) fn check_new(
     state: &State,
     workspace: &Workspace,
     new: &IdentityRule,
-    edits: impl Fn(&Workspace) -> bool,
+    can_edit: impl Fn(&Workspace) -> bool,
 ) -> Result<(), Error> {
     let own = all(state).filter(|rule| rule.workspace == workspace);
     let issuers: BTreeSet<_> = own.map(|rule| &rule.identity.issuer).collect();
@@ -117,7 +122,7 @@ pub(crate) fn check_new(
         );
         return Err(error::new(Reason::WorkspaceFull, message));
     }
-    check_against(all(state), workspace, new, edits)
+    check_against(all(state), workspace, new, can_edit)
 }
 
 /// Checks a rule again after it was stored. Two replicas may have checked conflicting rules at the same time:
@@ -129,24 +134,25 @@ pub(crate) fn check_stored(
     state: &State,
     workspace: &Workspace,
     new: &IdentityRule,
-    edits: impl Fn(&Workspace) -> bool,
+    can_edit: impl Fn(&Workspace) -> bool,
 ) -> Result<(), Error> {
     let own = all(state).filter(|rule| rule.workspace == workspace && rule.identity == new);
     let created = own.map(|rule| rule.created).max();
     let earlier = all(state).filter(|rule| Some(rule.created) <= created);
-    check_against(earlier, workspace, new, edits)
+    check_against(earlier, workspace, new, can_edit)
 }
 
 fn check_against<'a>(
     mut rules: impl Iterator<Item = Rule<'a>>,
     workspace: &Workspace,
     new: &IdentityRule,
-    edits: impl Fn(&Workspace) -> bool,
+    can_edit: impl Fn(&Workspace) -> bool,
 ) -> Result<(), Error> {
-    let Some(other) = rules.find(|rule| conflicts(rule, workspace, new, &edits)) else {
+    let Some(other) = rules.find(|rule| conflicts(rule, workspace, new, &can_edit)) else {
         return Ok(());
     };
-    let other = match (edits(other.workspace), other.owner) {
+
+    let other = match (can_edit(other.workspace), other.owner) {
         (true, Owner::Client(c)) => format!("the client {} of workspace {}", c.name, c.workspace),
         (true, Owner::Sandbox(s)) => format!("the sandbox {} of workspace {}", s.name, s.workspace),
         (false, _) => "a client or sandbox of another workspace".to_owned(),
@@ -158,29 +164,46 @@ fn check_against<'a>(
     Err(error::new(Reason::IdentityTaken, message))
 }
 
+/// Why a text cannot be the issuer of identity tokens. The message follows the name of the field.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum InvalidIssuer {
+    /// It is no URL, or uses plain HTTP outside of loopback.
+    #[error(
+        "must be an https URL, exactly as in the claim iss, such as https://kubernetes.default.svc"
+    )]
+    NotHttps,
+    /// It has more than a host, a port and a path.
+    #[error("must not have a user, a query or a fragment")]
+    ExtraParts,
+    /// It is the URL of the issuer's discovery document.
+    #[error("must be the issuer itself, without /.well-known/openid-configuration")]
+    DiscoveryUrl,
+}
+
 /// Checks that keys can be fetched from an issuer
 /// ([OpenID Connect Discovery 1.0 §3](https://openid.net/specs/openid-connect-discovery-1_0.html#ProviderMetadata)).
 ///
 /// # Errors
-/// The problem, to follow the name of the field.
-pub fn check_issuer(issuer: &str) -> Result<(), &'static str> {
+/// [`InvalidIssuer`].
+pub fn check_issuer(issuer: &str) -> Result<(), InvalidIssuer> {
     let is_allowed = |url: &Url| {
         let is_loopback = url.host_str().is_some_and(is_loopback);
         issuer.starts_with("https://") || issuer.starts_with("http://") && is_loopback
     };
-    let url = Url::parse(issuer).ok().filter(is_allowed);
-    let Some(url) = url.filter(|_| !issuer.contains(char::is_whitespace)) else {
-        return Err(
-            "must be an https URL, exactly as in the claim iss, such as https://kubernetes.default.svc",
-        );
+    let Some(url) = Url::parse(issuer).ok().filter(is_allowed) else {
+        return Err(InvalidIssuer::NotHttps);
     };
+
+    if issuer.contains(char::is_whitespace) {
+        return Err(InvalidIssuer::NotHttps);
+    }
     if url.query().or(url.fragment()).is_some() || url.authority().contains('@') {
-        return Err("must not have a user, a query or a fragment");
+        return Err(InvalidIssuer::ExtraParts);
     }
-    match url.path().ends_with("/.well-known/openid-configuration") {
-        true => Err("must be the issuer itself, without /.well-known/openid-configuration"),
-        false => Ok(()),
+    if url.path().ends_with("/.well-known/openid-configuration") {
+        return Err(InvalidIssuer::DiscoveryUrl);
     }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use evermint_core::time::{UnixMs, millis};
+use evermint_core::time::{CalendarMs, millis};
 use jsonwebtoken::{Algorithm, Validation};
 use serde_json::{Map, Value};
 
@@ -14,7 +14,7 @@ use crate::auth::sandbox_token::TokenError;
 use crate::error::{self, Error};
 use crate::reason::Reason;
 
-/// Longest token in bytes; longer ones are not parsed.
+/// Maximum length of a token, in bytes. Longer ones are not parsed.
 const LENGTH_MAX: usize = 16 * 1024;
 
 /// Allowed difference between the clock of a platform and real time.
@@ -34,7 +34,7 @@ pub(crate) struct Expected {
 /// The claims of a token whose signature, issuer, audience and times are right.
 pub(crate) struct VerifiedClaims {
     all: Map<String, Value>,
-    pub(crate) expires_at: UnixMs,
+    pub(crate) expires_at: CalendarMs,
 }
 
 impl VerifiedClaims {
@@ -44,9 +44,11 @@ impl VerifiedClaims {
     }
 
     /// When the token was issued, by `iat` or else by `nbf`.
-    pub(crate) fn issued_at(&self) -> Option<UnixMs> {
+    pub(crate) fn issued_at(&self) -> Option<CalendarMs> {
         let seconds = self.all.get("iat").or(self.all.get("nbf"))?.as_f64()?;
-        Some(UnixMs(millis(Duration::try_from_secs_f64(seconds).ok()?)))
+        Some(CalendarMs(millis(
+            Duration::try_from_secs_f64(seconds).ok()?,
+        )))
     }
 
     /// The values of a claim, which has a name or a path such as `realm_access.roles`. With `split`, a
@@ -65,17 +67,19 @@ impl Keys {
         &self,
         token: &[u8],
         expected: &Expected,
-        now: UnixMs,
+        now: CalendarMs,
     ) -> Result<VerifiedClaims, Error> {
         // Tokens of other issuers or with other algorithms cause no request for keys.
         if issuer_of(token).as_ref() != Some(&expected.issuer) {
             return Err(invalid());
         }
+
         let header = jsonwebtoken::decode_header(token).map_err(|_| invalid())?;
         let kid = header.kid.ok_or_else(invalid)?;
         if !is_allowed(header.alg) {
             return Err(invalid());
         }
+
         let key = self.find(&kid).await.map_err(|no_key| match no_key {
             NoKey::Unknown => invalid(),
             NoKey::Unreachable => {
@@ -111,18 +115,20 @@ pub(crate) fn verify(
     algorithm: Algorithm,
     key: &PublicKey,
     expected: &Expected,
-    now: UnixMs,
+    now: CalendarMs,
 ) -> Result<VerifiedClaims, Error> {
     if token.len() > LENGTH_MAX || !key.is_for(algorithm) {
         return Err(invalid());
     }
-    let mut rules = Validation::new(algorithm);
-    rules.set_issuer(&[&expected.issuer]);
-    rules.set_audience(&expected.audiences);
-    rules.set_required_spec_claims(&["exp", "iss", "aud", "sub"]);
+
+    let mut validation = Validation::new(algorithm);
+    validation.set_issuer(&[&expected.issuer]);
+    validation.set_audience(&expected.audiences);
+    validation.set_required_spec_claims(&["exp", "iss", "aud", "sub"]);
+
     // `expiry` compares it with real time.
-    rules.validate_exp = false;
-    let claims = jsonwebtoken::decode::<Map<String, Value>>(token, &key.key, &rules);
+    validation.validate_exp = false;
+    let claims = jsonwebtoken::decode::<Map<String, Value>>(token, &key.key, &validation);
     let all = claims.map_err(|_| invalid())?.claims;
     let expires_at = expiry(&all, expected.leeway, now)?;
     Ok(VerifiedClaims { all, expires_at })
@@ -133,20 +139,26 @@ fn invalid() -> Error {
 }
 
 /// Checks `exp` and `nbf`, and returns when the token expires.
-fn expiry(claims: &Map<String, Value>, leeway: Duration, now: UnixMs) -> Result<UnixMs, Error> {
+fn expiry(
+    claims: &Map<String, Value>,
+    leeway: Duration,
+    now: CalendarMs,
+) -> Result<CalendarMs, Error> {
     // NumericDate, which may have a fraction (RFC 7519 §2).
     let at = |name: &str| claims.get(name).and_then(Value::as_f64);
     #[allow(clippy::cast_precision_loss, reason = "seconds are far below 2^53")]
-    let (now_secs, leeway) = (now.0 as f64 / 1_000.0, leeway.as_secs_f64());
+    let now_secs = now.0 as f64 / 1_000.0;
+    let leeway = leeway.as_secs_f64();
     #[allow(
         clippy::cast_possible_truncation,
         clippy::cast_sign_loss,
         reason = "the cast saturates, and NaN becomes 0"
     )]
-    let until = UnixMs(at("exp").map_or(0, |exp| ((exp + leeway) * 1_000.0) as u64));
+    let until = CalendarMs(at("exp").map_or(0, |exp| ((exp + leeway) * 1_000.0) as u64));
     if until <= now {
         return Err(TokenError::Expired.into());
     }
+
     match claims.get("nbf") {
         Some(nbf) if nbf.as_f64().is_none_or(|nbf| now_secs + leeway < nbf) => {
             Err(error::unauthenticated("the token is not valid yet"))

@@ -20,7 +20,7 @@ use crate::ports::Web;
 pub const KEEP: Duration = Duration::from_secs(24 * 3_600);
 /// Shortest time between two fetches that unknown keys cause.
 pub(crate) const RETRY_AFTER: Duration = Duration::from_secs(10);
-/// Most keys that are cached.
+/// Maximum number of cached keys per provider.
 const KEYS_MAX: usize = 100;
 
 /// Accepted algorithms ([RFC 7518 §3.1](https://www.rfc-editor.org/rfc/rfc7518#section-3.1)). HMAC is
@@ -94,6 +94,25 @@ pub(crate) enum NoKey {
     Unreachable,
 }
 
+/// Why the keys of a provider cannot be fetched or used.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum KeyFetchError {
+    /// A request failed, as [`Web`] describes it.
+    #[error("{0}")]
+    Request(String),
+    #[error("{url} returned an invalid provider configuration: {source}")]
+    InvalidConfiguration {
+        url: String,
+        source: serde_json::Error,
+    },
+    #[error("{url} describes another issuer")]
+    OtherIssuer { url: String },
+    #[error("jwks_uri returned an invalid key set: {0}")]
+    InvalidKeySet(serde_json::Error),
+    #[error("its key set has no usable signing key with an id")]
+    NoUsableKey,
+}
+
 /// The keys of one provider.
 pub(crate) struct Keys {
     web: Arc<dyn Web>,
@@ -113,7 +132,7 @@ struct KeyCache {
 #[derive(Clone, Copy)]
 struct Fetch {
     at: Instant,
-    answered: bool,
+    succeeded: bool,
 }
 
 impl Keys {
@@ -132,17 +151,20 @@ impl Keys {
         if let Some(key) = self.cached(kid) {
             return Ok(key);
         }
+
         let mut last_fetch = self.last_fetch.lock().await;
         if let Some(key) = self.cached(kid) {
             return Ok(key);
         }
+
         let last = match *last_fetch {
             Some(last) if last.at.elapsed() < RETRY_AFTER => last,
             Some(_) | None => self.refresh(&mut last_fetch).await,
         };
+
         match self.cached(kid) {
             Some(key) => Ok(key),
-            None if last.answered => Err(NoKey::Unknown),
+            None if last.succeeded => Err(NoKey::Unknown),
             None => Err(NoKey::Unreachable),
         }
     }
@@ -151,9 +173,10 @@ impl Keys {
     pub(crate) async fn follow(&self, stop: CancellationToken) {
         loop {
             let fetch = self.refresh(&mut *self.last_fetch.lock().await).await;
-            let delay = match fetch.answered {
-                true => self.ttl,
-                false => RETRY_AFTER.min(self.ttl),
+            let delay = if fetch.succeeded {
+                self.ttl
+            } else {
+                RETRY_AFTER.min(self.ttl)
             };
             tokio::select! {
                 () = stop.cancelled() => return,
@@ -192,7 +215,7 @@ impl Keys {
         let answer = self.fetch().await;
         let fetch = Fetch {
             at,
-            answered: answer.is_ok(),
+            succeeded: answer.is_ok(),
         };
         *last_fetch = Some(fetch);
         match answer {
@@ -208,7 +231,7 @@ impl Keys {
                 let issuer = &self.issuer;
                 tracing::warn!(
                     issuer,
-                    problem,
+                    problem = problem.to_string(),
                     "cannot fetch the keys of the OpenID provider"
                 );
             }
@@ -219,27 +242,39 @@ impl Keys {
     /// Reads the provider configuration ([OpenID Connect Discovery 1.0
     /// §4](https://openid.net/specs/openid-connect-discovery-1_0.html#ProviderConfig)), and then the key set
     /// at its URL.
-    async fn discover(&self) -> Result<Vec<u8>, String> {
+    async fn discover(&self) -> Result<Vec<u8>, KeyFetchError> {
         let issuer = self.issuer.trim_end_matches('/');
         let url = format!("{issuer}/.well-known/openid-configuration");
-        let discovery = self.web.get(&url).await?;
-        let discovery: OpenIdConfiguration = serde_json::from_slice(&discovery)
-            .map_err(|e| format!("{url} returned an invalid provider configuration: {e}"))?;
+        let discovery = self.web.get(&url).await.map_err(KeyFetchError::Request)?;
+        let discovery: OpenIdConfiguration =
+            serde_json::from_slice(&discovery).map_err(|source| {
+                KeyFetchError::InvalidConfiguration {
+                    url: url.clone(),
+                    source,
+                }
+            })?;
         if discovery.issuer != self.issuer {
-            return Err(format!("{url} describes another issuer"));
+            return Err(KeyFetchError::OtherIssuer { url });
         }
-        self.web.get(&discovery.jwks_uri).await
+
+        self.web
+            .get(&discovery.jwks_uri)
+            .await
+            .map_err(KeyFetchError::Request)
     }
 
-    async fn fetch(&self) -> Result<BTreeMap<String, Arc<PublicKey>>, String> {
+    async fn fetch(&self) -> Result<BTreeMap<String, Arc<PublicKey>>, KeyFetchError> {
         let set = match self.web.cluster_keys(&self.issuer).await {
             Some(Ok(set)) => set,
             // Managed clusters also publish their keys at the issuer.
-            Some(Err(problem)) => self.discover().await.map_err(|_| problem)?,
+            Some(Err(problem)) => self
+                .discover()
+                .await
+                .map_err(|_| KeyFetchError::Request(problem))?,
             None => self.discover().await?,
         };
-        let set: Set = serde_json::from_slice(&set)
-            .map_err(|e| format!("jwks_uri returned an invalid key set: {e}"))?;
+
+        let set: KeySet = serde_json::from_slice(&set).map_err(KeyFetchError::InvalidKeySet)?;
         let keys = set.keys.into_iter().filter_map(|jwk| {
             // Keys of unknown types are skipped.
             let jwk: Jwk = serde_json::from_value(jwk).ok()?;
@@ -254,11 +289,12 @@ impl Keys {
 ///
 /// # Errors
 /// The reason why no token of the issuer can be verified.
-pub(crate) async fn test(web: &Arc<dyn Web>, issuer: &str) -> Result<(), String> {
+pub(crate) async fn check_keys(web: &Arc<dyn Web>, issuer: &str) -> Result<(), KeyFetchError> {
     let keys = Keys::new(Arc::clone(web), issuer.to_owned(), Duration::ZERO);
-    match keys.fetch().await?.is_empty() {
-        true => Err("its key set has no usable signing key with an id".to_owned()),
-        false => Ok(()),
+    if keys.fetch().await?.is_empty() {
+        Err(KeyFetchError::NoUsableKey)
+    } else {
+        Ok(())
     }
 }
 
@@ -269,6 +305,6 @@ struct OpenIdConfiguration {
 }
 
 #[derive(Deserialize)]
-struct Set {
+struct KeySet {
     keys: Vec<serde_json::Value>,
 }

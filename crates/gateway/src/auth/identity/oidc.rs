@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use evermint_core::time::UnixMs;
+use evermint_core::time::CalendarMs;
 
 use crate::auth::caller::{AuthMethod, Operator};
 use crate::auth::identity::identity_token::{Expected, VerifiedClaims};
@@ -58,7 +58,7 @@ impl OidcVerifier {
     ///
     /// # Errors
     /// `UNAUTHENTICATED`; `UNAVAILABLE` if the signing key is unknown and cannot be fetched.
-    pub(crate) async fn operator(&self, token: &[u8], now: UnixMs) -> Result<Operator, Error> {
+    pub(crate) async fn operator(&self, token: &[u8], now: CalendarMs) -> Result<Operator, Error> {
         let claims = self.keys.verify(token, &self.expected, now).await?;
         let scopes = self.oidc.scopes_claim.as_ref();
         Ok(Operator {
@@ -77,7 +77,7 @@ impl OidcVerifier {
         id_token: &[u8],
         client_id: &str,
         nonce: &str,
-        now: UnixMs,
+        now: CalendarMs,
     ) -> Result<Operator, Error> {
         let expected = Expected {
             audiences: vec![client_id.to_owned()],

@@ -49,12 +49,13 @@ pub(crate) enum Overlap {
 pub(crate) fn overlap(a: &IdentityRule, b: &IdentityRule) -> Overlap {
     let differs = |claim: &str| {
         let both = a.claims.get(claim).zip(b.claims.get(claim));
-        both.is_some_and(|(a, b)| exclude(a, b))
+        both.is_some_and(|(a, b)| are_disjoint(a, b))
     };
-    let of_b = subjects(b);
+    let subjects_of_b = subjects(b);
     let other_subject = subjects(a)
         .iter()
-        .any(|a| of_b.iter().any(|b| exclude(a, b)));
+        .any(|a| subjects_of_b.iter().any(|b| are_disjoint(a, b)));
+
     if a.issuer != b.issuer || other_subject || SINGLE_VALUED.into_iter().any(differs) {
         Overlap::Never
     } else if a.audience != b.audience || a.claims.keys().any(|claim| differs(claim)) {
@@ -75,7 +76,7 @@ fn subjects(rule: &IdentityRule) -> Vec<String> {
 }
 
 /// Whether no text matches both patterns.
-fn exclude(a: &str, b: &str) -> bool {
+fn are_disjoint(a: &str, b: &str) -> bool {
     !matches(a, b.trim_end_matches('*')) && !matches(b, a.trim_end_matches('*'))
 }
 

@@ -23,7 +23,7 @@ use crate::ports::Web;
 /// How often the keys of a platform are fetched while its tokens are used.
 const KEYS_TTL: Duration = Duration::from_secs(300);
 
-/// With this many cached issuers, those that no rule names are dropped.
+/// When the keys of this many issuers are cached, those that no rule names are dropped.
 const ISSUERS_KEPT: usize = 256;
 
 /// What a request says about its caller, apart from the token.
@@ -34,7 +34,7 @@ pub(crate) struct Wanted {
     pub(crate) client_id: Option<String>,
 }
 
-/// What a caller asks for, which decides as what a workload logs in.
+/// What a request asks for. It decides whether a workload is identified as a client or as a sandbox.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Purpose {
     /// No tokens.
@@ -78,7 +78,8 @@ impl Issuers {
             return Ok(None);
         };
         let state = view.state();
-        let (workspace, id) = (wanted.workspace.as_ref(), wanted.client_id.as_deref());
+        let workspace = wanted.workspace.as_ref();
+        let id = wanted.client_id.as_deref();
         let rules = identity_rules::all(&state).filter(|rule| {
             let has_id = |id| matches!(rule.owner, Owner::Client(c) if c.id.to_string() == id);
             rule.identity.issuer == issuer
@@ -89,6 +90,7 @@ impl Issuers {
         if rules.is_empty() {
             return Ok(None);
         }
+
         let audiences: BTreeSet<_> = rules.iter().map(|r| &r.identity.audience).collect();
         let expected = Expected {
             audiences: audiences.into_iter().cloned().collect(),
@@ -103,7 +105,8 @@ impl Issuers {
             identity_rules::keep_one_workspace(&mut rules)?;
         }
 
-        let (mut clients, mut sandboxes) = (Vec::new(), Vec::new());
+        let mut clients = Vec::new();
+        let mut sandboxes = Vec::new();
         for rule in rules {
             match rule.owner {
                 Owner::Client(client) => clients.push(client),
@@ -123,11 +126,14 @@ impl Issuers {
                 "several clients accept this identity token; name one of them with client_id",
             )),
         };
+
+        // A client has priority over a sandbox that accepts the same token.
         let caller = match (as_client, &sandboxes[..]) {
             (Ok(client), _) => Caller::Client(client),
             (Err(_), [sandbox]) => {
-                let (issued, end) = (claims.issued_at(), claims.expires_at);
-                Caller::Sandbox(SandboxClaims::of_identity(
+                let issued = claims.issued_at();
+                let end = claims.expires_at;
+                Caller::Sandbox(SandboxClaims::from_identity(
                     sandbox,
                     view.wall(),
                     issued,
@@ -144,8 +150,8 @@ impl Issuers {
         Ok(Some(caller))
     }
 
-    /// The keys of an issuer that a rule names stay cached, whatever other workspaces do: they are needed while the issuer
-    /// is down.
+    /// Returns the key cache of an issuer. That of an issuer which a rule names is never dropped, because its keys are
+    /// needed while the issuer is down.
     fn keys(&self, state: &State, name: &str) -> Arc<Keys> {
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         if known.len() >= ISSUERS_KEPT && !known.contains_key(name) {
@@ -158,6 +164,7 @@ impl Issuers {
     }
 }
 
+/// Whether the owner of a rule can make requests with this purpose.
 fn is_for(owner: Owner<'_>, purpose: Purpose) -> bool {
     match owner {
         Owner::Client(_) => matches!(purpose, Purpose::Token | Purpose::OAuth),
@@ -165,6 +172,7 @@ fn is_for(owner: Owner<'_>, purpose: Purpose) -> bool {
     }
 }
 
+/// Whether a token has the audience and all claims that a rule requires.
 fn accepts(rule: &IdentityRule, claims: &VerifiedClaims) -> bool {
     let has = |(claim, pattern): (&String, &String)| {
         let values = claims.values(claim, false);

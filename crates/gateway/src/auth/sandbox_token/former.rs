@@ -25,6 +25,7 @@ pub(super) fn claims(token: &[u8], key: &DecodingKey) -> Option<JwtClaims> {
     validation.validate_exp = false;
     let former = jsonwebtoken::decode::<FormerClaims>(token, key, &validation);
     let former = former.ok()?.claims;
+
     Some(JwtClaims {
         iss: String::new(),
         aud: String::new(),

@@ -15,7 +15,7 @@ use evermint_core::id::{ClientId, SandboxId, SandboxTokenId, SigningKeyId};
 use evermint_core::provider::Sandbox;
 use evermint_core::secret::Secret;
 use evermint_core::state::State;
-use evermint_core::time::UnixMs;
+use evermint_core::time::{CalendarMs, UnixMs};
 use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -28,11 +28,11 @@ use crate::reason::Reason;
 
 /// Default lifetime of a token.
 pub(crate) const LIFETIME: Duration = Duration::from_secs(3_600);
-/// Longest lifetime of a token.
+/// Maximum lifetime of a token.
 pub(crate) const LIFETIME_MAX: Duration = Duration::from_secs(24 * 3_600);
 /// How long a sandbox can renew the token that an operator issued. Then it needs another one.
 pub(crate) const RENEWABLE: Duration = Duration::from_secs(30 * 24 * 3_600);
-/// Longest token in bytes; longer ones are not parsed.
+/// Maximum length of a token, in bytes. Longer ones are not parsed.
 const LENGTH_MAX: usize = 4_096;
 /// Issuer and audience of every sandbox token.
 pub(super) const ISSUER_AND_AUDIENCE: &str = "evermint";
@@ -70,7 +70,7 @@ struct Confirmation {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct RenewalChain {
     /// When an operator issued the first token.
-    pub(crate) issued: UnixMs,
+    pub(crate) issued: CalendarMs,
     /// The client certificate that each connection with the token has to present.
     pub(crate) certificate: Option<Thumbprint>,
 }
@@ -79,7 +79,7 @@ pub(crate) struct RenewalChain {
 pub(crate) struct SignedToken {
     pub(crate) id: SandboxTokenId,
     pub(crate) text: String,
-    pub(crate) expires_at: UnixMs,
+    pub(crate) expires_at: CalendarMs,
 }
 
 /// The verified claims of a sandbox token, or of the identity token with which a sandbox logged in.
@@ -88,8 +88,8 @@ pub struct SandboxClaims {
     /// The subject of the token.
     pub sandbox: SandboxId,
     epoch: u64,
-    signed_at: UnixMs,
-    expires_at: UnixMs,
+    signed_at: CalendarMs,
+    expires_at: CalendarMs,
     /// `None` for an identity token, which only its platform renews, and for a secret.
     pub(crate) signed: Option<Signed>,
     /// The salt of a secret.
@@ -112,11 +112,11 @@ impl SandboxClaims {
     ///
     /// # Errors
     /// `UNAUTHENTICATED` if the sandbox's tokens were revoked, and this one is not known to be newer.
-    pub(crate) fn of_identity(
+    pub(crate) fn from_identity(
         sandbox: &Sandbox,
-        now: UnixMs,
-        issued_at: Option<UnixMs>,
-        expires_at: UnixMs,
+        now: CalendarMs,
+        issued_at: Option<CalendarMs>,
+        expires_at: CalendarMs,
     ) -> Result<Self, Error> {
         if sandbox
             .revoked_at
@@ -127,6 +127,7 @@ impl SandboxClaims {
                 "the token was revoked; the sandbox needs an identity token whose iat is after `evermint sandbox revoke`",
             ));
         }
+
         Ok(Self {
             sandbox: sandbox.id,
             epoch: sandbox.token_epoch,
@@ -139,7 +140,7 @@ impl SandboxClaims {
     }
 
     /// The claims of a sandbox's secret, which does not expire.
-    pub(super) fn of_secret(
+    pub(super) fn from_secret(
         sandbox: SandboxId,
         epoch: u64,
         salt: AuditDigest,
@@ -148,28 +149,28 @@ impl SandboxClaims {
         Self {
             sandbox,
             epoch,
-            signed_at: UnixMs(0),
-            expires_at: UnixMs(u64::MAX),
+            signed_at: CalendarMs(0),
+            expires_at: CalendarMs(u64::MAX),
             signed: None,
             salt: Some(salt),
             agent: agent.map(|agent| (agent.id, agent.proof)),
         }
     }
 
-    /// Lets the login end with the certificate that the token is bound to, if that is earlier.
-    pub(super) fn until_end_of(mut self, certificate: Option<&[u8]>) -> Self {
+    /// Shortens the expiry to that of the certificate to which the token is bound.
+    pub(super) fn limited_by_certificate(mut self, certificate: Option<&[u8]>) -> Self {
         let is_bound = self.signed.is_some_and(|s| s.chain.certificate.is_some());
-        if let Some((_, end)) = certificate.filter(|_| is_bound).and_then(certificate::read) {
+        if is_bound && let Some((_, end)) = certificate.and_then(certificate::read) {
             self.expires_at = self.expires_at.min(end);
         }
         self
     }
 
     /// Whether the token may be used on a connection that presented `certificate`.
-    pub(super) fn fits(&self, certificate: Option<&[u8]>) -> bool {
+    pub(super) fn allows_certificate(&self, certificate: Option<&[u8]>) -> bool {
         let bound = self.signed.and_then(|signed| signed.chain.certificate);
         bound.is_none_or(|bound| {
-            certificate.is_some_and(|der| Thumbprint::of_certificate(der) == bound)
+            certificate.is_some_and(|der| Thumbprint::from_certificate(der) == bound)
         })
     }
 
@@ -204,7 +205,11 @@ impl SandboxClaims {
     pub(crate) fn remaining(&self, state: &State, now: UnixMs) -> Duration {
         let date = state.date(now);
         // A token from the future was signed while the clock was ahead, and expires by that clock.
-        let now = if self.signed_at > date { now } else { date };
+        let now = if self.signed_at > date {
+            now.to_date(Duration::ZERO)
+        } else {
+            date
+        };
         self.expires_at.since(now)
     }
 }
@@ -223,11 +228,12 @@ pub(crate) fn sign(
     key: SigningKeyId,
     private: &Secret,
     sandbox: &Sandbox,
-    now: UnixMs,
+    now: CalendarMs,
     lifetime: Duration,
     chain: RenewalChain,
 ) -> Option<SignedToken> {
-    let (issued, first) = (now.0 / 1_000, chain.issued.0 / 1_000);
+    let issued = now.0 / 1_000;
+    let first = chain.issued.0 / 1_000;
     let ends = issued + lifetime.min(LIFETIME_MAX).as_secs();
     let ends = ends.min(first + RENEWABLE.as_secs());
     let id = SandboxTokenId(Uuid::new_v4().as_u128());
@@ -250,10 +256,11 @@ pub(crate) fn sign(
     };
     let signer = EncodingKey::from_ed_der(private.expose());
     let text = jsonwebtoken::encode(&header, &claims, &signer).ok()?;
+
     Some(SignedToken {
         id,
         text,
-        expires_at: UnixMs(ends * 1_000),
+        expires_at: CalendarMs(ends * 1_000),
     })
 }
 
@@ -264,10 +271,10 @@ pub(crate) fn is_jwt(token: &[u8]) -> bool {
 
 /// Whether `token` names a signing key that this replica does not know.
 pub(crate) fn has_unknown_key(state: &State, token: &[u8]) -> bool {
-    key_of(token).is_some_and(|key| !state.signing_keys.contains_key(&key))
+    signing_key_id(token).is_some_and(|key| !state.signing_keys.contains_key(&key))
 }
 
-fn key_of(token: &[u8]) -> Option<SigningKeyId> {
+fn signing_key_id(token: &[u8]) -> Option<SigningKeyId> {
     if token.len() > LENGTH_MAX {
         return None;
     }
@@ -276,7 +283,7 @@ fn key_of(token: &[u8]) -> Option<SigningKeyId> {
 
 /// Verifies signature and form of `token`. Expiry and revocation are for [`SandboxClaims::check`].
 pub(crate) fn verify(state: &State, token: &[u8]) -> Option<SandboxClaims> {
-    let id = key_of(token)?;
+    let id = signing_key_id(token)?;
     let key = state.signing_keys.get(&id)?;
     let key = DecodingKey::from_ed_der(&key.public);
 
@@ -296,14 +303,14 @@ pub(crate) fn verify(state: &State, token: &[u8]) -> Option<SandboxClaims> {
     Some(SandboxClaims {
         sandbox: claims.sub.parse().ok()?,
         epoch: claims.epoch,
-        signed_at: UnixMs(claims.iat.saturating_mul(1_000)),
-        expires_at: UnixMs(claims.exp.saturating_mul(1_000)),
+        signed_at: CalendarMs(claims.iat.saturating_mul(1_000)),
+        expires_at: CalendarMs(claims.exp.saturating_mul(1_000)),
         salt: None,
         agent: None,
         signed: Some(Signed {
             token: claims.jti.parse().ok()?,
             chain: RenewalChain {
-                issued: UnixMs(claims.auth_time.saturating_mul(1_000)),
+                issued: CalendarMs(claims.auth_time.saturating_mul(1_000)),
                 certificate,
             },
             key: id,
@@ -324,9 +331,10 @@ mod tests {
     use super::*;
 
     const NOW: UnixMs = UnixMs(1_700_000_000_500);
+    const DATE: CalendarMs = CalendarMs(NOW.0);
     const KEY: SigningKeyId = SigningKeyId(7);
     const CHAIN: RenewalChain = RenewalChain {
-        issued: NOW,
+        issued: DATE,
         certificate: None,
     };
 
@@ -340,7 +348,7 @@ mod tests {
             providers: vec![],
             token_epoch: 4,
             version: 1,
-            created_at: NOW,
+            created_at: DATE,
             touched: Position(1),
             renewals: vec![],
             identity: None,
@@ -374,8 +382,8 @@ mod tests {
     }
 
     fn token(private: &Secret, sandbox: &Sandbox) -> String {
-        let token = sign(KEY, private, sandbox, NOW, LIFETIME, CHAIN).unwrap();
-        assert_eq!(token.expires_at, UnixMs(1_700_003_600_000));
+        let token = sign(KEY, private, sandbox, DATE, LIFETIME, CHAIN).unwrap();
+        assert_eq!(token.expires_at, CalendarMs(1_700_003_600_000));
         token.text
     }
 
@@ -445,7 +453,7 @@ mod tests {
         let before = token(&private, &sandbox);
         let ahead = HOUR * 5;
         check(&state, NOW + ahead, &before, Err(TokenError::Expired));
-        let meanwhile = sign(KEY, &private, &sandbox, NOW + ahead, LIFETIME, CHAIN).unwrap();
+        let meanwhile = sign(KEY, &private, &sandbox, DATE + ahead, LIFETIME, CHAIN).unwrap();
 
         state.meta.clock_ahead_ms = evermint_core::time::millis(ahead);
         let minute = Duration::from_secs(60);

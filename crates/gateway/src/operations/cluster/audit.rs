@@ -1,4 +1,4 @@
-//! The audit trail.
+//! Reads the audit trail, and records the events that are no change of the state: reads of secrets and denied calls.
 
 use std::sync::Arc;
 
@@ -7,6 +7,7 @@ use evermint_core::command::{Command, RecordDeniedCalls};
 use evermint_core::id::{CredentialKey, Name, Position, Workspace};
 use evermint_core::port::ProposeError;
 use evermint_core::state::State;
+use evermint_core::time::UnixMs;
 
 use super::audit_subject::AuditSubject;
 use crate::auth::caller::{Call, Permit};
@@ -48,7 +49,7 @@ impl Operations {
         call.require(Role::Reader, RoleTarget::Everywhere)?;
         let state = self.state();
         let find = |name| AuditSubject::find(&state, &filter.workspace, name);
-        let about = filter.provider.as_ref().map(find).transpose()?;
+        let subject = filter.provider.as_ref().map(find).transpose()?;
         let matches = |record: &&Arc<AuditRecord>| {
             let (who, name) = record
                 .by
@@ -58,19 +59,21 @@ impl Operations {
             filter.kind.is_none_or(|kind| kind == event.into())
                 && (who.starts_with(&filter.who) || name.starts_with(&filter.who))
                 && record.position > filter.since
-                && about
+                && subject
                     .as_ref()
-                    .is_none_or(|about| about.matches(event, filter.key.as_ref()))
+                    .is_none_or(|subject| subject.matches(event, filter.key.as_ref()))
         };
         let first = page.after.map_or(0, |number| number.saturating_add(1));
         let all = state.audit.range(first..).map(|(_, record)| record);
-        let (mut records, has_more) = match newest {
-            true => page.take(all.rev().filter(matches).cloned()),
-            false => page.take(all.filter(matches).cloned()),
+        let (mut records, has_more) = if newest {
+            page.take(all.rev().filter(matches).cloned())
+        } else {
+            page.take(all.filter(matches).cloned())
         };
         if newest {
             records.reverse();
         }
+
         Ok(AuditPage {
             records,
             has_more,
@@ -78,8 +81,10 @@ impl Operations {
         })
     }
 
-    /// Records that an operator received a secret. Unless calls depend on the export of the audit trail, the call does
-    /// not wait for it: operators can read tokens while the cluster has no leader.
+    /// Records that an operator received a secret.
+    ///
+    /// If the audit export is required, this waits until the record is exported. Otherwise it records in the background,
+    /// so that operators can read tokens while the cluster has no leader.
     pub(crate) async fn record_access(
         self: &Arc<Self>,
         permit: &Permit,
@@ -89,7 +94,9 @@ impl Operations {
             let written = self.propose(permit, command).await?;
             return self.audit_exported(written.position).await;
         }
-        let (operations, permit) = (Arc::clone(self), permit.clone());
+
+        let operations = Arc::clone(self);
+        let permit = permit.clone();
         tokio::spawn(async move {
             if let Err(error) = operations.propose(&permit, command).await {
                 tracing::warn!(%error, who = permit.origin().who,
@@ -99,7 +106,7 @@ impl Operations {
         Ok(())
     }
 
-    /// Waits until all audit records up to `position` are exported, if calls depend on it.
+    /// Waits until all audit records up to `position` are exported, if the audit export is required.
     pub(crate) async fn audit_exported(&self, position: Position) -> Result<(), Error> {
         let Some(export) = &self.ports.audit_export else {
             return Ok(());
@@ -114,7 +121,7 @@ impl Operations {
     /// [`ProposeError`]; the calls are to be recorded later.
     pub(crate) async fn record_denied_calls(
         &self,
-        calls: Vec<(Origin, RefusedCalls)>,
+        calls: Vec<(Origin, RefusedCalls<UnixMs>)>,
     ) -> Result<(), ProposeError> {
         let command = Command::RecordDeniedCalls(RecordDeniedCalls { calls });
         self.ports.proposer.propose(command).await.map(drop)

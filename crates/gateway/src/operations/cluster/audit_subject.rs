@@ -12,7 +12,7 @@ use evermint_core::state::State;
 use crate::error::{self, Error};
 
 /// The changes whose object is the name of a provider or a connector.
-const OF_PROVIDERS: [&str; 9] = [
+const PROVIDER_COMMANDS: [&str; 9] = [
     "create-provider",
     "update-provider",
     "rename-provider",
@@ -76,7 +76,9 @@ impl AuditSubject {
                 let mut words = object.split(' ');
                 words.next().is_some_and(is_named) && words.next().is_some_and(is_key)
             }
-            AuditEvent::Change { command, object } if OF_PROVIDERS.contains(&command.as_str()) => {
+            AuditEvent::Change { command, object }
+                if PROVIDER_COMMANDS.contains(&command.as_str()) =>
+            {
                 key.is_none()
                     && renamed(object).map_or(is_named(object), |(old, new)| {
                         is_named(old) || is_named(&new)

@@ -17,7 +17,7 @@ use crate::error::{self, Error};
 use crate::operations::Operations;
 use crate::operations::page::{List, PageRequest};
 
-/// Most issuers that one call tests.
+/// Maximum number of issuers that one call tests.
 const ISSUERS_MAX: usize = 64;
 
 /// An issuer of identity tokens, and the rules that name it.
@@ -63,21 +63,22 @@ impl Operations {
     ) -> Result<(Vec<IdentityIssuer>, usize), Error> {
         let target = workspace.map_or(RoleTarget::Everywhere, RoleTarget::from);
         call.require(Role::Editor, target)?;
-        let _turn = self.dry_runs.try_acquire().map_err(|_| error::busy())?;
+        let _permit = self.dry_runs.try_acquire().map_err(|_| error::busy())?;
         let mut issuers = identity_issuers(&self.state(), workspace);
         let untested = issuers.len().saturating_sub(ISSUERS_MAX);
         issuers.truncate(ISSUERS_MAX);
         let tests = issuers
             .iter()
-            .map(|i| jwks::test(&self.ports.web, &i.issuer));
+            .map(|i| jwks::check_keys(&self.ports.web, &i.issuer));
         let results = futures::future::join_all(tests).await;
         for (issuer, result) in issuers.iter_mut().zip(results) {
-            issuer.problem = result.err();
+            issuer.problem = result.err().map(|error| error.to_string());
         }
         Ok((issuers, untested))
     }
 }
 
+/// Groups the identity rules of one workspace, or of all, by their issuer.
 fn identity_issuers(state: &State, workspace: Option<&Workspace>) -> Vec<IdentityIssuer> {
     let clients = state.clients.values().filter_map(|c| {
         let ClientAuthMethod::Identity(rule) = &c.config.login else {
@@ -85,16 +86,17 @@ fn identity_issuers(state: &State, workspace: Option<&Workspace>) -> Vec<Identit
         };
         Some((rule, "client", &c.workspace, &c.name))
     });
+
     let sandboxes = state.sandboxes.values();
     let sandboxes =
         sandboxes.filter_map(|s| Some((s.identity.as_ref()?, "sandbox", &s.workspace, &s.name)));
     let mut issuers = BTreeMap::new();
-    for (rule, kind, of, name) in clients.chain(sandboxes) {
-        if workspace.is_none_or(|workspace| workspace == of) {
+    for (rule, kind, owner_workspace, name) in clients.chain(sandboxes) {
+        if workspace.is_none_or(|workspace| workspace == owner_workspace) {
             let new = || IdentityIssuer {
                 issuer: rule.issuer.clone(),
                 rules: 0,
-                example: format!("{kind} {of}/{name}"),
+                example: format!("{kind} {owner_workspace}/{name}"),
                 problem: None,
             };
             issuers.entry(&rule.issuer).or_insert_with(new).rules += 1;

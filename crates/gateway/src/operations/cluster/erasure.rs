@@ -1,4 +1,6 @@
-//! Replicas erase deleted secrets in batches, and at once for a caller who waits.
+//! Speeds up the erasure of deleted secrets for a caller who waits for it.
+//!
+//! A deleted secret stays in the Raft log and in snapshots until the replicas erase it, which they normally do in batches.
 
 use std::time::Duration;
 
@@ -7,19 +9,21 @@ use evermint_core::id::Position;
 
 use crate::operations::Operations;
 
-/// `--wait-erased` up to release 0.1.2 only polls the status. A call this soon after its deletion counts as such a wait.
+/// Up to release 0.1.2, `--wait-erased` does not name a position and only polls the cluster's status. A status call within
+/// this time after a deletion therefore counts as waiting for its erasure.
 const POLLED_WITHIN: Duration = Duration::from_secs(2);
 
 impl Operations {
-    /// For a call of the cluster's status, whose caller waits for the erasure up to `asked`.
+    /// Asks the replicas to erase now what was deleted up to the position `asked`, or up to a very recent deletion.
     pub(crate) fn hasten_erasure(&self, asked: Position) {
-        let (state, now) = (self.replica.latest(), self.replica.date());
+        let state = self.replica.latest();
+        let now = self.replica.date();
         let mut recent = state
             .audit
             .values()
             .rev()
             .take_while(|record| now.since(record.at) <= POLLED_WITHIN);
-        let polled = recent.find(|record| match &record.event {
+        let recent_deletion = recent.find(|record| match &record.event {
             AuditEvent::Change { command, .. } => {
                 command == "delete-provider" || command == "delete-refresh"
             }
@@ -31,6 +35,6 @@ impl Operations {
         });
         self.ports
             .control
-            .erase_up_to(polled.map_or(asked, |record| asked.max(record.position)));
+            .erase_up_to(recent_deletion.map_or(asked, |record| asked.max(record.position)));
     }
 }

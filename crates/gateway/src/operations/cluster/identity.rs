@@ -28,8 +28,9 @@ use crate::error::{self, Error};
 use crate::operations::{Operations, Written};
 use crate::reason::Reason;
 
-/// Anthropic needs a key 15 minutes before its use, and other verifiers cache keys for about as long.
-const GRACE_MS: u64 = 3_600_000;
+/// Default time between publishing a key and signing with it. Anthropic needs a key 15 minutes before its use, and other
+/// verifiers cache keys for about as long.
+const DEFAULT_GRACE_MS: u64 = 3_600_000;
 
 /// The fields of the issuer to change.
 pub(crate) struct IssuerSettings {
@@ -42,8 +43,11 @@ pub(crate) struct IssuerSettings {
 
 /// A step in the replacement of a key.
 pub(crate) enum Rotation {
+    /// Publishes a new key, which signs after the grace period.
     Publish { grace_ms: Option<u64> },
+    /// Starts to sign with the key that is waiting.
     Activate,
+    /// Replaces the keys by a new one at once.
     Revoke,
 }
 
@@ -82,6 +86,7 @@ impl Operations {
             }
             (Some(_), _) => None,
         };
+
         let change = ChangeIssuer::Set {
             url,
             first_key,
@@ -108,13 +113,15 @@ impl Operations {
             }
             Rotation::Publish { grace_ms } => ChangeIssuer::Publish {
                 key: self.new_issuer_key().await?,
-                grace_ms: grace_ms.unwrap_or(GRACE_MS),
+                grace_ms: grace_ms.unwrap_or(DEFAULT_GRACE_MS),
             },
             Rotation::Activate => {
-                let none = || {
-                    refused("no key is waiting; `evermint cluster identity rotate` publishes one")
+                let Some(next) = issuer.next(self.replica.now()) else {
+                    return Err(refused(
+                        "no key is waiting; `evermint cluster identity rotate` publishes one",
+                    ));
                 };
-                ChangeIssuer::Activate(issuer.next(self.replica.now()).ok_or_else(none)?.id)
+                ChangeIssuer::Activate(next.id)
             }
             Rotation::Revoke => ChangeIssuer::Revoke(self.new_issuer_key().await?),
         };
@@ -129,6 +136,7 @@ impl Operations {
         Ok((permit, state))
     }
 
+    /// Generates an RSA key. That is slow, so it runs on a blocking thread.
     async fn new_issuer_key(&self) -> Result<IssuerKey, Error> {
         let generated = tokio::task::spawn_blocking(|| {
             let pair = KeyPair::generate(KeySize::Rsa2048).ok()?;
@@ -141,6 +149,7 @@ impl Operations {
             .flatten()
             .ok_or_else(|| error::internal("cannot generate an RSA key"))?;
         let id = SigningKeyId(Uuid::new_v4().as_u128());
+
         Ok(IssuerKey {
             id,
             modulus: URL_SAFE_NO_PAD.encode(public.n),
@@ -165,7 +174,16 @@ pub(crate) fn discovery(issuer: &ClusterIssuer) -> Value {
 
 /// The published keys ([RFC 7517 §5](https://www.rfc-editor.org/rfc/rfc7517#section-5)).
 pub(crate) fn jwks(issuer: &ClusterIssuer, now: UnixMs) -> Value {
-    let jwk = |key: &IssuerKey| json!({"kty": "RSA", "use": "sig", "alg": "RS256", "kid": key.id.to_string(), "n": key.modulus, "e": key.exponent});
+    let jwk = |key: &IssuerKey| {
+        json!({
+            "kty": "RSA",
+            "use": "sig",
+            "alg": "RS256",
+            "kid": key.id.to_string(),
+            "n": key.modulus,
+            "e": key.exponent,
+        })
+    };
     json!({"keys": Vec::from_iter(issuer.published(now).iter().map(jwk))})
 }
 

@@ -1,4 +1,4 @@
-//! Data keys and key-encryption keys.
+//! Shows and rotates the cluster's keys. Data keys encrypt the secrets, and key-encryption keys (KEKs) encrypt the data keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -80,6 +80,7 @@ impl Operations {
 /// The members, as the leader knows them.
 type MemberStatuses = BTreeMap<ReplicaId, MemberStatus>;
 
+/// The status of each key-encryption key that is in use or that a replica has.
 fn keks(state: &State, peers: &MemberStatuses) -> Vec<KekStatus> {
     let in_use = || state.data_keys.values().map(|key| &key.kek);
     let members = state.replicas.keys().filter_map(|id| peers.get(id));
@@ -95,9 +96,12 @@ fn keks(state: &State, peers: &MemberStatuses) -> Vec<KekStatus> {
             held_by,
             wanted_by,
             needed_for: needed_for(state, peers, name),
-            waits_for: is_next.then(|| match others.is_empty() {
-                true => "the leader, which is about to change them".to_owned(),
-                false => format!("{}, to be started with it", list(&others)),
+            waits_for: is_next.then(|| {
+                if others.is_empty() {
+                    "the leader, which is about to change them".to_owned()
+                } else {
+                    format!("{}, to be started with it", list(&others))
+                }
             }),
         }
     };
@@ -108,9 +112,10 @@ fn keks(state: &State, peers: &MemberStatuses) -> Vec<KekStatus> {
 fn ca_change_waits_for(state: &State, peers: &MemberStatuses) -> Option<String> {
     let change = state.cluster_ca.as_ref()?.change.as_ref()?;
     let (_, behind) = partition(state, peers, |peer| peer.applied >= Some(change.position));
-    Some(match behind.is_empty() {
-        true => "the leader, which is about to do the next step".to_owned(),
-        false => list(&behind),
+    Some(if behind.is_empty() {
+        "the leader, which is about to do the next step".to_owned()
+    } else {
+        list(&behind)
     })
 }
 
@@ -121,10 +126,12 @@ fn needed_for(state: &State, peers: &MemberStatuses, name: &str) -> Vec<String> 
     if !ids.is_empty() {
         return vec![format!("it wraps data key {}", ids.join(", "))];
     }
+
     let rewrapped = state.meta.rewrapped;
     if rewrapped == Position(0) {
         return Vec::new();
     }
+
     // Until a replica has purged its log, its disk can contain older wrappings.
     let (_, not_purged) = partition(state, peers, |peer| peer.purged >= Some(rewrapped));
     let reason = |id| {
@@ -154,7 +161,7 @@ mod tests {
 
     use evermint_core::secret::{DataKeyId, WrappedKey};
     use evermint_core::state::Replica;
-    use evermint_core::time::UnixMs;
+    use evermint_core::time::CalendarMs;
 
     use super::*;
 
@@ -175,7 +182,7 @@ mod tests {
                 installation: evermint_core::id::InstallationId(n.into()),
                 peer_address: String::new(),
                 api_address: String::new(),
-                joined_at: UnixMs(0),
+                joined_at: CalendarMs(0),
             };
             state.replicas.insert(id, Arc::new(replica));
             if !keks.is_empty() {

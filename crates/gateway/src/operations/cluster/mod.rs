@@ -1,4 +1,4 @@
-//! The cluster: status, members and join tokens.
+//! Operations on the cluster as a whole: its status, settings, backups, members and join tokens.
 
 pub(crate) mod audit;
 mod audit_subject;
@@ -18,7 +18,7 @@ use evermint_core::id::ReplicaId;
 use evermint_core::secret::Secret;
 use evermint_core::settings::Settings;
 use evermint_core::state::State;
-use evermint_core::time::{UnixMs, millis};
+use evermint_core::time::{CalendarMs, millis};
 use zeroize::Zeroizing;
 
 use super::Operations;
@@ -41,7 +41,7 @@ pub(crate) struct ClusterStatus {
 /// A token that admits one replica.
 pub(crate) struct IssuedJoinToken {
     pub(crate) join_token: PinnedJoinToken,
-    pub(crate) expires_at: UnixMs,
+    pub(crate) expires_at: CalendarMs,
 }
 
 impl Operations {
@@ -53,9 +53,10 @@ impl Operations {
     ) -> Result<ClusterStatus, Error> {
         call.require(Role::Reader, RoleTarget::Anywhere)?;
         let state = self.replica.read(consistent).await?;
-        let state_hash = match with_hash {
-            true => Some(hash(Arc::clone(&state)).await?),
-            false => None,
+        let state_hash = if with_hash {
+            Some(hash(Arc::clone(&state)).await?)
+        } else {
+            None
         };
         Ok(ClusterStatus {
             raft: self.ports.control.status(),
@@ -117,11 +118,13 @@ impl Operations {
         let token = Secret::new(*token);
         let id = JoinTokenId(sha256(token.expose()));
         let lifetime_ms = millis(lifetime.unwrap_or(JOIN_TOKEN_LIFETIME));
+
         let command = Command::CreateJoinToken(CreateJoinToken { id, lifetime_ms });
         let state = self.propose(&permit, command).await?.state;
         let gone = || error::internal("the join token was already removed");
         let created = state.join_tokens.get(&id).ok_or_else(gone)?;
         let ca = state.cluster_ca.as_ref().ok_or_else(gone)?;
+
         Ok(IssuedJoinToken {
             join_token: PinnedJoinToken {
                 ca_digest: sha256(&ca.certificate),
@@ -132,7 +135,7 @@ impl Operations {
     }
 }
 
-/// Logs the reason why there is no backup.
+/// Logs why a backup failed, and returns an error that refers the caller to the log.
 pub(crate) fn backup_failed(problem: String) -> Error {
     tracing::error!(error = problem, "cannot make a backup");
     error::internal("cannot make the backup; see this replica's log")

@@ -1,4 +1,4 @@
-//! Workspaces are not created: one exists while it has an object.
+//! Lists the workspaces. They have no record of their own: a workspace exists while it contains an object.
 
 use std::collections::BTreeMap;
 
@@ -34,20 +34,25 @@ impl Operations {
                 ProviderKind::Connection(_) => counts.connections += 1,
             }
         }
+
         for sandbox in state.sandboxes.values() {
             all.entry(&sandbox.workspace).or_default().sandboxes += 1;
         }
+
         for client in state.clients.values() {
             all.entry(&client.workspace).or_default().clients += 1;
         }
+
         for webhook in state.webhooks.all.values() {
             all.entry(&webhook.workspace).or_default();
         }
+
         for (scope, _) in state.profiles.keys() {
             if let Scope::Workspace(workspace) = scope {
                 all.entry(workspace).or_default();
             }
         }
+
         all.retain(|workspace, _| call.require(Role::Reader, *workspace).is_ok());
         Ok(all
             .into_iter()

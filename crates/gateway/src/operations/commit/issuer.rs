@@ -1,4 +1,4 @@
-//! Asks the issuer about material before anything is written, without a ticket.
+//! Checks new material with the issuer before anything is written, and so without a ticket.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,10 +23,10 @@ use crate::operations::plan::refresh::PlannedRefresh;
 use crate::operations::refresh::dry_run::DryRunDeadline;
 use crate::reason::Reason;
 
-/// Longest wait for a token. After it the change is made without the issuer's answer.
+/// Maximum wait for a token. After it the change is made without the issuer's answer.
 const PROBE_WAIT: Duration = Duration::from_secs(10);
 
-/// Longest wait for the exchange of a code, including the tries after passing errors.
+/// Maximum wait for the exchange of an authorization code, including retries after temporary errors.
 const LOGIN_WAIT: Duration = Duration::from_secs(15);
 
 const PROJECT: &str = "project_id";
@@ -142,6 +142,7 @@ impl Operations {
         let Ok(Ok(_slot)) = tokio::time::timeout_at(until, self.dry_runs.acquire()).await else {
             return Ok(None);
         };
+
         let minted = self
             .ports
             .prober
@@ -149,6 +150,7 @@ impl Operations {
             .await
             .mint
             .transpose();
+
         minted.or_else(|failure| {
             refusal(config, &failure).map_or(Ok(None), |what| {
                 Err(error::not_written(Reason::MaterialRefused, what, &failure))
@@ -156,7 +158,7 @@ impl Operations {
         })
     }
 
-    /// The setting for a project of Google that is not given. The host names one, as a key file does.
+    /// The setting for the Google project, if it is not given and the replica's host can supply it, as a key file would.
     fn missing_project(&self, planned: &Planned, config: &RefreshConfig) -> Option<ConfigKey> {
         let is_at_google = config.identity() == Some(Identity::Host)
             && config.strategy == Strategy::GoogleExternalAccount;
@@ -170,11 +172,11 @@ impl Operations {
     }
 }
 
-/// What a failed probe has shown, unless the failure may pass.
+/// Describes a failed probe that is a reason to refuse the change. `None` if the failure may be temporary.
 fn refusal(config: &RefreshConfig, failure: &Failure) -> Option<&'static str> {
-    let is_of_host = failure.kind == FailureKind::HostIdentity;
+    let is_host_failure = failure.kind == FailureKind::HostIdentity;
     match failure.class {
-        FailureClass::Unsent | FailureClass::UnknownRefusal if is_of_host => {
+        FailureClass::Unsent | FailureClass::UnknownRefusal if is_host_failure => {
             Some("the credential cannot be minted")
         }
         FailureClass::UnknownRefusal if config.identity().is_some() => {

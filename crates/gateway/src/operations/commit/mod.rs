@@ -1,4 +1,5 @@
-//! Carries a [plan](super::plan) out: checks the role, asks the issuer, proposes the command, and waits for its test.
+//! Carries out a [plan](super::plan): checks the caller's role, probes new material at the issuer, proposes the command,
+//! and waits for the mint that tests the change.
 
 pub(super) mod issuer;
 mod older_clusters;
@@ -23,7 +24,7 @@ use crate::auth::roles::{Role, RoleTarget};
 use crate::error::{self, Error};
 use crate::reason::Reason;
 
-/// Longest wait of one call for mints, within the deadline of the command line.
+/// Maximum wait of one call for mints, within the deadline of the command line.
 const MINT_WAIT: Duration = Duration::from_secs(25);
 
 /// Longest pause after a first conflict with another writer. It doubles up to [`RETRY_EVERY`].
@@ -138,7 +139,7 @@ impl Operations {
                 }
             };
 
-            match self.outcome_of(&planned, position, verification).await {
+            match self.await_outcome(&planned, position, verification).await {
                 TestOutcome::Applied => {}
                 TestOutcome::Pending => planned.is_pending = true,
                 TestOutcome::Rejected(cause) => {
@@ -197,6 +198,7 @@ impl Operations {
         self.fresh_plan(call, subject, change).await
     }
 
+    /// Catches up with the leader, and plans again.
     async fn fresh_plan(
         &self,
         call: &Call,
@@ -227,6 +229,7 @@ async fn pause_before_retry(error: Error, conflicts: u32, until: Instant) -> Res
     Ok(())
 }
 
+/// The error for a change whose test has failed.
 fn rejection(planned: &Planned, cause: &str) -> Error {
     let error = outcome::rejected(cause);
     if planned.provider.is_connector() {

@@ -109,7 +109,8 @@ fn without_trial(state: &State, step: Command) -> Command {
                 .get(&amend.credential)
                 .and_then(|c| c.refresh.as_ref());
             let is_same = old.is_some_and(|old| {
-                let (old, new) = (&old.config, &amend.config);
+                let old = &old.config;
+                let new = &amend.config;
                 old.material
                     .iter()
                     .all(|(name, value)| new.material.get(name) == Some(value))

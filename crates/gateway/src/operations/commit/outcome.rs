@@ -24,7 +24,7 @@ pub(super) enum TestOutcome {
 
 impl Operations {
     /// The outcome of the plan that was committed at `position`.
-    pub(super) async fn outcome_of(
+    pub(super) async fn await_outcome(
         &self,
         planned: &Planned,
         position: Position,
@@ -71,8 +71,8 @@ impl Operations {
                 .get(id)
                 .is_some_and(|c| has_amendment(c, asked));
             let decided = self.wait_for(until, |state| match state.credentials.get(id) {
-                Some(credential) if is_amendment => of_amendment(state, credential, asked),
-                Some(credential) => of_trial(credential, asked),
+                Some(credential) if is_amendment => amendment_outcome(state, credential, asked),
+                Some(credential) => trial_outcome(credential, asked),
                 None => Some(TestOutcome::Applied),
             });
 
@@ -98,7 +98,7 @@ fn has_amendment(credential: &Credential, asked: Position) -> bool {
 }
 
 /// The outcome of a new grant, or of any change that is no pending amendment. `None` while it is open.
-fn of_trial(credential: &Credential, asked: Position) -> Option<TestOutcome> {
+fn trial_outcome(credential: &Credential, asked: Position) -> Option<TestOutcome> {
     if credential.pending_change().is_some() && credential.amendments().is_empty() {
         return None;
     }
@@ -114,7 +114,7 @@ fn of_trial(credential: &Credential, asked: Position) -> Option<TestOutcome> {
 }
 
 /// The outcome of an amendment. `None` while waiting may still bring one.
-fn of_amendment(state: &State, holder: &Credential, asked: Position) -> Option<TestOutcome> {
+fn amendment_outcome(state: &State, holder: &Credential, asked: Position) -> Option<TestOutcome> {
     if has_amendment(holder, asked) {
         return is_stalled(state, holder).then_some(TestOutcome::Pending);
     }

@@ -1,4 +1,4 @@
-//! The connections of a connector: lists, imports, rotations and deletions.
+//! Reads, lists, imports and rotates the connections of a connector. A connection holds the grant of one user.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use evermint_core::provider::Provider;
 use evermint_core::secret::Secret;
 use evermint_core::spent::REFRESH_TOKEN;
 use evermint_core::state::State;
-use evermint_core::time::{UnixMs, millis};
+use evermint_core::time::{CalendarMs, millis};
 use evermint_core::version::Feature;
 use evermint_seal::Context;
 use uuid::Uuid;
@@ -31,14 +31,14 @@ use crate::operations::refresh::refreshes::{RotateRequest, RotationOutcome};
 use crate::operations::{Operations, Written};
 use crate::validate::RequestValidator;
 
-/// Most connections that one page looks at.
+/// Maximum number of connections that are examined for one page, whether they match or not.
 const SCAN_MAX: usize = 20_000;
 
 /// A grant that the connector's app got elsewhere.
 pub(crate) struct Grant {
     pub(crate) user: UserId,
     pub(crate) refresh_token: Secret,
-    pub(crate) last_used_at: Option<UnixMs>,
+    pub(crate) last_used_at: Option<CalendarMs>,
     pub(crate) settings: BTreeMap<String, String>,
     pub(crate) granted: Granted,
 }
@@ -51,14 +51,14 @@ impl Operations {
         user: &UserId,
         consistent: bool,
     ) -> Result<(Arc<State>, Arc<Provider>), Error> {
-        let (_, connector) = self.connector_of(call, named, Role::Reader).await?;
+        let (_, connector) = self.permitted_connector(call, named, Role::Reader).await?;
         let mut state = self.replica.read(consistent).await?;
         if state.connection(connector.id, user).is_none() {
             self.replica.try_catch_up().await;
             state = self.state();
         }
         let connection = state.connection(connector.id, user).cloned();
-        Ok((state, connection.ok_or_else(|| unknown(user))?))
+        Ok((state, connection.ok_or_else(|| connection_not_found(user))?))
     }
 
     /// Lists the connections whose user begins with `prefix` and that are `wanted`.
@@ -70,11 +70,13 @@ impl Operations {
         page: PageRequest<UserId>,
         wanted: impl Fn(&State, &Provider) -> bool,
     ) -> Result<List<Provider, UserId>, Error> {
-        let (_, connector) = self.connector_of(call, named, Role::Reader).await?;
+        let (_, connector) = self.permitted_connector(call, named, Role::Reader).await?;
         let state = self.state();
         let after = page.after.as_ref();
         let from = after.map_or(prefix, |after| prefix.max(after.as_str()));
-        let (mut items, mut last, mut next) = (Vec::new(), None, None);
+        let mut items = Vec::new();
+        let mut last = None;
+        let mut next = None;
         let rest = state.connections_of(connector.id, from);
         let rest = rest.filter(|connection| connection.user() != after);
         let has_prefix =
@@ -100,7 +102,9 @@ impl Operations {
         user: &UserId,
         wait: Duration,
     ) -> Result<Written<(RotationOutcome, CredentialId)>, Error> {
-        let (permit, connector) = self.connector_of(call, named, Role::Maintainer).await?;
+        let (permit, connector) = self
+            .permitted_connector(call, named, Role::Maintainer)
+            .await?;
         let look_up = |state: &State| {
             let credential = state.sole_credential(state.connection(connector.id, user)?)?;
             Some(credential.id.clone())
@@ -110,7 +114,7 @@ impl Operations {
             revoke_after: None,
             wait,
         };
-        let credential = credential.ok_or_else(|| unknown(user))?;
+        let credential = credential.ok_or_else(|| connection_not_found(user))?;
         self.rotate(call, &permit, credential, request).await
     }
 
@@ -121,11 +125,14 @@ impl Operations {
         named: &ConnectorName,
         grants: Vec<Grant>,
     ) -> Result<(u32, Position), Error> {
-        let (permit, connector) = self.connector_of(call, named, Role::Editor).await?;
-        let (state, date) = (self.replica.read(true).await?, self.replica.date());
+        let (permit, connector) = self.permitted_connector(call, named, Role::Editor).await?;
+        let state = self.replica.read(true).await?;
+        let date = self.replica.date();
         let template = credential_of(&state, &connector)?;
-        let (mut fields, mut imported) = (RequestValidator::default(), Vec::new());
-        let (mut users, mut plan) = (BTreeMap::new(), ApplyPlan::default());
+        let mut fields = RequestValidator::default();
+        let mut imported = Vec::new();
+        let mut users = BTreeMap::new();
+        let mut plan = ApplyPlan::default();
         let found = self.profile_of(&connector);
         let rules = UserSettings::for_connector(
             &state,
@@ -142,17 +149,18 @@ impl Operations {
             );
             let config = self.connection_config(&connector, template, &settings)?;
             let token = &grant.refresh_token;
-            let (id, workspace) = (ProviderId(Uuid::new_v4().as_u128()), &connector.workspace);
+            let id = ProviderId(Uuid::new_v4().as_u128());
+            let workspace = &connector.workspace;
             let credential = CredentialId {
                 provider: id,
                 key: template.id.key.clone(),
             };
-            let prints = self
+            let fingerprints = self
                 .sealer()
                 .fingerprints(&state, workspace, &config, token)?;
 
             // Repeating an import must not bring back a user who has disconnected since.
-            if state.was_disconnected(connector.id, &grant.user, &prints) {
+            if state.was_disconnected(connector.id, &grant.user, &fingerprints) {
                 continue;
             }
 
@@ -162,12 +170,12 @@ impl Operations {
             let problem = if matches!(LoginMaterial::parse(token), LoginMaterial::Code(_)) {
                 Some("is not a valid refresh token".to_owned())
             } else if users
-                .insert(prints[0].0, grant.user.clone())
+                .insert(fingerprints[0].0, grant.user.clone())
                 .is_some_and(|u| u != grant.user)
             {
                 Some("is the same as that of another user".to_owned())
             } else if known.is_none_or(|known| known.is_failed_login()) {
-                known_elsewhere(&state, workspace, &credential, &config, &prints)
+                known_elsewhere(&state, workspace, &credential, &config, &fingerprints)
                     .map(|why| format!("is refused: {why}"))
             } else {
                 None
@@ -175,7 +183,7 @@ impl Operations {
             if let Some(problem) = problem {
                 fields.problem(format!("{field}.refresh_token"), problem);
             }
-            plan.tokens.push((credential.clone(), prints[0]));
+            plan.tokens.push((credential.clone(), fingerprints[0]));
             imported.push(ImportedGrant {
                 id,
                 user: grant.user,
@@ -215,6 +223,6 @@ pub(super) fn credential_of<'a>(
     credential.ok_or_else(|| error::not_found(Kind::Connector, &provider.name))
 }
 
-fn unknown(user: &UserId) -> Error {
+fn connection_not_found(user: &UserId) -> Error {
     error::not_found(Kind::Connection, format_args!("of user {user}"))
 }

@@ -1,4 +1,7 @@
-//! Mints that readers cause: those of idle connections, and retries of failed mints.
+//! Mints on demand, and the waits for them.
+//!
+//! The connection of a user who is idle is not kept minted, so a read has to request its mint and wait for it. A read also
+//! brings forward the retry of a failed mint.
 
 use std::collections::HashSet;
 use std::sync::{Arc, MutexGuard, PoisonError};
@@ -16,7 +19,7 @@ use tokio::time::Instant;
 
 use crate::operations::Operations;
 
-/// Longest wait of a reader for the mint of a connection.
+/// Maximum time for which a reader waits for a mint.
 const MINT_WAIT: Duration = Duration::from_secs(10);
 
 /// A reader waits this long after the replica began to stop, which leaves time to answer before connections are closed.
@@ -36,8 +39,9 @@ impl Operations {
         self.demands.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Brings the next mint of a credential forward if a read does that now, without waiting for the log. Returns when a
-    /// reader who stays has to call this again, unless the credential changes before.
+    /// Requests the next mint of a credential, if a read at this time should cause one. Does not wait for the log.
+    ///
+    /// Returns the time after which a reader who keeps waiting has to call this again, unless the credential changes first.
     pub(crate) fn demand(self: &Arc<Self>, credential: &Credential) -> Option<Duration> {
         let parent = self.blocking_parent(credential);
         let credential = parent.as_deref().unwrap_or(credential);
@@ -54,7 +58,9 @@ impl Operations {
             let from = credential.wanted_from().or(keep_alive.map(|(at, _)| at))?;
             return (now < from).then(|| from.since(now));
         }
-        let (id, generation) = (credential.id.clone(), credential.generation);
+        let id = credential.id.clone();
+        let generation = credential.generation;
+        // Concurrent readers on this replica share one proposal.
         if self.demands().insert(id.clone()) {
             let operations = Arc::clone(self);
             tokio::spawn(async move {
@@ -95,7 +101,8 @@ impl Operations {
             return;
         }
         self.demand_all(sandbox.id);
-        let (state, now) = (self.state(), self.replica.now());
+        let state = self.state();
+        let now = self.replica.now();
         let connections = state.connections_in(sandbox);
         let lacking = connections.filter(|c| c.value.iter().all(|value| value.is_expired(now)));
         let lacking: Vec<_> = lacking.cloned().collect();
@@ -105,7 +112,8 @@ impl Operations {
 
     /// Waits until a credential has minted since it was `old`, as long as the next attempt is [worth it](is_worth_waiting).
     pub(crate) async fn await_token(self: &Arc<Self>, old: &Credential) {
-        let (view, until) = (&self.replica.view, Instant::now() + MINT_WAIT);
+        let view = &self.replica.view;
+        let until = Instant::now() + MINT_WAIT;
         let mut stopped = std::pin::pin!(async {
             self.shutdown.cancelled().await;
             tokio::time::sleep(STOP_WAIT).await;
@@ -116,9 +124,13 @@ impl Operations {
             let waits = credential.filter(|c| is_worth_waiting(old, c, self.replica.now()));
             let left = until.saturating_duration_since(Instant::now());
             let has_time = !left.is_zero() && view.without_leader() < LEADER_WAIT;
-            let Some(credential) = waits.filter(|_| has_time) else {
+            let Some(credential) = waits else {
                 return;
             };
+            if !has_time {
+                return;
+            }
+
             let again = self.demand(credential).unwrap_or(DEMAND_INTERVAL);
             let next = Position(state.meta.position.0 + 1);
             drop(state);
@@ -134,6 +146,7 @@ impl Operations {
         loop {
             tokio::time::sleep(DROP_EVERY).await;
             let (state, (me, _)) = (self.state(), self.replica.view.identity());
+            // Only the owner of the first shard does this, so that the replicas do not repeat each other's commands.
             let owner = state.shards.get(&ShardId(0));
             if state.connection_count() == 0 || owner.is_none_or(|owner| owner.replica != me) {
                 continue;

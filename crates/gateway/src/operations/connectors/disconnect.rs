@@ -26,7 +26,7 @@ pub(crate) struct Disconnected {
 }
 
 impl Operations {
-    /// With `keeps_grant`, the issuer is not told.
+    /// Deletes a user's connection, and revokes its grant at the issuer unless `keeps_grant` is set.
     pub(crate) async fn delete_connection(
         &self,
         call: &Call,
@@ -34,7 +34,9 @@ impl Operations {
         user: &UserId,
         keeps_grant: bool,
     ) -> Result<Written<Disconnected>, Error> {
-        let (permit, connector) = self.connector_of(call, named, Role::Maintainer).await?;
+        let (permit, connector) = self
+            .permitted_connector(call, named, Role::Maintainer)
+            .await?;
         let state = self.replica.read(true).await?;
         let Some(connection) = state.connection(connector.id, user) else {
             return Ok(Written {
@@ -43,11 +45,13 @@ impl Operations {
                 state,
             });
         };
+
         let credential = &credential_of(&state, connection)?.id;
         let written = self
             .disconnect(&permit, &state, connection, keeps_grant)
             .await?;
         let position = written.position;
+
         Ok(written.map(|is_deleted, state| {
             let revocation = state
                 .revocations_of(credential)
@@ -65,6 +69,7 @@ impl Operations {
         }))
     }
 
+    /// Proposes the deletion. The command carries a copy of the connector's secrets, which the revocation needs.
     pub(super) async fn disconnect(
         &self,
         permit: &Permit,
@@ -77,6 +82,7 @@ impl Operations {
             .template_of(credential)
             .map(|t| self.sealer().open_material(t));
         let secrets = secrets.transpose()?.unwrap_or_default();
+
         let command = Command::DeleteConnection(DeleteConnection {
             id: connection.id,
             material: self.sealer().seal_material(&credential.id, &secrets)?,

@@ -56,14 +56,14 @@ impl Operations {
         user: UserId,
         request: LinkRequest,
     ) -> Result<(Link, bool), Error> {
-        self.connector_of(call, named, Role::Editor).await?;
+        self.permitted_connector(call, named, Role::Editor).await?;
         // A return address may have been removed a moment ago.
         self.replica.catch_up().await?;
-        let (permit, connector) = self.connector_of(call, named, Role::Editor).await?;
+        let (permit, connector) = self.permitted_connector(call, named, Role::Editor).await?;
         let connector =
             Box::pin(self.with_registered_client(call, &permit, connector, &user)).await?;
 
-        let mut pending = self.login_of_user(call, &connector, user, &request)?;
+        let mut pending = self.pending_user_login(call, &connector, user, &request)?;
         let listed = &settings_of(&connector)?.return_to;
         let is_operator = !matches!(call.caller, Caller::Client(_));
         let mut is_added = false;
@@ -92,7 +92,7 @@ impl Operations {
     }
 
     /// The content of a user's login. It keeps the tenant and the granted scopes of the user's earlier link.
-    fn login_of_user(
+    fn pending_user_login(
         &self,
         call: &Call,
         connector: &Provider,
@@ -102,14 +102,16 @@ impl Operations {
         if request.shows_page || !(request.scopes.is_empty() && request.settings.is_empty()) {
             self.require_feature(Feature::ConnectionDetails)?;
         }
-        let (state, found) = (self.state(), self.profile_of(connector));
+        let state = self.state();
+        let found = self.profile_of(connector);
         let connection = state.connection(connector.id, &user);
         let rules = UserSettings::for_connector(
             &state,
             found.as_ref().map(CatalogEntry::profile),
             connector,
         );
-        let (mut fields, mut given) = (RequestValidator::default(), request.settings.clone());
+        let mut fields = RequestValidator::default();
+        let mut given = request.settings.clone();
         for name in request.settings.keys().filter(|name| rules.is_fixed(name)) {
             fields.problem(
                 entry("config", name),
@@ -187,6 +189,7 @@ impl Operations {
             ..Change::default()
         };
         let planned = self.plan(&configurer, &subject, &change);
+
         planned.map_err(|problem| match problem.reason {
             Reason::InvalidArgument => error::new(
                 Reason::FailedPrecondition,
@@ -196,6 +199,7 @@ impl Operations {
         })
     }
 
+    /// Stores `url` as the first return address of a connector that has none.
     async fn add_first_address(
         &self,
         call: &Call,
@@ -227,10 +231,14 @@ impl Operations {
         user: UserId,
         confirmation: &str,
     ) -> Result<Written<(Option<Arc<Provider>>, bool)>, Error> {
-        let (permit, connector) = self.connector_of(call, named, Role::Editor).await?;
-        let is_for_it = |target: &Target| matches!(target, Target::Connection { connector: id, .. } if *id == connector.id);
-        let (workspace, name) = (&connector.workspace, &connector.name);
-        let pending = self.end_login(&permit, workspace, name, confirmation, is_for_it);
+        let (permit, connector) = self.permitted_connector(call, named, Role::Editor).await?;
+        let is_expected = |target: &Target| match target {
+            Target::Connection { connector: id, .. } => *id == connector.id,
+            Target::Provider { .. } => false,
+        };
+        let workspace = &connector.workspace;
+        let name = &connector.name;
+        let pending = self.end_login(&permit, workspace, name, confirmation, is_expected);
         let pending = pending.await?;
         if !matches!(&pending.target, Target::Connection { user: own, .. } if *own == user) {
             let message = "the link was made for another user, so the login was discarded; create a link for this user";
@@ -278,6 +286,7 @@ impl Operations {
         })
     }
 
+    /// Builds the command that gives the code of a confirmed login to the user's connection, which it creates if needed.
     fn connect_command(
         &self,
         connector: &Provider,
@@ -291,6 +300,7 @@ impl Operations {
             provider: known.unwrap_or_else(|| ProviderId(Uuid::new_v4().as_u128())),
             key: template.id.key.clone(),
         };
+
         // The operator may have chosen one tenant since the link was made.
         let found = self.profile_of(connector);
         let rules = UserSettings::for_connector(
@@ -325,6 +335,7 @@ impl Operations {
             added: pending.choices.added.clone(),
             ..Granted::default()
         };
+
         let command = Command::Connect(Box::new(Connect {
             connector: connector.id,
             user: user.clone(),

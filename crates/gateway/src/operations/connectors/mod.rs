@@ -1,4 +1,8 @@
-//! Connectors. `connections` has the grants of their users, `links` their logins, and `demand` their mints.
+//! Operations on connectors.
+//!
+//! A connector holds the OAuth client of an app at one service. Each user of the app who logs in gets a connection, which
+//! holds that user's grant. `connections` reads and imports them, `links` has their logins, `demand` their mints and
+//! `disconnect` their deletion.
 
 pub(crate) mod connections;
 pub(crate) mod demand;
@@ -121,6 +125,7 @@ impl Operations {
             state = self.state();
         }
         let connector = connector_named(&state, workspace, name);
+
         Ok((
             state,
             connector.ok_or_else(|| {
@@ -141,7 +146,7 @@ impl Operations {
         let state = self.state();
         let connectors = state.connectors();
         let connectors = connectors.filter(|p| workspace.is_none_or(|w| *w == p.workspace));
-        let connectors = connectors.map(|p| ((p.created_at, p.id.0), Arc::clone(p)));
+        let connectors = connectors.map(|p| ((p.created_at.0, p.id.0), Arc::clone(p)));
         let (items, next) = by_age(connectors, page);
         Ok(List { items, next, state })
     }
@@ -158,7 +163,7 @@ impl Operations {
     }
 
     /// Finds a connector for its client, or for an operator with `role`.
-    async fn connector_of(
+    async fn permitted_connector(
         &self,
         call: &Call,
         named: &ConnectorName,
@@ -170,6 +175,7 @@ impl Operations {
             let permit = call.require(role, workspace)?;
             return Ok((permit, self.find_connector(workspace, &named.name).await?));
         };
+
         let state = self.state();
         let own = state.clients.get(&client.id);
         let own = own
@@ -199,6 +205,7 @@ fn settings_of(connector: &Provider) -> Result<&Connector, Error> {
     settings.ok_or_else(|| error::not_found(Kind::Connector, &connector.name))
 }
 
+/// Whether a sandbox, a route or a client refers to this provider.
 fn is_used(state: &State, id: ProviderId) -> bool {
     let mut bindings = state.clients.values().flat_map(|c| &c.config.credentials);
     state.sandboxes.values().any(|s| s.providers.contains(&id))

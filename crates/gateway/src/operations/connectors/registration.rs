@@ -21,11 +21,11 @@ use crate::operations::plan::change::{Change, PlainValue, SecretSource, Subject}
 use crate::operations::plan::connector::ConnectorChange;
 use crate::reason::Reason;
 
-/// Longest wait for the issuer to confirm that the client is gone.
+/// Maximum wait for the issuer to confirm that the client is gone.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Most connections of other users that one link inspects.
-const WITNESSES_MAX: usize = 1_000;
+/// Maximum number of connections of other users that one link inspects.
+const INSPECTED_CONNECTIONS_MAX: usize = 1_000;
 
 impl Operations {
     /// Returns the connector, with a new client if the issuer has deleted the one that Evermint registered.
@@ -66,6 +66,7 @@ impl Operations {
         self.find_connector(&subject.workspace, &subject.name).await
     }
 
+    /// Registers a new client if the issuer confirms that the stored one is gone.
     async fn register_again(
         &self,
         call: &Call,
@@ -102,7 +103,9 @@ fn is_client_refused(state: &State, connector: &Provider, user: &UserId) -> bool
         return false;
     }
 
-    let others = state.connections_of(connector.id, "").take(WITNESSES_MAX);
+    let others = state
+        .connections_of(connector.id, "")
+        .take(INSPECTED_CONNECTIONS_MAX);
     state
         .connection(connector.id, user)
         .into_iter()
@@ -113,6 +116,7 @@ fn is_client_refused(state: &State, connector: &Provider, user: &UserId) -> bool
         .any(|refresh| refresh.health.kind() == FailureKind::InvalidClient)
 }
 
+/// The change that gives a connector the newly registered client.
 fn replacement(connector: &Provider, client: NewClient) -> Change {
     let mut change = Change {
         expected_version: Some(connector.version),

@@ -1,8 +1,11 @@
-//! The settings of one user, from a link or an import, and the endpoints that they select.
+//! The settings that differ between the users of a connector, such as the subdomain of their tenant.
+//!
+//! A link or an import gives these settings, and they can select the endpoints of the user's connection.
 
 use std::collections::BTreeMap;
 
 use evermint_core::credential::{Credential, RefreshConfig};
+use evermint_core::profile::connection::RefusedValue;
 use evermint_core::profile::tenant::Tenancy;
 use evermint_core::profile::{Profile, TokenUrl, template};
 use evermint_core::provider::Provider;
@@ -15,20 +18,35 @@ use crate::validate::{RequestValidator, entry};
 
 pub(super) type Settings = BTreeMap<String, String>;
 
-/// What a stored connector leaves to its users.
+/// The settings that a stored connector leaves to its users.
 pub(crate) fn tenancy<'p>(
     state: &State,
     profile: &'p Profile,
     connector: &Provider,
 ) -> Tenancy<'p> {
-    let template = state
-        .sole_credential(connector)
-        .filter(|_| state.has(Feature::ConnectionDetails));
-    let found =
-        template.and_then(|template| profile.spec_of(template).zip(template.refresh.as_ref()));
-    found
-        .map(|(spec, refresh)| profile.tenancy(spec, &connector.config, &refresh.config.material))
-        .unwrap_or_default()
+    if state.has(Feature::ConnectionDetails)
+        && let Some(template) = state.sole_credential(connector)
+        && let Some(spec) = profile.spec_of(template)
+        && let Some(refresh) = &template.refresh
+    {
+        profile.tenancy(spec, &connector.config, &refresh.config.material)
+    } else {
+        Tenancy::default()
+    }
+}
+
+/// Why a setting of one user is refused. The message follows the name of the field.
+#[derive(Debug, thiserror::Error)]
+enum InvalidSetting {
+    #[error("is not a setting that a login stores, or that the connector leaves to its users")]
+    Unknown,
+    #[error("is longer than {max} bytes")]
+    TooLong { max: usize },
+    #[error(transparent)]
+    WrongFormat(#[from] template::FormatError),
+    /// A login would not accept it from the issuer either.
+    #[error("is refused: {0}")]
+    Refused(#[from] RefusedValue),
 }
 
 /// The rules for the settings of a connector's users.
@@ -54,7 +72,8 @@ impl<'a> UserSettings<'a> {
         }
     }
 
-    /// The `known` settings with the `given` ones under their declared names. `field` is the map in the request.
+    /// Validates the `given` settings, and adds them to the `known` ones under their declared names. `field` is the name of
+    /// the map in the request.
     pub(super) fn check(
         &self,
         fields: &mut RequestValidator,
@@ -62,18 +81,19 @@ impl<'a> UserSettings<'a> {
         mut known: Settings,
         given: Settings,
     ) -> Settings {
-        for open in self.tenancy.0.iter().filter(|open| open.is_required) {
+        for setting in self.tenancy.0.iter().filter(|setting| setting.is_required) {
             if !given
                 .keys()
                 .chain(known.keys())
-                .any(|name| open.key.is_called(name))
+                .any(|name| setting.key.is_called(name))
             {
                 fields.problem(
-                    entry(field, &open.key.name),
+                    entry(field, &setting.key.name),
                     "is missing; the connector has no value, so each user needs one",
                 );
             }
         }
+
         for (name, value) in given {
             match self.accept(&name, value) {
                 Ok((name, value)) => drop(known.insert(name, value)),
@@ -83,14 +103,18 @@ impl<'a> UserSettings<'a> {
         known
     }
 
-    /// The name and the value as they are stored.
-    fn accept(&self, name: &str, value: String) -> Result<(String, String), String> {
+    /// Validates one setting, and returns its name and value as they are stored.
+    fn accept(&self, name: &str, value: String) -> Result<(String, String), InvalidSetting> {
         if let Some(key) = self.tenancy.key(name) {
             if value.len() > template::VALUE_MAX {
-                return Err(format!("is longer than {} bytes", template::VALUE_MAX));
+                return Err(InvalidSetting::TooLong {
+                    max: template::VALUE_MAX,
+                });
             }
-            return key.format.check(&value).map(|()| (key.name.clone(), value));
+            key.format.check(&value)?;
+            return Ok((key.name.clone(), value));
         }
+
         let wanted = self.profile.and_then(|profile| {
             let key = profile.config.iter().find(|key| key.is_called(name))?;
             let specs = profile.credentials.iter().flat_map(|c| &c.refresh);
@@ -100,14 +124,11 @@ impl<'a> UserSettings<'a> {
                 &self.connector.config,
             )
         });
-        let wanted = wanted.ok_or(
-            "is not a setting that a login stores, or that the connector leaves to its users",
-        )?;
-        let value = wanted
-            .setting(&[value])
-            .map_err(|problem| format!("is refused: {problem}"))?;
+        let wanted = wanted.ok_or(InvalidSetting::Unknown)?;
+        let value = wanted.setting(&[value])?;
+
         // Without a new value, it is that of the connector.
-        let usual = || {
+        let from_connector = || {
             Some(
                 self.profile?
                     .config_value(&self.connector.config, &wanted.value.setting)?
@@ -115,7 +136,7 @@ impl<'a> UserSettings<'a> {
                     .to_owned(),
             )
         };
-        let value = value.or_else(usual).unwrap_or_default();
+        let value = value.or_else(from_connector).unwrap_or_default();
         Ok((wanted.name, value))
     }
 

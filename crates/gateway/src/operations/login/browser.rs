@@ -14,6 +14,7 @@ use evermint_core::command::{AdvanceLogin, Command};
 use evermint_core::connector::login::{Login, LoginStage};
 use evermint_core::id::Name;
 use evermint_core::login_material::LoginMaterial;
+use evermint_core::profile::connection::RefusedValue;
 use evermint_core::profile::login::{ExpectedIssuer, ValueSource};
 use evermint_seal::LoginKey;
 use url::Url;
@@ -27,7 +28,7 @@ use crate::error::{self, Error};
 use crate::operations::Operations;
 use crate::reason::Reason;
 
-/// Longest code in bytes. With the other parameters, it has to fit into an item of material.
+/// Maximum length of an authorization code, in bytes. With the other parameters, it has to fit into one item of material.
 const CODE_MAX: usize = 6_000;
 
 /// The parameters of the issuer's redirect.
@@ -81,14 +82,16 @@ impl Operations {
         Ok([public.trim_end_matches('/'), PAGES, page].concat())
     }
 
-    /// Opens a link in the browser with this cookie, unless the link has at least the start page `stops_at`.
+    /// Opens a link in the browser whose cookie is `browser`, and returns the issuer's page.
+    ///
+    /// `stops_at` is the least [`StartPage`] setting for which this request gets the start page instead.
     pub(crate) async fn open_link(
         &self,
         link: &StepToken,
         browser: &[u8],
         stops_at: Option<StartPage>,
     ) -> Result<Opening, Error> {
-        let login = self.stored_login_of(link).await?;
+        let login = self.find_login(link).await?;
         let key = self.login_key(link, LoginStage::Created, browser)?;
         let state = next_token(link, &key);
         let next_key = self.login_key(&state, LoginStage::Opened, browser)?;
@@ -108,8 +111,10 @@ impl Operations {
                 self.advance(&login, Some(pending.seal(&next_key)?)).await?;
                 pending
             }
+            // The link is already opened. Only the same browser has the key to repeat the step.
             None => Pending::open(&login, &next_key).ok_or_else(invalid)?,
         };
+
         let mut page = parse(&pending.page)?;
         page.query_pairs_mut().append_pair("state", &state.text());
         if pending.uses_pkce {
@@ -128,14 +133,20 @@ impl Operations {
         browser: &[u8],
         redirect: &Redirect,
     ) -> Result<Ending, Error> {
-        let login = self.stored_login_of(state).await?;
+        let login = self.find_login(state).await?;
         let key = self.login_key(state, LoginStage::Opened, browser)?;
         let confirmation = next_token(state, &key);
         let next_key = self.login_key(&confirmation, LoginStage::Returned, &[])?;
         let Some(mut pending) = Pending::open(&login, &key) else {
+            // The step is already done, so this is a repeated request.
             let pending = Pending::open(&login, &next_key).ok_or_else(invalid)?;
-            return ending(&login, &pending, Ok(confirmation.text()));
+            return ending(
+                &login,
+                &pending,
+                LoginResult::Confirmation(confirmation.text()),
+            );
         };
+
         // The error of another issuer is not shown either.
         let issuer = ExpectedIssuer {
             id: pending.issuer.clone(),
@@ -147,17 +158,22 @@ impl Operations {
         }
         if let Some(code) = redirect.get("error") {
             self.advance(&login, None).await?;
-            return ending(&login, &pending, Err(error_code(code)));
+            return ending(&login, &pending, LoginResult::IssuerError(error_code(code)));
         }
         if let Err(problem) = take_code(&mut pending, redirect, &verifier(&key)) {
-            return self.discard(&login, &problem).await;
+            return self.discard(&login, &problem.to_string()).await;
         }
+
         self.advance(&login, Some(pending.seal(&next_key)?)).await?;
-        ending(&login, &pending, Ok(confirmation.text()))
+        ending(
+            &login,
+            &pending,
+            LoginResult::Confirmation(confirmation.text()),
+        )
     }
 
     /// The login of a token, as the leader has it. The token is not checked yet.
-    async fn stored_login_of(&self, token: &StepToken) -> Result<Arc<Login>, Error> {
+    async fn find_login(&self, token: &StepToken) -> Result<Arc<Login>, Error> {
         let state = self.replica.read(true).await?;
         let login = state.logins.get(&token.id);
         let login =
@@ -172,6 +188,7 @@ impl Operations {
         answer.outcome.map(drop).map_err(|_| invalid())
     }
 
+    /// Removes a login that cannot continue, and fails with `problem`.
     async fn discard(&self, login: &Login, problem: &str) -> Result<Ending, Error> {
         self.advance(login, None).await?;
         let message = format!("the login was discarded: {problem}");
@@ -192,12 +209,25 @@ fn verifier(opened: &LoginKey) -> Zeroizing<String> {
     Zeroizing::new(URL_SAFE_NO_PAD.encode(digest(&SHA256, &input)))
 }
 
+/// Why the issuer's redirect cannot complete a login.
+#[derive(Debug, thiserror::Error)]
+enum UnusableRedirect {
+    #[error("the redirect has no usable code")]
+    NoCode,
+    #[error(transparent)]
+    InvalidValue(#[from] RefusedValue),
+}
+
 /// Stores the parameters of the token request, and the values of the connection that the redirect has.
-fn take_code(pending: &mut Pending, redirect: &Redirect, verifier: &str) -> Result<(), String> {
+fn take_code(
+    pending: &mut Pending,
+    redirect: &Redirect,
+    verifier: &str,
+) -> Result<(), UnusableRedirect> {
     let code = redirect.get("code");
     let code = code.filter(|code| (1..=CODE_MAX).contains(&code.len()));
     let mut form = Serializer::new(String::new());
-    form.append_pair("code", code.ok_or("the redirect has no usable code")?)
+    form.append_pair("code", code.ok_or(UnusableRedirect::NoCode)?)
         .append_pair("redirect_uri", &pending.redirect_uri);
     if pending.uses_pkce {
         form.append_pair("code_verifier", verifier);
@@ -219,43 +249,52 @@ fn take_code(pending: &mut Pending, redirect: &Redirect, verifier: &str) -> Resu
     Ok(())
 }
 
-/// An error code of the issuer, or a general one for anything else.
+/// The issuer's error code if it is safe to show, and otherwise a general one.
 fn error_code(code: &str) -> String {
     let is_plain = code.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_');
-    match is_plain && (1..=64).contains(&code.len()) {
-        true => code.to_owned(),
-        false => "login_failed".to_owned(),
+    if is_plain && (1..=64).contains(&code.len()) {
+        code.to_owned()
+    } else {
+        "login_failed".to_owned()
     }
 }
 
-/// `result` is the confirmation, or the issuer's error code.
-fn ending(
-    login: &Login,
-    pending: &Pending,
-    result: Result<String, String>,
-) -> Result<Ending, Error> {
+/// What the browser takes away from a login.
+enum LoginResult {
+    /// The token with which the app or the operator confirms the login.
+    Confirmation(String),
+    /// The error code of the issuer.
+    IssuerError(String),
+}
+
+/// Decides where the browser goes with `result`: to the login's return address, or else to a page that shows it.
+fn ending(login: &Login, pending: &Pending, result: LoginResult) -> Result<Ending, Error> {
     let Some(address) = &pending.return_to else {
         return Ok(match result {
-            Ok(confirmation) => Ending::Show(login.target.clone(), confirmation),
-            Err(code) => Ending::Denied(code),
+            LoginResult::Confirmation(confirmation) => {
+                Ending::Show(login.target.clone(), confirmation)
+            }
+            LoginResult::IssuerError(code) => Ending::Denied(code),
         });
     };
+
     let kind = match pending.target {
         Target::Connection { .. } => "connector",
         Target::Provider { .. } => "provider",
     };
     let (name, value) = match &result {
-        Ok(confirmation) => ("confirmation", confirmation),
-        Err(code) => ("error", code),
+        LoginResult::Confirmation(confirmation) => ("confirmation", confirmation),
+        LoginResult::IssuerError(code) => ("error", code),
     };
-    let (given, mut url) = (parse(address)?, parse(address)?);
-    let own = [kind, "confirmation", "error"];
+    let given = parse(address)?;
+    let mut url = parse(address)?;
+    let reserved = [kind, "confirmation", "error"];
     url.query_pairs_mut()
         .clear()
         .extend_pairs(
             given
                 .query_pairs()
-                .filter(|(name, _)| !own.contains(&&**name)),
+                .filter(|(name, _)| !reserved.contains(&&**name)),
         )
         .append_pair(kind, login.target.as_str())
         .append_pair(name, value);

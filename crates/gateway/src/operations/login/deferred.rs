@@ -1,4 +1,7 @@
-//! What the mint needs that exchanges the code of a hosted login.
+//! Hands the authorization code of a hosted login over to the first mint.
+//!
+//! The gateway does not exchange the code itself. It stores the code in place of the refresh token, together with the
+//! values that the exchange needs, and the credential's first mint exchanges it.
 
 use evermint_core::connector::login::{LOGIN_VALUES, LoginValues};
 use evermint_core::credential::RefreshConfig;
@@ -8,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::operations::secrets::Secrets;
 
+/// What the exchange of an authorization code needs besides the code.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct DeferredLogin {
     pub(crate) values: LoginValues,
@@ -15,7 +19,7 @@ pub(crate) struct DeferredLogin {
 }
 
 impl DeferredLogin {
-    /// Completes a checked refresh whose refresh token is the code.
+    /// Adds these values to a validated refresh whose refresh token is the code.
     pub(crate) fn add_to(
         &self,
         config: &mut RefreshConfig,

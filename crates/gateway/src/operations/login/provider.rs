@@ -29,7 +29,7 @@ pub(crate) struct ReturnTo {
 }
 
 impl Operations {
-    /// Checks or ends a login whose redirect the caller receives.
+    /// Validates or completes a local login, which is one whose redirect the caller receives itself.
     pub(crate) async fn log_in(
         &self,
         call: &Call,
@@ -72,6 +72,7 @@ impl Operations {
                 return Err(error::invalid_field("return_to", problem));
             }
         }
+
         self.replica.catch_up().await?;
         let login = self.plan(call, &subject, &change)?;
         let target = Target::Provider {
@@ -85,8 +86,8 @@ impl Operations {
             .await
     }
 
-    /// Ends a login. `decode` reads the request that has made its link. The result also says whether the issuer has not
-    /// answered yet.
+    /// Completes a hosted login. `decode` parses the stored request that created its link. The flag in the result is set if
+    /// the issuer has not answered yet.
     pub(crate) async fn confirm_provider_link(
         &self,
         call: &Call,
@@ -96,8 +97,8 @@ impl Operations {
         decode: impl Fn(&[u8]) -> Result<(Subject, Change), Error>,
     ) -> Result<Written<(Planned, bool)>, Error> {
         let permit = call.require(Role::Maintainer, workspace)?;
-        let is_for_it = |target: &Target| matches!(target, Target::Provider { .. });
-        let pending = self.end_login(&permit, workspace, name, confirmation, is_for_it);
+        let is_expected = |target: &Target| matches!(target, Target::Provider { .. });
+        let pending = self.end_login(&permit, workspace, name, confirmation, is_expected);
         let pending = pending.await?;
         let Target::Provider {
             id,
@@ -111,6 +112,7 @@ impl Operations {
             let message = "the link was created by another operator, so the login was discarded";
             return Err(error::new(Reason::WrongUser, message));
         }
+
         let (subject, mut change) = decode(request)?;
         let login = self.plan(call, &subject, &change)?;
         if (!login.is_new).then_some(login.provider.id) != *id {
@@ -118,6 +120,7 @@ impl Operations {
                 "the provider was created or deleted since the link was made; log in again";
             return Err(error::new(Reason::LinkInvalid, message));
         }
+
         let refresh = login.login_refresh()?;
         pending.check_client(Some(&refresh.plan.config))?;
         let code = PlainValue {
@@ -126,6 +129,7 @@ impl Operations {
         };
         change.credentials.insert(REFRESH_TOKEN.to_owned(), code);
         (change.mode, change.deferred) = (Mode::Login, Some(pending.deferred.clone()));
+
         // The code is for the endpoint of this version. Only values of its redirect can select another one.
         change.expected_version = Some(if login.is_new {
             0
@@ -156,6 +160,7 @@ impl Operations {
                 );
             }
         }
+
         let state = self.state();
         Ok(Written {
             result: (written.result, is_pending?),

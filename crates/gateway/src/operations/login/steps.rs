@@ -1,4 +1,8 @@
-//! The content of a login, its first step and its last.
+//! The stored content of a hosted login, and the steps that API callers take: creating the link and confirming the result.
+//!
+//! A login has three stages: the link is created, a browser has opened it, and the browser has returned from the issuer.
+//! At each stage its content is encrypted with a key that depends on a [`StepToken`], which only the party that takes the
+//! next step holds. The steps of the browser are in [`browser`](super::browser).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,7 +19,7 @@ use evermint_core::id::{CredentialId, Name, Position, ProviderId, Workspace};
 use evermint_core::profile::login::{ExpectedIssuer, setting};
 use evermint_core::provider::Provider;
 use evermint_core::state::State;
-use evermint_core::time::UnixMs;
+use evermint_core::time::{CalendarMs, UnixMs};
 use evermint_seal::LoginKey;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -34,13 +38,13 @@ use crate::validate::entry;
 /// How long a link can be opened, unless the request says otherwise.
 const LINK_TTL: Duration = Duration::from_secs(600);
 
-/// Longest wait for the exchange of a code.
+/// Maximum wait for the exchange of an authorization code.
 const EXCHANGE_WAIT: Duration = Duration::from_secs(20);
 
-/// Largest content of a login in bytes.
+/// Maximum size of a login's content, in bytes.
 const CONTENT_MAX: usize = 48 << 10;
 
-/// The encrypted content of a login.
+/// The content of a login that is in progress. It is stored encrypted.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Pending {
     pub(crate) target: Target,
@@ -117,18 +121,19 @@ impl Drop for Pending {
 
 impl Pending {
     /// The date at which a login that is made `now` ends.
-    pub(crate) fn ends_at(&self, now: UnixMs) -> Option<UnixMs> {
+    pub(crate) fn ends_at(&self, now: CalendarMs) -> Option<CalendarMs> {
         login_end(self.lifetime_days, now)
     }
 
     /// Refuses to send the code to another endpoint than that of the issuer who made it.
     pub(crate) fn check_client(&self, config: Option<&RefreshConfig>) -> Result<(), Error> {
-        match config.map(client_of).as_ref() == Some(&self.client) {
-            true => Ok(()),
-            false => Err(error::new(
+        if config.map(endpoint_and_client_id).as_ref() == Some(&self.client) {
+            Ok(())
+        } else {
+            Err(error::new(
                 Reason::LinkInvalid,
                 "the client or its token endpoint has changed since the link was made; create a new one",
-            )),
+            ))
         }
     }
 
@@ -148,16 +153,17 @@ impl Pending {
 }
 
 /// The date at which a login that is made `now` ends.
-pub(super) fn login_end(lifetime_days: Option<u16>, now: UnixMs) -> Option<UnixMs> {
+pub(super) fn login_end(lifetime_days: Option<u16>, now: CalendarMs) -> Option<CalendarMs> {
     lifetime_days.map(|days| now + Duration::from_secs(u64::from(days) * 86_400))
 }
 
-fn client_of(config: &RefreshConfig) -> (String, String) {
+fn endpoint_and_client_id(config: &RefreshConfig) -> (String, String) {
     let id = config.material.get("client_id").cloned();
     (config.token_url.clone(), id.unwrap_or_default())
 }
 
-/// The text with which a browser takes the next step of a login: the end of the link, the state, or the confirmation.
+/// The secret that authorizes the next step of a login. It is the last part of the link, then the OAuth `state`, and
+/// finally the confirmation.
 pub(crate) struct StepToken {
     pub(crate) id: LoginId,
     pub(super) secret: Zeroizing<[u8; 32]>,
@@ -181,10 +187,8 @@ impl StepToken {
     }
 
     pub(super) fn text(&self) -> String {
-        let (end, random) = (
-            self.id.link_ends_at.0.to_be_bytes(),
-            self.id.random.to_be_bytes(),
-        );
+        let end = self.id.link_ends_at.0.to_be_bytes();
+        let random = self.id.random.to_be_bytes();
         URL_SAFE_NO_PAD.encode(Zeroizing::new(
             [&random[..], &end[..], &self.secret[..]].concat(),
         ))
@@ -194,7 +198,7 @@ impl StepToken {
 /// A stored link.
 pub(crate) struct Link {
     pub(crate) url: String,
-    pub(crate) expires_at: UnixMs,
+    pub(crate) expires_at: CalendarMs,
     pub(crate) return_to: Option<String>,
     pub(crate) redirect_uri: String,
     pub(crate) position: Position,
@@ -208,14 +212,17 @@ impl Operations {
         target: Target,
         known: BTreeMap<String, String>,
     ) -> Result<Pending, Error> {
-        let (login, plan) = (&planned.login, &planned.login_refresh()?.plan);
+        let login = &planned.login;
+        let plan = &planned.login_refresh()?.plan;
         let redirect_uri = self.page_url(CALLBACK)?;
-        let client = client_of(&plan.config);
+        let client = endpoint_and_client_id(&plan.config);
         let mut rules = plan.login.rules.clone();
         rules.add_target(&plan.config.material, &plan.config.token_url);
         let mut parameters = rules.page_parameters(&login.scopes);
-        let mut page = web_address(&login.page)
-            .map_err(|problem| error::invalid_field(&entry("config", setting::PAGE), problem))?;
+        let mut page = web_address(&login.page).map_err(|problem| {
+            error::invalid_field(&entry("config", setting::PAGE), &problem.to_string())
+        })?;
+
         // The page's own query has priority.
         parameters.retain(|name, _| name == "scope" || page.query_pairs().all(|(n, _)| n != *name));
         page.query_pairs_mut()
@@ -233,6 +240,7 @@ impl Operations {
             .filter_map(|value| found.as_ref()?.profile().wanted_value(value, &settings));
         let issuer = ExpectedIssuer::from_settings(&settings, &login.page, &client.0);
         let wanted = wanted.collect();
+
         Ok(Pending {
             target,
             page: page.into(),
@@ -261,7 +269,7 @@ impl Operations {
     pub(crate) async fn store_link(
         &self,
         permit: &Permit,
-        of: &Provider,
+        provider: &Provider,
         pending: &Pending,
         ttl: Option<Duration>,
     ) -> Result<Link, Error> {
@@ -269,15 +277,15 @@ impl Operations {
             id: LoginId {
                 link_ends_at: self.replica.now() + ttl.unwrap_or(LINK_TTL),
                 // The text of a token then begins with a letter, so no command line takes it for an option.
-                random: app::tagged(u32::from_be_bytes(*random()?) >> 1, of.id),
+                random: app::tag_with_connector(u32::from_be_bytes(*random()?) >> 1, provider.id),
             },
             secret: random()?,
         };
         let stage = LoginStage::Created;
         let login = Login {
             id: token.id,
-            workspace: of.workspace.clone(),
-            target: of.name.clone(),
+            workspace: provider.workspace.clone(),
+            target: provider.name.clone(),
             stage,
             sealed: pending.seal(&self.login_key(&token, stage, &[])?)?,
         };
@@ -285,6 +293,7 @@ impl Operations {
             Target::Connection { user, .. } => Some(user.clone()),
             Target::Provider { .. } => None,
         };
+
         let command = Command::CreateLogin(Box::new(CreateLogin { login, user }));
         let written = self.propose(permit, command).await?;
         Ok(Link {
@@ -296,24 +305,27 @@ impl Operations {
         })
     }
 
-    /// Uses a confirmation up, and returns its login. One for another object than the named one stays as it is.
+    /// Consumes a confirmation, and returns the content of its login. A confirmation for another object than the named one
+    /// is refused and stays valid.
     pub(crate) async fn end_login(
         &self,
         permit: &Permit,
         workspace: &Workspace,
         name: &Name,
         confirmation: &str,
-        is_for_it: impl Fn(&Target) -> bool,
+        is_expected: impl Fn(&Target) -> bool,
     ) -> Result<Pending, Error> {
-        let (token, stage) = (StepToken::parse(confirmation.trim())?, LoginStage::Returned);
+        let token = StepToken::parse(confirmation.trim())?;
+        let stage = LoginStage::Returned;
         let key = self.login_key(&token, stage, &[])?;
         let state = self.replica.read(true).await?;
         let login = state.logins.get(&token.id);
         let login = login.filter(|login| login.workspace == *workspace && login.target == *name);
         let pending = login.and_then(|login| Pending::open(login, &key));
         let pending = pending
-            .filter(|p| is_for_it(&p.target))
+            .filter(|p| is_expected(&p.target))
             .ok_or_else(invalid)?;
+
         let command = Command::AdvanceLogin(AdvanceLogin::new(token.id, stage, None));
         match self.propose(permit, command).await {
             Err(error) if error.reason == Reason::NotFound => Err(invalid()),
@@ -352,11 +364,30 @@ impl Operations {
     }
 }
 
+/// Why a confirmed login has not given its credential a grant.
+#[derive(Debug, thiserror::Error)]
+enum LoginFailure {
+    #[error("the credential was deleted meanwhile")]
+    Deleted,
+    #[error("another change has replaced it")]
+    Replaced,
+    /// The exchange of the code failed, and the credential still has a grant.
+    #[error("{cause}; the earlier grant stays")]
+    RolledBack { cause: String },
+    /// The exchange of the code failed, and there is no grant to fall back to.
+    #[error("{cause}; {remedy}")]
+    Refused { cause: String, remedy: String },
+}
+
 /// How the login that was stored at `position` has ended; `None` while its code can still be exchanged.
-fn outcome(state: &State, id: &CredentialId, position: Position) -> Option<Result<(), String>> {
+fn outcome(
+    state: &State,
+    id: &CredentialId,
+    position: Position,
+) -> Option<Result<(), LoginFailure>> {
     let credential = state.credentials.get(id);
     let Some(refresh) = credential.and_then(|c| c.refresh.as_ref()) else {
-        return Some(Err("the credential was deleted meanwhile".to_owned()));
+        return Some(Err(LoginFailure::Deleted));
     };
     if refresh
         .trial()
@@ -364,26 +395,33 @@ fn outcome(state: &State, id: &CredentialId, position: Position) -> Option<Resul
     {
         return None;
     }
+
     if refresh.epoch.0 != position.0 {
         let rejected = refresh
             .rejected()
             .filter(|rejected| rejected.asked == position);
         return Some(Err(match rejected {
-            Some(rejected) => format!("{}; the earlier grant stays", rejected.cause),
-            None => "another change has replaced it".to_owned(),
+            Some(rejected) => LoginFailure::RolledBack {
+                cause: rejected.cause.clone(),
+            },
+            None => LoginFailure::Replaced,
         }));
     }
+
     let health = &refresh.health;
     match health.verdict {
         _ if !refresh.is_logging_in() => Some(Ok(())),
         Verdict::NeedsReauthorization | Verdict::Misconfigured => {
-            Some(Err(format!("{}; {}", health.cause, health.remedy)))
+            Some(Err(LoginFailure::Refused {
+                cause: health.cause.clone(),
+                remedy: health.remedy.clone(),
+            }))
         }
         _ => None,
     }
 }
 
-/// The same answer for whatever is wrong with a token, so that a guess learns nothing.
+/// The error for an invalid token. It is the same for every cause, so that guessing reveals nothing.
 pub(super) fn invalid() -> Error {
     let message = "the link is not valid: it has expired, was used already, or is incomplete; ask for a new one";
     error::new(Reason::LinkInvalid, message)

@@ -1,4 +1,4 @@
-//! What an operator asks for, in the same form from every front end.
+//! The input of the planner: a requested change of a provider or connector, in the same form for every API method.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use evermint_core::id::{CredentialKey, Name, ProviderId, ProviderType, Workspace
 use evermint_core::port::FinishedLogin;
 use evermint_core::profile::refresh::RefreshRequest;
 use evermint_core::secret::Secret;
-use evermint_core::time::UnixMs;
+use evermint_core::time::CalendarMs;
 use uuid::Uuid;
 
 use super::connector::ConnectorChange;
@@ -35,16 +35,16 @@ impl Subject {
 /// The kind of request. Only [`normalize`](super::normalize) interprets it.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Mode {
-    /// The name has to be free.
+    /// Creates the object. Its name has to be free.
     Create,
-    /// What the request leaves out stays.
+    /// Changes the fields that the request has, and keeps the others.
     #[default]
     Update,
     /// As `Update`, but a refresh that is complete replaces the stored one.
     Configure,
-    /// What the request leaves out is deleted, except for what a login has brought.
+    /// Deletes the fields that the request leaves out, except for those that a login has stored.
     Declare,
-    /// As `Login`, before the user has logged in. It is checked, and yields no command.
+    /// Like `Login`, but before the user has logged in. The change is only validated, and yields no command.
     BeginLogin,
     /// Creates or updates. Stored secrets are dropped if the login is at another issuer.
     Login,
@@ -59,7 +59,7 @@ pub(crate) struct Change {
     pub(crate) expected_version: Option<u64>,
     /// The name that it has now, if the change renames it.
     pub(crate) former_name: Option<Name>,
-    /// `None` deletes one.
+    /// The labels to set. `None` deletes one.
     pub(crate) labels: BTreeMap<String, Option<String>>,
     /// Settings and public material, by any name that the profile declares.
     pub(crate) config: BTreeMap<String, String>,
@@ -68,7 +68,7 @@ pub(crate) struct Change {
     pub(crate) delete_config: Vec<String>,
     pub(crate) delete_credentials: Vec<String>,
     /// Expiry of stored static values; `None` means that they do not expire.
-    pub(crate) expires_at: BTreeMap<CredentialKey, Option<UnixMs>>,
+    pub(crate) expires_at: BTreeMap<CredentialKey, Option<CalendarMs>>,
     /// The first one gets the material in `config` and `credentials`.
     pub(crate) refreshes: Vec<RefreshRequest>,
     /// Set if it is a connector.
@@ -79,11 +79,11 @@ pub(crate) struct Change {
     pub(crate) skip_check: bool,
     /// The cluster receives the redirect of the login.
     pub(crate) is_hosted: bool,
-    /// The login has the device flow.
+    /// The login uses the device flow.
     pub(crate) is_on_device: bool,
     /// The refresh token is the code of a hosted login, which the first mint exchanges.
     pub(crate) deferred: Option<DeferredLogin>,
-    /// The issuer's answer for the code of another login.
+    /// The issuer's response, if the code of the login has been exchanged already.
     pub(crate) exchanged: Option<FinishedLogin>,
     /// The problems of the first refresh that its decoding has found.
     pub(crate) problems: RequestValidator,
@@ -93,7 +93,7 @@ pub(crate) struct Change {
 #[derive(Clone)]
 pub(crate) struct PlainValue {
     pub(crate) secret: SecretSource,
-    pub(crate) expires_at: Option<UnixMs>,
+    pub(crate) expires_at: Option<CalendarMs>,
 }
 
 /// Where the secret of a [`PlainValue`] comes from.
@@ -126,12 +126,14 @@ impl Change {
                 value.secret = SecretSource::Stored;
             }
         }
+
         for refresh in &mut self.refreshes {
             let empty = refresh
                 .secrets
                 .extract_if(.., |_, secret| secret.is_empty());
             refresh.kept.extend(empty.map(|(name, _)| name));
         }
+
         Self {
             mode: Mode::Declare,
             ..self

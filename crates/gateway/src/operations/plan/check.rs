@@ -100,7 +100,8 @@ impl Planner<'_> {
         // Profiles of other products can have material that the strategy does not take.
         let declared = spec.iter().flat_map(|(_, spec)| &spec.material);
         plan.placed.extend(declared.map(|m| m.name.clone()));
-        let (policy, strategy) = (&self.ports.policy, plan.config.strategy);
+        let policy = &self.ports.policy;
+        let strategy = plan.config.strategy;
         plan.secrets
             .retain(|name, _| !plan.placed.contains(name) || policy.takes(strategy, name));
 
@@ -258,6 +259,7 @@ fn refresh_spec<'p>(
     if let Some(spec) = profile.refresh_spec(key, strategy?) {
         return Some((profile, spec));
     }
+
     let strategies = profile.strategies(key);
     let known: Vec<&str> = strategies.iter().map(|s| s.as_str()).collect();
     let offers = match known.as_slice() {

@@ -129,6 +129,7 @@ impl Planner<'_> {
         Some(connector)
     }
 
+    /// Adds the commands that change a stored connector. A new client is first tested by the connections of a few users.
     pub(super) fn update_connector(
         &self,
         stored: &Provider,

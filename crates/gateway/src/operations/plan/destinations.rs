@@ -31,8 +31,10 @@ impl Planner<'_> {
         let destinations = |provider| {
             ProviderDestinations::new(self.profile, provider, self.state.routes_of(stored))
         };
-        let (before, after) = (destinations(stored), destinations(new));
+        let before = destinations(stored);
+        let after = destinations(new);
 
+        // To find the destinations that nobody asked for, compare with a provider that keeps the omitted settings.
         let dropped = self.dropped_settings(stored, new);
         let mut restored = new.clone();
         self.set(

@@ -1,4 +1,4 @@
-//! What a change does, in terms of fields, and whether it widens access.
+//! Describes a change as a list of fields with their old and new values, and marks those that widen access.
 
 use std::collections::BTreeMap;
 
@@ -29,21 +29,21 @@ impl Changes {
         });
     }
 
-    /// Marks the fields with this beginning as widening access.
-    pub(crate) fn mark_wider(&mut self, start: &str) {
+    /// Marks the fields whose names start with `prefix` as widening access.
+    pub(crate) fn mark_wider(&mut self, prefix: &str) {
         for change in &mut self.fields {
-            change.widens |= change.field.starts_with(start);
+            change.widens |= change.field.starts_with(prefix);
         }
     }
 
     /// Adds a secret that is new, replaced or deleted.
-    pub(crate) fn secret(&mut self, field: &str, was: bool, is: bool) {
-        let to = match (was, is) {
+    pub(crate) fn secret(&mut self, field: &str, was_set: bool, is_set: bool) {
+        let to = match (was_set, is_set) {
             (true, true) => "(another secret)",
             (false, true) => SECRET,
             (_, false) => "",
         };
-        self.add(field, if was { SECRET } else { "" }, to);
+        self.add(field, if was_set { SECRET } else { "" }, to);
     }
 
     /// Adds the differences between the JSON forms of two values without secrets. The order of lists does not count.
@@ -51,18 +51,22 @@ impl Changes {
         if from == to {
             return;
         }
-        let (from, to) = (fields(field, from), fields(field, to));
+
+        let from = fields(field, from);
+        let to = fields(field, to);
         let gone = from.keys().filter(|name| !to.contains_key(*name));
         for name in gone
             .chain(to.keys())
             .filter(|name| from.get(*name) != to.get(*name))
         {
-            let text = |of: &BTreeMap<String, String>| of.get(name).cloned().unwrap_or_default();
+            let text =
+                |values: &BTreeMap<String, String>| values.get(name).cloned().unwrap_or_default();
             self.add(name, &text(&from), &text(&to));
         }
     }
 }
 
+/// Flattens the JSON form of `value` into texts by dotted field names, which start with `field`.
 fn fields(field: &str, value: &impl Serialize) -> BTreeMap<String, String> {
     let mut fields = BTreeMap::new();
     let value = serde_json::to_value(value).expect("settings are plain data");
@@ -75,6 +79,7 @@ fn flatten(name: String, value: Value, fields: &mut BTreeMap<String, String>) {
         Value::String(text) if !text.is_empty() => text,
         value => value.to_string(),
     };
+
     match value {
         Value::Null => {}
         Value::Object(entries) => {

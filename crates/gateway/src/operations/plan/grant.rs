@@ -84,14 +84,16 @@ impl Planner<'_> {
             return Ok(None);
         };
 
-        let prints = self
+        let fingerprints = self
             .sealer
             .fingerprints(self.state, workspace, config, &token)?;
-        if let Some(problem) = known_elsewhere(self.state, workspace, &new.id, config, &prints) {
+        if let Some(problem) =
+            known_elsewhere(self.state, workspace, &new.id, config, &fingerprints)
+        {
             return Err(error::new(Reason::FailedPrecondition, problem));
         }
-        command.tokens.push((new.id.clone(), prints[0]));
-        Ok(Some(prints[0]))
+        command.tokens.push((new.id.clone(), fingerprints[0]));
+        Ok(Some(fingerprints[0]))
     }
 
     /// Adds the command for one refresh of a stored provider, after all its edits. If the same change is being tested
@@ -118,7 +120,7 @@ impl Planner<'_> {
             return Ok(credential.pending_change());
         }
 
-        new.token = self.token_of(credential, old, new)?;
+        new.token = self.classify_token(credential, old, new)?;
         if new.is_moved && new.token == Token::Spent {
             return Err(moved(REFRESH_TOKEN));
         }
@@ -247,6 +249,7 @@ impl Planner<'_> {
         }
     }
 
+    /// Whether `credential` has exactly the planned configuration and secrets.
     fn is_stored_in(&self, credential: &Credential, new: &PlannedRefresh) -> Result<bool, Error> {
         if credential
             .refresh
@@ -286,6 +289,7 @@ impl Planner<'_> {
         })
     }
 
+    /// Adds the command that replaces the whole refresh, including its grant.
     fn replace(
         &self,
         provider: &Provider,
@@ -294,7 +298,8 @@ impl Planner<'_> {
         command: &mut ApplyPlan,
     ) -> Result<(), Error> {
         let NewRefresh { config, material } = self.new_refresh(new)?;
-        let (credential, expires_at) = (new.id.clone(), new.plan.expires_at.map(Into::into));
+        let credential = new.id.clone();
+        let expires_at = new.plan.expires_at.map(Into::into);
         let replace = ReplaceGrant {
             configure: ConfigureRefresh {
                 credential,
@@ -315,7 +320,8 @@ impl Planner<'_> {
         Ok(())
     }
 
-    fn token_of(
+    /// Compares the refresh token of a plan with those that the credential has or had.
+    fn classify_token(
         &self,
         credential: &Credential,
         old: &Refresh,
@@ -329,7 +335,7 @@ impl Planner<'_> {
         } else {
             USER_FILE
         };
-        let prints = || {
+        let fingerprints = || {
             self.sealer
                 .fingerprints(self.state, &credential.workspace, &old.config, &given)
         };
@@ -342,7 +348,10 @@ impl Planner<'_> {
             .is_some_and(|s| s.expose() == given.expose())
         {
             Token::Stored
-        } else if prints()?.into_iter().any(|token| old.has_spent(token)) {
+        } else if fingerprints()?
+            .into_iter()
+            .any(|token| old.has_spent(token))
+        {
             Token::Spent
         } else {
             Token::New
@@ -447,6 +456,7 @@ fn keep_grant(
     }
 }
 
+/// The names of the secrets that differ between `a` and `b`, or that only one of them has.
 fn differing(a: &Secrets, b: &Secrets) -> BTreeSet<String> {
     let differs =
         |name: &&String| a.get(*name).map(Secret::expose) != b.get(*name).map(Secret::expose);
@@ -484,7 +494,7 @@ pub(crate) fn known_elsewhere(
     workspace: &Workspace,
     credential: &CredentialId,
     config: &RefreshConfig,
-    prints: &[Fingerprint],
+    fingerprints: &[Fingerprint],
 ) -> Option<String> {
     let named = |holder: &Credential| {
         let provider = state
@@ -499,11 +509,11 @@ pub(crate) fn known_elsewhere(
         Some(format!("{kind} {}", provider.name))
     };
 
-    let holder = match state.holder_of(prints, config, credential)? {
+    let holder = match state.holder_of(fingerprints, config, credential)? {
         Holder::Unused(holder) => named(holder).map(|name| format!("{name} has")),
         Holder::Spent(holder) => named(holder).map(|name| format!("{name} has used up")),
-        Holder::Deleted(of) => {
-            (of == workspace).then(|| "a deleted provider has used up".to_owned())
+        Holder::Deleted(owner) => {
+            (owner == workspace).then(|| "a deleted provider has used up".to_owned())
         }
     };
     Some(format!(

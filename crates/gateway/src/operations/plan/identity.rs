@@ -1,4 +1,6 @@
-//! Plans refreshes that have an identity in place of a key, and gives them their subject (guarantee G24).
+//! Plans keyless refreshes, which authenticate with an identity of the host or of the cluster instead of a stored key.
+//!
+//! Such a refresh gets a subject, which the issuer's trust policy names (guarantee G24).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +20,7 @@ use super::refresh::declared_name;
 use crate::error::{self, Error};
 
 /// The material that means nothing without an identity.
-const OF_IDENTITY: [&str; 5] = [
+const IDENTITY_MATERIAL: [&str; 5] = [
     IDENTITY,
     AUDIENCE,
     "managed_identity_client_id",
@@ -29,12 +31,12 @@ const OF_IDENTITY: [&str; 5] = [
 impl Planner<'_> {
     /// The identity that the change names. The setting `identity` is an ordinary one if the profile declares it.
     pub(super) fn asked_identity(&self) -> Option<Identity> {
-        let of_refresh = self
+        let in_refresh = self
             .change
             .refreshes
             .first()
             .and_then(|r| Identity::from_material(&r.material));
-        of_refresh.or_else(|| {
+        in_refresh.or_else(|| {
             Identity::from_material(&self.change.config).filter(|_| !self.is_setting(IDENTITY))
         })
     }
@@ -75,11 +77,9 @@ impl Planner<'_> {
         spec: Option<&RefreshSpec>,
         mut stored: RefreshRequest,
     ) -> RefreshRequest {
-        let (old, new) = (
-            Identity::from_material(&stored.material),
-            self.asked_identity(),
-        );
-        let of_refresh = self
+        let old = Identity::from_material(&stored.material);
+        let new = self.asked_identity();
+        let in_refresh = self
             .change
             .refreshes
             .iter()
@@ -95,13 +95,13 @@ impl Planner<'_> {
                 .flat_map(|p| &p.credentials)
                 .flat_map(|c| &c.refresh)
         };
-        let mut given = self.change.given().chain(of_refresh);
-        let of_key = given.find_map(|name| {
+        let mut given = self.change.given().chain(in_refresh);
+        let spec_for_key = given.find_map(|name| {
             spec.into_iter()
                 .chain(specs())
                 .find(|s| is_material(s, name) && is_proof(declared_name(Some(s), name)))
         });
-        if new == old || (new.is_none() && of_key.is_none()) {
+        if new == old || (new.is_none() && spec_for_key.is_none()) {
             return stored;
         }
 
@@ -109,18 +109,18 @@ impl Planner<'_> {
         let has_host = [old, new].contains(&Some(Identity::Host));
         let stays = |name: &str| {
             !(is_proof(name)
-                || OF_IDENTITY.contains(&name)
+                || IDENTITY_MATERIAL.contains(&name)
                 || (has_host && ["client_id", "audience"].contains(&name)))
         };
         stored.retain_material(stays);
 
         // The new proof may need another strategy, which takes none of the secrets.
-        let of_identity = |new: Identity| {
+        let spec_for_identity = |new: Identity| {
             spec.filter(|spec| new.serves(spec))
                 .or_else(|| Some(self.profile?.minted_with(new, Some(&base.id.key), &[])?.1))
         };
         let Some(other) = new
-            .map_or(of_key, of_identity)
+            .map_or(spec_for_key, spec_for_identity)
             .filter(|other| Some(other.strategy) != stored.strategy)
         else {
             return stored;
@@ -150,7 +150,7 @@ impl Planner<'_> {
         else {
             return Ok(());
         };
-        let unfit = || {
+        let unsupported = || {
             error::invalid_field(
                 IDENTITY,
                 &format!(
@@ -161,7 +161,7 @@ impl Planner<'_> {
         let profile = self
             .profile
             .filter(|_| self.change.connector.is_none())
-            .ok_or_else(unfit)?;
+            .ok_or_else(unsupported)?;
 
         let given = Vec::from_iter(
             self.change
@@ -171,12 +171,12 @@ impl Planner<'_> {
         );
         let (credential, usual) = profile
             .minted_with(identity, request.key.as_ref(), &given)
-            .ok_or_else(unfit)?;
+            .ok_or_else(unsupported)?;
         let strategy = *request.strategy.get_or_insert(usual.strategy);
         let spec = credential
             .refresh_by(strategy)
             .filter(|spec| identity.serves(spec))
-            .ok_or_else(unfit)?;
+            .ok_or_else(unsupported)?;
         request.key = request.key.take().or(credential.env_vars.first().cloned());
 
         for (given, value) in std::mem::take(settings) {
@@ -234,12 +234,12 @@ impl Planner<'_> {
         let kept = self
             .credentials()
             .find_map(|c| c.refresh.as_ref()?.config.cluster_subject());
-        let of_host = self
+        let host_subject = self
             .credentials()
             .find_map(|c| c.refresh.as_ref()?.config.subject.as_deref())
             .filter(|_| identity == Identity::Host);
         let subject = kept
-            .or(of_host)
+            .or(host_subject)
             .cloned()
             .unwrap_or_else(|| IdentitySubject {
                 workspace: provider.workspace.clone(),

@@ -100,6 +100,7 @@ impl Planner<'_> {
         Ok(())
     }
 
+    /// Names the sandboxes and clients whose narrowed tokens the refresh `new` could no longer mint.
     fn stranded_users(&self, draft: &Draft, new: &PlannedRefresh) -> Vec<String> {
         let config = &new.plan.config;
         let old = self

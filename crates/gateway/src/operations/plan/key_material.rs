@@ -1,4 +1,5 @@
-//! Completes material that contains a private key.
+//! Completes material that contains a private key: selects the client authentication that goes with it, and converts the
+//! key to a form that older replicas can read.
 
 use std::collections::BTreeMap;
 

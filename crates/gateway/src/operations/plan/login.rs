@@ -24,10 +24,11 @@ use crate::operations::login::address::web_address;
 use crate::reason::Reason;
 use crate::validate::entry;
 
+/// The settings for the login page: that of the browser flow, and that of the device flow.
 pub(super) const PAGES: [&str; 2] = [setting::PAGE, setting::DEVICE_PAGE];
 
 /// The settings that describe an issuer besides its pages.
-const OF_ISSUER: [&str; 4] = [
+const ISSUER_SETTINGS: [&str; 4] = [
     setting::SERVER,
     setting::ISSUER,
     setting::RESPONSE_ISS,
@@ -110,7 +111,8 @@ impl Planner<'_> {
         own: [&'p String; 2],
     ) -> Result<&'p String, Error> {
         let flow = usize::from(self.change.is_on_device);
-        let (name, place) = (PAGES[flow], ["", " on another device"][flow]);
+        let name = PAGES[flow];
+        let place = ["", " on another device"][flow];
         let page = setting(name).unwrap_or(own[flow]);
         if !page.is_empty() {
             return Ok(page);
@@ -164,7 +166,7 @@ impl Planner<'_> {
                 let value = found
                     .profile()
                     .connection_setting(wanted, values, &provider.config)
-                    .map_err(|why| login_failed(&why))?;
+                    .map_err(|why| login_failed(&why.to_string()))?;
                 self.set(
                     &mut provider,
                     BTreeMap::from_iter(value.map(|value| (wanted.setting.clone(), value))),
@@ -182,7 +184,7 @@ impl Planner<'_> {
         })
     }
 
-    /// A login does not look for the values that the operator has given.
+    /// The values that a login has to look for: those of the profile, except for the ones that the operator has given.
     fn lookups(
         &self,
         found: &CatalogEntry,
@@ -261,7 +263,7 @@ impl Planner<'_> {
             stale.extend(
                 PAGES
                     .into_iter()
-                    .chain(OF_ISSUER)
+                    .chain(ISSUER_SETTINGS)
                     .filter(|name| !change.config.contains_key(*name)),
             );
         }
@@ -352,13 +354,14 @@ impl Planner<'_> {
 
         if provider.is_connector() {
             web_address(page).map_err(|problem| {
-                error::invalid_field(&entry("config", setting::PAGE), problem)
+                error::invalid_field(&entry("config", setting::PAGE), &problem.to_string())
             })?;
         }
         Ok(page.clone())
     }
 }
 
+/// The scopes that a login requests: those of the provider's setting, or else those of the profile.
 fn login_scopes(
     provider: &Provider,
     new: &PlannedRefresh,

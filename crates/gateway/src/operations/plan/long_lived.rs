@@ -1,5 +1,7 @@
-//! Detects long-lived secrets: private keys, client secrets, refresh tokens, key files. They can mint tokens,
-//! so a sandbox could use them without a time limit.
+//! Detects long-lived secrets: private keys, client secrets, refresh tokens and key files.
+//!
+//! Such a secret can mint tokens, so a sandbox that got it would have access without a time limit. It belongs in the
+//! material of a refresh, not in a static credential or a setting.
 
 use std::fmt::Write as _;
 
@@ -41,6 +43,7 @@ impl LongLived {
         if is_private_key(text) {
             return Some(Self::PrivateKey);
         }
+
         if is_json_object(text) {
             let has = |name: &str| text.contains(&format!("\"{name}\""));
             // `d` is the private part of a key as a JWK (RFC 7517).
@@ -52,9 +55,11 @@ impl LongLived {
             }
             return has("client_secret").then_some(Self::ClientSecret);
         }
+
         let is_plain = text
             .bytes()
             .all(|b| b.is_ascii_alphanumeric() || b"-_~.".contains(&b));
+
         // Client secrets of Microsoft Entra have this format: three characters, a digit, `Q~`.
         let is_entra = is_plain
             && (34..=50).contains(&text.len())
@@ -70,7 +75,11 @@ impl LongLived {
             ),
             (is_plain && text.len() == 44, Self::IbmApiKey),
         ];
-        kinds.into_iter().find(|(is, _)| *is).map(|(_, kind)| kind)
+
+        kinds
+            .into_iter()
+            .find(|(matches, _)| *matches)
+            .map(|(_, kind)| kind)
     }
 
     /// Its name in messages.
@@ -132,30 +141,33 @@ impl LongLived {
         profile: Option<&Profile>,
         catalog: &Catalog,
     ) -> Option<String> {
-        let own = profile.and_then(|profile| Some((profile, self.way(profile)?)));
+        let own = profile.and_then(|profile| Some((profile, self.minting_spec(profile)?)));
         let other = || {
             let id = ProfileId::new(self.other_type()?).ok()?;
             let profile = catalog.builtin_named(&id)?.as_ref();
-            Some((profile, self.way(profile)?))
+            Some((profile, self.minting_spec(profile)?))
         };
         let (profile, (spec, material)) = own.or_else(other)?;
+
         let mut command = format!("evermint provider create {name} --type {}", profile.id);
         for needed in &spec.material {
-            let is_it = needed.name == material.name;
+            let is_this_secret = needed.name == material.name;
             let is_waived = material.name == "client_private_key" && needed.name == "client_secret";
-            if !is_it && (!needed.required || is_waived || profile.has_default(needed)) {
+            if !is_this_secret && (!needed.required || is_waived || profile.has_default(needed)) {
                 continue;
             }
             let name = needed.aliases.first().unwrap_or(&needed.name);
-            let _ = match is_it || needed.secret {
-                true => write!(command, " --credential {name}=@FILE"),
-                false => write!(command, " --config {name}=VALUE"),
+            let _ = if is_this_secret || needed.secret {
+                write!(command, " --credential {name}=@FILE")
+            } else {
+                write!(command, " --config {name}=VALUE")
             };
         }
         Some(command)
     }
 
-    fn way(self, profile: &Profile) -> Option<(&RefreshSpec, &MaterialSpec)> {
+    /// The refresh of `profile` that mints with this kind of secret, and the material that holds it.
+    fn minting_spec(self, profile: &Profile) -> Option<(&RefreshSpec, &MaterialSpec)> {
         self.strategies().iter().find_map(|(strategy, material)| {
             let spec = profile.refresh_spec(None, *strategy)?;
             let material = spec.material.iter().find(|m| m.name == *material)?;
@@ -215,6 +227,7 @@ fn is_private_key(text: &str) -> bool {
 /// in base64, as CI systems store them.
 pub(crate) fn plain_text(value: &str) -> Zeroizing<String> {
     let text = value.trim_start_matches('\u{feff}');
+    // How `-----`, `{` with a following quote or white space, and a byte order mark begin in base64.
     let is_encoded = ["LS0tLS1", "eyI", "eyJ", "eyA", "ewo", "ew0", "77u/"]
         .iter()
         .any(|start| text.trim_start().starts_with(start));
@@ -238,9 +251,10 @@ pub(crate) fn material_text(name: &str, value: &str) -> Zeroizing<String> {
         || ["private_key", "certificate"]
             .iter()
             .any(|f| name.contains(f));
-    match is_file {
-        true => plain_text(value),
-        false => Zeroizing::new(value.trim_start_matches('\u{feff}').to_owned()),
+    if is_file {
+        plain_text(value)
+    } else {
+        Zeroizing::new(value.trim_start_matches('\u{feff}').to_owned())
     }
 }
 

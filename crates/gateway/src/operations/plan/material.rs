@@ -9,7 +9,7 @@ use evermint_core::profile::{MaterialSpec, Profile, RefreshSpec};
 use evermint_core::secret::Secret;
 use evermint_core::spent::REFRESH_TOKEN;
 use evermint_core::strategy::Strategy;
-use evermint_core::time::UnixMs;
+use evermint_core::time::CalendarMs;
 use serde_json::Value;
 
 use super::change::PlainValue;
@@ -219,24 +219,25 @@ impl<'p> RequestMaterial<'p> {
         validator: &mut RequestValidator,
         (field, name): (&str, &str),
         value: &str,
-        end: Option<UnixMs>,
+        end: Option<CalendarMs>,
     ) {
         if name == NEXT_SECRET {
             self.sources.insert(NEXT_SECRET, name.to_owned());
-            self.set_end(name, end);
+            self.set_expiry(name, end);
             let secret = Secret::from(value);
             self.request.kept.remove(name);
             self.request.secrets.insert(name.to_owned(), secret);
             return;
         }
+
         let json: Value = serde_json::from_str(&plain_text(value)).unwrap_or_default();
         let spec = self.spec;
-        for piece in spec.material.iter().filter(|m| m.is_called(name)) {
-            if let Some(other) = self.sources.insert(&piece.name, name.to_owned()) {
+        for item in spec.material.iter().filter(|m| m.is_called(name)) {
+            if let Some(other) = self.sources.insert(&item.name, name.to_owned()) {
                 let problem = format_args!("is the same as {other}; give one of them");
                 validator.problem(entry(field, name), problem);
             }
-            let part = find(&json, &piece.name);
+            let part = find(&json, &item.name);
             if let (None, Some(fields)) = (part, json.as_object()) {
                 for held in fields.keys() {
                     self.request.material.remove(held);
@@ -244,10 +245,10 @@ impl<'p> RequestMaterial<'p> {
                     self.request.kept.remove(held);
                 }
             }
-            self.set_end(&piece.name, end);
+            self.set_expiry(&item.name, end);
             match part {
-                Some(part) => self.insert(piece, part),
-                None => self.insert(piece, &material_text(&piece.name, value)),
+                Some(part) => self.insert(item, part),
+                None => self.insert(item, &material_text(&item.name, value)),
             }
             if part.is_some() {
                 self.files.push(json.clone());
@@ -256,21 +257,21 @@ impl<'p> RequestMaterial<'p> {
     }
 
     /// Lets every item that has this name keep its stored value.
-    fn keep(&mut self, name: &str, end: Option<UnixMs>) {
-        let pieces = self
+    fn keep(&mut self, name: &str, end: Option<CalendarMs>) {
+        let items = self
             .spec
             .material
             .iter()
-            .filter(|piece| piece.is_called(name));
+            .filter(|item| item.is_called(name));
         let next = (name == NEXT_SECRET).then_some(NEXT_SECRET);
-        for piece in pieces.map(|piece| piece.name.as_str()).chain(next) {
-            self.sources.insert(piece, name.to_owned());
-            self.set_end(piece, end);
-            self.request.kept.insert(piece.to_owned());
+        for item in items.map(|item| item.name.as_str()).chain(next) {
+            self.sources.insert(item, name.to_owned());
+            self.set_expiry(item, end);
+            self.request.kept.insert(item.to_owned());
         }
     }
 
-    fn set_end(&mut self, name: &str, end: Option<UnixMs>) {
+    fn set_expiry(&mut self, name: &str, end: Option<CalendarMs>) {
         let ends = &mut self.request.material_ends;
         match end {
             Some(end) => ends.insert(name.to_owned(), end),
@@ -278,10 +279,10 @@ impl<'p> RequestMaterial<'p> {
         };
     }
 
-    fn insert(&mut self, piece: &MaterialSpec, value: &str) {
-        let name = piece.name.clone();
+    fn insert(&mut self, item: &MaterialSpec, value: &str) {
+        let name = item.name.clone();
         self.request.kept.remove(&name);
-        if piece.secret {
+        if item.secret {
             self.request.secrets.insert(name, Secret::from(value));
         } else {
             self.request.material.insert(name, value.to_owned());
@@ -290,15 +291,13 @@ impl<'p> RequestMaterial<'p> {
 
     /// Returns the request, with the items that only a file contains.
     fn finish(mut self) -> RefreshRequest {
-        let (spec, files) = (self.spec, std::mem::take(&mut self.files));
-        for piece in &spec.material {
-            let is_given = self
-                .request
-                .material_names()
-                .any(|name| *name == piece.name);
-            let held = files.iter().find_map(|json| find(json, &piece.name));
+        let spec = self.spec;
+        let files = std::mem::take(&mut self.files);
+        for item in &spec.material {
+            let is_given = self.request.material_names().any(|name| *name == item.name);
+            let held = files.iter().find_map(|json| find(json, &item.name));
             if !is_given && let Some(value) = held {
-                self.insert(piece, value);
+                self.insert(item, value);
             }
         }
         self.request.strategy = Some(spec.strategy);

@@ -1,7 +1,10 @@
-//! Plans each change of a provider or a connector: the state and a [`Change`] in, a [`Planned`] change or a refusal out.
+//! The planner, which turns a requested [`Change`] of a provider or a connector into a [`Planned`] command or a refusal.
 //!
-//! Planning reads no clock, sends nothing and writes nothing; [`commit`](super::commit) does, and plans again if the
-//! state has moved on.
+//! Planning is pure: it reads no clock, sends nothing and writes nothing. [`commit`](super::commit) does those things, and
+//! plans again if the state has changed meanwhile.
+//!
+//! Start reading at `Planner::plan`, which runs the stages in order. Most other files of this module add the methods for one
+//! subject to `Planner`.
 
 pub(crate) mod change;
 mod check;
@@ -39,7 +42,7 @@ use evermint_core::profile::binding::Binding;
 use evermint_core::profile::catalog::CatalogEntry;
 use evermint_core::provider::Provider;
 use evermint_core::state::State;
-use evermint_core::time::UnixMs;
+use evermint_core::time::CalendarMs;
 
 use self::change::{Change, Subject};
 use self::diff::{Changes, difference};
@@ -56,7 +59,7 @@ use crate::error::{self, Error};
 use crate::ports::Ports;
 use crate::validate::RequestValidator;
 
-/// Most users whose connections test one change of a connector.
+/// Maximum number of users whose connections test one change of a connector.
 pub(crate) const TESTERS_MAX: usize = 3;
 
 /// What the caller may do beyond maintaining the workspace.
@@ -162,7 +165,7 @@ pub(crate) fn plan(
             config: BTreeMap::new(),
             credentials: Vec::new(),
             version: 1,
-            created_at: UnixMs(0),
+            created_at: CalendarMs(0),
             touched: state.meta.position,
             labels: BTreeMap::new(),
             set: String::new(),
@@ -434,7 +437,8 @@ impl<'a> Planner<'a> {
             .flat_map(move |stored| state.credentials_of(stored))
     }
 
-    /// Settings and addresses decide where live tokens and users are sent, and names and labels who reads the tokens.
+    /// The role that the change needs. It takes an editor to change settings and addresses, which decide where live tokens
+    /// and users are sent, or names and labels, which decide who reads the tokens.
     fn role(&self, requested: &Requested) -> Role {
         let new = &requested.provider;
 
@@ -471,6 +475,7 @@ impl<'a> Planner<'a> {
         }
     }
 
+    /// Adds the commands that create a provider or a connector.
     fn create(
         &self,
         provider: &Provider,
@@ -497,10 +502,14 @@ impl<'a> Planner<'a> {
             .command
             .edits
             .push(connector::creation(provider, create));
-        steps.command.edits.extend(labelling(provider, labels));
+        steps
+            .command
+            .edits
+            .extend(set_labels_command(provider, labels));
         Ok(steps)
     }
 
+    /// Adds the commands that change a stored provider.
     fn update(
         &self,
         stored: &Provider,
@@ -521,7 +530,7 @@ impl<'a> Planner<'a> {
         if self.restates_settings() && refreshes.is_empty() {
             labels.extend(self.change.labels.clone());
         }
-        command.edits.extend(labelling(provider, labels));
+        command.edits.extend(set_labels_command(provider, labels));
 
         for refresh in refreshes {
             *repeats = self
@@ -536,7 +545,8 @@ impl<'a> Planner<'a> {
                     "cannot change together with the way of minting; rename the provider first";
                 return Err(error::invalid_field("name", problem));
             }
-            let (id, name) = (provider.id, provider.name.clone());
+            let id = provider.id;
+            let name = provider.name.clone();
             command
                 .edits
                 .push(Command::RenameProvider(RenameProvider { id, name }));
@@ -545,7 +555,10 @@ impl<'a> Planner<'a> {
     }
 }
 
-fn labelling(provider: &Provider, labels: BTreeMap<String, Option<String>>) -> Option<Command> {
+fn set_labels_command(
+    provider: &Provider,
+    labels: BTreeMap<String, Option<String>>,
+) -> Option<Command> {
     let provider = provider.id;
     (!labels.is_empty()).then_some(Command::SetLabels(SetLabels { provider, labels }))
 }
@@ -567,7 +580,8 @@ pub(crate) fn broken_routes(
                 .upstream
                 .resolve(Some(profile), provider, &route.model, key)
         });
-        let (problem, provider) = (was.ok().and(is.err())?, &before.1.name);
+        let problem = was.ok().and(is.err())?;
+        let provider = &before.1.name;
         Some(format!(
             "route {}/{} to provider {provider} stops working: {problem}",
             route.workspace, route.name

@@ -150,16 +150,16 @@ impl<'a> Planner<'a> {
             return false;
         }
 
-        let is_of_login = setting::ALL.contains(&name)
+        let is_from_login = setting::ALL.contains(&name)
             || self
                 .profile
                 .is_some_and(|profile| profile.is_of_connection(name));
-        let is_of_host = self.asked_identity() == Some(Identity::Host)
+        let is_from_host = self.asked_identity() == Some(Identity::Host)
             && self.is_same_setting(name, "GOOGLE_CLOUD_PROJECT");
-        let is_of_file = ["project_id", "quota_project_id"]
+        let is_from_file = ["project_id", "quota_project_id"]
             .iter()
             .any(|key| self.is_same_setting(name, key));
-        is_of_login || is_of_host || (is_of_file && self.keeps_key_file())
+        is_from_login || is_from_host || (is_from_file && self.keeps_key_file())
     }
 
     fn keeps_key_file(&self) -> bool {

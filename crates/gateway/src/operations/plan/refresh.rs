@@ -60,6 +60,7 @@ pub(crate) fn stored_request(
         .map(|s| s.placed_in(&config.token_url))
         .unwrap_or_default();
     material.extend(config.material.clone());
+
     Some(RefreshRequest {
         key: Some(credential.id.key.clone()),
         strategy: Some(config.strategy),
@@ -194,10 +195,8 @@ impl Planner<'_> {
 
     /// The stored refresh that a request is about.
     fn base(&self, request: Option<&RefreshRequest>) -> Option<(&Credential, RefreshRequest)> {
-        let (key, strategy) = (
-            request.and_then(|r| r.key.as_ref()),
-            request.and_then(|r| r.strategy),
-        );
+        let key = request.and_then(|r| r.key.as_ref());
+        let strategy = request.and_then(|r| r.strategy);
         self.credentials().find_map(|credential| {
             let own = credential.refresh.as_ref()?.config.strategy;
             let spec = self.profile.and_then(|profile| profile.spec_of(credential));
@@ -209,7 +208,10 @@ impl Planner<'_> {
                 },
                 |key| *key == credential.id.key,
             );
-            (is_meant && strategy.is_none_or(|strategy| strategy == own)).then_some(())?;
+            if !is_meant || strategy.is_some_and(|strategy| strategy != own) {
+                return None;
+            }
+
             Some((
                 &**credential,
                 stored_request(&*self.ports.policy, self.profile, credential)?,
@@ -300,6 +302,8 @@ impl Planner<'_> {
         }
     }
 
+    /// Plans the first refresh of the change. `merged` is its request on top of the stored refresh, which is used unless the
+    /// request is complete by itself or a login moves the provider to another client.
     fn first_refresh(
         &self,
         provider: &Provider,
@@ -436,8 +440,11 @@ impl Planner<'_> {
         })
     }
 
+    /// Whether `plan` would send the secrets to another place than the stored refresh does.
     fn is_moved(&self, old: &Refresh, stored: &Secrets, plan: &Plan) -> bool {
-        let (old, new, policy) = (&old.config, &plan.config, &self.ports.policy);
+        let old = &old.config;
+        let new = &plan.config;
+        let policy = &self.ports.policy;
         let revocation = &new.revoke_url;
         (old.strategy, &old.token_url) != (new.strategy, &new.token_url)
             || !(revocation.is_empty() || *revocation == old.revoke_url || new.fixed_urls.contains(revocation))
@@ -472,6 +479,7 @@ fn keep_login_facts(old: &Refresh, kept: &BTreeSet<String>, plan: &mut Plan) {
             .entry(name.clone())
             .or_insert_with(|| scopes.clone());
     }
+
     if let Some((name, end)) = old.config.material_ends.get_key_value(REFRESH_TOKEN)
         && kept.contains(name)
     {

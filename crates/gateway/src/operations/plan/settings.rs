@@ -1,4 +1,4 @@
-//! Keeps a provider's settings from being stored without effect.
+//! Checks a provider's settings, so that none is stored that would silently have no effect.
 
 use evermint_core::command::Refusal;
 use evermint_core::destinations::ALLOW_VENDOR_HOSTS;
@@ -110,10 +110,8 @@ impl Planner<'_> {
         self.set(&mut new, self.change.config.clone());
 
         self.credentials().find_map(|credential| {
-            let (spec, config) = (
-                profile.spec_of(credential)?,
-                &credential.refresh.as_ref()?.config,
-            );
+            let spec = profile.spec_of(credential)?;
+            let config = &credential.refresh.as_ref()?.config;
             let [was, is] = [old, &new].map(|provider| {
                 spec.selected(profile, &provider.config, &config.material)
                     .scopes

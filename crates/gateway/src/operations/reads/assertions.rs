@@ -1,7 +1,7 @@
-//! Lets each assertion of an OAuth client work once.
+//! Replay protection for the assertions with which OAuth clients authenticate: each one is accepted only once.
 //!
-//! The replicated state remembers the used ones for all replicas. Reads have to work without a leader, so each replica
-//! also remembers those that it accepted itself.
+//! The replicated state records the used assertions for all replicas. Token reads have to work without a leader, so each
+//! replica also remembers those that it accepted itself, and relies on that alone while it cannot write.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
@@ -15,17 +15,14 @@ use crate::auth::caller::Permit;
 use crate::error::{self, Error};
 use crate::operations::Operations;
 
-/// How long a login waits for the log. After as long without a leader, it does not ask the log.
+/// How long a request waits for its assertion to be recorded. A replica that has had no leader for this long does not try.
 const LEADER_WAIT: Duration = Duration::from_secs(3);
 
 /// The assertions that this replica has accepted.
 pub(crate) type LocalAssertions = Mutex<HashMap<ClientId, UsedAssertions>>;
 
 impl Operations {
-    /// Uses up an assertion.
-    ///
-    /// # Errors
-    /// `UNAUTHENTICATED` if it was used before.
+    /// Records the use of an assertion.
     pub(crate) async fn use_assertion(
         &self,
         permit: &Permit,
@@ -37,9 +34,10 @@ impl Operations {
                 "the client assertion was used before; sign a new one for each request, with a new jti",
             )
         };
-        if !self.use_here(client, assertion) {
+        if !self.record_locally(client, assertion) {
             return Err(used());
         }
+
         let command = Command::UseAssertion(UseAssertion { client, assertion });
         let has_leader = self
             .replica
@@ -49,14 +47,15 @@ impl Operations {
         if !has_leader || command.feature_level() > self.state().meta.feature_level {
             return Ok(());
         }
+
         match tokio::time::timeout(LEADER_WAIT, self.try_propose(permit, command)).await {
             Ok(Ok(answer)) if answer.outcome == Ok(Done::Changed(false)) => Err(used()),
             Ok(_) | Err(_) => Ok(()),
         }
     }
 
-    /// Whether the assertion is new, as far as this replica knows.
-    fn use_here(&self, client: ClientId, assertion: Assertion) -> bool {
+    /// Records an assertion in this replica's memory. Returns whether it is new, as far as this replica knows.
+    fn record_locally(&self, client: ClientId, assertion: Assertion) -> bool {
         let state = self.state();
         if state
             .clients
@@ -65,13 +64,17 @@ impl Operations {
         {
             return false;
         }
+
         let mut local = self
             .assertions
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
+
+        // The map grows only with a new client, so that is when the deleted ones are removed.
         if !local.contains_key(&client) {
             local.retain(|id, _| state.clients.contains_key(id));
         }
+
         local
             .entry(client)
             .or_default()

@@ -16,7 +16,7 @@ use crate::error::Error;
 use crate::operations::Operations;
 
 /// How long a client waits for a token with a longer lifetime. Then it gets the current one.
-const EARLY_MINT: Duration = Duration::from_secs(10);
+const EARLY_MINT_WAIT: Duration = Duration::from_secs(10);
 
 /// Minimum interval between checks of the state while a request waits.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -76,7 +76,8 @@ impl Operations {
         name: &TokenName,
         found: ReadableCredential,
     ) -> Result<ReadableCredential, Error> {
-        let (old, now) = (&found.credential, self.replica.now());
+        let old = &found.credential;
+        let now = self.replica.now();
         if live_value(old, now).is_some() {
             self.demand(old);
             return Ok(found);
@@ -117,7 +118,7 @@ impl Operations {
         permit: &Permit,
         needed: Duration,
     ) -> Result<ReadableCredential, Error> {
-        let until = Instant::now() + EARLY_MINT;
+        let until = Instant::now() + EARLY_MINT_WAIT;
         let old = found.credential.generation;
         let mut requested = false;
         loop {

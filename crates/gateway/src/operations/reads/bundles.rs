@@ -71,13 +71,14 @@ impl Operations {
         }
         self.replica.admit_reader(request.min_position).await?;
         let (sandbox, permit) = self.readable_sandbox(call, sandbox).await?;
-        let gone = || error::not_found(Kind::Sandbox, &sandbox.name);
+        let not_found = || error::not_found(Kind::Sandbox, &sandbox.name);
         self.record_read(&call.caller, &permit, sandbox.id).await?;
         Box::pin(self.await_tokens(&sandbox)).await;
-        let bundle = self.bundles.current(sandbox.id).ok_or_else(gone)?;
+        let bundle = self.bundles.current(sandbox.id).ok_or_else(not_found)?;
         if bundle.lacks_token {
             self.demand_all(sandbox.id);
         }
+
         // Checked after the bundle was read: the replica may have lost contact meanwhile.
         let staleness = self.replica.check_staleness()?;
         call.caller.check(&*self.replica.view)?;
@@ -87,6 +88,7 @@ impl Operations {
             self.renew_early(permit, sandbox.id, good_until);
         }
         let expiring = bundle.ends.iter().filter(|(_, end)| *end < good_until);
+
         Ok(BundleRead {
             expiring: expiring.map(|(credential, _)| credential.clone()).collect(),
             bundle,
@@ -106,10 +108,11 @@ impl Operations {
     ) -> Result<BundleWatcher, Error> {
         self.replica.admit_reader(min_position).await?;
         let (sandbox, permit) = self.readable_sandbox(&call, sandbox).await?;
-        let gone = || error::not_found(Kind::Sandbox, &sandbox.name);
-        let bundles = self.bundles.watch(sandbox.id).ok_or_else(gone)?;
+        let not_found = || error::not_found(Kind::Sandbox, &sandbox.name);
+        let bundles = self.bundles.watch(sandbox.id).ok_or_else(not_found)?;
         self.record_read(&call.caller, &permit, sandbox.id).await?;
         Box::pin(self.await_tokens(&sandbox)).await;
+
         Ok(BundleWatcher {
             operations: Arc::clone(self),
             sandbox: sandbox.id,
@@ -145,17 +148,17 @@ impl Operations {
             credential.ok_or_else(|| error::not_found(Kind::Credential, &report.key))?;
         self.demand(&credential);
 
-        let may = match credential.check_early_mint(
+        let outcome = match credential.check_early_mint(
             report.generation,
             Early::Rejected,
             self.replica.now(),
         ) {
             Ok(()) | Err(EarlyMintRefusal::NotBefore(_)) => {
-                self.take_refusal(&permit, &credential).await?
+                self.accept_report(&permit, &credential).await?
             }
             refused => refused,
         };
-        Ok((credential, may))
+        Ok((credential, outcome))
     }
 
     /// Resolves the sandbox and checks that the caller may read its tokens. The returned sandbox, not
@@ -178,6 +181,7 @@ impl Operations {
             let found = by_id.or_else(|| state.sandbox_named(&named.workspace, &named.name));
             found.cloned()
         };
+
         let found = self.replica.find(look_up).await?;
         let found = found.filter(|sandbox| !sandbox.is_expired(self.replica.now()));
         if own.is_some() {
@@ -190,6 +194,7 @@ impl Operations {
         let Some(named) = named else {
             return Err(error::denied("this method requires a sandbox principal"));
         };
+
         let workspace = found.as_ref().map_or(&named.workspace, |s| &s.workspace);
         let permit = call.require(Role::Editor, workspace)?;
         let sandbox = found.ok_or_else(|| error::not_found(Kind::Sandbox, &named.name))?;
@@ -217,6 +222,7 @@ impl Operations {
         let Some(inputs) = bundle::inputs(&self.state(), sandbox) else {
             return;
         };
+
         let now = self.replica.now();
         let due = inputs.credentials().filter(|c| {
             let end = c.value.as_ref().and_then(|v| v.expires_at);
@@ -225,9 +231,11 @@ impl Operations {
                 && c.check_early_mint(c.generation, Early::ShortLived, now)
                     .is_ok()
         });
+
         for credential in due {
             let command = mint_early(credential, Early::ShortLived);
-            let (operations, permit) = (Arc::clone(self), permit.clone());
+            let operations = Arc::clone(self);
+            let permit = permit.clone();
             tokio::spawn(async move {
                 if let Err(error) = operations.propose(&permit, command).await {
                     tracing::debug!(%error, "cannot schedule an early mint");
@@ -302,12 +310,12 @@ impl BundleWatcher {
             let Some(newest) = self.bundles.current() else {
                 return Err(error::not_found(Kind::Sandbox, self.sandbox));
             };
-            let wanted = if self.has_user || newest.lacks_token {
+            let next_demand = if self.has_user || newest.lacks_token {
                 operations.demand_all(self.sandbox)
             } else {
                 None
             };
-            let is_sent = self.has(&newest);
+            let is_sent = self.reader_has(&newest);
             if !is_sent || self.next_heartbeat <= Instant::now() {
                 self.next_heartbeat = Instant::now() + replica.limits.heartbeat;
                 self.sent = SentBundle::Bundle(Arc::clone(&newest));
@@ -318,11 +326,13 @@ impl BundleWatcher {
                     now: replica.now(),
                 });
             }
+
+            // Nothing to send. Sleep until the bundle changes, or until one of the checks above can have another result.
             let max_staleness = replica.limits.max_staleness;
             let until_stale = max_staleness.saturating_sub(staleness) + Duration::from_millis(1);
             let wait = until_expiry
                 .into_iter()
-                .chain(wanted)
+                .chain(next_demand)
                 .fold(until_stale, Duration::min);
             let wake = self.next_heartbeat.min(Instant::now() + wait);
             tokio::select! {
@@ -335,7 +345,7 @@ impl BundleWatcher {
         }
     }
 
-    fn has(&self, bundle: &EncodedBundle) -> bool {
+    fn reader_has(&self, bundle: &EncodedBundle) -> bool {
         match &self.sent {
             SentBundle::Revision(revision) => *revision == bundle.revision,
             SentBundle::Bundle(sent) => {

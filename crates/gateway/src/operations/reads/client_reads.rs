@@ -19,12 +19,12 @@ use crate::auth::caller::Permit;
 use crate::operations::Operations;
 
 /// How often due records are written.
-const RECORD_EVERY: Duration = Duration::from_secs(2);
+const FLUSH_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Shortest time between two records of one group.
 const RECORD_INTERVAL: Duration = Duration::from_secs(600);
 
-/// With more groups, reads from new addresses are counted without the address.
+/// Maximum number of groups. Beyond it, reads from new addresses are counted without their address.
 const GROUPS_MAX: usize = 65_536;
 
 /// Reads are counted together if client, credential and network are the same.
@@ -71,7 +71,7 @@ impl ReadGroups {
         group.reads.count += 1;
     }
 
-    /// The groups for one command. Forgets those that are due and had no more reads.
+    /// Returns as many groups that are due at `by` as fit into one command. Forgets those that had no more reads.
     fn due(&self, by: UnixMs) -> (Vec<GroupKey>, Vec<(Origin, ClientReads)>) {
         let mut groups = self.lock();
         groups.retain(|_, group| group.due > by || group.reads.count > 0);
@@ -80,6 +80,7 @@ impl ReadGroups {
         due.take(READS_MAX).unzip()
     }
 
+    /// Subtracts the reads that were recorded. Those that arrived during the write stay for the next record.
     fn written(&self, counts: impl Iterator<Item = (GroupKey, u64)>, now: UnixMs) {
         let mut groups = self.lock();
         for (key, count) in counts {
@@ -99,7 +100,7 @@ impl Operations {
     /// Writes the reads of clients to the audit trail when they are due. Never returns.
     pub(crate) async fn record_client_reads(&self) {
         loop {
-            tokio::time::sleep(RECORD_EVERY).await;
+            tokio::time::sleep(FLUSH_INTERVAL).await;
             self.write_client_reads(self.replica.now()).await;
         }
     }
@@ -107,7 +108,8 @@ impl Operations {
     /// Writes all reads that are counted, before the replica stops.
     pub(crate) async fn flush_client_reads(&self) {
         // Lost counts do not keep a replica from stopping.
-        let _ = tokio::time::timeout(RECORD_EVERY, self.write_client_reads(UnixMs(u64::MAX))).await;
+        let _ =
+            tokio::time::timeout(FLUSH_INTERVAL, self.write_client_reads(UnixMs(u64::MAX))).await;
     }
 
     async fn write_client_reads(&self, due_by: UnixMs) {

@@ -13,7 +13,7 @@ use evermint_core::command::{Command, RecordTokenRead};
 use evermint_core::credential::{Phase, Value};
 use evermint_core::id::{CredentialKey, Generation, Name, Position};
 use evermint_core::secret::Secret;
-use evermint_core::time::UnixMs;
+use evermint_core::time::CalendarMs;
 use evermint_seal::Context;
 use evermint_tls::network;
 use tokio::time::Instant;
@@ -42,6 +42,7 @@ pub(crate) enum Known {
 }
 
 impl Known {
+    /// Whether `value` is the one that the reader has.
     pub(super) fn is(self, value: &Value) -> bool {
         match self {
             Self::Position(position) => value.position == position,
@@ -59,7 +60,7 @@ pub(crate) struct LiveToken {
     /// The position of the commit, which is unique among all values.
     pub(crate) position: Position,
     /// The remaining lifetime, and the date of expiry; `None` if it does not expire.
-    pub(crate) expiry: Option<(Duration, UnixMs)>,
+    pub(crate) expiry: Option<(Duration, CalendarMs)>,
 }
 
 impl LiveToken {
@@ -77,7 +78,7 @@ impl Operations {
         name: &TokenName,
     ) -> Result<LiveToken, Error> {
         let (found, permit) = self.current_credential(call, name).await?;
-        self.release(call, name, &permit, found).await
+        self.serve_token(call, name, &permit, found).await
     }
 
     /// Waits at most `wait` for a token other than `known`. Returns `None` if there is none.
@@ -94,10 +95,11 @@ impl Operations {
         }
         let until = Instant::now() + wait;
         let (mut found, permit) = self.current_credential(call, name).await?;
+
         loop {
             let value = found.credential.value.as_ref();
             if value.is_some_and(|value| !known.is(value)) {
-                return self.release(call, name, &permit, found).await.map(Some);
+                return self.serve_token(call, name, &permit, found).await.map(Some);
             }
             let wanted = self.demand(&found.credential);
             let wake = wanted.map_or(until, |wait| until.min(Instant::now() + wait));
@@ -117,7 +119,7 @@ impl Operations {
     }
 
     /// Returns the token as soon as all replicas know it, and records the read.
-    async fn release(
+    async fn serve_token(
         self: &Arc<Self>,
         call: &Call,
         name: &TokenName,
@@ -170,9 +172,10 @@ impl Operations {
         call.caller.check(&*self.replica.view)?;
         let (current, _) = self.readable_credential(call, name)?;
         let is_same = current.credential.id == found.credential.id;
-        match is_same && live_value(&current.credential, self.replica.now()).is_some() {
-            true => Ok(current),
-            false => Err(self.no_live_token(&current)),
+        if is_same && live_value(&current.credential, self.replica.now()).is_some() {
+            Ok(current)
+        } else {
+            Err(self.no_live_token(&current))
         }
     }
 
@@ -189,10 +192,15 @@ impl Operations {
             let context = Context::value(&credential.id, output);
             values.insert(found.terms.variable(output), self.open(&context, sealed)?);
         }
-        let told = |end| match self.ends_old_token(&state, credential) {
-            true => replacement::told_end(credential, end, now),
-            false => end,
+
+        let reported = |end| {
+            if self.ends_old_token(&state, credential) {
+                replacement::reported_expiry(credential, end, now)
+            } else {
+                end
+            }
         };
+
         Ok(LiveToken {
             provider: found.provider.name.clone(),
             key: found.key.clone(),
@@ -201,13 +209,15 @@ impl Operations {
             position: value.position,
             expiry: value
                 .expires_at
-                .map(told)
+                .map(reported)
                 .map(|end| (end.since(now), state.date(end))),
         })
     }
 
     fn no_live_token(&self, found: &ReadableCredential) -> Error {
-        let (provider, credential, key) = (&found.provider.name, &found.credential, &found.key);
+        let provider = &found.provider.name;
+        let credential = &found.credential;
+        let key = &found.key;
         let now = self.replica.now();
         let due = credential.due().map(|(due, _)| due);
         let due = credential.wanted_from().or(due).map(|due| due.since(now));
@@ -216,9 +226,11 @@ impl Operations {
             Phase::Idle | Phase::InDoubt(_) => due.unwrap_or(RETRY_MAX),
         };
         let status = credential.verdict(now).as_str();
-        let command = match credential.is_connection() {
-            true => "connector connections",
-            false => "provider refresh status",
+
+        let command = if credential.is_connection() {
+            "connector connections"
+        } else {
+            "provider refresh status"
         };
         let message = format!(
             "{provider}/{key} has no live token now (status: {status}); `evermint {command} \
@@ -247,9 +259,11 @@ impl Operations {
             );
             self.client_reads.count(read, permit, &found.provider);
         }
+
         if !matches!(call.caller, Caller::Operator(_)) {
             return Ok(());
         }
+
         let credential = found.credential.id.clone();
         let command = Command::RecordTokenRead(RecordTokenRead {
             credential,

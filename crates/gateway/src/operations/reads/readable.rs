@@ -1,4 +1,4 @@
-//! Which credential a request for a token names, among those that its caller may read.
+//! Resolves the credential that a token request names, among those that its caller may read.
 
 use std::sync::Arc;
 
@@ -37,7 +37,7 @@ pub(super) struct ReadableCredential {
     pub(super) provider: Arc<Provider>,
     pub(super) credential: Arc<Credential>,
     pub(super) key: CredentialKey,
-    /// Has the names that the caller knows the outputs by.
+    /// The terms of the sandbox's attachment, which can rename the credential's variables.
     pub(super) terms: Attachment,
     /// Whether no replica has an older token that is live.
     pub(super) is_only: bool,
@@ -92,7 +92,7 @@ impl Operations {
                     candidates(&state, provider, binding.narrowed.as_ref(), None)
                 });
                 let readable = readable.filter(|c| client.may_read(&c.credential.id));
-                let selected = selected(&state, client, name.provider.as_ref());
+                let selected = selected_by_labels(&state, client, name.provider.as_ref());
                 let selected = selected
                     .into_iter()
                     .flat_map(|p| candidates(&state, Some(p), None, None));
@@ -123,24 +123,26 @@ impl Operations {
         {
             return Err(error::denied(access::RESTRICTED));
         }
-        Ok((self.of_user(&state, call, name, chosen)?, permit))
+        Ok((self.select_connection(&state, call, name, chosen)?, permit))
     }
 
-    /// Replaces the template of a connector by the connection of the user.
-    fn of_user(
+    /// If `found` belongs to a connector, replaces it by the credential of the user's connection.
+    fn select_connection(
         &self,
         state: &State,
         call: &Call,
         name: &TokenName,
         mut found: ReadableCredential,
     ) -> Result<ReadableCredential, Error> {
-        let (connector, named) = (Arc::clone(&found.provider), name.user.as_ref());
+        let connector = Arc::clone(&found.provider);
+        let named = name.user.as_ref();
         if !connector.is_connector() {
             return match named {
                 None => Ok(found),
                 Some(_) => Err(error::invalid_field("user", "is only for connectors")),
             };
         }
+
         let user = match &call.caller {
             Caller::Sandbox(claims) => {
                 let own = state.sandboxes.get(&claims.sandbox);
@@ -152,6 +154,7 @@ impl Operations {
                 error::invalid_field("user", "is missing; a connector has a token for each user")
             })?,
         };
+
         if let Some(connection) = state.connection(connector.id, user)
             && let Some(credential) = state.sole_credential(connection)
         {
@@ -165,7 +168,7 @@ impl Operations {
 }
 
 /// The providers that a client may read by its labels: the named one, or enough of them to tell that one has to be named.
-fn selected<'s>(
+fn selected_by_labels<'s>(
     state: &'s State,
     client: &OAuthClient,
     named: Option<&Name>,
@@ -198,6 +201,7 @@ fn candidates(
     let Some(provider) = provider else {
         return Vec::new();
     };
+
     let terms = terms.cloned().unwrap_or_default();
     let granted = derived::granted(state, provider, narrowed).into_iter();
     let readable = granted.map(|credential| ReadableCredential {
@@ -219,7 +223,8 @@ fn choose(
 ) -> Result<ReadableCredential, Error> {
     readable.sort_by(|a, b| a.credential.id.cmp(&b.credential.id));
     readable.dedup_by(|a, b| a.credential.id == b.credential.id);
-    let (workspace, key) = (name.workspace.as_ref(), name.key.as_ref());
+    let workspace = name.workspace.as_ref();
+    let key = name.key.as_ref();
     readable.retain(|found| {
         let has = |key: &CredentialKey| {
             let mut names = found.credential.names().into_iter();
@@ -233,6 +238,7 @@ fn choose(
             && key.is_none_or(has)
     });
     let mut readable = readable.into_iter();
+
     match (readable.next(), readable.next()) {
         (Some(mut found), None) => {
             found.key = key.cloned().unwrap_or(found.key);

@@ -1,4 +1,4 @@
-//! Reports that an API has refused a token, from agents and from apps.
+//! Handles reports from agents and apps that an API has rejected a token. A report normally brings the next mint forward.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,12 +22,13 @@ use crate::operations::Operations;
 const REPLACEMENT_WAIT: Duration = Duration::from_secs(3);
 
 impl Operations {
-    /// Takes a report about the current token. The inner result says why the reporter should wait for no change.
-    pub(super) async fn take_refusal(
+    /// Handles a report about the current token. The inner error says why the reporter should not wait for a new one.
+    pub(super) async fn accept_report(
         &self,
         permit: &Permit,
         credential: &Credential,
     ) -> Result<Result<(), EarlyMintRefusal>, Error> {
+        // A login that gave only an access token cannot be refreshed.
         let is_irreplaceable = self.state().has(Feature::ConnectionDetails) && {
             let material = self.sealer().open_material(credential)?;
             material.get(REFRESH_TOKEN).is_some_and(|token| {
@@ -45,6 +46,7 @@ impl Operations {
         {
             return Ok(Err(why));
         }
+
         let state = self
             .propose(permit, mint_early(credential, early))
             .await?
@@ -53,6 +55,7 @@ impl Operations {
             .credentials
             .get(&credential.id)
             .is_some_and(|c| c.value.is_some());
+
         Ok(if is_irreplaceable && is_served {
             Err(EarlyMintRefusal::NotBefore(now + CONFIRM_AFTER))
         } else {
@@ -69,17 +72,22 @@ impl Operations {
     ) -> Result<(), Error> {
         let until = Instant::now() + REPLACEMENT_WAIT;
         let (found, permit) = self.current_credential(call, name).await?;
-        let has_it = |c: &Credential| c.value.as_ref().is_some_and(|value| refused.is(value));
-        if !has_it(&found.credential) {
+        let has_refused_token =
+            |c: &Credential| c.value.as_ref().is_some_and(|value| refused.is(value));
+        if !has_refused_token(&found.credential) {
             return Ok(());
         }
+
         // Without a leader, the current token is the best one.
         let taken =
-            tokio::time::timeout_at(until, self.take_refusal(&permit, &found.credential)).await;
+            tokio::time::timeout_at(until, self.accept_report(&permit, &found.credential)).await;
         if let Ok(Ok(Ok(()) | Err(EarlyMintRefusal::InProgress))) = taken {
             self.wait_for(until, |state| {
-                let now = state.credentials.get(&found.credential.id);
-                now.is_none_or(|c| !has_it(c) || c.refresh.iter().any(|r| r.failures > 0))
+                let current = state.credentials.get(&found.credential.id);
+                current
+                    .is_none_or(|c| {
+                        !has_refused_token(c) || c.refresh.iter().any(|r| r.failures > 0)
+                    })
                     .then_some(())
             })
             .await;

@@ -1,5 +1,7 @@
-//! Tokens that the issuer revokes when it mints the next one. Readers are told that such a token ends when its next
-//! mint may begin, and no reader can bring that mint forward.
+//! Reads of tokens that the issuer revokes when it mints the next one.
+//!
+//! Readers are told that such a token expires when its next mint may begin. No reader can bring that mint forward,
+//! because that would revoke the token of the others.
 
 use std::time::Duration;
 
@@ -9,7 +11,7 @@ use evermint_core::time::UnixMs;
 
 use crate::operations::Operations;
 
-/// The least lifetime that a reader is told. Clients count in whole seconds, and some take 0 for "never".
+/// The shortest lifetime that is reported to a reader. Clients count in whole seconds, and some take 0 for "never".
 const LIFETIME_MIN: Duration = Duration::from_secs(1);
 
 /// How long a read waits for the token of a mint that is due.
@@ -36,8 +38,8 @@ fn next_mint(credential: &Credential) -> Option<UnixMs> {
     running.or_else(|| credential.wanted_from()).or_else(due)
 }
 
-/// The end that readers are told for a token that expires at `end`.
-pub(super) fn told_end(credential: &Credential, end: UnixMs, now: UnixMs) -> UnixMs {
+/// The expiry to report for a token that expires at `end`, unless the next mint revokes it earlier.
+pub(super) fn reported_expiry(credential: &Credential, end: UnixMs, now: UnixMs) -> UnixMs {
     next_mint(credential).map_or(end, |at| at.max(now + LIFETIME_MIN).min(end))
 }
 

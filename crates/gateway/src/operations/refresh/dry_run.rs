@@ -1,5 +1,6 @@
-//! Dry runs: checks whether a credential can be minted, without a ticket and without changes.
-//! Material for single use is never sent ([`Prober`](evermint_core::port::Prober)).
+//! Dry runs, which check whether a credential can be minted, without a ticket and without changing anything.
+//!
+//! Single-use material is never sent to the issuer; see [`Prober`](evermint_core::port::Prober).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,7 +22,7 @@ use crate::operations::Operations;
 /// Default time limit.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(20);
 /// Longest time limit.
-const TIME_MAX: Duration = Duration::from_secs(60);
+const TIMEOUT_MAX: Duration = Duration::from_secs(60);
 
 /// The result of a dry run.
 #[derive(Default)]
@@ -34,6 +35,7 @@ pub(crate) struct DryRun {
     pub(crate) request: String,
 }
 
+/// One check of a dry run, with its outcome.
 pub(crate) struct DryRunStep {
     pub(crate) name: &'static str,
     pub(crate) outcome: DryRunOutcome,
@@ -49,7 +51,7 @@ pub(crate) enum DryRunOutcome {
     Skipped,
 }
 
-/// The report of a dry run about a token.
+/// What a dry run reports about the token that it got.
 pub(crate) struct MintSummary {
     pub(crate) lifetime: Option<Duration>,
     pub(crate) scopes: Vec<String>,
@@ -96,6 +98,7 @@ impl DryRun {
         self.step(name, DryRunOutcome::Failed, &failure.cause, &failure.remedy);
     }
 
+    /// Adds the steps for the connection to the endpoint and for the mint.
     fn probed(&mut self, strategy: Strategy, probed: Probed) {
         let Probed { endpoint, mint } = probed;
         let is_unreachable = matches!(endpoint, Some(Err(_)));
@@ -104,6 +107,7 @@ impl DryRun {
             Some(Err(failure)) => self.failed("endpoint", &failure),
             None => self.skipped("endpoint", format!("{strategy} has none of its own")),
         }
+
         match mint {
             Some(Ok(minted)) => self.minted(minted),
             Some(Err(failure)) => self.failed("mint", &failure),
@@ -142,17 +146,18 @@ impl Operations {
     ) -> Result<DryRun, Error> {
         self.replica.check_staleness()?;
         let until =
-            Instant::now() + timeout.map_or(DEFAULT_TIMEOUT, |timeout| timeout.min(TIME_MAX));
+            Instant::now() + timeout.map_or(DEFAULT_TIMEOUT, |timeout| timeout.min(TIMEOUT_MAX));
         let slot = tokio::time::timeout_at(until, self.dry_runs.acquire()).await;
         let Ok(Ok(_slot)) = slot else {
             return Err(error::busy());
         };
+
         let mut run = DryRun::default();
         match &credential.refresh {
             Some(refresh) => {
                 run.strategy = Some(refresh.config.strategy);
                 tokio::select! {
-                    tried = self.try_refresh(credential, refresh, (until, explain), &mut run) => tried?,
+                    tried = self.try_refresh(credential, refresh, until, explain, &mut run) => tried?,
                     () = self.shutdown.cancelled() => return Err(error::shutting_down()),
                 }
             }
@@ -163,7 +168,7 @@ impl Operations {
         Ok(run)
     }
 
-    /// A static credential has nothing to try except its stored value.
+    /// Checks a static credential. There is nothing to mint, so only its stored value is checked.
     fn try_value(&self, credential: &Credential, run: &mut DryRun) -> Result<(), Error> {
         const STEP: &str = "value";
         let Some(value) = &credential.value else {
@@ -176,13 +181,20 @@ impl Operations {
             run.step(STEP, DryRunOutcome::Failed, "the value has expired", remedy);
             return Ok(());
         }
+
         for (output, sealed) in &value.outputs {
             let context = Context::value(&credential.id, output);
             if let Err(problem) = self.try_open(&context, sealed)? {
-                run.step(STEP, DryRunOutcome::Failed, problem, "set the value again");
+                run.step(
+                    STEP,
+                    DryRunOutcome::Failed,
+                    problem.to_string(),
+                    "set the value again",
+                );
                 return Ok(());
             }
         }
+
         run.passed(
             STEP,
             "can be decrypted; only its API can tell whether it is still valid",
@@ -190,16 +202,20 @@ impl Operations {
         Ok(())
     }
 
+    /// Checks the material and the configuration, and then contacts the issuer. With `explain`, it describes the request
+    /// instead of sending it.
     async fn try_refresh(
         &self,
         credential: &Credential,
         refresh: &Refresh,
-        (until, explain): (Instant, bool),
+        until: Instant,
+        explain: bool,
         run: &mut DryRun,
     ) -> Result<(), Error> {
         let Some(secrets) = self.try_open_material(credential, refresh, run)? else {
             return Ok(());
         };
+
         let config = &refresh.config;
         let problems = self.ports.policy.check(None, config, &secrets);
         for problem in &problems {
@@ -211,9 +227,11 @@ impl Operations {
                 remedy,
             );
         }
+
         if !problems.is_empty() {
             return Ok(());
         }
+
         run.passed("configuration", "complete and well formed");
         let order = MintOrder {
             credential: credential.id.clone(),
@@ -248,11 +266,17 @@ impl Operations {
                 Ok(secret) => secrets.insert(name.clone(), secret),
                 Err(problem) => {
                     let remedy = "configure the refresh again, with this material";
-                    run.step("material", DryRunOutcome::Failed, problem, remedy);
+                    run.step(
+                        "material",
+                        DryRunOutcome::Failed,
+                        problem.to_string(),
+                        remedy,
+                    );
                     return Ok(None);
                 }
             };
         }
+
         let detail = match secrets.len() {
             1 => "1 secret can be decrypted".to_owned(),
             n => format!("{n} secrets can be decrypted"),
@@ -261,17 +285,18 @@ impl Operations {
         Ok(Some(secrets))
     }
 
-    /// Decrypts one secret. The outer error means that another replica can do it.
+    /// Decrypts one secret. The inner error means that the secret is damaged. The outer one means that this replica lacks
+    /// the data key, so another replica may succeed.
     fn try_open(
         &self,
         context: &Context<'_>,
         sealed: &Sealed,
-    ) -> Result<Result<Secret, String>, Error> {
+    ) -> Result<Result<Secret, evermint_seal::Error>, Error> {
         use evermint_seal::Error;
         match self.keyring().open(context, sealed) {
             Ok(secret) => Ok(Ok(secret)),
             Err(Error::UnknownDataKey(_) | Error::NoDataKey) => Err(error::no_data_key()),
-            Err(error) => Ok(Err(error.to_string())),
+            Err(error) => Ok(Err(error)),
         }
     }
 }

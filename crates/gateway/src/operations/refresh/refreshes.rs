@@ -1,4 +1,4 @@
-//! Refreshes: status, rotation and revocation.
+//! Operations on existing refreshes: status, rotation, dry runs, deletion and revocation.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,9 +24,9 @@ use crate::error::{self, Error};
 use crate::operations::plan::grant::has_refresh_token;
 use crate::operations::{Operations, Written};
 
-/// Longest wait for the outcome of a rotation.
+/// Maximum wait for the outcome of a rotation.
 const WAIT_MAX: Duration = Duration::from_secs(60);
-/// Longest time until a superseded value is revoked: one day.
+/// Maximum delay before a replaced value is revoked: one day.
 const REVOKE_AFTER_MAX: Duration = Duration::from_secs(86_400);
 
 /// How to rotate a credential.
@@ -66,7 +66,8 @@ impl Operations {
         let found = self.get::<Provider>(call, workspace, provider, consistent);
         let (state, provider) = found.await?;
         let derived = key.filter(|key| key.is_derived()).and_then(|key| {
-            let (provider, key) = (provider.id, key.clone());
+            let provider = provider.id;
+            let key = key.clone();
             state.credentials.get(&CredentialId { provider, key })
         });
         let refreshes = state
@@ -90,7 +91,7 @@ impl Operations {
         self.rotate(call, &permit, credential, request).await
     }
 
-    /// Like [`rotate_credential`](Self::rotate_credential), for a caller who may.
+    /// Like [`rotate_credential`](Self::rotate_credential), for a caller whose role is already checked.
     pub(crate) async fn rotate(
         &self,
         call: &Call,
@@ -118,6 +119,7 @@ impl Operations {
                 message,
             ));
         }
+
         // Subscribed before the command is proposed, so that no later change is missed.
         let mut changes = self.ports.view.changes();
         let command = match request.revoke_after {
@@ -129,6 +131,7 @@ impl Operations {
                 grace_ms: millis(grace.min(REVOKE_AFTER_MAX)),
             }),
         };
+
         let written = self.propose(permit, command).await?;
         let mut state = written.state;
         let outcome = async {
@@ -139,10 +142,10 @@ impl Operations {
                 let Some(change) = changes.next().await else {
                     return RotationOutcome::Due;
                 };
-                let concerns = change
+                let is_relevant = change
                     .touched
                     .any(|key| matches!(key, Key::Credential(id) if *id == credential));
-                if concerns && change.state.meta.position > state.meta.position {
+                if is_relevant && change.state.meta.position > state.meta.position {
                     state = change.state;
                 }
             }
@@ -153,6 +156,7 @@ impl Operations {
             () = self.shutdown.cancelled() => RotationOutcome::Due,
             _ = call.caller.ended(&*self.replica.view) => RotationOutcome::Due,
         };
+
         Ok(Written {
             result: (rotation, credential),
             position: written.position,
@@ -170,9 +174,10 @@ impl Operations {
     ) -> Result<Written<bool>, Error> {
         let permit = call.require(Role::Maintainer, &name.workspace)?;
         let credential = self.credential_id(name).await?;
-        let command = match revoke {
-            false => Command::DeleteRefresh(DeleteRefresh { credential }),
-            true => Command::RevokeRefresh(RevokeRefresh { credential }),
+        let command = if revoke {
+            Command::RevokeRefresh(RevokeRefresh { credential })
+        } else {
+            Command::DeleteRefresh(DeleteRefresh { credential })
         };
         self.propose(&permit, command).await
     }
@@ -257,6 +262,7 @@ impl Operations {
                 return Err(error::invalid_field("credential_key", &problem));
             }
         };
+
         Ok(CredentialName {
             workspace,
             provider,
@@ -267,7 +273,8 @@ impl Operations {
     /// Looks up the provider. The credential need not exist.
     async fn credential_id(&self, name: CredentialName) -> Result<CredentialId, Error> {
         let provider = self.find::<Provider>(&name.workspace, &name.provider);
-        let (provider, key) = (provider.await?.id, name.key);
+        let provider = provider.await?.id;
+        let key = name.key;
         Ok(CredentialId { provider, key })
     }
 }
@@ -284,6 +291,7 @@ fn rotation(state: &State, id: &CredentialId) -> Option<RotationOutcome> {
     if credential.ticket().is_some() {
         return None;
     }
+
     // A mint that was already running has failed permanently.
     if refresh.health.is_final {
         return Some(RotationOutcome::Failed);
@@ -291,6 +299,7 @@ fn rotation(state: &State, id: &CredentialId) -> Option<RotationOutcome> {
     if refresh.due_reason == Reason::Rotate {
         return None;
     }
+
     let end = credential.settled.as_ref().map(|settled| settled.end);
     Some(match end {
         Some(TicketEnd::Committed(_)) => RotationOutcome::Minted,

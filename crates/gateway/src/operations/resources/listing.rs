@@ -1,4 +1,4 @@
-//! Lists the objects that files can declare.
+//! Lists the stored objects of the kinds that `evermint apply` can declare in files.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use crate::error::Error;
 use crate::limits::quotas;
 use crate::operations::Operations;
 
-/// An object of the state.
+/// A reference to a stored object of any such kind.
 #[derive(Clone, Copy)]
 pub(crate) enum Stored<'s> {
     Profile(&'s CustomProfile),
@@ -34,11 +34,13 @@ impl<'s> Stored<'s> {
         state: &'s State,
         workspace: Option<&'s Workspace>,
     ) -> impl Iterator<Item = Self> {
+        // Sandboxes that expire or belong to a user are created at run time, not from files.
         let lasting = state
             .sandboxes
             .values()
             .filter(|sandbox| sandbox.expires_at.is_none() && sandbox.user.is_none());
-        let (providers, clients) = (state.named_providers(), state.clients.values());
+        let providers = state.named_providers();
+        let clients = state.clients.values();
         let all = (state.profiles.values().map(|p| Self::Profile(p)))
             .chain(providers.map(|p| Self::Provider(p)))
             .chain(state.routes.values().map(|r| Self::Route(r)))
@@ -51,7 +53,7 @@ impl<'s> Stored<'s> {
     }
 
     /// Whether the command line of release 0.1.2 can write it into a file.
-    pub(crate) fn is_of_first_kinds(self, state: &State) -> bool {
+    pub(crate) fn is_known_to_release_0_1_2(self, state: &State) -> bool {
         match self {
             Self::Provider(provider) => provider.is_plain(),
             Self::Client(client) => client.connector(state).is_none(),

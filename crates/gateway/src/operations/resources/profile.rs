@@ -1,4 +1,4 @@
-//! Makes a profile match its text.
+//! Applies the declaration of a profile for `evermint apply`, and describes how it differs from the stored one.
 
 use evermint_core::destinations::listed;
 use evermint_core::field::FieldError;
@@ -24,7 +24,8 @@ impl Operations {
         scope: Scope,
         text: ProfileText,
     ) -> Result<(bool, Changes), Error> {
-        let (texts, mut changes) = ([text], Changes::default());
+        let texts = [text];
+        let mut changes = Changes::default();
         let reviewed = self.review(call, &scope, &texts, false);
         changes.warnings.extend(
             reviewed
@@ -69,6 +70,7 @@ impl Operations {
     }
 }
 
+/// The YAML form of a profile as JSON, so that differences have the field names that authors know.
 fn fields(profile: &Profile) -> Option<Value> {
     yaml::documents(&evermint_profiles::write(profile))
         .ok()?
@@ -76,13 +78,14 @@ fn fields(profile: &Profile) -> Option<Value> {
         .map(tree)
 }
 
-/// Lists of named things become mappings, so that each one is compared with its former self.
+/// Converts YAML to JSON. A list of named items becomes an object, so that items are compared by name, not by position.
 fn tree(node: &YamlNode) -> Value {
     let name = |item: &YamlNode| {
         ["host", "name", "strategy"]
             .iter()
             .find_map(|key| Some(item.get(key)?.text()?.to_owned()))
     };
+
     match &node.value {
         YamlValue::Scalar { text, .. } => text.as_str().into(),
         YamlValue::Map(entries) => entries

@@ -1,4 +1,7 @@
-//! The set of files to which an object belongs. Only that set's `--prune` deletes it.
+//! Tracks which set of files an object belongs to.
+//!
+//! `evermint apply` records its set in every object that it creates. `--prune` deletes only the objects of its own set,
+//! and `--adopt` moves existing objects into it.
 
 use std::sync::Arc;
 
@@ -18,21 +21,22 @@ use crate::operations::Operations;
 use crate::operations::plan::diff::Changes;
 use crate::reason::Reason;
 
-/// The set of one run.
+/// The set of files that one run of `evermint apply` applies.
 pub(crate) struct Set {
     pub(crate) name: String,
-    /// Takes over objects that exist.
+    /// Whether the run takes over existing objects that are not in this set.
     pub(crate) adopts: bool,
 }
 
 impl Set {
-    /// Decides about an object that the run declares. Returns the command that adopts it.
+    /// Checks the set of an existing object that the run declares. Returns the command that adopts it, if the run does.
     pub(crate) fn claim(
         &self,
         stored: Stored<'_>,
         changes: &mut Changes,
     ) -> Result<Option<AssignSet>, Error> {
-        let (own, other) = (self.name.as_str(), stored.set());
+        let own = self.name.as_str();
+        let other = stored.set();
         if own == other {
             return Ok(None);
         }
@@ -49,6 +53,7 @@ impl Set {
             );
             return Err(error::new(Reason::FailedPrecondition, message));
         }
+
         if !other.is_empty() {
             changes.warnings.push(format!(
                 "belongs to the set {other}, so only that set can prune it; --adopt moves it"
@@ -72,8 +77,8 @@ impl Operations {
     /// Operations that record `set` in the objects that they create.
     pub(crate) fn for_set(&self, set: String) -> Self {
         let proposer = Arc::clone(&self.ports.proposer);
-        self.with(
-            Arc::new(ForSet { set, proposer }),
+        self.redirected(
+            Arc::new(SetRecorder { set, proposer }),
             Arc::clone(&self.replica),
         )
     }
@@ -98,12 +103,13 @@ impl Operations {
     }
 }
 
-struct ForSet {
+/// A proposer that adds the set to every command that creates an object.
+struct SetRecorder {
     set: String,
     proposer: Arc<dyn Proposer>,
 }
 
-impl ForSet {
+impl SetRecorder {
     fn mark(&self, command: Command) -> Command {
         let set = self.set.clone();
         match command {
@@ -132,7 +138,7 @@ impl ForSet {
 }
 
 #[async_trait]
-impl Proposer for ForSet {
+impl Proposer for SetRecorder {
     async fn propose_for(
         &self,
         by: Option<Origin>,

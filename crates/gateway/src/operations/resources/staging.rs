@@ -1,5 +1,7 @@
-//! Operations on a copy of the state. So a dry run makes exactly the checks of the real one, and several operations can
-//! become one plan.
+//! Runs operations on a copy of the state instead of the cluster.
+//!
+//! A dry run of `evermint apply` then makes exactly the checks of a real run, and the commands of several operations can
+//! be collected into one atomic plan.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -27,7 +29,7 @@ impl Operations {
             replica: Arc::clone(&self.ports.view),
         });
         let replica = ReplicaState::new(copy.clone(), self.replica.limits.clone());
-        let operations = self.with(copy.clone(), Arc::new(replica));
+        let operations = self.redirected(copy.clone(), Arc::new(replica));
         Self {
             copy: Some(copy),
             ..operations
@@ -53,6 +55,7 @@ impl Operations {
     }
 }
 
+/// A private state machine that stands in for the cluster, and remembers the commands that it accepted.
 pub(crate) struct StateCopy {
     accepted: Mutex<Vec<Command>>,
     state: Mutex<Arc<State>>,
@@ -74,6 +77,7 @@ impl Proposer for StateCopy {
         };
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         let (mut answer, _) = apply(Arc::make_mut(&mut state), &proposal, self.now());
+
         // The real run waits for the end of a mint, which never comes here.
         if answer.outcome == Err(Refusal::TicketOutstanding) {
             answer.outcome = Ok(Done::Ok);

@@ -1,4 +1,6 @@
-//! Attachments with terms, and the narrowings of sandboxes and clients.
+//! Attaches providers to sandboxes on terms: with a narrowed token, renamed variables or access rules.
+//!
+//! Clients can have narrowed tokens too, and use the same checks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,15 +28,15 @@ use crate::operations::{Operations, Written};
 use crate::reason::Reason;
 use crate::validate::entry;
 
-/// The key that selects among the ways that a profile allows.
+/// The key of `--narrow` that selects the method of narrowing, among those that the profile allows.
 pub(crate) const BY: &str = "by";
 
-/// Longest wait for the first mint of a narrowed token.
+/// Maximum wait for the first mint of a narrowed token.
 const WAIT_MAX: Duration = Duration::from_secs(25);
 
 /// The terms that an operator asks for.
 pub(crate) struct Terms {
-    /// Without its narrowing.
+    /// The terms except for the narrowing, which is not validated yet.
     pub(crate) attachment: Attachment,
     /// The narrowing as it was given; empty for none.
     pub(crate) narrow: BTreeMap<String, String>,
@@ -50,8 +52,10 @@ pub(crate) struct Attached {
 }
 
 impl Operations {
-    /// Attaches a provider on these terms, and waits at most `wait` for the first mint of a narrowed token. If the issuer
-    /// refuses that, the terms are taken back, unless the sandbox would get the whole token again (G17).
+    /// Attaches a provider on these terms, and waits at most `wait` for the first mint of a narrowed token.
+    ///
+    /// If the issuer refuses that mint, the change is rolled back, unless that would give the sandbox the unrestricted
+    /// token again (G17).
     pub(crate) async fn set_attachment(
         &self,
         call: &Call,
@@ -69,6 +73,8 @@ impl Operations {
         let mut attachment = terms.attachment;
         self.check_variables(&provider, &attachment)?;
         attachment.narrowed = self.narrowed(&provider, None, terms.narrow, &sandbox.name)?;
+
+        // A restriction is never removed just because the request leaves it out.
         if attachment.narrowed.is_none() && sandbox.attachment(provider.id).narrowed.is_some() {
             let message = format!(
                 "provider {} is narrowed for this sandbox, and attaching it without --narrow \
@@ -99,10 +105,14 @@ impl Operations {
         let mut written = self.propose(&permit, command).await?;
         let until = Instant::now() + wait.min(WAIT_MAX);
         let refusal = self.refused_narrowing(sandbox.id, provider.id, until).await;
-        if let Some(cause) = refusal.filter(|_| written.result && !wait.is_zero()) {
-            let (id, name) = (provider.id, &provider.name);
+        if let Some(cause) = refusal
+            && written.result
+            && !wait.is_zero()
+        {
+            let id = provider.id;
+            let name = &provider.name;
             let expected_version = written.state.sandboxes.get(&sandbox.id).map(|s| s.version);
-            let (back, outcome) = if sandbox.providers.contains(&id) {
+            let (rollback, outcome) = if sandbox.providers.contains(&id) {
                 let former = SetAttachment {
                     sandbox: sandbox.id,
                     provider: id,
@@ -123,11 +133,12 @@ impl Operations {
                     "is not attached",
                 )
             };
-            let was_whole =
+            let was_unrestricted =
                 sandbox.providers.contains(&id) && sandbox.attachment(id).narrowed.is_none();
-            let outcome = match !was_whole && self.propose(&permit, back).await.is_ok() {
-                true => outcome,
-                false => "is attached without a token",
+            let outcome = if !was_unrestricted && self.propose(&permit, rollback).await.is_ok() {
+                outcome
+            } else {
+                "is attached without a token"
             };
             let message = format!(
                 "the issuer did not narrow the token, so provider {name} {outcome}: {cause}"
@@ -152,18 +163,17 @@ impl Operations {
         provider: ProviderId,
         until: Instant,
     ) -> Option<String> {
-        let child = |state: &State| {
+        // The health and the number of failures of the narrowed credential, as long as it waits for its first token.
+        let first_mint = |state: &State| {
             let attachment = state.sandboxes.get(&sandbox)?.attachments.get(&provider)?;
             let child = derived::used(state, provider, attachment.narrowed.as_ref()?)?;
-            let is_first =
-                child.value.is_none() && derived::blocking_parent(state, child).is_none();
-            child
-                .refresh
-                .as_ref()
-                .filter(|_| is_first)
-                .map(|r| (r.health.clone(), r.failures))
+            if child.value.is_some() || derived::blocking_parent(state, child).is_some() {
+                return None;
+            }
+            let refresh = child.refresh.as_ref()?;
+            Some((refresh.health.clone(), refresh.failures))
         };
-        let ended = self.wait_for(until, |state| match child(state) {
+        let ended = self.wait_for(until, |state| match first_mint(state) {
             Some((health, _)) if health.verdict == Verdict::Pending => None,
             Some((health, 1..)) if health.verdict == Verdict::Misconfigured => {
                 Some(Some(health.cause))
@@ -183,12 +193,14 @@ impl Operations {
         let Some(unknown) = attachment.variables.keys().find(|k| !names.contains(*k)) else {
             return Ok(());
         };
+
         let names: Vec<_> = names.iter().map(CredentialKey::as_str).collect();
         let problem = format!(
             "is not a variable of provider {}; it has {}",
             provider.name,
             names.join(", ")
         );
+
         Err(error::invalid_field(
             &entry("variables", unknown.as_str()),
             &problem,
@@ -212,11 +224,13 @@ impl Operations {
                 "is not possible for a connector; restrict a sandbox with --access instead";
             return Err(error::invalid_field("narrow", problem));
         }
+
         let (parent, spec) = self.narrowable(provider, key)?;
         let Some(refresh) = &parent.refresh else {
             return Err(error::internal("a narrowable credential has a refresh"));
         };
-        let (by, values) = allowed(&spec, given)?;
+
+        let (by, values) = parse_narrowing(&spec, given)?;
         let shrinks = spec.grant == Some(GrantEffect::Shrinks) && values.contains_key(SCOPE);
         if by == NarrowBy::Grant && (shrinks || refresh.shrinks()) {
             return Err(error::invalid_field(
@@ -224,11 +238,13 @@ impl Operations {
                 &format!("is not possible: {SHRINKS}; {SHRINKS_REMEDY}"),
             ));
         }
+
         let mut secrets = BTreeMap::new();
         for (name, sealed) in &refresh.material {
             let secret = self.open(&Context::material(&parent.id, name), sealed)?;
             secrets.insert(name.clone(), secret);
         }
+
         let strategy = refresh.config.strategy;
         let wanted = Narrowing {
             strategy,
@@ -248,12 +264,14 @@ impl Operations {
         Ok(Some(Narrowed { key, narrowing }))
     }
 
+    /// Finds the credential to narrow and what its profile allows: the credential `key`, or the only one that can be.
     fn narrowable(
         &self,
         provider: &Provider,
         key: Option<&CredentialKey>,
     ) -> Result<(Arc<Credential>, NarrowSpec), Error> {
-        let (state, known) = (self.state(), self.profile_of(provider));
+        let state = self.state();
+        let known = self.profile_of(provider);
         let with_spec = |credential: &Arc<Credential>| {
             let strategy = credential.refresh.as_ref()?.config.strategy;
             let spec = known
@@ -266,7 +284,8 @@ impl Operations {
         let named = state.credentials_of(provider);
         let named = named.filter(|c| key.is_none_or(|key| c.id.key == *key));
         let mut found = named.filter_map(with_spec);
-        let (name, kind) = (&provider.name, &provider.kind);
+        let name = &provider.name;
+        let kind = &provider.kind;
         let problem = match (found.next(), found.next()) {
             (Some(only), None) => return Ok(only),
             (None, _) => format!(
@@ -280,32 +299,39 @@ impl Operations {
     }
 }
 
-/// The way and the values of a narrowing, if the profile allows them.
-fn allowed(
+/// Checks a narrowing against what the profile allows. Returns its method, and its values under their canonical keys.
+fn parse_narrowing(
     spec: &NarrowSpec,
     mut given: BTreeMap<String, String>,
 ) -> Result<(NarrowBy, BTreeMap<String, String>), Error> {
-    let wrong = |key: &str, problem: &str| error::invalid_field(&entry("narrow", key), problem);
+    let invalid = |key: &str, problem: &str| error::invalid_field(&entry("narrow", key), problem);
     let is_harmless =
         |by: &&NarrowBy| **by != NarrowBy::Grant || spec.grant != Some(GrantEffect::Shrinks);
-    let usual = spec
+    let default_method = spec
         .by
         .iter()
         .find(is_harmless)
         .copied()
         .unwrap_or_default();
-    let by = given.remove(BY).map_or(Ok(usual), |text| text.parse());
-    let by: NarrowBy = by.map_err(|problem: &str| wrong(BY, problem))?;
-    if by != usual && !spec.by.contains(&by) {
-        return Err(wrong(BY, &format!("must be {usual} for this provider")));
+    let by = given
+        .remove(BY)
+        .map_or(Ok(default_method), |text| text.parse());
+    let by: NarrowBy = by.map_err(|problem: &str| invalid(BY, problem))?;
+    if by != default_method && !spec.by.contains(&by) {
+        return Err(invalid(
+            BY,
+            &format!("must be {default_method} for this provider"),
+        ));
     }
+
     let keys = spec.keys.join(", ");
     if given.is_empty() {
-        return Err(wrong(
+        return Err(invalid(
             BY,
             &format!("does not narrow the token by itself; add one of {keys}"),
         ));
     }
+
     let mut values = BTreeMap::new();
     for (written, value) in given {
         let key = match written.as_str() {
@@ -314,7 +340,7 @@ fn allowed(
             key => key,
         };
         if !spec.keys.iter().any(|known| known == key) {
-            return Err(wrong(
+            return Err(invalid(
                 &written,
                 &format!(
                     "is not a key by which this provider can be narrowed; it can narrow {keys}"
@@ -322,7 +348,7 @@ fn allowed(
             ));
         }
         if values.insert(key.to_owned(), value).is_some() {
-            return Err(wrong(
+            return Err(invalid(
                 &written,
                 &format!("is the same as {key}; give one of them"),
             ));

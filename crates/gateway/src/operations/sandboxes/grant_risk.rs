@@ -1,4 +1,6 @@
-//! Warnings about what a narrowing does to the grant of its provider.
+//! Warns when narrowing a token can damage the grant of its provider.
+//!
+//! One way to narrow a token is to refresh with fewer scopes. Some issuers then reduce the whole grant to those scopes.
 
 use evermint_core::attachment::{NarrowBy, Narrowed};
 use evermint_core::credential::Verdict;
@@ -14,14 +16,17 @@ use crate::operations::resources::Stored;
 use crate::reason::Reason;
 
 impl Operations {
-    /// The warning for the first narrowing of a refresh token at an issuer of which nothing is known.
+    /// Returns a warning if this is the first narrowing that uses a provider's refresh token, and neither the profile nor
+    /// an earlier narrowing tells how the issuer reacts.
     pub(crate) fn narrowing_risk(
         &self,
         before: &State,
         provider: ProviderId,
         narrowed: Option<&Narrowed>,
     ) -> Option<String> {
-        let parent = before.credentials.get(&spent_by(provider, narrowed?)?)?;
+        let parent = before
+            .credentials
+            .get(&consumed_credential(provider, narrowed?)?)?;
         let provider = before.providers.get(&provider)?;
         let is_known = parent.refresh.as_ref()?.narrowed.is_some()
             || self
@@ -32,6 +37,7 @@ impl Operations {
                 .grant
                 .is_some();
         let is_first = !derived::children(before, &parent.id).any(|child| child.borrows_tickets());
+
         (is_first && !is_known).then(|| {
             format!(
                 "this narrowing uses the refresh token of provider {}: some issuers then narrow \
@@ -77,14 +83,14 @@ impl Operations {
         Err(error::new(Reason::FailedPrecondition, message))
     }
 
-    /// Waits for the mint that checks a grant after its first narrowing, and says what the grant has lost.
+    /// Waits for the mint that checks a grant after its first narrowing. Returns cause and remedy if the grant has shrunk.
     async fn narrowing_loss(
         &self,
         provider: ProviderId,
         narrowed: Option<&Narrowed>,
         until: Instant,
     ) -> Option<String> {
-        let parent = spent_by(provider, narrowed?)?;
+        let parent = consumed_credential(provider, narrowed?)?;
         let checked = self.wait_for(until, |state| {
             match state
                 .credentials
@@ -102,7 +108,10 @@ impl Operations {
 }
 
 /// The credential whose refresh token the mints of a narrowing use up.
-fn spent_by(provider: ProviderId, Narrowed { key, narrowing }: &Narrowed) -> Option<CredentialId> {
+fn consumed_credential(
+    provider: ProviderId,
+    Narrowed { key, narrowing }: &Narrowed,
+) -> Option<CredentialId> {
     let spends = narrowing.by == NarrowBy::Grant && narrowing.strategy.consumes_material();
     spends.then(|| CredentialId {
         provider,

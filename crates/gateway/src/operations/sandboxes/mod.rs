@@ -1,4 +1,4 @@
-//! Sandboxes and their providers.
+//! Creates, deletes and expires sandboxes, and attaches providers to them.
 
 pub(crate) mod attachments;
 pub(crate) mod calls;
@@ -26,10 +26,11 @@ use crate::auth::caller::Call;
 use crate::auth::roles::Role;
 use crate::error::Error;
 
-/// How often a replica looks for sandboxes whose time is over.
+/// How often a replica looks for expired sandboxes.
 const EXPIRY_CHECK: Duration = Duration::from_millis(250);
 
-/// How long the other replicas leave the deletion to the owner of the first shard.
+/// The owner of the first shard deletes expired sandboxes. The other replicas wait this long before they do, so that
+/// normally only one proposes the command.
 const EXPIRY_DELAY: Duration = Duration::from_secs(3);
 
 /// The settings of a new sandbox, as in [`CreateSandbox`].
@@ -88,24 +89,28 @@ impl Operations {
             allowed_hosts,
         });
         let written = self.propose(&permit, command).await?;
+
+        // Another replica may have stored a conflicting identity rule at the same time.
         let undo = Command::DeleteSandbox(DeleteSandbox { id });
         self.confirm_identity_rule(call, &permit, rule, undo)
             .await?;
         Ok(written.map(|_, state| state.sandboxes.get(&id).cloned()))
     }
 
-    /// Deletes sandboxes when their time is certainly over. Never returns.
+    /// Deletes sandboxes once they have certainly expired. Never returns.
     pub(crate) async fn expire_sandboxes(&self) {
         let mut seen = State::default().sandboxes;
         let mut seen_changes = ClockChanges::default();
-        let mut first_end = None;
+        let mut next_expiry = None;
         loop {
             tokio::time::sleep(EXPIRY_CHECK).await;
             let state = self.state();
+
+            // Finding the next expiry scans all sandboxes, so it is repeated only after a change.
             if !seen.ptr_eq(&state.sandboxes) || seen_changes != state.meta.clock_changes {
                 seen = state.sandboxes.clone();
                 seen_changes.clone_from(&state.meta.clock_changes);
-                first_end = seen.values().filter_map(|s| state.deletable_from(s)).min();
+                next_expiry = seen.values().filter_map(|s| state.deletable_from(s)).min();
             }
             let (me, _) = self.replica.view.identity();
             let delay = match state.shards.get(&ShardId(0)) {
@@ -113,7 +118,7 @@ impl Operations {
                 Some(_) | None => EXPIRY_DELAY,
             };
             drop(state);
-            if first_end.is_some_and(|end| end + delay <= self.replica.now()) {
+            if next_expiry.is_some_and(|end| end + delay <= self.replica.now()) {
                 let command = Command::ExpireSandboxes(ExpireSandboxes {});
                 if let Err(error) = self.ports.proposer.propose(command).await {
                     tracing::debug!(%error, "cannot delete expired sandboxes yet");

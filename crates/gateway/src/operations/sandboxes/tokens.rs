@@ -1,4 +1,5 @@
-//! Sandbox tokens.
+//! Issues, renews and revokes the tokens and secrets with which agents authenticate as a sandbox, and rotates the key that
+//! signs the tokens.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,9 +26,10 @@ use crate::operations::{Operations, Written};
 use crate::reason::Reason;
 
 /// Attempts to create the first signing key while other replicas do the same.
-const TRIES: usize = 3;
+const FIRST_KEY_ATTEMPTS: usize = 3;
 
 impl Operations {
+    /// Signs a token for a sandbox, and records that in the audit trail. With a `certificate`, the token is bound to it.
     pub(crate) async fn issue_sandbox_token(
         &self,
         call: &Call,
@@ -44,6 +46,7 @@ impl Operations {
             certificate,
         };
         let token = self.sign_token(&permit, &sandbox, lifetime, chain).await?;
+
         let command = Command::RecordAccess(RecordAccess {
             sandbox: sandbox.id,
             access: Access::TokenIssued,
@@ -70,11 +73,13 @@ impl Operations {
             )
             .await?;
         self.audit_exported(written.position).await?;
-        // This state has each revocation before the call.
+
+        // This state contains every revocation that preceded the call, so the epoch is current.
         let current = written.state.sandboxes.get(&sandbox);
         let epoch = current
             .ok_or_else(|| error::not_found(Kind::Sandbox, name))?
             .token_epoch;
+
         sandbox_secret::derive(
             self.keyring(),
             written.state.meta.secret_salt,
@@ -206,7 +211,7 @@ impl Operations {
     /// The newest signing key. The first token of a cluster creates the first key; if several
     /// replicas do so at the same time, the first one in the log counts.
     async fn signing_key(&self, permit: &Permit) -> Result<(SigningKeyId, Secret), Error> {
-        for _ in 0..TRIES {
+        for _ in 0..FIRST_KEY_ATTEMPTS {
             if let Some(key) = signing::newest(&self.state()) {
                 let private = self.open(&Context::signing_key(key.id), &key.private)?;
                 return Ok((key.id, private));
@@ -218,6 +223,7 @@ impl Operations {
                 Err(refusal) => return Err(refusal.into()),
             }
         }
+
         Err(error::internal(
             "the signing key was replaced during each attempt",
         ))

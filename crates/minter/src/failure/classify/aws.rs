@@ -9,7 +9,7 @@ use crate::failure::remedy::IssuerError;
 
 /// The class and remedy of an error code; `None` if it is not one of AWS. `grant` is the class for a
 /// refused grant.
-pub(super) fn verdict(code: &str, grant: FailureClass) -> Option<(FailureClass, &'static str)> {
+pub(super) fn classify(code: &str, grant: FailureClass) -> Option<(FailureClass, &'static str)> {
     use FailureClass::{ConfigRefused, Throttled, Transient, UnknownRefusal};
     Some(match code {
         "ExpiredToken" | "ExpiredTokenException" => (
@@ -78,12 +78,12 @@ pub(super) fn verdict(code: &str, grant: FailureClass) -> Option<(FailureClass, 
 }
 
 /// Whether the error may be caused by the timestamp of the request's signature.
-pub(super) fn is_of_signature(code: &str) -> bool {
+pub(super) fn may_be_clock_skew(code: &str) -> bool {
     matches!(code, "SignatureDoesNotMatch" | "InvalidSignatureException")
 }
 
 /// Whether the error may be caused by the token for assuming the role.
-pub(super) fn is_of_token(code: &str) -> bool {
+pub(super) fn may_be_stale_token(code: &str) -> bool {
     matches!(
         code,
         "ExpiredToken" | "ExpiredTokenException" | "IDPRejectedClaim"
@@ -165,7 +165,7 @@ mod tests {
             "InvalidClientTokenId",
             "SignatureDoesNotMatch",
         ] {
-            let (class, remedy) = verdict(code, FailureClass::GrantRefused).unwrap();
+            let (class, remedy) = classify(code, FailureClass::GrantRefused).unwrap();
             assert!(matches!(
                 class,
                 FailureClass::ConfigRefused | FailureClass::GrantRefused
@@ -175,6 +175,6 @@ mod tests {
                 "{code}"
             );
         }
-        assert_eq!(verdict("invalid_grant", FailureClass::GrantRefused), None);
+        assert_eq!(classify("invalid_grant", FailureClass::GrantRefused), None);
     }
 }

@@ -6,7 +6,7 @@ use evermint_core::mint::FailureClass;
 use crate::http::transport::IssuerResponse;
 
 /// The class and remedy of an error; `None` if the response has no message of GitHub.
-pub(super) fn verdict(
+pub(super) fn classify(
     answer: &IssuerResponse,
     message: &str,
 ) -> Option<(FailureClass, &'static str)> {
@@ -14,11 +14,13 @@ pub(super) fn verdict(
     if message.is_empty() {
         return None;
     }
+
     let message = message.to_ascii_lowercase();
-    let spent = answer.headers.get("x-ratelimit-remaining");
-    let is_spent = spent.is_some_and(|left| left.as_bytes() == b"0");
+    let remaining = answer.headers.get("x-ratelimit-remaining");
+    let is_rate_limited = remaining.is_some_and(|left| left.as_bytes() == b"0");
+
     Some(match answer.status.as_u16() {
-        403 | 429 if is_spent || message.contains("rate limit") => (
+        403 | 429 if is_rate_limited || message.contains("rate limit") => (
             Throttled,
             "wait; if the error persists, mint for fewer installations of this app at once",
         ),

@@ -1,18 +1,19 @@
-//! Reads the meaning of a refusal from its words, for issuers with error codes and texts of their own.
+//! Recognizes an expired or revoked grant (a *dead* grant) by keywords, for issuers with non-standard errors.
 //!
-//! A dead grant stops the refresh until a user logs in, so a sentence counts only if it names the grant and its end,
-//! and nothing else that may have ended, such as a client secret.
+//! A false match asks a user to log in again without need. A sentence therefore counts only if it mentions both the
+//! grant and a reason why it is invalid, and nothing else that can expire, such as a client secret.
 
 use crate::failure::remedy::IssuerError;
 
-/// Codes for a dead grant whose words do not say so: Zoho's.
-const CODES: [&str; 1] = ["invalid_code"];
+/// Error codes that mean a dead grant but contain none of the keywords. Zoho sends this one.
+const DEAD_GRANT_CODES: [&str; 1] = ["invalid_code"];
 
 /// Codes that blame the client or the request, whatever their description says.
-const CODES_OF_REQUEST: [&str; 3] = ["invalid_client", "invalid_scope", "unsupported_grant_type"];
+const REQUEST_ERROR_CODES: [&str; 3] =
+    ["invalid_client", "invalid_scope", "unsupported_grant_type"];
 
 /// Other things that expire or are invalid.
-const OTHERS: &[&str] = &[
+const OTHER_SUBJECTS: &[&str] = &[
     "client",
     "secret",
     "assertion",
@@ -38,15 +39,15 @@ const OTHERS: &[&str] = &[
 ];
 
 /// Words with which a sentence blames the form of the request.
-const OF_FORM: &[&str] = &["grant type", "required", "must be provided"];
+const MALFORMED_REQUEST: &[&str] = &["grant type", "required", "must be provided"];
 
 const REFRESH_TOKEN: &[&str] = &["refresh token", "refreshtoken", "offline token"];
 
 /// Names of a grant that need no other context in the answer to a refresh.
 const GRANT: &[&str] = &["token", "grant"];
 
-/// What a grant depends on. These count only with [`ENDS`].
-const PARTS: &[&str] = &[
+/// What a grant depends on. These count only with [`PERMANENTLY_INVALID`].
+const GRANT_DEPENDENCIES: &[&str] = &[
     "session",
     "consent",
     "authorization",
@@ -59,8 +60,8 @@ const PARTS: &[&str] = &[
     "account",
 ];
 
-/// Ends that no retry changes.
-const ENDS: &[&str] = &[
+/// Words for a state that no retry changes.
+const PERMANENTLY_INVALID: &[&str] = &[
     "expired",
     "revoked",
     "invalidated",
@@ -75,8 +76,8 @@ const ENDS: &[&str] = &[
     "no longer",
 ];
 
-/// Ends of a token. Said of a user or a connection, they can be temporary.
-const TOKEN_ENDS: &[&str] = &[
+/// Words that are permanent only when they describe a token. A user or a connection can be "not found" temporarily.
+const INVALID_TOKEN: &[&str] = &[
     "invalid",
     "not valid",
     "bad",
@@ -103,7 +104,7 @@ const TOKEN_ENDS: &[&str] = &[
 ];
 
 /// Requests for a new login.
-const LOGINS: &[&str] = &[
+const LOGIN_REQUESTS: &[&str] = &[
     "reauthorize",
     "re authorize",
     "reauthorization",
@@ -144,22 +145,26 @@ pub(super) enum DeadGrant {
 /// Whether the answer to a refresh says that its grant is dead.
 pub(super) fn dead_grant(error: &IssuerError) -> Option<DeadGrant> {
     let code = error.code.to_ascii_lowercase();
-    if CODES_OF_REQUEST.contains(&&*code) || is_temporary(error) {
+    if REQUEST_ERROR_CODES.contains(&&*code) || is_temporary(error) {
         return None;
     }
+
     let texts = [&error.code, &error.subtype].map(String::as_str);
     // Codes can contain dots, sentences end with one and a space.
     let sentences = error.description.split(". ").chain(texts);
-    let said = sentences.filter_map(|text| Words::split(text).dead_grant());
-    let listed = CODES.contains(&&*code).then_some(DeadGrant::Implied);
-    said.chain(listed).max()
+    let by_keywords = sentences.filter_map(|text| Words::split(text).dead_grant());
+    let by_code = DEAD_GRANT_CODES
+        .contains(&&*code)
+        .then_some(DeadGrant::Implied);
+    by_keywords.chain(by_code).max()
 }
 
-/// Whether the answer says that the failure passes, whatever its code.
+/// Whether the response says that the failure is temporary, whatever its error code.
 pub(super) fn is_temporary(error: &IssuerError) -> bool {
-    let said = Words::split(&error.description);
-    let is_ended = said.has(REFRESH_TOKEN) && said.has(&["revoked", "invalid"]);
-    (said.has(TEMPORARY) && !is_ended) || Words::split(&error.code).has(TEMPORARY)
+    let words = Words::split(&error.description);
+    let is_ended = words.contains_any(REFRESH_TOKEN) && words.contains_any(&["revoked", "invalid"]);
+    (words.contains_any(TEMPORARY) && !is_ended)
+        || Words::split(&error.code).contains_any(TEMPORARY)
 }
 
 /// A text in lower case, with one space before and after each word. `RefreshToken` and `refresh_token` are two words.
@@ -181,25 +186,29 @@ impl Words {
         Self(words)
     }
 
-    fn has(&self, phrases: &[&str]) -> bool {
+    fn contains_any(&self, phrases: &[&str]) -> bool {
         let mut phrases = phrases.iter();
         phrases.any(|phrase| self.0.contains(&format!(" {phrase} ")))
     }
 
     fn dead_grant(&self) -> Option<DeadGrant> {
-        let token_has_ended = self.has(ENDS) || self.has(TOKEN_ENDS);
-        if self.has(REFRESH_TOKEN) {
+        let token_has_ended =
+            self.contains_any(PERMANENTLY_INVALID) || self.contains_any(INVALID_TOKEN);
+        if self.contains_any(REFRESH_TOKEN) {
             // "The client may not use refresh tokens" is about the client; "expired or issued to another client" is not.
-            let is_of_other = self.has(OF_FORM) || self.has(&["secret", "disabled", "scope"]);
-            let has_ended = token_has_ended && !is_of_other;
-            return (has_ended || self.has(&["revoked"])).then_some(DeadGrant::Named);
+            let blames_something_else = self.contains_any(MALFORMED_REQUEST)
+                || self.contains_any(&["secret", "disabled", "scope"]);
+            let has_ended = token_has_ended && !blames_something_else;
+            return (has_ended || self.contains_any(&["revoked"])).then_some(DeadGrant::Named);
         }
+
         // `invalid_grant` alone is a standard code, which the description may contradict.
         let is_standard = self.0 == " invalid grant ";
-        let has_ended = (self.has(GRANT) && token_has_ended)
-            || (self.has(PARTS) && self.has(ENDS))
-            || self.has(&["uninstalled"])
-            || self.has(LOGINS);
-        (has_ended && !is_standard && !self.has(OTHERS)).then_some(DeadGrant::Implied)
+        let has_ended = (self.contains_any(GRANT) && token_has_ended)
+            || (self.contains_any(GRANT_DEPENDENCIES) && self.contains_any(PERMANENTLY_INVALID))
+            || self.contains_any(&["uninstalled"])
+            || self.contains_any(LOGIN_REQUESTS);
+        (has_ended && !is_standard && !self.contains_any(OTHER_SUBJECTS))
+            .then_some(DeadGrant::Implied)
     }
 }

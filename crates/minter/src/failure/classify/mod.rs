@@ -28,7 +28,7 @@ use crate::http::transport::{IssuerResponse, NoAnswer};
 use crate::material::StrategySchema;
 use crate::oauth::lifetime;
 use crate::oauth::lifetime::http_date;
-use crate::oauth::response::{UnusableResponse, object, standard};
+use crate::oauth::response::{UnusableResponse, skip_to_object, snake_case_name};
 use crate::oauth::skew::Skew;
 
 /// How a request is authenticated. A refusal may be caused by this instead of the configuration.
@@ -54,7 +54,7 @@ pub(crate) struct ErrorClassifier<'a> {
 }
 
 impl ErrorClassifier<'_> {
-    /// There was no complete response.
+    /// Classifies a request that got no complete response.
     pub(crate) fn no_answer(&self, no: NoAnswer) -> Failure {
         match no {
             NoAnswer::Refused(refused) => self.failure(
@@ -68,17 +68,17 @@ impl ErrorClassifier<'_> {
                 remedy,
                 retry_after,
             } => self.failure(FailureClass::Unsent, &cause, remedy, retry_after),
-            NoAnswer::Lost { cause } => self.failure(self.lost(), &cause, "", None),
+            NoAnswer::Lost { cause } => self.failure(self.unknown_outcome(), &cause, "", None),
         }
     }
 
-    /// There was a response without a token.
-    pub(crate) fn answer(&self, answer: &IssuerResponse, why: UnusableResponse) -> Failure {
-        self.answer_meaning(answer, why, None)
+    /// Classifies a response that has no usable token.
+    pub(crate) fn response(&self, answer: &IssuerResponse, why: UnusableResponse) -> Failure {
+        self.response_with_meaning(answer, why, None)
     }
 
-    /// Like [`answer`](Self::answer), with the meaning of the error code, if the configuration of the refresh has it.
-    pub(crate) fn answer_meaning(
+    /// Like [`response`](Self::response), with the meaning of the error code, if the configuration of the refresh has it.
+    pub(crate) fn response_with_meaning(
         &self,
         answer: &IssuerResponse,
         why: UnusableResponse,
@@ -86,37 +86,42 @@ impl ErrorClassifier<'_> {
     ) -> Failure {
         let status = answer.status.as_u16();
         let body = ErrorBody::from_response(answer);
-        let known = self.known(answer, &body);
+        let known = self.vendor_error(answer, &body);
+
+        // The first rule that applies decides: the configured meaning, then the vendor's codes, then the standard.
         let mut class = match (status, why) {
             (200..=299, UnusableResponse::Problem(_)) => self
-                .ended_grant(&body.error, DeadGrant::Implied)
-                .unwrap_or_else(|| self.lost()),
+                .dead_grant(&body.error, DeadGrant::Implied)
+                .unwrap_or_else(|| self.unknown_outcome()),
             (200..=499, _) if let Some(meaning) = meaning => meaning,
             (400..=499, _) if let Some((class, _)) = known => class,
-            (200..=299 | 400 | 401 | 403, _) => throttled(&body.error)
-                .or_else(|| passing(&body.error))
-                .or_else(|| self.ended_grant(&body.error, DeadGrant::Implied))
-                .or_else(|| self.named(&body.error.code))
+            (200..=299 | 400 | 401 | 403, _) => throttled_by_text(&body.error)
+                .or_else(|| temporary_by_text(&body.error))
+                .or_else(|| self.dead_grant(&body.error, DeadGrant::Implied))
+                .or_else(|| self.standard_code(&body.error.code))
                 .or_else(|| (status == 403 && is_html(answer)).then_some(FailureClass::Throttled))
                 .unwrap_or(FailureClass::UnknownRefusal),
             (300..=399, _) => FailureClass::ConfigRefused,
             (408 | 425 | 503, _) => FailureClass::Transient,
             (429, _) => FailureClass::Throttled,
             // With other statuses, permanent error codes do not count, but a text about the refresh token does.
-            (400..=499, _) => temporary(&body.error.code)
-                .or_else(|| self.ended_grant(&body.error, DeadGrant::Named))
+            (400..=499, _) => temporary_by_code(&body.error.code)
+                .or_else(|| self.dead_grant(&body.error, DeadGrant::Named))
                 .unwrap_or(FailureClass::UnknownRefusal),
-            _ => self.lost(),
+            _ => self.unknown_outcome(),
         };
+
         let mut hint = match known {
             Some((_, hint)) => hint.to_owned(),
             None => remedy(class, self.schema, &body.error).to_owned(),
         };
+
+        // A refusal is not final if the next request will be authenticated differently.
         let is_final = matches!(
             class,
             FailureClass::GrantRefused | FailureClass::ConfigRefused
         );
-        if is_final && self.is_of_proof(status, &body.error.code) {
+        if is_final && self.may_be_caused_by_proof(status, &body.error.code) {
             match (self.proof, Skew::from_response(answer)) {
                 // The next assertion uses the issuer's clock.
                 (Proof::Timestamped, Some(skew)) => {
@@ -131,16 +136,17 @@ impl ErrorClassifier<'_> {
                 (Proof::Timestamped | Proof::Static, _) => {}
             }
         }
+
         let cause = match (status, why) {
             (300..=399, _) => format!(
                 "token endpoint redirects to {} (HTTP {status})",
-                target(&answer.headers)
+                redirect_target(&answer.headers)
             ),
             (_, UnusableResponse::Problem(problem)) => format!("HTTP {status} with {problem}"),
             _ => body.line(status),
         };
         Failure {
-            kind: kind_of(&body.error),
+            kind: failure_kind(&body.error),
             ..self.failure(class, &cause, &hint, requested_delay(answer))
         }
     }
@@ -162,30 +168,31 @@ impl ErrorClassifier<'_> {
     }
 
     /// Errors of issuers that do not follow OAuth, with their remedies.
-    fn known(
+    fn vendor_error(
         &self,
         answer: &IssuerResponse,
         body: &ErrorBody,
     ) -> Option<(FailureClass, &'static str)> {
         match self.strategy {
-            Strategy::GitHubAppInstallation => github::verdict(answer, &body.error.description),
-            _ => aws::verdict(&body.error.code, self.schema.refused),
+            Strategy::GitHubAppInstallation => github::classify(answer, &body.error.description),
+            _ => aws::classify(&body.error.code, self.schema.refused),
         }
     }
 
     /// Whether the refusal may be caused by the request's authentication.
-    fn is_of_proof(&self, status: u16, code: &str) -> bool {
+    fn may_be_caused_by_proof(&self, status: u16, code: &str) -> bool {
         let is_github = self.strategy == Strategy::GitHubAppInstallation;
         let special = match self.proof {
             Proof::Static => return false,
-            Proof::Timestamped => aws::is_of_signature(code) || (is_github && status == 401),
-            Proof::FromFile => aws::is_of_token(code),
+            Proof::Timestamped => aws::may_be_clock_skew(code) || (is_github && status == 401),
+            Proof::FromFile => aws::may_be_stale_token(code),
         };
         special || matches!(code, "invalid_grant" | "invalid_client" | "invalid_request")
     }
 
-    /// Issuers have their own words for a dead grant. They count only for strategies that have one.
-    fn ended_grant(&self, error: &IssuerError, least: DeadGrant) -> Option<FailureClass> {
+    /// Recognizes a dead grant by the issuer's wording, if the evidence is at least `least`. This applies only to
+    /// strategies that store a grant.
+    fn dead_grant(&self, error: &IssuerError, least: DeadGrant) -> Option<FailureClass> {
         // An assertion or a token file that has expired is replaced for the next mint.
         let is_exchange = self.strategy == Strategy::OAuth2TokenExchange;
         let is_stored =
@@ -196,7 +203,7 @@ impl ErrorClassifier<'_> {
     }
 
     /// The class of a standard error code.
-    fn named(&self, code: &str) -> Option<FailureClass> {
+    fn standard_code(&self, code: &str) -> Option<FailureClass> {
         match &*code.to_ascii_lowercase() {
             "invalid_grant"
             | "bad_refresh_token"
@@ -212,12 +219,12 @@ impl ErrorClassifier<'_> {
             | "invalid_target"
             | "deleted_client"
             | "incorrect_client_credentials" => Some(FailureClass::ConfigRefused),
-            _ => temporary(code),
+            _ => temporary_by_code(code),
         }
     }
 
     /// The class of a request that was sent with unknown effect.
-    fn lost(&self) -> FailureClass {
+    fn unknown_outcome(&self) -> FailureClass {
         if self.strategy.consumes_material() {
             FailureClass::Unclear
         } else {
@@ -243,7 +250,7 @@ impl ErrorClassifier<'_> {
 }
 
 /// Translates the issuer's error into the causes that the cluster acts on.
-fn kind_of(error: &IssuerError) -> FailureKind {
+fn failure_kind(error: &IssuerError) -> FailureKind {
     match &*error.code.to_ascii_lowercase() {
         "invalid_client"
         | "deleted_client"
@@ -256,8 +263,8 @@ fn kind_of(error: &IssuerError) -> FailureKind {
     }
 }
 
-/// Some issuers answer too many requests with a code that is final, even `invalid_grant` (Salesforce).
-fn throttled(error: &IssuerError) -> Option<FailureClass> {
+/// Some issuers report a rate limit with a permanent error code, even `invalid_grant` (Salesforce).
+fn throttled_by_text(error: &IssuerError) -> Option<FailureClass> {
     const PHRASES: [&str; 5] = [
         "too many requests",
         "rate limit",
@@ -267,17 +274,19 @@ fn throttled(error: &IssuerError) -> Option<FailureClass> {
     ];
     let said = error.description.to_ascii_lowercase();
     let is_throttled = PHRASES.iter().any(|phrase| said.contains(phrase));
+
+    // AADSTS50196 is Microsoft Entra's error for a client that sends requests in a loop.
     (is_throttled || error.aadsts.contains(&50_196)).then_some(FailureClass::Throttled)
 }
 
 /// Some issuers report an outage or an early refresh with a code that is final.
-fn passing(error: &IssuerError) -> Option<FailureClass> {
-    let class = temporary(&error.code).unwrap_or(FailureClass::Transient);
+fn temporary_by_text(error: &IssuerError) -> Option<FailureClass> {
+    let class = temporary_by_code(&error.code).unwrap_or(FailureClass::Transient);
     meaning::is_temporary(error).then_some(class)
 }
 
 /// The class of a temporary error code.
-fn temporary(code: &str) -> Option<FailureClass> {
+fn temporary_by_code(code: &str) -> Option<FailureClass> {
     match code {
         "temporarily_unavailable" | "server_error" | "UNAVAILABLE" | "INTERNAL" => {
             Some(FailureClass::Transient)
@@ -296,11 +305,13 @@ struct ErrorBody {
 }
 
 impl ErrorBody {
+    /// Finds the error in XML, JSON, a form or plain text. Issuers use many names for its fields.
     fn from_response(answer: &IssuerResponse) -> Self {
         let body = answer.body.as_ref().map_or(&[][..], |body| &body[..]);
         if let Some(body) = aws::parse_body(body) {
             return body;
         }
+
         let plain = plain_text(body);
         let body = parse(body);
         // Fitbit and Strava send a list.
@@ -310,10 +321,10 @@ impl ErrorBody {
         });
         let (mut code, mut description) = match nested {
             Some(error) => {
-                let error = standardized(error);
-                let code = first(&["code", "error_type", "type", "status"], &error);
-                let text = match first(&["field"], &error) {
-                    field if field.is_empty() => first(
+                let error = with_snake_case_names(error);
+                let code = first_text(&["code", "error_type", "type", "status"], &error);
+                let text = match first_text(&["field"], &error) {
+                    field if field.is_empty() => first_text(
                         &["message", "faultstring", "detail", "description", "title"],
                         &error,
                     ),
@@ -322,8 +333,8 @@ impl ErrorBody {
                 (code, text)
             }
             None => (
-                first(&["error", "error_code", "code"], &body),
-                first(
+                first_text(&["error", "error_code", "code"], &body),
+                first_text(
                     &[
                         "error_description",
                         "error_message",
@@ -343,7 +354,8 @@ impl ErrorBody {
         if description.is_empty() {
             description = plain.unwrap_or_default();
         }
-        // A message in place of the code; the code may stand at its end.
+
+        // Some issuers send a message in place of the code. The code may follow its last colon.
         if code.contains(' ') {
             let last = code.rsplit(": ").next().filter(|last| !last.contains(' '));
             let last = last.unwrap_or_default().to_owned();
@@ -352,6 +364,7 @@ impl ErrorBody {
                 description = message;
             }
         }
+
         let numbers = body.get("error_codes").and_then(Value::as_array);
         let mut aadsts: Vec<u64> = numbers
             .into_iter()
@@ -359,11 +372,17 @@ impl ErrorBody {
             .filter_map(Value::as_u64)
             .collect();
         aadsts.extend(numbers_after("AADSTS", &description));
-        let mut subtype = first(&["error_subtype", "suberror"], &body);
+
+        let mut subtype = first_text(&["error_subtype", "suberror"], &body);
         if let Some(details) = nested.and_then(|error| error.get("details")?.as_array()) {
-            let reasons = details.iter().map(|detail| text(detail.get("reason")));
-            subtype = reasons.fold(subtype, |a, b| if a.is_empty() { b } else { a });
+            let mut reasons = details.iter().map(|detail| text(detail.get("reason")));
+            if subtype.is_empty() {
+                subtype = reasons
+                    .find(|reason| !reason.is_empty())
+                    .unwrap_or_default();
+            }
         }
+
         let context = body.get("context").and_then(Value::as_object);
         Self {
             error: IssuerError {
@@ -372,7 +391,7 @@ impl ErrorBody {
                 aadsts,
                 description,
             },
-            request: context.map_or(String::new(), |context| first(&["requestId"], context)),
+            request: context.map_or(String::new(), |context| first_text(&["requestId"], context)),
         }
     }
 
@@ -401,28 +420,29 @@ type ErrorObject = serde_json::Map<String, Value>;
 
 /// The fields of a JSON object or a form, in the standard spelling; none if the body is neither.
 fn parse(body: &[u8]) -> ErrorObject {
-    let mut parser = serde_json::Deserializer::from_slice(object(body));
+    let mut parser = serde_json::Deserializer::from_slice(skip_to_object(body));
     match ErrorObject::deserialize(&mut parser) {
-        Ok(fields) => standardized(&fields),
+        Ok(fields) => with_snake_case_names(&fields),
         Err(_) => url::form_urlencoded::parse(body)
-            .map(|(name, value)| (standard(&name), Value::from(value)))
+            .map(|(name, value)| (snake_case_name(&name), Value::from(value)))
             .collect(),
     }
 }
 
-fn standardized(fields: &ErrorObject) -> ErrorObject {
+fn with_snake_case_names(fields: &ErrorObject) -> ErrorObject {
     let fields = fields.iter();
     fields
-        .map(|(name, value)| (standard(name), value.clone()))
+        .map(|(name, value)| (snake_case_name(name), value.clone()))
         .collect()
 }
 
 /// The first of these fields with a text.
-fn first(names: &[&str], of: &ErrorObject) -> String {
-    let mut found = names.iter().map(|name| text(of.get(*name)));
+fn first_text(names: &[&str], object: &ErrorObject) -> String {
+    let mut found = names.iter().map(|name| text(object.get(*name)));
     found.find(|text| !text.is_empty()).unwrap_or_default()
 }
 
+/// A text, or the first item of a list of texts. Empty for anything else.
 fn text(value: Option<&Value>) -> String {
     let value = value.map(|value| value.get(0).unwrap_or(value));
     value.and_then(Value::as_str).unwrap_or("").to_owned()
@@ -454,7 +474,7 @@ fn is_html(answer: &IssuerResponse) -> bool {
 }
 
 /// The destination of a redirect, without query: that may repeat the request.
-fn target(headers: &HeaderMap) -> String {
+fn redirect_target(headers: &HeaderMap) -> String {
     let location = header(headers, LOCATION);
     match Url::parse(location) {
         Ok(url) => format!("{}{}", url.origin().ascii_serialization(), url.path()),
@@ -490,7 +510,7 @@ fn rate_limit_reset(answer: &IssuerResponse, now: SystemTime) -> Option<Duration
     let spent = headers
         .into_iter()
         .find(|h| text(h, "remaining") == Some("0"))?;
-    lifetime::of_field(&Value::from(text(spent, "reset")?), now)
+    lifetime::from_field(&Value::from(text(spent, "reset")?), now)
 }
 
 fn header(headers: &HeaderMap, name: HeaderName) -> &str {

@@ -37,7 +37,7 @@ fn classify(strategy: Strategy, answer: &IssuerResponse) -> Failure {
             _ => Proof::Static,
         },
     };
-    classifier.answer(answer, why)
+    classifier.response(answer, why)
 }
 
 fn class(strategy: Strategy, status: u16, body: &str) -> FailureClass {
@@ -226,7 +226,7 @@ fn no_answer_is_unsent_or_lost() {
         assert_eq!(unsent.retry_after_ms, Some(3_000));
         let cause = "torn".to_owned();
         assert_eq!(classifier.no_answer(NoAnswer::Lost { cause }).class, lost);
-        let refused = crate::EndpointRefused("must be https".to_owned());
+        let refused = crate::EndpointRefused(crate::EndpointProblem::NotHttps);
         let refused = classifier.no_answer(NoAnswer::Refused(refused));
         assert_eq!(refused.class, ConfigRefused);
         assert!(!refused.remedy.is_empty());
@@ -534,7 +534,8 @@ fn a_refusal_of_a_token_from_a_file_is_retried_for_a_while() {
             redactor: &redactor,
             proof,
         };
-        let failure = classifier.answer(&answer(400, &[], &coded(code)), UnusableResponse::Refusal);
+        let failure =
+            classifier.response(&answer(400, &[], &coded(code)), UnusableResponse::Refusal);
         assert_eq!(failure.class, class, "{proof:?} {code}");
         let names_file = failure.remedy.contains("kept fresh");
         assert_eq!(names_file, class == UnknownRefusal, "{}", failure.remedy);

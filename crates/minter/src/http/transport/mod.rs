@@ -59,9 +59,9 @@ pub struct Transport {
     resolver: CheckedResolver,
     pub(crate) rules: EndpointRules,
     pub(crate) limiters: IssuerLimiters,
-    /// Apart from the others, so that a revocation endpoint that fails or hangs delays no mint.
+    /// Separate from `limiters`, so that a revocation endpoint that fails or hangs delays no mint.
     revocation_limiters: IssuerLimiters,
-    /// Receives the description of the first request, which is not sent then.
+    /// Set if the transport only explains requests: it then stores a description of the first one here, and sends nothing.
     pub(crate) explanation: Option<Mutex<Option<String>>>,
 }
 
@@ -106,14 +106,14 @@ impl Transport {
         let direct = builder().dns_resolver(Arc::new(resolver.clone())).build();
 
         let through = |proxy: &Proxy| -> Result<_, Error> {
-            let mut way = reqwest::Proxy::all(proxy.url()).map_err(failed)?;
+            let mut route = reqwest::Proxy::all(proxy.url()).map_err(failed)?;
             if let Some(credentials) = &proxy.credentials {
                 let text = credentials.expose_str().unwrap_or_default();
                 let (user, password) = text.split_once(':').unwrap_or((text, ""));
-                way = way.basic_auth(user, password);
+                route = route.basic_auth(user, password);
             }
             // The operator chose the proxy, so it may have any address.
-            let client = builder().proxy(way).build().map_err(failed)?;
+            let client = builder().proxy(route).build().map_err(failed)?;
             Ok((proxy.clone(), client))
         };
 
@@ -149,12 +149,12 @@ impl Transport {
         kept.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// The client for an endpoint, and a text for errors.
+    /// Selects the direct or the proxied client for an endpoint. Also returns how errors should name the destination.
     ///
     /// # Errors
     /// If the endpoint's name has an address that is not allowed. The proxy resolves the name again, and names that are
     /// unknown here are left to it.
-    async fn way(
+    async fn select_client(
         &self,
         endpoint: &CheckedEndpoint,
     ) -> Result<(&reqwest::Client, String), NoAnswer> {
@@ -170,11 +170,11 @@ impl Transport {
 
         let client = self.proxied.iter().find(|(known, _)| known == proxy);
         let client = client.map_or(&self.client, |(_, client)| client);
-        let way = format!(
+        let route = format!(
             "{} through the proxy {}",
             endpoint.authority, proxy.authority
         );
-        Ok((client, way))
+        Ok((client, route))
     }
 
     /// The limiter of an endpoint's issuer; `None` if the endpoint is not allowed.
@@ -183,7 +183,8 @@ impl Transport {
         Some(self.limiters.for_issuer(&endpoint.authority))
     }
 
-    /// Waits until the issuer admits the request, unless it did so before the ticket.
+    /// Waits until the issuer's limiter admits the request. A scheduled mint already has its permit: it waited for one
+    /// before it got its ticket.
     async fn permit(
         deadline: &dyn MintDeadline,
         issuer: &str,
@@ -233,12 +234,12 @@ impl Transport {
         };
         let permit = Self::permit(&**deadline, &issuer, limiters).await?;
 
-        let Some(way) = within_deadline(&**deadline, self.way(&endpoint)).await else {
+        let Some(route) = within_deadline(&**deadline, self.select_client(&endpoint)).await else {
             return Err(unsent(format!(
                 "the deadline passed during the DNS lookup of {issuer}"
             )));
         };
-        let (client, issuer) = way?;
+        let (client, issuer) = route?;
 
         let right = Arc::new(SendRight::default());
         let revoke = RevokeOnDrop(Arc::clone(&right));
@@ -255,6 +256,7 @@ impl Transport {
         }
 
         drop(revoke);
+        // Once the right is revoked, a request that has not been written never will be.
         let delivery = if right.revoke() {
             Delivery::Unsent
         } else {

@@ -35,11 +35,11 @@ impl Transport {
             .ok_or_else(late)?
             .map_err(|limited| unsent_by_limit(&issuer, limited))?;
 
-        let way = within_deadline(deadline, self.way(&endpoint)).await;
-        let (client, issuer) = way.ok_or_else(late)??;
+        let route = within_deadline(deadline, self.select_client(&endpoint)).await;
+        let (client, issuer) = route.ok_or_else(late)??;
 
-        let asked = within_deadline(deadline, client.head(endpoint.url).send()).await;
-        match asked {
+        let response = within_deadline(deadline, client.head(endpoint.url).send()).await;
+        match response {
             // Drop the permit without a result: this says nothing about token requests.
             Some(Ok(answer)) => Ok((issuer, answer.status())),
             Some(Err(error)) => {

@@ -25,7 +25,7 @@ pub(super) fn client_config(config: &Config) -> Result<Option<ClientConfig>, Err
         return Ok(None);
     }
 
-    let mut servers = verifier(listed).map_err(Error::Certificate)?;
+    let mut servers = verifier(listed).map_err(|error| Error::Certificate(error.to_string()))?;
     if !config.ca_files.is_empty() {
         servers = reloading_authorities(servers, config.ca_files.clone(), verifier);
     }
@@ -39,9 +39,10 @@ pub(super) fn client_config(config: &Config) -> Result<Option<ClientConfig>, Err
     Ok(Some(tls))
 }
 
-fn verifier(listed: Vec<CertificateDer<'static>>) -> Result<Arc<dyn ServerCertVerifier>, String> {
-    let chains = Verifier::new_with_extra_roots(listed.clone(), Arc::new(default_provider()));
-    let chains = chains.map_err(|error| error.to_string())?;
+fn verifier(
+    listed: Vec<CertificateDer<'static>>,
+) -> Result<Arc<dyn ServerCertVerifier>, rustls::Error> {
+    let chains = Verifier::new_with_extra_roots(listed.clone(), Arc::new(default_provider()))?;
     Ok(Arc::new(ListedServers::new(Arc::new(chains), listed)))
 }
 

@@ -1,5 +1,8 @@
-//! The role of a pod, task or instance, in the order of botocore: IRSA, then EKS Pod Identity and ECS, then IMDSv2.
-//! A source that is configured and fails is an error: the next one would be the wider role of the node.
+//! Gets a session of the AWS role that a pod, task or instance has.
+//!
+//! The sources are tried in the order of botocore: IAM roles for service accounts (IRSA), then EKS Pod Identity and ECS,
+//! then the instance metadata service (IMDSv2). A source that is configured and fails is an error, because falling back
+//! would select the wider role of the node.
 
 use evermint_core::mint::{Failure, Minted};
 use evermint_core::network::is_loopback;
@@ -8,7 +11,8 @@ use serde_json::Value;
 use url::Url;
 
 use super::service::{
-    Call, HostToken, HostVariables, LINK_LOCAL, failed, json, member, read_file, text, time_until,
+    HostToken, HostVariables, LINK_LOCAL, MetadataRequest, failed, json, read_file, secret_field,
+    text, time_until,
 };
 use crate::context::Attempt;
 use crate::failure::redact::Redactor;
@@ -31,15 +35,15 @@ pub(super) async fn session(
         .or(variables.get("AWS_DEFAULT_REGION"))
         .map(str::to_owned);
     if let Some(file) = variables.get("AWS_WEB_IDENTITY_TOKEN_FILE") {
-        of_service_account(attempt, variables, file, region).await
+        session_from_web_identity(attempt, variables, file, region).await
     } else if let Some(url) = container_url(variables)? {
-        of_container(variables, &url, region).await
+        session_from_container_agent(variables, &url, region).await
     } else {
-        of_instance(instance_url(variables)?, region).await
+        session_from_imds(instance_url(variables)?, region).await
     }
 }
 
-async fn of_service_account(
+async fn session_from_web_identity(
     attempt: &Attempt<'_>,
     variables: &HostVariables,
     file: &str,
@@ -54,6 +58,7 @@ async fn of_service_account(
         (None, None) => "https://sts.amazonaws.com/".to_owned(),
     };
     let token = read_file(file).await?;
+
     let mut form = EncodedForm::default();
     form.add("Action", "AssumeRoleWithWebIdentity");
     form.add("Version", aws::VERSION);
@@ -63,6 +68,7 @@ async fn of_service_account(
         variables.get("AWS_ROLE_SESSION_NAME").unwrap_or("evermint"),
     );
     form.add("WebIdentityToken", token.expose());
+
     let minted = attempt
         .call(
             IssuerRequest::form(url, form),
@@ -78,6 +84,7 @@ async fn of_service_account(
     })
 }
 
+/// The credential endpoint of ECS or EKS Pod Identity; `None` if no variable names one.
 fn container_url(variables: &HostVariables) -> Result<Option<String>, Failure> {
     let relative = variables
         .get("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI")
@@ -87,6 +94,7 @@ fn container_url(variables: &HostVariables) -> Result<Option<String>, Failure> {
             .get("AWS_CONTAINER_CREDENTIALS_FULL_URI")
             .map(str::to_owned)
     });
+
     let is_allowed = |url: Url| {
         let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
         url.scheme() == "https" || is_loopback(host) || CONTAINER_HOSTS.contains(&host)
@@ -99,7 +107,7 @@ fn container_url(variables: &HostVariables) -> Result<Option<String>, Failure> {
     ))
 }
 
-async fn of_container(
+async fn session_from_container_agent(
     variables: &HostVariables,
     url: &str,
     region: Option<String>,
@@ -110,31 +118,31 @@ async fn of_container(
             .get("AWS_CONTAINER_AUTHORIZATION_TOKEN")
             .map(Into::into),
     };
-    let call = Call {
+    let call = MetadataRequest {
         secret_header: token.as_ref().map(|token| ("authorization", text(token))),
-        ..Call::default()
+        ..MetadataRequest::default()
     };
     let answer = json(&call.send(url).await?);
     let principal = answer["RoleArn"].as_str().or(answer["AccountId"].as_str());
     Ok(HostToken {
-        minted: read(&answer)?,
+        minted: parse_credentials(&answer)?,
         principal: principal.unwrap_or_default().to_owned(),
         region,
     })
 }
 
 fn instance_url(variables: &HostVariables) -> Result<&str, Failure> {
-    let is = |name, value: &str| {
+    let has_value = |name, value: &str| {
         variables
             .get(name)
             .is_some_and(|set| set.eq_ignore_ascii_case(value))
     };
-    if is("AWS_EC2_METADATA_DISABLED", "true") {
+    if has_value("AWS_EC2_METADATA_DISABLED", "true") {
         return Err(failed(
             "no variable names the role of a pod or task, and AWS_EC2_METADATA_DISABLED is set",
         ));
     }
-    let default = if is("AWS_EC2_METADATA_SERVICE_ENDPOINT_MODE", "ipv6") {
+    let default = if has_value("AWS_EC2_METADATA_SERVICE_ENDPOINT_MODE", "ipv6") {
         "http://[fd00:ec2::254]"
     } else {
         LINK_LOCAL
@@ -145,24 +153,27 @@ fn instance_url(variables: &HostVariables) -> Result<&str, Failure> {
         .trim_end_matches('/'))
 }
 
-async fn of_instance(base: &str, mut region: Option<String>) -> Result<HostToken, Failure> {
-    let put = Call {
+/// IMDSv2 needs three requests: for a session token, for the name of the role, and for the role's credentials.
+async fn session_from_imds(base: &str, mut region: Option<String>) -> Result<HostToken, Failure> {
+    let put = MetadataRequest {
         method: Method::PUT,
         headers: &[("x-aws-ec2-metadata-token-ttl-seconds", "60")],
-        ..Call::default()
+        ..MetadataRequest::default()
     };
     let token = put.send(&format!("{base}/latest/api/token")).await?;
-    let get = Call {
+    let get = MetadataRequest {
         secret_header: Some(("x-aws-ec2-metadata-token", text(&token))),
-        ..Call::default()
+        ..MetadataRequest::default()
     };
+
     let roles = format!("{base}/latest/meta-data/iam/security-credentials/");
     let principal = text(&get.send(&roles).await?)
         .lines()
         .next()
         .unwrap_or_default()
         .to_owned();
-    let minted = read(&json(&get.send(&format!("{roles}{principal}")).await?))?;
+    let minted = parse_credentials(&json(&get.send(&format!("{roles}{principal}")).await?))?;
+
     if region.is_none() {
         let found = get
             .send(&format!("{base}/latest/meta-data/placement/region"))
@@ -176,15 +187,15 @@ async fn of_instance(base: &str, mut region: Option<String>) -> Result<HostToken
     })
 }
 
-fn read(answer: &Value) -> Result<Minted, Failure> {
+fn parse_credentials(answer: &Value) -> Result<Minted, Failure> {
     let outputs = [
-        (aws::SECRET_KEY, member(answer, "SecretAccessKey")?),
-        (aws::SESSION_TOKEN, member(answer, "Token")?),
+        (aws::SECRET_KEY, secret_field(answer, "SecretAccessKey")?),
+        (aws::SESSION_TOKEN, secret_field(answer, "Token")?),
     ];
     Ok(Minted {
         extra_outputs: outputs.map(|(name, value)| (name.to_owned(), value)).into(),
         ..Minted::new(
-            member(answer, "AccessKeyId")?,
+            secret_field(answer, "AccessKeyId")?,
             time_until(&answer["Expiration"]),
         )
     })

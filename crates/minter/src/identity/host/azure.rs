@@ -1,9 +1,13 @@
-//! Managed identities, in the order of `azure-identity`: App Service and Container Apps, Azure ML and Cloud Shell,
-//! AKS workload identity, IMDS.
+//! Gets the token of an Azure managed identity.
+//!
+//! The sources are tried in the order of `azure-identity`: App Service and Container Apps, Azure ML and Cloud Shell,
+//! AKS workload identity, and finally the instance metadata service (IMDS).
 
 use evermint_core::mint::{Failure, Minted};
 
-use super::service::{Call, HostToken, HostVariables, LINK_LOCAL, access_token, failed, read_file};
+use super::service::{
+    HostToken, HostVariables, LINK_LOCAL, MetadataRequest, access_token, failed, read_file,
+};
 use crate::context::Attempt;
 use crate::failure::redact::Redactor;
 use crate::http::form::EncodedForm;
@@ -35,13 +39,16 @@ pub(super) async fn token(
         let secret = variables.get("MSI_SECRET");
         // Without a client id, a compute instance of Azure ML returns the token of the person who owns it.
         let default_id = secret.and(variables.get("DEFAULT_IDENTITY_CLIENT_ID"));
-        let minted = of_msi_endpoint(url, secret, resource, client_id.or(default_id)).await?;
-        return Ok(HostToken::of_jwt(minted, "oid"));
+        let minted =
+            token_from_msi_endpoint(url, secret, resource, client_id.or(default_id)).await?;
+        return Ok(HostToken::from_jwt(minted, "oid"));
     }
 
-    let secret = variables
-        .get("IDENTITY_HEADER")
-        .filter(|_| variables.get("IDENTITY_SERVER_THUMBPRINT").is_none());
+    // Service Fabric also sets `IDENTITY_HEADER`, but has another protocol. Only it sets a thumbprint.
+    let secret = match variables.get("IDENTITY_SERVER_THUMBPRINT") {
+        Some(_) => None,
+        None => variables.get("IDENTITY_HEADER"),
+    };
     let (url, version, secret_header) = match (
         variables.get("IDENTITY_ENDPOINT"),
         secret,
@@ -58,31 +65,32 @@ pub(super) async fn token(
             ));
         }
         (None, _, Some(file)) => {
-            return Ok(HostToken::of_jwt(
-                of_pod(attempt, variables, file, resource, client_id).await?,
+            return Ok(HostToken::from_jwt(
+                exchange_pod_token(attempt, variables, file, resource, client_id).await?,
                 "oid",
             ));
         }
         (None, _, None) => (instance_url(variables), "2018-02-01", None),
     };
+
     let mut query = vec![("api-version", version), ("resource", resource)];
     query.extend(client_id.map(|id| ("client_id", id)));
     // IMDS answers 404 and 410 while it is updated.
-    let call = Call {
+    let call = MetadataRequest {
         query: &query,
         headers: &[("metadata", "true")],
         secret_header,
-        retried: &[404, 410],
-        ..Call::default()
+        retried_statuses: &[404, 410],
+        ..MetadataRequest::default()
     };
-    Ok(HostToken::of_jwt(
+    Ok(HostToken::from_jwt(
         access_token(&call.send(&url).await?)?,
         "oid",
     ))
 }
 
 /// Azure ML provides a secret with the endpoint. Cloud Shell provides none, and takes a form.
-async fn of_msi_endpoint(
+async fn token_from_msi_endpoint(
     url: &str,
     secret: Option<&str>,
     resource: &str,
@@ -91,10 +99,10 @@ async fn of_msi_endpoint(
     if let Some(secret) = secret {
         let mut query = vec![("api-version", "2017-09-01"), ("resource", resource)];
         query.extend(client_id.map(|id| ("clientid", id)));
-        let call = Call {
+        let call = MetadataRequest {
             query: &query,
             secret_header: Some(("secret", secret)),
-            ..Call::default()
+            ..MetadataRequest::default()
         };
         return access_token(&call.send(url).await?);
     }
@@ -107,19 +115,20 @@ async fn of_msi_endpoint(
     let body = url::form_urlencoded::Serializer::new(String::new())
         .append_pair("resource", resource)
         .finish();
-    let call = Call {
+    let call = MetadataRequest {
         method: http::Method::POST,
         headers: &[
             ("metadata", "true"),
             ("content-type", "application/x-www-form-urlencoded"),
         ],
         body: &body,
-        ..Call::default()
+        ..MetadataRequest::default()
     };
     access_token(&call.send(url).await?)
 }
 
-async fn of_pod(
+/// AKS workload identity: exchanges the pod's service account token at Microsoft Entra.
+async fn exchange_pod_token(
     attempt: &Attempt<'_>,
     variables: &HostVariables,
     file: &str,
@@ -141,6 +150,7 @@ async fn of_pod(
     } else {
         "https://"
     };
+
     let mut form = EncodedForm::new("client_credentials");
     form.add("client_id", client_id);
     form.add("scope", format!("{resource}/.default"));

@@ -2,7 +2,7 @@
 
 use evermint_core::mint::Failure;
 
-use super::service::{Call, HostToken, HostVariables, access_token, json, text};
+use super::service::{HostToken, HostVariables, MetadataRequest, access_token, json, text};
 
 pub(super) const REMEDY: &str = "give each replica a service account: attach one to its machine, or turn on Workload Identity for its GKE node pool";
 
@@ -22,22 +22,27 @@ pub(super) async fn token(
 ) -> Result<HostToken, Failure> {
     let (base, scopes) = (base_url(variables), scopes.join(","));
     let account = format!("{base}instance/service-accounts/default/");
-    let call = |query| Call {
+    let call = |query| MetadataRequest {
         query,
         headers: &[("metadata-flavor", "Google")],
-        ..Call::default()
+        ..MetadataRequest::default()
     };
     let query = [("scopes", scopes.as_str())];
     let mut minted = access_token(&call(&query).send(&format!("{account}token")).await?)?;
+
+    // The account and the project are informational, so the token is returned even if these requests fail.
     let about = call(&[("recursive", "true")])
         .send(&account)
         .await
         .map(|body| json(&body))
         .unwrap_or_default();
     let project = call(&[]).send(&format!("{base}project/project-id")).await;
-    minted
-        .settings
-        .extend(project.map(|id| ("project_id".to_owned(), text(&id).to_owned())));
+    if let Ok(id) = project {
+        minted
+            .settings
+            .insert("project_id".to_owned(), text(&id).to_owned());
+    }
+
     Ok(HostToken {
         minted,
         principal: about["email"].as_str().unwrap_or_default().to_owned(),

@@ -8,7 +8,7 @@ use http::Method;
 use serde_json::json;
 
 use super::service::{
-    Call, HostToken, HostVariables, LINK_LOCAL, access_token, failed, read_file, text,
+    HostToken, HostVariables, LINK_LOCAL, MetadataRequest, access_token, failed, read_file, text,
 };
 use crate::context::Attempt;
 use crate::failure::redact::Redactor;
@@ -23,6 +23,7 @@ const TOKEN_FILES: [&str; 3] = [
     "/var/run/secrets/codeengine.cloud.ibm.com/compute-resource-token/token",
 ];
 
+/// Selects a trusted profile: `id` or `name`, and its value.
 type Profile<'a> = Option<&'a (&'static str, String)>;
 
 pub(super) async fn token(
@@ -32,19 +33,25 @@ pub(super) async fn token(
     token_url: &str,
 ) -> Result<HostToken, Failure> {
     let server = variables.get("IBMCLOUD_CR_VPC_URL");
-    let usual = || {
+    let default_file = || {
         TOKEN_FILES
             .into_iter()
             .find(|file| server.is_none() && Path::new(file).exists())
     };
-    let minted = match variables.get("IBMCLOUD_CR_TOKEN_FILENAME").or_else(usual) {
-        Some(file) => of_pod(attempt, file, profile, token_url).await?,
-        None => of_server(server.unwrap_or(LINK_LOCAL).trim_end_matches('/'), profile).await?,
+    let minted = match variables
+        .get("IBMCLOUD_CR_TOKEN_FILENAME")
+        .or_else(default_file)
+    {
+        Some(file) => exchange_pod_token(attempt, file, profile, token_url).await?,
+        None => {
+            token_from_metadata_service(server.unwrap_or(LINK_LOCAL).trim_end_matches('/'), profile)
+                .await?
+        }
     };
-    Ok(HostToken::of_jwt(minted, "iam_id"))
+    Ok(HostToken::from_jwt(minted, "iam_id"))
 }
 
-async fn of_pod(
+async fn exchange_pod_token(
     attempt: &Attempt<'_>,
     file: &str,
     profile: Profile<'_>,
@@ -58,8 +65,9 @@ async fn of_pod(
     Ok(exchange(attempt, request).await?.minted)
 }
 
-async fn of_server(base: &str, profile: Profile<'_>) -> Result<Minted, Failure> {
-    let put = Call {
+/// A virtual server first gets its instance identity token, and then exchanges that for an IAM token.
+async fn token_from_metadata_service(base: &str, profile: Profile<'_>) -> Result<Minted, Failure> {
+    let put = MetadataRequest {
         method: Method::PUT,
         query: &[("version", "2022-03-01")],
         headers: &[
@@ -68,17 +76,18 @@ async fn of_server(base: &str, profile: Profile<'_>) -> Result<Minted, Failure> 
             ("accept", "application/json"),
         ],
         body: r#"{"expires_in":300}"#,
-        ..Call::default()
+        ..MetadataRequest::default()
     };
-    let own = access_token(
+    let instance_token = access_token(
         &put.send(&format!("{base}/instance_identity/v1/token"))
             .await?,
     )?;
-    let bearer = format!("Bearer {}", text(&own.token));
+
+    let bearer = format!("Bearer {}", text(&instance_token.token));
     let body = profile
         .map(|(by, value)| json!({"trusted_profile": {*by: value}}).to_string())
         .unwrap_or_default();
-    let post = Call {
+    let post = MetadataRequest {
         method: Method::POST,
         secret_header: Some(("authorization", &bearer)),
         body: &body,

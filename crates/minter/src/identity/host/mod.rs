@@ -73,7 +73,7 @@ impl HostRequest {
     }
 }
 
-/// The newest answer to a request.
+/// The cached result of a request. Mints that need the same token share it until it expires.
 #[derive(Debug)]
 struct SharedAnswer {
     asked_at: Instant,
@@ -120,6 +120,7 @@ impl HostIdentity {
         })
     }
 
+    /// The cache entry for a request. Also drops the entries that have expired and that no mint is using.
     fn slot(&self, request: &HostRequest) -> Slot {
         let mut answers = self.answers.lock().unwrap_or_else(PoisonError::into_inner);
         let is_fresh = |answer: &SharedAnswer| Instant::now() < answer.until;
@@ -155,7 +156,10 @@ impl Attempt<'_> {
                 format!("the first request asks the replica's host for its identity at {request}");
             return Err(unsent(cause, ""));
         }
+
         let answer = within_deadline(&*self.deadline, Box::pin(self.shared_answer(request))).await;
+
+        // No refusal is final: an operator can assign an identity to the host without changing the refresh.
         answer
             .unwrap_or_else(|| Err(failed("it did not answer before the deadline")))
             .map_err(|failure| Failure {
@@ -178,6 +182,7 @@ impl Attempt<'_> {
             })
     }
 
+    /// Returns the cached token, or fetches one. Concurrent mints wait at the lock, so only one of them sends requests.
     async fn shared_answer(&self, request: &HostRequest) -> Result<HostToken, Failure> {
         let slot = self.context.host.slot(request);
         let mut slot = slot.lock().await;
@@ -185,6 +190,7 @@ impl Attempt<'_> {
             Some(shared) => slot.insert(shared),
             None => slot.insert(self.fetch(request).await),
         };
+
         let mut token = shared.result.clone()?;
         if let Some(lifetime) = &mut token.minted.lifetime {
             *lifetime = lifetime.saturating_sub(shared.asked_at.elapsed());
@@ -213,7 +219,8 @@ impl Attempt<'_> {
         let result = fetched
             .await
             .unwrap_or_else(|_| Err(failed("its metadata service does not answer")));
-        let time = match &result {
+
+        let cache_time = match &result {
             Ok(token) => token.minted.lifetime.map_or(SHARE_MAX, |left| {
                 (left / 8).clamp(SHARE_FAILURE / 4, SHARE_MAX)
             }),
@@ -221,7 +228,7 @@ impl Attempt<'_> {
         };
         SharedAnswer {
             asked_at,
-            until: Instant::now() + time,
+            until: Instant::now() + cache_time,
             result,
         }
     }

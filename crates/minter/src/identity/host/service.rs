@@ -28,8 +28,8 @@ const RETRY_PAUSES: [Duration; 2] = [Duration::from_millis(250), Duration::from_
 pub struct HostVariables(BTreeMap<String, String>);
 
 impl HostVariables {
-    /// Those of this process.
-    pub fn of_process() -> Self {
+    /// Reads them from the environment of this process.
+    pub fn from_process() -> Self {
         let all = std::env::vars_os();
         all.filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
             .collect()
@@ -42,7 +42,7 @@ impl HostVariables {
 
 impl FromIterator<(String, String)> for HostVariables {
     fn from_iter<I: IntoIterator<Item = (String, String)>>(all: I) -> Self {
-        let is_of_cloud = |name: &str| {
+        let is_cloud_variable = |name: &str| {
             [
                 "AWS_",
                 "AZURE_",
@@ -57,7 +57,7 @@ impl FromIterator<(String, String)> for HostVariables {
         };
         Self(
             all.into_iter()
-                .filter(|(name, value)| is_of_cloud(name) && !value.is_empty())
+                .filter(|(name, value)| is_cloud_variable(name) && !value.is_empty())
                 .collect(),
         )
     }
@@ -81,7 +81,7 @@ pub(super) struct HostToken {
 
 impl HostToken {
     /// A JWT whose `claim` names its principal.
-    pub(super) fn of_jwt(minted: Minted, claim: &str) -> Self {
+    pub(super) fn from_jwt(minted: Minted, claim: &str) -> Self {
         let claims: Value = jsonwebtoken::dangerous::insecure_decode_claims(minted.token.expose())
             .unwrap_or_default();
         Self {
@@ -94,18 +94,18 @@ impl HostToken {
 
 /// A request to a metadata service.
 #[derive(Default)]
-pub(super) struct Call<'a> {
+pub(super) struct MetadataRequest<'a> {
     pub(super) method: Method,
     pub(super) query: &'a [(&'a str, &'a str)],
     pub(super) headers: &'a [(&'a str, &'a str)],
     /// A header whose value must not appear in errors.
     pub(super) secret_header: Option<(&'a str, &'a str)>,
     pub(super) body: &'a str,
-    /// Statuses that pass, besides 408, 429 and 5xx.
-    pub(super) retried: &'a [u16],
+    /// The statuses that are retried in addition to 408, 429 and 5xx.
+    pub(super) retried_statuses: &'a [u16],
 }
 
-impl Call<'_> {
+impl MetadataRequest<'_> {
     /// Returns the body of a successful answer.
     pub(super) async fn send(&self, url: &str) -> Result<Secret, Failure> {
         let mut url = Url::parse(url).map_err(|error| {
@@ -116,6 +116,7 @@ impl Call<'_> {
         if !self.query.is_empty() {
             url.query_pairs_mut().extend_pairs(self.query);
         }
+
         let mut pauses = RETRY_PAUSES.into_iter();
         loop {
             match (self.send_once(&url).await, pauses.next()) {
@@ -135,13 +136,16 @@ impl Call<'_> {
                 root_cause(&error.without_url())
             ))
         };
+
         let mut builder = reqwest::Client::builder()
             .no_proxy()
             .redirect(Policy::none())
             .connect_timeout(CONNECT_TIMEOUT);
         if url.scheme() == "http" {
+            // Plain HTTP does not need the system's root certificates.
             builder = builder.tls_certs_only([]);
         }
+
         let headers =
             client::sensitive_headers(self.headers.iter().copied().chain(self.secret_header));
         let mut request = builder
@@ -154,10 +158,9 @@ impl Call<'_> {
                 .header("content-length", self.body.len())
                 .body(self.body.to_owned());
         }
-        let (mut answer, mut body) = (
-            request.send().await.map_err(broken)?,
-            zeroize::Zeroizing::default(),
-        );
+
+        let mut answer = request.send().await.map_err(broken)?;
+        let mut body = zeroize::Zeroizing::default();
         while let Some(chunk) = answer.chunk().await.map_err(broken)? {
             crate::http::form::append(&mut body, &chunk);
             if body.len() > ANSWER_MAX {
@@ -166,15 +169,17 @@ impl Call<'_> {
                 )));
             }
         }
+
         let status = answer.status().as_u16();
         let class = match status {
             200..=299 => return Ok(Secret::new(body.trim_ascii())),
             429 => FailureClass::Throttled,
-            _ if status == 408 || status >= 500 || self.retried.contains(&status) => {
+            _ if status == 408 || status >= 500 || self.retried_statuses.contains(&status) => {
                 FailureClass::Transient
             }
             _ => FailureClass::UnknownRefusal,
         };
+
         let secret = self
             .secret_header
             .map(|(_, value)| Secret::from(value.trim_start_matches("Bearer ")));
@@ -189,6 +194,7 @@ impl Call<'_> {
     }
 }
 
+/// A failure that is retried. Nothing has been sent to an issuer.
 pub(super) fn failed(cause: impl Into<String>) -> Failure {
     crate::identity::unsent(cause.into(), "")
 }
@@ -201,13 +207,13 @@ pub(super) fn json(body: &Secret) -> Value {
     serde_json::from_slice(body.expose()).unwrap_or_default()
 }
 
-/// A member of an answer that can go into a header.
-pub(super) fn member(answer: &Value, name: &str) -> Result<Secret, Failure> {
+/// A field of a response, which must be valid in an HTTP header.
+pub(super) fn secret_field(answer: &Value, name: &str) -> Result<Secret, Failure> {
     let value = answer[name].as_str().map(Secret::from);
     response::token(value, "").map_err(|_| failed(format!("its answer has no valid {name}")))
 }
 
-/// Reads an access token. A host that repeats a token may repeat `expires_in`, too, so the earliest end counts.
+/// Reads an access token. A host that caches its response may repeat a stale `expires_in`, so the earliest expiry counts.
 pub(super) fn access_token(body: &Secret) -> Result<Minted, Failure> {
     let (answer, now) = (json(body), SystemTime::now());
     let seconds = |name: &str| {
@@ -224,12 +230,13 @@ pub(super) fn access_token(body: &Secret) -> Result<Minted, Failure> {
         seconds("expires_on").map(|end| end.saturating_sub(since_epoch)),
         time_until(&answer["expires_at"]),
     ];
-    let token = member(&answer, "access_token")?;
+
+    let token = secret_field(&answer, "access_token")?;
     let left = ends
         .into_iter()
         .flatten()
         .min()
-        .or_else(|| lifetime::of_jwt(text(&token), Some(now)));
+        .or_else(|| lifetime::from_jwt(text(&token), Some(now)));
     Ok(Minted::new(token, left))
 }
 

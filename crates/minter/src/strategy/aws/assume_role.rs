@@ -20,7 +20,9 @@ use crate::failure::redact::Redactor;
 use crate::http::transport::IssuerRequest;
 use crate::identity;
 use crate::identity::host::HostRequest;
-use crate::material::{FieldError, Material, MaterialField, StrategySchema, bad_material, ensure};
+use crate::material::{
+    FieldError, Material, MaterialField, StrategySchema, bad_material, ensure_rule,
+};
 use crate::oauth::exchange::Proof;
 use crate::strategy::aws;
 use crate::strategy::interface::{CredentialRefresher, Outputs};
@@ -54,9 +56,9 @@ const SCHEMA: StrategySchema = StrategySchema {
             )
             .checked(|id| {
                 let fits = |c: char| c.is_ascii_alphanumeric() || "_+=,.@:/-".contains(c);
-                ensure(
+                ensure_rule(
                     (2..=1224).contains(&id.len()) && id.chars().all(fits),
-                    "must be 2 to 1224 letters, digits and _+=,.@:/-",
+                    "2 to 1224 letters, digits and _+=,.@:/-",
                 )
             }),
         ],
@@ -86,8 +88,8 @@ impl CredentialRefresher for AwsStsAssumeRole {
     fn check(&self, setup: &Setup<'_>) -> Vec<FieldError> {
         let mut errors = aws::check(setup);
         if is_direct(setup) {
-            errors.extend(setup.unused(
-                &[&aws::OF_SESSION[..], &[EXTERNAL_ID]].concat(),
+            errors.extend(setup.refuse_if_given(
+                &[&aws::SESSION_PARAMETERS[..], &[EXTERNAL_ID]].concat(),
                 "needs a role_arn: the host's own session cannot be changed",
             ));
         } else if !setup.material.has(aws::REGION) {

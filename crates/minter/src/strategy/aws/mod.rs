@@ -14,7 +14,10 @@ use serde::{Deserialize, Deserializer};
 use crate::context::Setup;
 use crate::http::form::EncodedForm;
 use crate::http::transport::IssuerResponse;
-use crate::material::{FieldError, MaterialField, MaterialFormat, ensure, list};
+use crate::material::{
+    FieldError, MaterialError, MaterialField, MaterialFormat, ensure, ensure_kind, ensure_rule,
+    list,
+};
 use crate::oauth::lifetime;
 use crate::oauth::response::UnusableResponse;
 use crate::strategy::interface::Outputs;
@@ -37,16 +40,16 @@ pub(crate) const SECRET_KEY: &str = "secret_access_key";
 pub(crate) const SESSION_TOKEN: &str = "session_token";
 
 /// The parameters that need a request to STS.
-const OF_SESSION: [&str; 4] = [SESSION_NAME, DURATION, POLICY, POLICY_ARNS];
+const SESSION_PARAMETERS: [&str; 4] = [SESSION_NAME, DURATION, POLICY, POLICY_ARNS];
 
 /// The role and the session parameters.
 pub(crate) const FIELDS: &[MaterialField] = &[
     MaterialField::public(ROLE_ARN, "the role to assume: arn:aws:iam::…:role/…")
         .required()
         .checked(|arn| {
-            ensure(
+            ensure_kind(
                 arn.starts_with("arn:") && arn.contains(":role/"),
-                "is not the ARN of a role: arn:aws:iam::ACCOUNT:role/NAME",
+                "the ARN of a role: arn:aws:iam::ACCOUNT:role/NAME",
             )
         }),
     MaterialField::public(
@@ -60,9 +63,9 @@ pub(crate) const FIELDS: &[MaterialField] = &[
     )
     .checked(|name| {
         let fits = |c: char| c.is_ascii_alphanumeric() || "_+=,.@-".contains(c);
-        ensure(
+        ensure_rule(
             (2..=64).contains(&name.len()) && name.chars().all(fits),
-            "must be 2 to 64 letters, digits and _+=,.@-",
+            "2 to 64 letters, digits and _+=,.@-",
         )
     }),
     MaterialField::public(
@@ -70,9 +73,11 @@ pub(crate) const FIELDS: &[MaterialField] = &[
         "session duration in seconds, 900 to 43200 and at most the role's maximum; default: 3600",
     )
     .format(MaterialFormat::Number)
-    .checked(|text| match text.parse::<u32>() {
-        Ok(900..=43_200) => Ok(()),
-        _ => Err("must be 900 to 43200".to_owned()),
+    .checked(|text| {
+        ensure_rule(
+            matches!(text.parse::<u32>(), Ok(900..=43_200)),
+            "900 to 43200",
+        )
     }),
     MaterialField::public(
         POLICY,
@@ -86,16 +91,18 @@ pub(crate) const FIELDS: &[MaterialField] = &[
     .checked(|text| {
         let arns = list(text);
         let are_arns = arns.iter().all(|arn| arn.starts_with("arn:"));
-        let problem = format!("must be at most {POLICY_ARNS_MAX} ARNs, separated by commas");
-        ensure(arns.len() <= POLICY_ARNS_MAX && are_arns, &problem)
+        let problem = MaterialError::InvalidPolicyArns {
+            max: POLICY_ARNS_MAX,
+        };
+        ensure(arns.len() <= POLICY_ARNS_MAX && are_arns, problem)
     }),
 ];
 
-pub(crate) fn check_region(region: &str) -> Result<(), String> {
+pub(crate) fn check_region(region: &str) -> Result<(), MaterialError> {
     let is_plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
-    ensure(
+    ensure_kind(
         region.len() <= 32 && region.chars().all(is_plain),
-        "is not a region; example: eu-central-1",
+        "a region; example: eu-central-1",
     )
 }
 
@@ -208,10 +215,13 @@ pub(crate) fn read(answer: &IssuerResponse) -> Result<Minted, UnusableResponse> 
     if body.trim_ascii().is_empty() {
         return Err(UnusableResponse::Problem("an empty body"));
     }
-    let no_answer = UnusableResponse::Problem("a body that is not a token response");
-    let text = std::str::from_utf8(body).map_err(|_| no_answer)?;
-    let wire: StsResponse = quick_xml::de::from_str(text).map_err(|_| no_answer)?;
+
+    let unreadable = UnusableResponse::Problem("a body that is not a token response");
+    let text = std::str::from_utf8(body).map_err(|_| unreadable)?;
+    let wire: StsResponse = quick_xml::de::from_str(text).map_err(|_| unreadable)?;
     let session = wire.result.credentials;
+
+    // The parts end up in headers and environment variables.
     let parts = [
         &session.access_key_id,
         &session.secret_access_key,
@@ -226,6 +236,7 @@ pub(crate) fn read(answer: &IssuerResponse) -> Result<Minted, UnusableResponse> 
             "credentials that are empty or contain invalid characters",
         ));
     }
+
     let lifetime = lifetime::until_rfc3339(&session.expiration, answer.now());
     Ok(Minted {
         extra_outputs: BTreeMap::from([

@@ -4,6 +4,7 @@ use std::io::ErrorKind;
 
 use evermint_core::mint::{Failure, FailureClass, FailureKind};
 
+use super::output::UnusableOutput;
 use crate::failure::redact::Redactor;
 use crate::host::cloud_tool::CloudTool;
 use crate::host::command::{CommandLine, CommandOutput, NotRun};
@@ -72,7 +73,7 @@ impl CommandFailure<'_> {
     }
 
     /// The command succeeded, but printed `what` instead of a usable token.
-    pub(super) fn printed(&self, what: &str) -> Failure {
+    pub(super) fn printed(&self, what: UnusableOutput) -> Failure {
         let problem = format!("printed {what}");
         self.failure(
             FailureClass::UnknownRefusal,

@@ -12,11 +12,11 @@ use evermint_core::mint::{Failure, FailureClass, MintDeadline, Minted};
 use evermint_core::strategy::Strategy;
 
 use self::failure::{CommandFailure, REMEDY};
-use self::output::PrintedToken;
 pub use self::output::TokenOwner;
+use self::output::{PrintedToken, UnusableOutput};
 use crate::context::{Attempt, Setup};
 use crate::host::command::{CommandLine, run};
-use crate::http::web::WebDeadline;
+use crate::http::web::FixedDeadline;
 use crate::material::{FieldError, MaterialField, StrategySchema, bad_material};
 use crate::strategy::interface::{CredentialRefresher, Outputs};
 
@@ -60,7 +60,7 @@ impl CredentialRefresher for Exec {
         commands.retain(|_, line| line.allows(setup.workspace));
 
         let problem = match commands.get(name) {
-            Some(line) => line.check().err(),
+            Some(line) => line.check().err().map(|problem| problem.to_string()),
             None if commands.is_empty() => Some(
                 "does not exist: the replicas' configuration contains no commands for this \
                  workspace (exec.commands)"
@@ -106,7 +106,7 @@ pub async fn try_command(
     line: &CommandLine,
     timeout: Duration,
 ) -> Result<TriedCommand, Failure> {
-    let printed = get_token(name, line, &*WebDeadline::after(timeout)).await?;
+    let printed = get_token(name, line, &*FixedDeadline::after(timeout)).await?;
     Ok(TriedCommand {
         owner: printed.owner,
         outputs: printed.minted.extra_outputs.into_keys().collect(),
@@ -126,7 +126,9 @@ async fn get_token(
         return Err(failure.exited(&result));
     }
 
-    let text = result.output.ok_or_else(|| failure.printed("too much"))?;
+    let text = result
+        .output
+        .ok_or_else(|| failure.printed(UnusableOutput::TooLong))?;
     let printed = output::parse(&text, line).map_err(|problem| failure.printed(problem))?;
 
     match &line.account {

@@ -45,18 +45,29 @@ pub(super) struct PrintedToken {
     pub(super) owner: TokenOwner,
 }
 
-/// Parses the output of `line`. The error completes the sentence "the command printed …", and never quotes the output.
-pub(super) fn parse(text: &[u8], line: &CommandLine) -> Result<PrintedToken, &'static str> {
+/// Why the output has no usable token. The text completes "the command printed …", and never quotes the output.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+pub(super) enum UnusableOutput {
+    #[error("too much")]
+    TooLong,
+    #[error(r#"no JSON of the form {{"token": "…", "expires_in": 3600}}, and none that az, aws or gcloud print"#)]
+    UnknownFormat,
+    #[error("a token that has expired")]
+    Expired,
+    #[error("an empty token or output")]
+    EmptyValue,
+}
+
+/// Parses the output of `line`.
+pub(super) fn parse(text: &[u8], line: &CommandLine) -> Result<PrintedToken, UnusableOutput> {
     let now = SystemTime::now();
 
     let printed = if let Ok(output) = serde_json::from_slice::<OwnOutput>(text) {
         output.into_token(now)
     } else {
-        let printed = parse_cloud_output(text, line, now).ok_or(
-            r#"no JSON of the form {"token": "…", "expires_in": 3600}, and none that az, aws or gcloud print"#,
-        )?;
+        let printed = parse_cloud_output(text, line, now).ok_or(UnusableOutput::UnknownFormat)?;
         if printed.minted.lifetime == Some(Duration::ZERO) {
-            return Err("a token that has expired");
+            return Err(UnusableOutput::Expired);
         }
         printed
     };
@@ -64,7 +75,7 @@ pub(super) fn parse(text: &[u8], line: &CommandLine) -> Result<PrintedToken, &'s
     let minted = &printed.minted;
     let mut values = std::iter::once(&minted.token).chain(minted.extra_outputs.values());
     if values.any(|value| value.expose().is_empty() || value.expose().contains(&0)) {
-        return Err("an empty token or output");
+        return Err(UnusableOutput::EmptyValue);
     }
     Ok(printed)
 }
@@ -98,10 +109,10 @@ struct OwnOutput {
 impl OwnOutput {
     fn into_token(self, now: SystemTime) -> PrintedToken {
         let lifetime = lifetime::earliest([
-            lifetime::of_field(&self.expires_in, now),
+            lifetime::from_field(&self.expires_in, now),
             until(self.expires_at.as_deref(), now),
         ]);
-        let lifetime = lifetime.or_else(|| lifetime::of_jwt(&self.token, Some(now)));
+        let lifetime = lifetime.or_else(|| lifetime::from_jwt(&self.token, Some(now)));
         let owner = owner_in_jwt(&self.token);
 
         let mut minted = Minted::new(Secret::from(self.token), lifetime);
@@ -130,7 +141,7 @@ impl AzureOutput {
     fn into_token(self, line: &CommandLine, now: SystemTime) -> PrintedToken {
         let by_local_time = || until_in_zone(self.local_expiry.as_deref()?, local_zone(line)?, now);
         let by_claims = || lifetime::until(&claims(&self.token)?["exp"], now);
-        let lifetime = lifetime::of_field(&self.expires_on, now)
+        let lifetime = lifetime::from_field(&self.expires_on, now)
             .or_else(by_claims)
             .or_else(by_local_time);
 

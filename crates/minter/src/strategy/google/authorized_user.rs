@@ -16,7 +16,8 @@ use crate::context::{Attempt, Setup};
 use crate::failure::redact::Redactor;
 use crate::http::form::{EncodedForm, basic};
 use crate::material::{
-    FieldError, Material, MaterialField, MaterialFormat, StrategySchema, bad_material, line,
+    FieldError, Material, MaterialError, MaterialField, MaterialFormat, StrategySchema,
+    bad_material, line,
 };
 use crate::oauth::exchange::{ExchangeRequest, exchange};
 use crate::oauth::revocation;
@@ -59,9 +60,9 @@ struct UserFile {
     kind: String,
     #[serde(default)]
     client_id: String,
-    #[serde(default, deserialize_with = "google::wiped")]
+    #[serde(default, deserialize_with = "google::zeroized")]
     client_secret: Zeroizing<String>,
-    #[serde(default, deserialize_with = "google::wiped")]
+    #[serde(default, deserialize_with = "google::zeroized")]
     refresh_token: Zeroizing<String>,
     token_uri: Option<String>,
     /// In the file of a workforce pool.
@@ -69,15 +70,15 @@ struct UserFile {
 }
 
 impl UserFile {
-    fn parse(text: &str) -> Result<Self, String> {
-        let file: Self = google::file(google::source(text).0)?;
+    fn parse(text: &str) -> Result<Self, MaterialError> {
+        let file: Self = google::parse_file(google::split_impersonation(text).0)?;
         google::check_kind(&file.kind, GoogleFileType::AUTHORIZED_USER)?;
         for (name, value) in [
             (ID, &file.client_id),
             (SECRET, &*file.client_secret),
             (REFRESH_TOKEN, &*file.refresh_token),
         ] {
-            line(value).map_err(|problem| format!("contains a {name} that {problem}"))?;
+            line(value).map_err(|problem| problem.in_file_field(name))?;
         }
         Ok(file)
     }
@@ -93,7 +94,7 @@ struct User<'a> {
 impl<'a> User<'a> {
     fn from_material(material: &Material<'a>) -> Result<Self, Failure> {
         if let Some(text) = material.get(FILE) {
-            let file = UserFile::parse(text).map_err(|p| bad_material(FILE, &p))?;
+            let file = UserFile::parse(text).map_err(|p| bad_material(FILE, p))?;
             return Ok(Self {
                 client_id: file.client_id.into(),
                 client_secret: Secret::new(file.client_secret.as_bytes()),
@@ -187,14 +188,14 @@ impl CredentialRefresher for GoogleAuthorizedUser {
             form.add("scope", attempt.config.scopes.join(" "));
         }
 
-        let url = google::checked(attempt, endpoint(attempt))?;
+        let url = google::allowed_endpoint(attempt, endpoint(attempt))?;
         let redactor = Redactor::new([&user.client_secret, &user.refresh_token]);
         let mut request = ExchangeRequest::new(url, form, redactor);
         request.client.authorization = authorization;
 
         let account = google::checked_impersonation(attempt, FILE, impersonation)?;
         let tokens = exchange(attempt, request).await?;
-        let minted = tokens.renewing(REFRESH_TOKEN, &user.refresh_token);
+        let minted = tokens.into_minted(REFRESH_TOKEN, &user.refresh_token);
 
         let Some(account) = account else {
             return Ok(minted);
@@ -228,7 +229,7 @@ mod tests {
         ] {
             let problem = UserFile::parse(text).err().unwrap();
             assert!(
-                problem.contains(why) && !problem.contains("hunter2"),
+                problem.to_string().contains(why) && !problem.to_string().contains("hunter2"),
                 "{problem}"
             );
         }

@@ -29,7 +29,8 @@ use crate::http::transport::{IssuerRequest, IssuerResponse};
 use crate::identity;
 use crate::identity::host::HostRequest;
 use crate::material::{
-    FieldError, Material, MaterialField, MaterialFormat, StrategySchema, bad_material, ensure, line,
+    FieldError, Material, MaterialError, MaterialField, MaterialFormat, StrategySchema,
+    bad_material, ensure_kind, line,
 };
 use crate::oauth::exchange::{ExchangeRequest, Proof, TOKEN_EXCHANGE, exchange};
 use crate::oauth::response::UnusableResponse;
@@ -108,26 +109,29 @@ const SCHEMA: StrategySchema = StrategySchema {
                 EMAIL,
                 "the email address of the service account to impersonate",
             )
-            .checked(email),
+            .checked(check_email),
             MaterialField::public(
                 LIFETIME,
                 "validity of the service account's token in seconds, 600 to 43200; default: 3600",
             )
             .format(MaterialFormat::Number)
-            .checked(|text| lifetime(text).map(drop)),
+            .checked(|text| parse_lifetime(text).map(drop)),
         ],
     ],
 };
 
-fn email(text: &str) -> Result<(), String> {
+fn check_email(text: &str) -> Result<(), MaterialError> {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '@' | '.' | '-' | '_' | ':');
-    let problem = "is not the email address of a service account";
-    ensure(text.contains('@') && text.chars().all(is_plain), problem)
+    let expected = "the email address of a service account";
+    ensure_kind(text.contains('@') && text.chars().all(is_plain), expected)
 }
 
-fn lifetime(text: &str) -> Result<u32, String> {
+fn parse_lifetime(text: &str) -> Result<u32, MaterialError> {
     let seconds = text.parse().ok().filter(|s| (600..=43_200).contains(s));
-    seconds.ok_or_else(|| "is not between 600 and 43200 seconds".to_owned())
+    seconds.ok_or(MaterialError::LifetimeOutOfRange {
+        min: 600,
+        max: 43_200,
+    })
 }
 
 /// The external account, from Google's file or from the fields.
@@ -137,27 +141,27 @@ struct ExternalAccount {
     kind: String,
     #[serde(default)]
     audience: String,
-    #[serde(default = "jwt")]
+    #[serde(default = "default_token_type")]
     subject_token_type: String,
     token_url: Option<String>,
     #[serde(default)]
     credential_source: SubjectSource,
     service_account_impersonation_url: Option<String>,
     #[serde(default)]
-    service_account_impersonation: Requested,
+    service_account_impersonation: ImpersonationOptions,
     workforce_pool_user_project: Option<String>,
     client_id: Option<String>,
-    #[serde(default, deserialize_with = "google::wiped")]
+    #[serde(default, deserialize_with = "google::zeroized")]
     client_secret: Zeroizing<String>,
     universe_domain: Option<String>,
 }
 
-fn jwt() -> String {
+fn default_token_type() -> String {
     JWT.to_owned()
 }
 
 #[derive(Default, Deserialize)]
-struct Requested {
+struct ImpersonationOptions {
     token_lifetime_seconds: Option<u32>,
 }
 
@@ -187,11 +191,10 @@ enum TokenFormat {
 }
 
 impl ExternalAccount {
-    fn parse(text: &str) -> Result<Self, String> {
-        let account: Self = google::file(text)?;
+    fn parse(text: &str) -> Result<Self, MaterialError> {
+        let account: Self = google::parse_file(text)?;
         google::check_kind(&account.kind, GoogleFileType::EXTERNAL_ACCOUNT)?;
-        line(&account.audience)
-            .map_err(|problem| format!("contains an audience that {problem}"))?;
+        line(&account.audience).map_err(|problem| problem.in_file_field(AUDIENCE))?;
 
         let source = &account.credential_source;
         let refused = [
@@ -199,17 +202,16 @@ impl ExternalAccount {
             (source.certificate.is_some(), "certificate", "a certificate"),
         ];
         match refused.iter().find(|(is, _, _)| *is) {
-            Some((_, name, what)) => Err(format!(
-                "takes its token from {what} (credential_source.{name}), which is not \
-                 allowed; keep the token in a file"
-            )),
+            Some(&(_, field, description)) => {
+                Err(MaterialError::ForbiddenTokenSource { field, description })
+            }
             None => Ok(account),
         }
     }
 
     fn from_material(material: &Material<'_>) -> Result<Self, Failure> {
         let mut account = match material.get(FILE) {
-            Some(text) => Self::parse(text).map_err(|problem| bad_material(FILE, &problem))?,
+            Some(text) => Self::parse(text).map_err(|problem| bad_material(FILE, problem))?,
             None => Self {
                 audience: material.get(AUDIENCE).unwrap_or("").to_owned(),
                 subject_token_type: material.get(TOKEN_TYPE).unwrap_or(JWT).to_owned(),
@@ -230,7 +232,8 @@ impl ExternalAccount {
             ));
         }
         if let Some(text) = material.get(LIFETIME) {
-            let lifetime = lifetime(text).map_err(|problem| bad_material(LIFETIME, &problem))?;
+            let lifetime =
+                parse_lifetime(text).map_err(|problem| bad_material(LIFETIME, problem))?;
             account.service_account_impersonation.token_lifetime_seconds = Some(lifetime);
         }
 
@@ -251,7 +254,7 @@ impl ExternalAccount {
         Some(Impersonation {
             url: self.service_account_impersonation_url.clone()?,
             delegates: Vec::new(),
-            lifetime_secs: lifetime.unwrap_or(google::LIFETIME),
+            lifetime_secs: lifetime.unwrap_or(google::DEFAULT_LIFETIME_SECS),
         })
     }
 
@@ -377,7 +380,7 @@ impl ExternalAccount {
                     FILE
                 };
                 let problem = setup.check_token_file(path).err();
-                errors.extend(problem.map(|problem| FieldError::new(field, problem)));
+                errors.extend(problem.map(|problem| FieldError::new(field, problem.to_string())));
             }
             None if self.credential_source.environment_id.is_some() => {
                 let names = [KEY_ID, SECRET_KEY, aws::REGION];
@@ -431,20 +434,21 @@ impl ExternalAccount {
             (None, None) => return Err(bad_material(TOKEN_FILE, "is missing")),
         };
 
-        let token = match &source.format {
-            TokenFormat::Text => content,
-            TokenFormat::Json {
-                subject_token_field_name: name,
-            } => {
-                let object: Option<Value> = serde_json::from_slice(content.expose()).ok();
-                let token = object.as_ref().and_then(|o| o.get(name)?.as_str());
-                let problem =
-                    "is not JSON with the token in the field named by subject_token_field_name";
-                Secret::from(
-                    token.ok_or_else(|| crate::host::token_file::unread(TOKEN_FILE, problem))?,
-                )
-            }
-        };
+        let token =
+            match &source.format {
+                TokenFormat::Text => content,
+                TokenFormat::Json {
+                    subject_token_field_name: name,
+                } => {
+                    let object: Option<Value> = serde_json::from_slice(content.expose()).ok();
+                    let token = object.as_ref().and_then(|o| o.get(name)?.as_str());
+                    let problem =
+                        "is not JSON with the token in the field named by subject_token_field_name";
+                    Secret::from(token.ok_or_else(|| {
+                        crate::host::token_file::unreadable_file(TOKEN_FILE, problem)
+                    })?)
+                }
+            };
         Ok((token, Proof::FromFile))
     }
 
@@ -470,7 +474,7 @@ impl ExternalAccount {
             form.add("options", json!({"userProject": project}).to_string());
         }
 
-        let url = google::checked(attempt, self.endpoint(attempt))?;
+        let url = google::allowed_endpoint(attempt, self.endpoint(attempt))?;
         let mut request = ExchangeRequest::new(url, form, redactor);
         request.client.authorization = client;
         request.proof = proof;
@@ -539,9 +543,9 @@ impl CredentialRefresher for GoogleExternalAccount {
         };
 
         match impersonation {
-            Some(one) => Ok(Minted {
+            Some(impersonation) => Ok(Minted {
                 settings: first.settings,
-                ..one.exchange(attempt, &first.token).await?
+                ..impersonation.exchange(attempt, &first.token).await?
             }),
             None => Ok(first),
         }
@@ -553,7 +557,7 @@ mod tests {
     use super::*;
 
     fn problem(text: &str) -> String {
-        ExternalAccount::parse(text).err().unwrap()
+        ExternalAccount::parse(text).err().unwrap().to_string()
     }
 
     #[test]
@@ -583,7 +587,7 @@ mod tests {
         ] {
             let problem = problem(text);
             assert!(
-                problem.contains(why) && !problem.contains("hunter2"),
+                problem.to_string().contains(why) && !problem.to_string().contains("hunter2"),
                 "{problem}"
             );
         }

@@ -19,7 +19,7 @@ use crate::context::{Attempt, Setup};
 use crate::failure::redact::Redactor;
 use crate::http::transport::{IssuerRequest, IssuerResponse};
 use crate::material;
-use crate::material::{FieldError, bad_material};
+use crate::material::{FieldError, MaterialError, bad_material, ensure};
 use crate::oauth::exchange::Proof;
 use crate::oauth::response::UnusableResponse;
 use crate::oauth::{lifetime, response};
@@ -38,29 +38,24 @@ pub(crate) const STS_URLS: &[&str] = &["https://sts.googleapis.com/v1/token"];
 pub(crate) const CLOUD_PLATFORM: &str = "https://www.googleapis.com/auth/cloud-platform";
 
 /// Deserializes a text whose memory is cleared on drop.
-pub(crate) fn wiped<'de, D: Deserializer<'de>>(
+pub(crate) fn zeroized<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Zeroizing<String>, D::Error> {
     String::deserialize(deserializer).map(Zeroizing::new)
 }
 
 /// Parses a credential file.
-pub(crate) fn file<T: DeserializeOwned>(text: &str) -> Result<T, String> {
+pub(crate) fn parse_file<T: DeserializeOwned>(text: &str) -> Result<T, MaterialError> {
     material::json(text, "a credential file of Google")
 }
 
-/// Rejects a file of another type, and names the strategy for it.
-///
-/// # Errors
-/// The problem, as the end of a sentence that begins with the name of the material.
-pub(crate) fn check_kind(kind: &str, expected: GoogleFileType) -> Result<(), String> {
-    if GoogleFileType::named(kind) == Some(expected) {
-        return Ok(());
-    }
-    let hint = GoogleFileType::named(kind).map(|kind| format!("; use it with {}", kind.strategy));
-    let hint = hint.unwrap_or_default();
-    let expected = expected.name;
-    Err(format!("does not have the type {expected}{hint}"))
+/// Rejects a file of another type. The error names the strategy that accepts the file.
+pub(crate) fn check_kind(kind: &str, expected: GoogleFileType) -> Result<(), MaterialError> {
+    let found = GoogleFileType::named(kind);
+    ensure(
+        found == Some(expected),
+        MaterialError::WrongFileType { expected, found },
+    )
 }
 
 /// The token endpoint and the field that determines it: the configured one, or the one in an uploaded file,
@@ -94,7 +89,7 @@ pub(crate) fn check_endpoint(
 ///
 /// # Errors
 /// [`FailureClass::ConfigRefused`](evermint_core::mint::FailureClass::ConfigRefused) if it is not allowed.
-pub(crate) fn checked(
+pub(crate) fn allowed_endpoint(
     setup: &Setup<'_>,
     endpoint: (&'static str, String),
 ) -> Result<String, Failure> {
@@ -115,7 +110,7 @@ pub(crate) struct Impersonation {
 }
 
 /// Default validity of a service account's token in seconds.
-pub(crate) const LIFETIME: u32 = 3_600;
+pub(crate) const DEFAULT_LIFETIME_SECS: u32 = 3_600;
 
 impl Impersonation {
     /// The endpoint and the field that determines it. Google's own endpoint need not be in the list of allowed ones.
@@ -150,14 +145,14 @@ impl Impersonation {
         let request = request.expect("a token is plain ASCII, or it would not have been read");
         let redactor = Redactor::new([token]);
         attempt
-            .call(request, &redactor, Proof::Static, impersonated)
+            .call(request, &redactor, Proof::Static, read_impersonated_token)
             .await
     }
 }
 
 /// The service account that the material `file` impersonates.
 pub(crate) fn impersonation(setup: &Setup<'_>, file: &str) -> Option<Impersonation> {
-    source(setup.material.get(file)?).1
+    split_impersonation(setup.material.get(file)?).1
 }
 
 /// Checks the endpoint of a service account again before a mint uses it.
@@ -166,7 +161,8 @@ pub(crate) fn checked_impersonation(
     file: &'static str,
     account: Option<Impersonation>,
 ) -> Result<Option<Impersonation>, Failure> {
-    let check = |account: Impersonation| checked(setup, account.endpoint(file)).map(|_| account);
+    let check =
+        |account: Impersonation| allowed_endpoint(setup, account.endpoint(file)).map(|_| account);
     account.map(check).transpose()
 }
 
@@ -186,7 +182,7 @@ struct ImpersonatedFile<'t> {
 
 /// Separates the credentials in a file from the service account that they impersonate. Other files are returned as they
 /// are.
-pub(crate) fn source(text: &str) -> (&str, Option<Impersonation>) {
+pub(crate) fn split_impersonation(text: &str) -> (&str, Option<Impersonation>) {
     let Ok(file) = serde_json::from_str::<ImpersonatedFile<'_>>(text) else {
         return (text, None);
     };
@@ -195,7 +191,7 @@ pub(crate) fn source(text: &str) -> (&str, Option<Impersonation>) {
             let impersonation = Impersonation {
                 url: file.service_account_impersonation_url,
                 delegates: file.delegates,
-                lifetime_secs: LIFETIME,
+                lifetime_secs: DEFAULT_LIFETIME_SECS,
             };
             (source.get(), Some(impersonation))
         }
@@ -212,11 +208,11 @@ pub(crate) fn is_foreign(universe: Option<&str>) -> bool {
 pub(crate) const UNIVERSE: &str = "googleapis.com";
 
 /// Parses the response of `generateAccessToken`.
-fn impersonated(answer: &IssuerResponse) -> Result<Minted, UnusableResponse> {
+fn read_impersonated_token(answer: &IssuerResponse) -> Result<Minted, UnusableResponse> {
     #[derive(Deserialize)]
     #[serde(rename_all = "camelCase")]
     struct Wire {
-        #[serde(deserialize_with = "wiped")]
+        #[serde(deserialize_with = "zeroized")]
         access_token: Zeroizing<String>,
         #[serde(default)]
         expire_time: Value,
@@ -225,12 +221,12 @@ fn impersonated(answer: &IssuerResponse) -> Result<Minted, UnusableResponse> {
     let wire: Wire = response::json(answer)?;
     let token = Secret::new(wire.access_token.as_bytes());
     let token = response::token(Some(token), "no accessToken")?;
-    let lifetime = lifetime_of(&wire.expire_time, answer.now());
+    let lifetime = time_until(&wire.expire_time, answer.now());
     Ok(Minted::new(token, lifetime))
 }
 
 /// The time from `now` until `end` in RFC 3339 format.
-fn lifetime_of(end: &Value, now: SystemTime) -> Option<Duration> {
+fn time_until(end: &Value, now: SystemTime) -> Option<Duration> {
     let end: jiff::Timestamp = end.as_str()?.parse().ok()?;
     lifetime::until(&json!(end.as_second()), now)
 }
@@ -251,7 +247,7 @@ mod tests {
             (Value::Null, None),
         ] {
             assert_eq!(
-                lifetime_of(&end, now),
+                time_until(&end, now),
                 lifetime.map(Duration::from_secs),
                 "{end}"
             );

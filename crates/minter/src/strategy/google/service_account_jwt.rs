@@ -18,7 +18,8 @@ use crate::context::{Attempt, Setup};
 use crate::failure::redact::Redactor;
 use crate::http::form::EncodedForm;
 use crate::material::{
-    FieldError, Material, MaterialField, MaterialFormat, StrategySchema, bad_material, line,
+    FieldError, Material, MaterialError, MaterialField, MaterialFormat, StrategySchema,
+    bad_material, line,
 };
 use crate::oauth::assertion::{AssertionClaims, AssertionSigner, BACKDATE};
 use crate::oauth::exchange::{ExchangeRequest, JWT_BEARER, Proof, exchange};
@@ -77,7 +78,7 @@ struct KeyFile {
     kind: String,
     #[serde(default)]
     client_email: String,
-    #[serde(default, deserialize_with = "google::wiped")]
+    #[serde(default, deserialize_with = "google::zeroized")]
     private_key: Zeroizing<String>,
     private_key_id: Option<String>,
     universe_domain: Option<String>,
@@ -85,13 +86,12 @@ struct KeyFile {
 }
 
 impl KeyFile {
-    fn parse(text: &str) -> Result<Self, String> {
-        let file: Self = google::file(google::source(text).0)?;
+    fn parse(text: &str) -> Result<Self, MaterialError> {
+        let file: Self = google::parse_file(google::split_impersonation(text).0)?;
         google::check_kind(&file.kind, GoogleFileType::SERVICE_ACCOUNT)?;
-        line(&file.client_email)
-            .map_err(|problem| format!("contains a client_email that {problem}"))?;
+        line(&file.client_email).map_err(|problem| problem.in_file_field(EMAIL))?;
         AssertionSigner::rsa(&file.private_key)
-            .map_err(|p| format!("contains a private_key that {p}"))?;
+            .map_err(|problem| problem.in_file_field(PRIVATE_KEY))?;
         Ok(file)
     }
 }
@@ -110,7 +110,7 @@ struct SigningAccount<'a> {
 impl<'a> SigningAccount<'a> {
     fn from_material(material: &Material<'a>) -> Result<Self, Failure> {
         if let Some(text) = material.get(KEY_FILE) {
-            let bad = |problem: String| bad_material(KEY_FILE, &problem);
+            let bad = |problem: MaterialError| bad_material(KEY_FILE, problem);
             let file = KeyFile::parse(text).map_err(bad)?;
             let signer = AssertionSigner::rsa(&file.private_key).map_err(bad)?;
             return Ok(Self {
@@ -122,7 +122,7 @@ impl<'a> SigningAccount<'a> {
         }
 
         let pem = material.require(PRIVATE_KEY)?;
-        let signer = AssertionSigner::rsa(pem).map_err(|p| bad_material(PRIVATE_KEY, &p))?;
+        let signer = AssertionSigner::rsa(pem).map_err(|p| bad_material(PRIVATE_KEY, p))?;
         Ok(Self {
             email: material.require(EMAIL)?.into(),
             signer: signer.key_id(material.get(KEY_ID)),
@@ -216,7 +216,7 @@ impl CredentialRefresher for GoogleServiceAccountJwt {
 
         let impersonated = google::impersonation(attempt, KEY_FILE);
         let impersonated = google::checked_impersonation(attempt, KEY_FILE, impersonated)?;
-        let url = google::checked(attempt, endpoint(attempt))?;
+        let url = google::allowed_endpoint(attempt, endpoint(attempt))?;
 
         let target_audience = material.get(TARGET_AUDIENCE);
         let claims = AssertionClaims {
@@ -240,12 +240,12 @@ impl CredentialRefresher for GoogleServiceAccountJwt {
         request.add_secret("assertion", assertion.as_bytes());
         request.proof = Proof::Timestamped;
         if target_audience.is_some() {
-            request.places = ID_TOKEN.into();
+            request.field_paths = ID_TOKEN.into();
         }
 
         let minted = exchange(attempt, request).await?.minted;
         match impersonated {
-            Some(one) => one.exchange(attempt, &minted.token).await,
+            Some(impersonation) => impersonation.exchange(attempt, &minted.token).await,
             None => Ok(minted),
         }
     }
@@ -295,7 +295,7 @@ mod tests {
         ] {
             let problem = KeyFile::parse(text).err().unwrap();
             assert!(
-                problem.contains(why) && !problem.contains("hunter2"),
+                problem.to_string().contains(why) && !problem.to_string().contains("hunter2"),
                 "{problem}"
             );
         }

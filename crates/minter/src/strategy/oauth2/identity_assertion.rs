@@ -8,6 +8,7 @@ use evermint_core::secret::Secret;
 
 use crate::context::{Attempt, Setup};
 use crate::failure::redact::Redactor;
+use crate::http::endpoint::EndpointProblem;
 use crate::http::form::EncodedForm;
 use crate::material::{FieldError, MaterialField, MaterialFormat, bad_material};
 use crate::oauth::exchange::{ExchangeRequest, Proof, TOKEN_EXCHANGE, exchange};
@@ -86,13 +87,13 @@ pub(super) fn check(setup: &Setup<'_>, others: &[&str]) -> Vec<FieldError> {
     }
 
     if let Err(problem) = admit(setup, url) {
-        errors.push(FieldError::new(TOKEN_URL, problem));
+        errors.push(FieldError::new(TOKEN_URL, problem.to_string()));
     }
     errors.extend(setup.check_path(ID_TOKEN_FILE));
     errors
 }
 
-fn admit(setup: &Setup<'_>, url: &str) -> Result<(), String> {
+fn admit(setup: &Setup<'_>, url: &str) -> Result<(), EndpointProblem> {
     let rules = &setup.context.transport.rules;
     let admitted = rules.admit(url, &setup.config.fixed_urls);
     admitted.map_err(|refused| refused.0)
@@ -101,14 +102,14 @@ fn admit(setup: &Setup<'_>, url: &str) -> Result<(), String> {
 /// Requests an assertion for the scopes and the resource of the mint.
 pub(super) async fn fetch(attempt: &Attempt<'_>, url: &str) -> Result<Secret, Failure> {
     let material = &attempt.material;
-    admit(attempt, url).map_err(|problem| bad_material(TOKEN_URL, &problem))?;
+    admit(attempt, url).map_err(|problem| bad_material(TOKEN_URL, problem))?;
 
     let form = EncodedForm::new(TOKEN_EXCHANGE);
     let redactor = Redactor::new(material.secrets());
     let mut request = ExchangeRequest::new(url.to_owned(), form, redactor);
 
     let is_valid = |token: &Secret| {
-        let left = lifetime::of_jwt(token.expose_str().unwrap_or(""), Some(SystemTime::now()));
+        let left = lifetime::from_jwt(token.expose_str().unwrap_or(""), Some(SystemTime::now()));
         left.is_some_and(|left| left >= ID_TOKEN_LIFETIME_MIN)
     };
     let (subject, kind) = match (material.get(ID_TOKEN_FILE), material.secret(REFRESH_TOKEN)) {

@@ -15,7 +15,7 @@ use super::identity_assertion;
 use crate::context::{Attempt, Setup};
 use crate::identity;
 use crate::material::{
-    FieldError, MaterialField, MaterialFormat, StrategySchema, bad_material, object,
+    FieldError, MaterialError, MaterialField, MaterialFormat, StrategySchema, bad_material, object,
 };
 use crate::oauth::assertion::{ALGORITHMS, AssertionClaims, AssertionSigner};
 use crate::oauth::exchange::{JWT_BEARER, Proof, exchange};
@@ -95,25 +95,28 @@ const SCHEMA: StrategySchema = StrategySchema {
     ],
 };
 
-fn lifetime(text: &str) -> Result<Duration, String> {
+fn lifetime(text: &str) -> Result<Duration, MaterialError> {
     let seconds = text.parse().ok().filter(|s| (10..=3_600).contains(s));
-    let seconds: u32 = seconds.ok_or("is not between 10 and 3600 seconds")?;
+    let seconds: u32 = seconds.ok_or(MaterialError::LifetimeOutOfRange {
+        min: 10,
+        max: 3_600,
+    })?;
     Ok(Duration::from_secs(seconds.into()))
 }
 
 /// Parses additional claims. Claims with a field of their own are not allowed.
-fn claims(text: &str) -> Result<Map<String, Value>, String> {
+fn claims(text: &str) -> Result<Map<String, Value>, MaterialError> {
     let claims = object(text)?;
     let own = ["iss", "sub", "aud", "iat", "exp", "jti"];
     match own.into_iter().find(|name| claims.contains_key(*name)) {
-        Some(name) => Err(format!("must not contain {name}, which has its own field")),
+        Some(name) => Err(MaterialError::ReservedClaim(name)),
         None => Ok(claims),
     }
 }
 
 fn sign(setup: &Setup<'_>, url: &str) -> Result<Zeroizing<String>, Failure> {
     let material = &setup.material;
-    let bad = |name: &'static str| move |problem: String| bad_material(name, &problem);
+    let bad = |name: &'static str| move |problem: MaterialError| bad_material(name, problem);
     let signer = AssertionSigner::from_material(material, [KEY, KEY_ID, ALGORITHM])
         .map_err(|e| bad_material(&e.field, &e.problem))?;
 
@@ -152,7 +155,7 @@ impl CredentialRefresher for OAuth2JwtBearer {
         ];
         let mut errors = identity_assertion::check(setup, &[&own[..], &[FILE][..]].concat());
         if setup.uses(Identity::Cluster) {
-            errors.extend(setup.unused(
+            errors.extend(setup.refuse_if_given(
                 &[AUDIENCE, ALGORITHM, LIFETIME, CLAIMS],
                 "does not apply to the cluster's assertions; identity_audience sets their audience",
             ));

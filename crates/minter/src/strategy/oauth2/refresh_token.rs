@@ -111,7 +111,7 @@ impl CredentialRefresher for OAuth2RefreshToken {
                     .and_then(|body| account::from_response(body, &first.redactor));
                 return Ok(Minted {
                     account,
-                    ..tokens.renewing(REFRESH_TOKEN, old)
+                    ..tokens.into_minted(REFRESH_TOKEN, old)
                 });
             }
             Err(failure) => failure,
@@ -131,7 +131,7 @@ impl CredentialRefresher for OAuth2RefreshToken {
         // Retry with the scope. If that works, remember it, so that later mints need only one request.
         let second = request(attempt, old, scope).await?;
         let tokens = exchange(attempt, second).await?;
-        let mut minted = tokens.renewing(REFRESH_TOKEN, old);
+        let mut minted = tokens.into_minted(REFRESH_TOKEN, old);
         let learned = (NEEDS_SCOPE.to_owned(), Secret::from("true"));
         minted.new_material.extend([learned]);
         Ok(minted)

@@ -8,7 +8,9 @@ use evermint_core::strategy::Strategy;
 
 use crate::context::{Attempt, Setup};
 use crate::identity;
-use crate::material::{FieldError, MaterialField, MaterialFormat, StrategySchema, ensure};
+use crate::material::{
+    FieldError, MaterialError, MaterialField, MaterialFormat, StrategySchema, ensure_kind,
+};
 use crate::oauth::exchange::{Proof, TOKEN_EXCHANGE, exchange};
 use crate::oauth::{client, entra};
 use crate::strategy::interface::CredentialRefresher;
@@ -86,10 +88,9 @@ const SCHEMA: StrategySchema = StrategySchema {
 };
 
 /// Checks a token type URI ([RFC 8693 §3](https://www.rfc-editor.org/rfc/rfc8693#section-3)).
-pub(crate) fn uri(text: &str) -> Result<(), String> {
-    let problem =
-        "is not a URI; the types of RFC 8693 begin with urn:ietf:params:oauth:token-type:";
-    ensure(text.contains(':'), problem)
+pub(crate) fn uri(text: &str) -> Result<(), MaterialError> {
+    let expected = "a URI; the types of RFC 8693 begin with urn:ietf:params:oauth:token-type:";
+    ensure_kind(text.contains(':'), expected)
 }
 
 #[async_trait]

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use evermint_core::credential::RefreshConfig;
 use evermint_core::id::{CredentialId, CredentialKey, ProviderId, TicketId};
-use evermint_core::mint::{Failure, MintDeadline, MintOrder, Minted};
+use evermint_core::mint::{Failure, MintDeadline, MintOrder, Minted, TicketNotConfirmed};
 use evermint_core::port::Minter;
 use evermint_core::secret::Secret;
 use evermint_core::strategy::Strategy;
@@ -330,10 +330,10 @@ impl MintDeadline for Unconfirmed {
     fn remaining(&self) -> Duration {
         BOUND
     }
-    fn confirm(&self) -> BoxFuture<'static, Result<(), String>> {
+    fn confirm(&self) -> BoxFuture<'static, Result<(), TicketNotConfirmed>> {
         Box::pin(async {
             tokio::time::sleep(Duration::from_millis(20)).await;
-            Err("the ticket has ended".to_owned())
+            Err(TicketNotConfirmed::Invalid)
         })
     }
 }

@@ -8,7 +8,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use evermint_core::time::UnixMs;
+use evermint_core::time::{CalendarMs, UnixMs};
 use evermint_tls::{ClientAuth, client_config, provider, server_config};
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -99,7 +99,7 @@ impl ClusterDate {
     fn since_epoch(&self) -> Option<Duration> {
         let state = self.views.state();
         let has_entries = state.meta.clock > UnixMs(0);
-        has_entries.then(|| state.date(self.clock.now()).since(UnixMs(0)))
+        has_entries.then(|| state.date(self.clock.now()).since(CalendarMs(0)))
     }
 }
 

@@ -41,6 +41,7 @@ impl Watched {
                 })?)
             }
         };
+
         let files = Files {
             certificate: tls.certificate.clone(),
             key: tls.key.clone(),
@@ -48,21 +49,23 @@ impl Watched {
         };
         let material = files.read()?;
         let (server, client) = configs(&material, &date)?;
-        let (tell_servers, server) = watch::channel(server);
-        let (tell_clients, client) = watch::channel(client);
+
+        let (server_sender, server) = watch::channel(server);
+        let (client_sender, client) = watch::channel(client);
         tokio::spawn(async move {
             let take = |material: &ParsedFiles| match configs(material, &date) {
                 Ok((server, client)) => {
-                    tell_servers.send_replace(server);
-                    tell_clients.send_replace(client);
+                    server_sender.send_replace(server);
+                    client_sender.send_replace(client);
                 }
                 Err(error) => tracing::warn!(%error, "changed certificate files cannot be used"),
             };
             tokio::select! {
                 () = follow(files, material, take) => {}
-                () = tell_servers.closed() => {}
+                () = server_sender.closed() => {}
             }
         });
+
         Ok(Self {
             server,
             client,
@@ -80,7 +83,8 @@ impl Watched {
         if matches!(self.names, CertificateNames::Shared(_)) {
             return Ok(());
         }
-        let joiner = host(address).map_err(Status::invalid_argument)?;
+
+        let joiner = host(address).map_err(|e| Status::invalid_argument(e.to_string()))?;
         let replicas = state.replicas.values();
         let mut allowed = self
             .allowed

@@ -27,7 +27,7 @@ use std::time::Duration;
 pub(crate) use built_in::{BuiltIn, CheckedJoin};
 pub(crate) use cluster_date::ClusterDate;
 use evermint_tls::{ClientConfigs, ServerConfigs};
-pub(crate) use names::CertificateNames;
+pub(crate) use names::{CertificateNames, InvalidHost};
 pub(crate) use proof::{ProofSigner, ProofVerifier, check_join, sign_join};
 use tonic::Status;
 use tonic::transport::server::{TcpConnectInfo, TlsConnectInfo};

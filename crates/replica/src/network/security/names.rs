@@ -9,6 +9,14 @@ use crate::storage::identity::ClusterId;
 /// Domain for the names of replicas: `.internal` is reserved for private use.
 const DOMAIN: &str = "evermint.internal";
 
+/// The host of a peer address is neither a host name nor an IP address.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("peer address {address}: no certificate can name {host:?}")]
+pub(crate) struct InvalidHost {
+    address: String,
+    host: String,
+}
+
 /// The kind of names that replicas have in certificates.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum CertificateNames {
@@ -26,11 +34,11 @@ impl CertificateNames {
     ///
     /// # Errors
     /// If no certificate can contain the host of its address.
-    pub(crate) fn of(
+    pub(crate) fn for_replica(
         &self,
         replica: ReplicaId,
         address: Option<&str>,
-    ) -> Result<Option<ServerName<'static>>, String> {
+    ) -> Result<Option<ServerName<'static>>, InvalidHost> {
         match (self, address) {
             (Self::Hosts, Some(address)) => host(address).map(Some),
             (Self::Hosts, None) => Ok(None),
@@ -54,11 +62,13 @@ pub(crate) fn text(cluster: ClusterId, replica: ReplicaId) -> String {
 ///
 /// # Errors
 /// If it is neither a host name nor an IP address.
-pub(crate) fn host(address: &str) -> Result<ServerName<'static>, String> {
+pub(crate) fn host(address: &str) -> Result<ServerName<'static>, InvalidHost> {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let host = host.trim_start_matches('[').trim_end_matches(']');
-    ServerName::try_from(host.to_owned())
-        .map_err(|_| format!("peer address {address}: no certificate can name {host:?}"))
+    ServerName::try_from(host.to_owned()).map_err(|_| InvalidHost {
+        address: address.to_owned(),
+        host: host.to_owned(),
+    })
 }
 
 /// Whether a certificate with a verified signature contains `name`.
@@ -96,7 +106,7 @@ mod tests {
                 Ok(Some(ids)),
             ),
         ] {
-            let name = names.of(ReplicaId(3), address).map_err(|_| ());
+            let name = names.for_replica(ReplicaId(3), address).map_err(|_| ());
             let name = name.map(|name| name.map(|n| n.to_str().into_owned()));
             assert_eq!(name, expected.map(|n| n.map(str::to_owned)), "{names:?}");
         }

@@ -45,7 +45,7 @@ impl Admission for ServerState {
         let reason = match &answer {
             Ok(answer) if answer.keks_lacking.is_empty() => None,
             Ok(_) => Some(JoinRefusal::AnotherKek),
-            Err(status) => JoinRefusal::of(status),
+            Err(status) => JoinRefusal::from_status(status),
         };
         if let Some(reason) = reason {
             let me = local.me.replica;
@@ -86,8 +86,10 @@ impl ServerState {
             Security::Files(files) => {
                 files.check_joining_host(&local.views.state(), &request.peer_address)?;
                 // A new replica has no id yet, but it has an address.
-                let name = files.names.of(ReplicaId(0), Some(&request.peer_address));
-                let name = name.map_err(Status::invalid_argument)?;
+                let name = files
+                    .names
+                    .for_replica(ReplicaId(0), Some(&request.peer_address));
+                let name = name.map_err(|e| Status::invalid_argument(e.to_string()))?;
                 security::check_certificate(extensions, name.as_ref())?;
                 None
             }

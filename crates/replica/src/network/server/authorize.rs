@@ -23,6 +23,8 @@ impl ServerState {
     ) -> Result<&Arc<Local>, Status> {
         let local = self.running()?;
         let envelope = envelope.ok_or_else(|| Status::invalid_argument("no envelope"))?;
+
+        // The message must be addressed to this replica.
         if envelope.cluster[..] != local.me.cluster.0.to_be_bytes() {
             return Err(Status::failed_precondition(
                 "this replica is in another cluster",
@@ -32,6 +34,8 @@ impl ServerState {
             let problem = format!("this is replica {}, not {}", local.me.replica, envelope.to);
             return Err(Status::failed_precondition(problem));
         }
+
+        // The sender must be who it claims to be.
         let proof = extensions.get::<wire::Proof>();
         let proven = proof.map(|proof| (&proof.cluster, proof.from, proof.to));
         if proven != Some((&envelope.cluster, envelope.from, envelope.to)) {
@@ -42,14 +46,16 @@ impl ServerState {
         if !matches!(self.security, Security::Plain) {
             let names = self.security.names();
             let names = names.ok_or_else(|| Status::unavailable("no certificate yet"))?;
-            let name = names.of(from, local.address(from).as_deref());
-            let name = name.map_err(Status::permission_denied)?;
+            let name = names.for_replica(from, local.address(from).as_deref());
+            let name = name.map_err(|e| Status::permission_denied(e.to_string()))?;
             security::check_certificate(extensions, name.as_ref())?;
         }
         if matches!(sent, MessageKind::Ballot(Some(ballot)) if ballot.candidate != from.0) {
             let problem = format!("replica {from} sent the id of another replica");
             return Err(Status::permission_denied(problem));
         }
+
+        // The sender must still belong to the cluster, and share this replica's history.
         if !matches!(sent, MessageKind::Heartbeat | MessageKind::Survey) && local.was_removed(from)
         {
             let problem = format!("replica {from} was removed from this cluster");
@@ -57,7 +63,8 @@ impl ServerState {
         }
         if callers::note_call(local, from) {
             self.remember_address(local, extensions, envelope);
-            // Raft would adopt the stranger's term and then elect this replica again, which deposes the majority's leader.
+
+            // Raft would adopt the unknown caller's term and then elect this replica again, which deposes the majority's leader.
             if local.leads() && !matches!(sent, MessageKind::Survey) {
                 return Err(conflicting_history());
             }
@@ -88,7 +95,7 @@ impl ServerState {
         let Some(names) = self.security.names() else {
             return true;
         };
-        let name = names.of(from, Some(address));
+        let name = names.for_replica(from, Some(address));
         name.is_ok_and(|name| security::check_certificate(extensions, name.as_ref()).is_ok())
     }
 }
@@ -104,5 +111,6 @@ pub(super) enum MessageKind {
     Heartbeat,
     /// A comparison of histories, which any replica of the cluster may ask for.
     Survey,
+    /// Any other call, which only a registered member may make.
     Call,
 }

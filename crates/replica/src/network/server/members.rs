@@ -296,7 +296,7 @@ impl Replica for ServerState {
             false => ReadAt::NotLeader(wire::Empty {}),
             true => {
                 let position = local.confirmed_position().await;
-                ReadAt::Position(position.map_err(Status::unavailable)?.0)
+                ReadAt::Position(position.map_err(|e| Status::unavailable(e.to_string()))?.0)
             }
         };
         let result = Some(result);

@@ -297,7 +297,8 @@ impl Migration {
                 by: None,
                 command,
             };
-            apply(&mut self.state, &proposal, SystemClock.read().wall);
+            let now = self.state.time_at(SystemClock.read().date());
+            apply(&mut self.state, &proposal, now);
         }
     }
 }

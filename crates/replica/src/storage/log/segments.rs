@@ -355,7 +355,7 @@ fn parse(index: u64, body: Vec<u8>) -> Result<Entry, StoreError> {
         index,
     };
     entry(id.into(), Bytes::from(body).split_off(24))
-        .map_err(|e| e.of(format!("log entry {index}")))
+        .map_err(|e| e.into_store_error(format!("log entry {index}")))
 }
 
 /// Damage of the entry at `index`.

@@ -34,7 +34,7 @@ enum TableRow {
 
 impl TableRow {
     /// The row of a record; `None` for an audit record or an answer that is not in `state`.
-    fn of(state: &State, key: &Key) -> Option<Self> {
+    fn for_key(state: &State, key: &Key) -> Option<Self> {
         let first = |n: u64| n - n % GROUP_LEN;
         let (position, group) = match key {
             Key::Audit(n) => (state.audit.get(n)?.position, Self::Audit(first(*n))),
@@ -53,7 +53,7 @@ impl TableRow {
     /// The change that gives the row its content in `state`.
     fn change(&self, state: &State) -> TableChange {
         let record = |key: &Key| {
-            let is_here = Self::of(state, key)? == *self;
+            let is_here = Self::for_key(state, key)? == *self;
             is_here.then(|| state.record(key))?
         };
         let (kind, first, keys): (_, _, Vec<_>) = match *self {
@@ -87,7 +87,7 @@ pub(crate) fn changes<'a>(
 ) -> impl Iterator<Item = TableChange> + use<'a> {
     let rows = keys
         .iter()
-        .flat_map(|key| [old, new].map(|state| TableRow::of(state, key)));
+        .flat_map(|key| [old, new].map(|state| TableRow::for_key(state, key)));
     let rows: BTreeSet<_> = rows.flatten().collect();
     rows.into_iter().map(|row| row.change(new))
 }
@@ -96,7 +96,7 @@ pub(crate) fn changes<'a>(
 pub(crate) fn rows(state: &State) -> impl Iterator<Item = TableChange> {
     let rows: BTreeSet<_> = state
         .keys()
-        .filter_map(|key| TableRow::of(state, &key))
+        .filter_map(|key| TableRow::for_key(state, &key))
         .collect();
     rows.into_iter().map(|row| row.change(state))
 }

@@ -1,7 +1,7 @@
 //! Opens the state store, or rebuilds it from the checkpoint.
 //!
-//! sled is not opened after a crash: a power cut can leave a file on which it hangs, ends the process, or fails only
-//! later. Only if the checkpoint is damaged, it gets its chance then.
+//! The sled database is not opened after a crash, because a power cut can leave a file on which sled hangs, aborts the
+//! process, or fails only later. It is tried after a crash only as a last resort, if the checkpoint is damaged.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
@@ -24,7 +24,8 @@ pub(crate) struct StorePlace<'a> {
 }
 
 impl StorePlace<'_> {
-    /// Returns a state that the log with `head` continues, and makes sure that `checkpoint` has one too. Blocks.
+    /// Returns the state from which the log with `head` continues: that of the store if it was closed cleanly, and otherwise that
+    /// of the checkpoint. Rewrites a damaged checkpoint from the store. Blocks.
     ///
     /// # Errors
     /// The [`Damage`] of the checkpoint, if the store cannot replace it.
@@ -46,6 +47,7 @@ impl StorePlace<'_> {
             }
             Err(error) => return Err(error),
         };
+
         let reason = match Store::was_closed(self.path) {
             true => match self.read(head.installation, covered) {
                 Ok(stored) => return Ok(FirstState::Stored(stored)),
@@ -55,12 +57,15 @@ impl StorePlace<'_> {
             false if self.path.exists() => "the replica did not stop in good order".to_owned(),
             false => "there is none".to_owned(),
         };
+
+        // A new replica has never voted, and has nothing to rebuild.
         if head.vote.is_some() {
             tracing::warn!(
                 reason,
                 "rebuilding the state store from the checkpoint and the log"
             );
         }
+
         let (meta, state) = checkpoint.read()?;
         remove(self.path)?;
         let state = Arc::new(state);
@@ -99,6 +104,7 @@ impl StorePlace<'_> {
             stored.store.set_sound(true);
             Ok(stored)
         };
+
         catch_unwind(AssertUnwindSafe(read)).unwrap_or_else(|_| Err(damage("sled panicked on it")))
     }
 }

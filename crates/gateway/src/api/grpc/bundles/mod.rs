@@ -1,4 +1,4 @@
-//! `evermint.v1.Bundles`.
+//! The gRPC service `evermint.v1.Bundles`, from which agents get the tokens, routes and rules of a sandbox.
 
 use std::pin::Pin;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use evermint_proto::v1::report_token_response::Outcome;
 use futures::Stream;
 use tonic::{Request, Response, Status};
 
-use super::{Services, named, open};
+use super::{Services, named, split_request};
 use crate::auth::caller::{Call, Caller};
 use crate::error::Error;
 use crate::operations::reads::bundles::{BundleRequest, BundleUpdate, SandboxName, TokenReport};
@@ -25,7 +25,7 @@ impl Bundles for Services {
         &self,
         request: Request<v1::GetBundleRequest>,
     ) -> Result<Response<encoded::GetBundleResponse>, Status> {
-        let (call, request) = open(request)?;
+        let (call, request) = split_request(request)?;
         let sandbox = sandbox(&call, &request.sandbox, &request.workspace)?;
         let wanted = BundleRequest {
             consistent: request.consistent,
@@ -36,6 +36,7 @@ impl Bundles for Services {
             .operations
             .read_bundle(&call, sandbox.as_ref(), wanted)
             .await?;
+
         Ok(Response::new(encoded::GetBundleResponse {
             bundle: Some(read.bundle.bytes.clone()),
             staleness_ms: millis(read.staleness),
@@ -48,7 +49,7 @@ impl Bundles for Services {
         &self,
         request: Request<v1::ReportTokenRequest>,
     ) -> Result<Response<v1::ReportTokenResponse>, Status> {
-        let (call, request) = open(request)?;
+        let (call, request) = split_request(request)?;
         let sandbox = sandbox(&call, &request.sandbox, &request.workspace)?;
         let mut fields = RequestValidator::default();
         let provider = fields.parse("provider", &request.provider);
@@ -60,6 +61,7 @@ impl Bundles for Services {
                 generation: Generation(request.generation),
             })
         })?;
+
         let (credential, due) = self
             .operations
             .report_token(&call, sandbox.as_ref(), report)
@@ -70,6 +72,7 @@ impl Bundles for Services {
             Err(EarlyMintRefusal::Static | EarlyMintRefusal::Stopped) => (Outcome::Stuck, None),
             Err(EarlyMintRefusal::NotBefore(at)) => (Outcome::NotYet, Some(at)),
         };
+
         Ok(Response::new(v1::ReportTokenResponse {
             outcome: outcome.into(),
             generation: credential.generation.0,
@@ -83,13 +86,14 @@ impl Bundles for Services {
         &self,
         request: Request<v1::WatchBundleRequest>,
     ) -> Result<Response<BundleStream>, Status> {
-        let (call, request) = open(request)?;
+        let (call, request) = split_request(request)?;
         let sandbox = sandbox(&call, &request.sandbox, &request.workspace)?;
         let after = Position(request.min_generation);
         let watch = self
             .operations
             .watch_bundle(call, sandbox.as_ref(), after, request.known_revision)
             .await?;
+
         // The stream ends after its first error.
         let stream = futures::stream::unfold(Some(watch), |watch| async {
             let mut watch = watch?;

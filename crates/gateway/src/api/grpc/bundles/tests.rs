@@ -15,7 +15,7 @@ use evermint_core::mint::{Failure, FailureClass};
 use evermint_core::port::StateView as _;
 use evermint_core::secret::Secret;
 use evermint_core::strategy::Strategy;
-use evermint_core::time::UnixMs;
+use evermint_core::time::CalendarMs;
 use evermint_seal::Context;
 use futures::StreamExt as _;
 use prost::Message as _;
@@ -106,7 +106,12 @@ impl Bench {
         }));
     }
 
-    fn sealed(&self, id: &CredentialId, value: &str, expires_at: Option<UnixMs>) -> StaticValue {
+    fn sealed(
+        &self,
+        id: &CredentialId,
+        value: &str,
+        expires_at: Option<CalendarMs>,
+    ) -> StaticValue {
         let context = Context::value(id, &id.key);
         let secret = Secret::from(value);
         StaticValue {
@@ -788,7 +793,7 @@ async fn every_one_of_a_thousand_watchers_is_given_the_new_bundle() {
 #[tokio::test(start_paused = true)]
 async fn a_watch_ends_with_the_token_or_certificate_that_opened_it() {
     let bench = Bench::new();
-    let expiring = |method: AuthMethod, expires_at: Option<UnixMs>| {
+    let expiring = |method: AuthMethod, expires_at: Option<CalendarMs>| {
         Caller::Operator(Arc::new(Operator {
             subject: "ann".to_owned(),
             display_name: String::new(),
@@ -802,7 +807,7 @@ async fn a_watch_ends_with_the_token_or_certificate_that_opened_it() {
     // Between two heartbeats.
     let lifetime = Duration::from_millis(100_700);
     for method in [AuthMethod::Oidc, AuthMethod::Certificate] {
-        let end = bench.cluster.now() + lifetime;
+        let end = bench.cluster.wall() + lifetime;
         let message = v1::WatchBundleRequest {
             sandbox: "box".to_owned(),
             ..Default::default()
@@ -812,13 +817,13 @@ async fn a_watch_ends_with_the_token_or_certificate_that_opened_it() {
         let mut stream = watching.unwrap().into_inner();
         let refused = loop {
             match next(&mut stream).await {
-                Ok(_) => assert!(bench.cluster.now() < end),
+                Ok(_) => assert!(bench.cluster.wall() < end),
                 Err(refused) => break refused,
             }
         };
         assert_eq!(refused.code(), Code::Unauthenticated);
         assert_eq!(refused.metadata().get(REASON).unwrap(), "token-expired");
-        let late = bench.cluster.now().since(end);
+        let late = bench.cluster.wall().since(end);
         assert!(late < Duration::from_millis(10), "{late:?} late");
         assert!(stream.next().await.is_none());
     }
@@ -960,7 +965,7 @@ async fn the_environment_has_a_revision_of_its_own() {
         ("an end", 4, true, true),
         ("a failed mint", 5, false, false),
     ] {
-        let expiry = |end: Option<UnixMs>| {
+        let expiry = |end: Option<CalendarMs>| {
             bench.apply(Command::UpdateProvider(UpdateProvider {
                 id: bench.fixed.provider,
                 expected_version: None,
@@ -974,7 +979,7 @@ async fn the_environment_has_a_revision_of_its_own() {
             1 => drop(route(&bench, "small")),
             2 => drop(bench.mint("t2", HOUR)),
             3 => drop(expiry(None)),
-            4 => drop(expiry(Some(bench.cluster.now() + 9 * HOUR))),
+            4 => drop(expiry(Some(bench.cluster.wall() + 9 * HOUR))),
             _ => drop(bench.cluster.fail(
                 &bench.token,
                 Failure {

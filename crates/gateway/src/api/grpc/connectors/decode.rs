@@ -9,7 +9,7 @@ use evermint_core::connector::{RETURN_TO_MAX, UserId};
 use evermint_core::granted::{Account, Granted, Scopes};
 use evermint_core::profile::login::setting;
 use evermint_core::provider::limit;
-use evermint_core::time::UnixMs;
+use evermint_core::time::CalendarMs;
 use evermint_proto::v1;
 use url::Url;
 
@@ -18,12 +18,13 @@ use crate::api::http::login_pages::LINK_TTL_MAX;
 use crate::error::Error;
 use crate::operations::connectors::ConnectorName;
 use crate::operations::connectors::connections::Grant;
-use crate::operations::login::address::web_address;
+use crate::operations::login::address::{InvalidAddress, web_address};
 use crate::validate::RequestValidator;
 
-/// Most scopes of a login.
+/// Maximum number of scopes that a login can request.
 const SCOPES_MAX: usize = 64;
 
+/// Decodes the name of a connector, and its workspace if the request has one.
 pub(super) fn connector(
     fields: &mut RequestValidator,
     workspace: &str,
@@ -37,7 +38,7 @@ pub(super) fn connector(
     })
 }
 
-/// Decodes a connector and a user, and ends the checks of the request.
+/// Decodes a connector and a user as the last fields of a request, and fails with all problems that `fields` has found.
 pub(super) fn user(
     mut fields: RequestValidator,
     workspace: &str,
@@ -99,17 +100,21 @@ pub(super) fn addresses(
     addresses
 }
 
+/// Decodes the address to which the browser returns after a login. An empty text means none.
 pub(super) fn return_to(
     fields: &mut RequestValidator,
     text: &str,
-    parse: fn(&str) -> Result<Url, &'static str>,
+    parse: fn(&str) -> Result<Url, InvalidAddress>,
 ) -> Option<Url> {
-    let parsed = (!text.is_empty()).then(|| parse(text))?;
-    parsed
+    if text.is_empty() {
+        return None;
+    }
+    parse(text)
         .map_err(|problem| fields.problem("return_to", problem))
         .ok()
 }
 
+/// Decodes the lifetime of a link. 0 means the default.
 pub(super) fn ttl(fields: &mut RequestValidator, ms: u64) -> Option<Duration> {
     let ttl = duration(ms);
     if ttl.is_some_and(|ttl| !(Duration::from_secs(1)..=LINK_TTL_MAX).contains(&ttl)) {
@@ -128,6 +133,7 @@ pub(super) fn page_token(fields: &mut RequestValidator, token: &str) -> Option<U
     user
 }
 
+/// Decodes the grant at index `i` of an import.
 pub(super) fn grant(
     fields: &mut RequestValidator,
     i: usize,
@@ -144,6 +150,7 @@ pub(super) fn grant(
             "must be one line of 1 to 256 bytes, like its account_name",
         );
     }
+
     Some(Grant {
         granted: Granted {
             scopes: Scopes::new(&given.scopes),
@@ -152,7 +159,7 @@ pub(super) fn grant(
         },
         user: user?,
         refresh_token,
-        last_used_at: given.last_used_at_ms.map(UnixMs),
+        last_used_at: given.last_used_at_ms.map(CalendarMs),
         settings: given.config,
     })
 }

@@ -1,4 +1,4 @@
-//! Encodes connectors and connections.
+//! Encodes connectors and their users' connections as messages of `evermint.v1`.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use evermint_core::profile::login::setting;
 use evermint_core::provider::Provider;
 use evermint_core::spent::REFRESH_TOKEN;
 use evermint_core::state::State;
-use evermint_core::time::UnixMs;
+use evermint_core::time::{CalendarMs, UnixMs};
 use evermint_proto::v1;
 
 use crate::api::grpc::{Services, encode};
@@ -28,7 +28,7 @@ struct Login {
 }
 
 impl Services {
-    /// Takes time for all credentials, once.
+    /// Encodes connectors with the counts of their connections. Counting scans all credentials, once per call.
     pub(super) fn connectors(&self, state: &State, all: &[Arc<Provider>]) -> Vec<v1::Connector> {
         let mut summaries = Summary::of_all(state);
         let encoded = all.iter().filter_map(|connector| {
@@ -41,13 +41,15 @@ impl Services {
         encoded.collect()
     }
 
-    fn login_of(&self, state: &State, connector: &Provider) -> Login {
+    /// The login settings of a connector: those of its profile, unless the connector overrides them.
+    fn login_settings(&self, state: &State, connector: &Provider) -> Login {
         let found =
             self.operations
                 .catalog()
                 .for_type(state, &connector.workspace, &connector.kind);
         let login = found.and_then(|found| {
-            let (profile, template) = (found.profile(), state.sole_credential(connector)?);
+            let profile = found.profile();
+            let template = state.sole_credential(connector)?;
             let tenancy = tenancy(state, profile, connector);
             let settings = tenancy.completed(&connector.config);
             let login = profile
@@ -57,21 +59,23 @@ impl Services {
                     &settings,
                 )
                 .login;
-            let open = tenancy.0.iter().map(|open| v1::TenantSetting {
-                name: open.key.name.clone(),
-                description: open.key.description.clone(),
-                required: open.is_required,
+            let tenant_settings = tenancy.0.iter().map(|setting| v1::TenantSetting {
+                name: setting.key.name.clone(),
+                description: setting.key.description.clone(),
+                required: setting.is_required,
             });
             Some(Login {
                 page: tenancy.pattern(&login.authorization_endpoint),
                 scopes: login.scopes,
-                tenant_settings: open.collect(),
+                tenant_settings: tenant_settings.collect(),
             })
         });
-        let (login, own) = (login.unwrap_or_default(), |name| connector.config.get(name));
+
+        let login = login.unwrap_or_default();
+        let overridden = |name| connector.config.get(name);
         Login {
-            page: own(setting::PAGE).cloned().unwrap_or(login.page),
-            scopes: own(setting::SCOPES).map_or(login.scopes, |text| words(text)),
+            page: overridden(setting::PAGE).cloned().unwrap_or(login.page),
+            scopes: overridden(setting::SCOPES).map_or(login.scopes, |text| words(text)),
             ..login
         }
     }
@@ -82,18 +86,14 @@ impl Services {
         provider: &Provider,
         counts: &Summary<'_>,
     ) -> Option<v1::Connector> {
-        let (connector, template) = (
-            provider.connector.as_ref()?,
-            state.sole_credential(provider)?,
-        );
+        let connector = provider.connector.as_ref()?;
+        let template = state.sole_credential(provider)?;
         let refresh = template.refresh.as_ref()?;
         let config = &refresh.config;
-        let login = self.login_of(state, provider);
+        let login = self.login_settings(state, provider);
         let problems = counts.problems.iter().map(|problem| {
-            let (health, example) = (
-                &problem.refresh.health,
-                state.providers.get(&problem.example),
-            );
+            let health = &problem.refresh.health;
+            let example = state.providers.get(&problem.example);
             v1::ConnectionProblem {
                 verdict: verdict(health.verdict).into(),
                 cause: health.cause.clone(),
@@ -107,6 +107,7 @@ impl Services {
                 serious: counts.is_serious(problem),
             }
         });
+
         Some(v1::Connector {
             id: provider.id.to_string(),
             workspace: provider.workspace.to_string(),
@@ -136,11 +137,10 @@ impl Services {
     }
 
     pub(super) fn connection(&self, state: &State, provider: &Provider) -> Option<v1::Connection> {
-        let (connection, credential) = (
-            provider.connection.as_ref()?,
-            state.sole_credential(provider)?,
-        );
-        let (refresh, now) = (credential.refresh.as_ref()?, self.operations.replica.now());
+        let connection = provider.connection.as_ref()?;
+        let credential = state.sole_credential(provider)?;
+        let refresh = credential.refresh.as_ref()?;
+        let now = self.operations.replica.now();
         let login_end = material_expiry::deadlines(refresh).remove(REFRESH_TOKEN);
         let account = refresh
             .granted
@@ -149,8 +149,9 @@ impl Services {
         let connector = state.providers.get(&connection.connector)?;
         let wanted = match connector.config.get(setting::SCOPES) {
             Some(own) => words(own),
-            None => self.login_of(state, connector).scopes,
+            None => self.login_settings(state, connector).scopes,
         };
+
         Some(v1::Connection {
             connector: provider.name.to_string(),
             user: connection.user.to_string(),
@@ -189,7 +190,8 @@ fn words(text: &str) -> Vec<String> {
     text.split_whitespace().map(str::to_owned).collect()
 }
 
-/// The stored remedies name the commands for providers.
+/// The remedy for a failing connection. Stored remedies name the commands for providers, so this replaces them where a
+/// connector needs other ones.
 fn remedy(
     Provider {
         name, workspace, ..
@@ -214,7 +216,8 @@ fn remedy(
     }
 }
 
-fn cause(refresh: &Refresh, date: UnixMs) -> String {
+/// Why a connection fails, or else the warning that its material expires soon. Empty if there is neither.
+fn cause(refresh: &Refresh, date: CalendarMs) -> String {
     if !refresh.health.cause.is_empty() {
         return refresh.health.cause.clone();
     }

@@ -1,4 +1,4 @@
-//! `evermint.v1.Logins`.
+//! The gRPC service `evermint.v1.Logins`, with which an operator logs in to an issuer to give a provider its grant.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use tonic::{Request, Response, Status};
 use super::decode;
 use crate::api::grpc::providers::values;
 use crate::api::grpc::refreshes::refresh_request;
-use crate::api::grpc::{Services, named, open};
+use crate::api::grpc::{Services, named, split_request};
 use crate::api::local::InProcess;
 use crate::auth::roles::{Role, RoleTarget};
 use crate::error::{self, Error};
@@ -26,7 +26,7 @@ impl Logins for Services {
         &self,
         request: Request<v1::GetLoginSettingsRequest>,
     ) -> Result<Response<v1::GetLoginSettingsResponse>, Status> {
-        let (call, _) = open(request)?;
+        let (call, _) = split_request(request)?;
         call.require(Role::Reader, RoleTarget::Anywhere)?;
         Ok(Response::new(v1::GetLoginSettingsResponse {
             redirect_uri: self.operations.redirect_uri().unwrap_or_default(),
@@ -38,7 +38,7 @@ impl Logins for Services {
         request: Request<v1::CreateProviderLinkRequest>,
     ) -> Result<Response<v1::CreateProviderLinkResponse>, Status> {
         let is_own = request.extensions().get::<InProcess>().is_some();
-        let (call, request) = open(request)?;
+        let (call, request) = split_request(request)?;
         let mut fields = RequestValidator::default();
         let parse = if is_own { any_web_address } else { web_address };
         let return_to = decode::return_to(&mut fields, &request.return_to, parse);
@@ -50,6 +50,7 @@ impl Logins for Services {
             .operations
             .create_provider_link(&call, asked, encoded, return_to, ttl);
         let link = link.await?;
+
         Ok(Response::new(v1::CreateProviderLinkResponse {
             url: link.url,
             expires_at_ms: link.expires_at.0,
@@ -61,7 +62,7 @@ impl Logins for Services {
         &self,
         request: Request<v1::ConfirmProviderLinkRequest>,
     ) -> Result<Response<v1::ConfirmProviderLinkResponse>, Status> {
-        let (call, request) = open(request)?;
+        let (call, request) = split_request(request)?;
         let (workspace, name) = named(&request.workspace, "provider", &request.provider)?;
         let operations = Arc::clone(&self.operations);
         let written = uninterrupted(async move {
@@ -73,7 +74,8 @@ impl Logins for Services {
         let written = written.await?;
         let pending = written.result.1;
         let written = written.map(|(planned, _), _| planned);
-        let (provider, mut refreshes) = self.registered(&written);
+        let (provider, mut refreshes) = self.encode_changed(&written);
+
         Ok(Response::new(v1::ConfirmProviderLinkResponse {
             provider,
             position: written.position.0,
@@ -87,7 +89,7 @@ impl Logins for Services {
         &self,
         request: Request<v1::LogInRequest>,
     ) -> Result<Response<v1::LogInResponse>, Status> {
-        let (call, request) = open(request)?;
+        let (call, request) = split_request(request)?;
         let mut login = request.login.unwrap_or_default();
         (login.workspace, login.provider) = (request.workspace, request.provider);
         let (subject, mut change) = provider_login(RequestValidator::default(), login)?;
@@ -98,8 +100,10 @@ impl Logins for Services {
         let operations = Arc::clone(&self.operations);
         let written =
             uninterrupted(async move { operations.log_in(&call, &subject, change).await }).await?;
-        let (provider, refreshes) = self.registered(&written);
-        let (planned, refresh) = (&written.result, written.result.login_refresh()?);
+        let (provider, refreshes) = self.encode_changed(&written);
+        let planned = &written.result;
+        let refresh = written.result.login_refresh()?;
+
         Ok(Response::new(v1::LogInResponse {
             page: planned.login.page.clone(),
             token_url: refresh.plan.config.token_url.clone(),
@@ -114,7 +118,8 @@ impl Logins for Services {
     }
 }
 
-/// Runs a confirmation to its end also if the caller goes away: its first write uses the login up.
+/// Runs a confirmation to its end even if the caller disconnects. Its first write consumes the login, so it cannot be
+/// repeated.
 pub(super) async fn uninterrupted<T: Send + 'static>(
     confirmation: impl Future<Output = Result<T, Error>> + Send + 'static,
 ) -> Result<T, Error> {
@@ -122,6 +127,7 @@ pub(super) async fn uninterrupted<T: Send + 'static>(
     ended.unwrap_or_else(|_| Err(error::internal("the call has failed")))
 }
 
+/// Decodes the request that was stored with a login, when the login is confirmed.
 fn stored_request(encoded: &[u8]) -> Result<(Subject, Change), Error> {
     let request = v1::CreateProviderLinkRequest::decode(encoded);
     let request =
@@ -129,6 +135,7 @@ fn stored_request(encoded: &[u8]) -> Result<(Subject, Change), Error> {
     provider_login(RequestValidator::default(), request)
 }
 
+/// Decodes the change of a provider that a login makes.
 fn provider_login(
     mut fields: RequestValidator,
     mut request: v1::CreateProviderLinkRequest,
@@ -137,6 +144,7 @@ fn provider_login(
     let name = fields.parse("provider", &request.provider);
     let kind = fields.optional("type", &request.r#type);
     let mut refresh = request.refresh.unwrap_or_default();
+
     // The scopes of a login belong to its grant.
     let scopes = std::mem::take(&mut refresh.scopes);
     decode::scopes(&mut fields, &scopes, &mut request.config);

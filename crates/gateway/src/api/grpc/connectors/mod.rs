@@ -1,4 +1,5 @@
-//! `evermint.v1.Connectors`.
+//! The gRPC service `evermint.v1.Connectors`: connectors, the links with which their users log in, and the resulting
+//! connections.
 
 mod decode;
 mod encode;
@@ -16,7 +17,7 @@ use evermint_proto::v1::connectors_server::Connectors;
 use evermint_proto::v1::rotate_credential_response::Outcome;
 use tonic::{Request, Response, Status};
 
-use super::{Services, named, open, page};
+use super::{Services, named, page, split_request};
 use crate::auth::caller::Call;
 use crate::error::Error;
 use crate::operations::commit::{Probe, Verification, Wait};
@@ -34,7 +35,7 @@ impl Connectors for Services {
         &self,
         request: Request<v1::CreateConnectorRequest>,
     ) -> Result<Response<v1::CreateConnectorResponse>, Status> {
-        let (call, request) = open(request)?;
+        let (call, request) = split_request(request)?;
         let (subject, change) = settings::new_connector(request)?;
         let v1::UpdateConnectorResponse {
             connector,
@@ -51,7 +52,7 @@ impl Connectors for Services {
         &self,
         request: Request<v1::GetConnectorRequest>,
     ) -> Result<Response<v1::GetConnectorResponse>, Status> {
-        let (call, request) = open(request)?;
+        let (call, request) = split_request(request)?;
         let (workspace, name) = named(&request.workspace, "name", &request.name)?;
         let found = self
             .operations
@@ -67,8 +68,9 @@ impl Connectors for Services {
         &self,
         request: Request<v1::ListConnectorsRequest>,
     ) -> Result<Response<v1::ListConnectorsResponse>, Status> {
-        let (call, request) = open(request)?;
-        let (token, size) = (&request.page_token, request.page_size);
+        let (call, request) = split_request(request)?;
+        let token = &request.page_token;
+        let size = request.page_size;
         let (workspace, page) =
             page::request(&request.workspace, request.all_workspaces, token, size)?;
         let list = self
@@ -84,7 +86,7 @@ impl Connectors for Services {
         &self,
         request: Request<v1::UpdateConnectorRequest>,
     ) -> Result<Response<v1::UpdateConnectorResponse>, Status> {
-        let (call, request) = open(request)?;
+        let (call, request) = split_request(request)?;
         let (subject, change) = settings::update(request)?;
         Ok(Response::new(
             self.change_connector(&call, &subject, change).await?,
@@ -95,7 +97,7 @@ impl Connectors for Services {
         &self,
         request: Request<v1::DeleteConnectorRequest>,
     ) -> Result<Response<v1::DeleteConnectorResponse>, Status> {
-        let (call, request) = open(request)?;
+        let (call, request) = split_request(request)?;
         let (workspace, name) = named(&request.workspace, "name", &request.name)?;
         let connections = if request.delete_connections {
             ConnectionPolicy::Delete {
@@ -109,6 +111,7 @@ impl Connectors for Services {
             .delete_connector(&call, &workspace, &name, connections);
         let written = written.await?;
         let (deleted, remaining) = written.result;
+
         Ok(Response::new(v1::DeleteConnectorResponse {
             deleted,
             position: written.position.0,
@@ -120,7 +123,7 @@ impl Connectors for Services {
         &self,
         request: Request<v1::CreateLinkRequest>,
     ) -> Result<Response<v1::CreateLinkResponse>, Status> {
-        let (call, request) = open(request)?;
+        let (call, request) = split_request(request)?;
         let mut fields = RequestValidator::default();
         decode::check_scopes(&mut fields, "scopes", &request.scopes);
         fields.map("config", &request.config, limit::CONFIG);
@@ -139,6 +142,7 @@ impl Connectors for Services {
         )?;
         let created = self.operations.create_link(&call, &connector, user, link);
         let (link, return_to_added) = created.await?;
+
         Ok(Response::new(v1::CreateLinkResponse {
             url: link.url,
             expires_at_ms: link.expires_at.0,
@@ -152,7 +156,7 @@ impl Connectors for Services {
         &self,
         request: Request<v1::ConfirmLinkRequest>,
     ) -> Result<Response<v1::ConfirmLinkResponse>, Status> {
-        let (call, request) = open(request)?;
+        let (call, request) = split_request(request)?;
         let (connector, user) =
             decode::connection(&request.workspace, &request.connector, &request.user)?;
         let operations = Arc::clone(&self.operations);
@@ -162,6 +166,7 @@ impl Connectors for Services {
         });
         let written = written.await?;
         let (connection, pending) = written.result;
+
         Ok(Response::new(v1::ConfirmLinkResponse {
             connection: connection.and_then(|c| self.connection(&written.state, &c)),
             position: written.position.0,
@@ -173,7 +178,7 @@ impl Connectors for Services {
         &self,
         request: Request<v1::GetConnectionRequest>,
     ) -> Result<Response<v1::GetConnectionResponse>, Status> {
-        let (call, request) = open(request)?;
+        let (call, request) = split_request(request)?;
         let (connector, user) =
             decode::connection(&request.workspace, &request.connector, &request.user)?;
         let found = self
@@ -190,19 +195,18 @@ impl Connectors for Services {
         &self,
         request: Request<v1::ListConnectionsRequest>,
     ) -> Result<Response<v1::ListConnectionsResponse>, Status> {
-        let (call, request) = open(request)?;
+        let (call, request) = split_request(request)?;
         let mut fields = RequestValidator::default();
         let connector = decode::connector(&mut fields, &request.workspace, &request.connector);
         let after = decode::page_token(&mut fields, &request.page_token);
         let connector = fields.finish(|| connector)?;
+
         let now = self.operations.replica.now();
         let wanted = |state: &State, connection: &Provider| {
             !request.problems || encode::has_problem(state, connection, now)
         };
-        let (page, prefix) = (
-            PageRequest::new(after, request.page_size),
-            &request.user_prefix,
-        );
+        let page = PageRequest::new(after, request.page_size);
+        let prefix = &request.user_prefix;
         let list = self
             .operations
             .list_connections(&call, &connector, prefix, page, wanted);
@@ -211,6 +215,7 @@ impl Connectors for Services {
             .items
             .iter()
             .filter_map(|c| self.connection(&list.state, c));
+
         Ok(Response::new(v1::ListConnectionsResponse {
             connections: connections.collect(),
             next_page_token: encode::page_token(list.next.as_ref()),
@@ -222,13 +227,14 @@ impl Connectors for Services {
         &self,
         request: Request<v1::DeleteConnectionRequest>,
     ) -> Result<Response<v1::DeleteConnectionResponse>, Status> {
-        let (call, request) = open(request)?;
+        let (call, request) = split_request(request)?;
         let (connector, user) =
             decode::connection(&request.workspace, &request.connector, &request.user)?;
         let written = self
             .operations
             .delete_connection(&call, &connector, &user, request.keep_grant)
             .await?;
+
         Ok(Response::new(v1::DeleteConnectionResponse {
             deleted: written.result.is_deleted,
             position: written.position.0,
@@ -241,7 +247,7 @@ impl Connectors for Services {
         &self,
         request: Request<v1::RotateConnectionRequest>,
     ) -> Result<Response<v1::RotateConnectionResponse>, Status> {
-        let (call, request) = open(request)?;
+        let (call, request) = split_request(request)?;
         let (connector, user) =
             decode::connection(&request.workspace, &request.connector, &request.user)?;
         let wait = Duration::from_millis(request.wait_ms);
@@ -256,6 +262,7 @@ impl Connectors for Services {
             RotationOutcome::Due => Outcome::Due,
         };
         let connection = state.providers.get(&credential.provider);
+
         Ok(Response::new(v1::RotateConnectionResponse {
             outcome: outcome.into(),
             connection: connection.and_then(|connection| self.connection(state, connection)),
@@ -267,7 +274,7 @@ impl Connectors for Services {
         &self,
         request: Request<v1::ImportConnectionsRequest>,
     ) -> Result<Response<v1::ImportConnectionsResponse>, Status> {
-        let (call, request) = open(request)?;
+        let (call, request) = split_request(request)?;
         let mut fields = RequestValidator::default();
         let connector = decode::connector(&mut fields, &request.workspace, &request.connector);
         let given = request.grants.len();
@@ -279,10 +286,12 @@ impl Connectors for Services {
         let grants = grants.filter_map(|(i, grant)| decode::grant(&mut fields, i, grant));
         let grants = grants.collect();
         let connector = fields.finish(|| connector)?;
+
         let imported = self
             .operations
             .import_connections(&call, &connector, grants);
         let (imported, position) = imported.await?;
+
         Ok(Response::new(v1::ImportConnectionsResponse {
             imported,
             skipped: u32::try_from(given).unwrap_or(u32::MAX) - imported,
@@ -312,6 +321,7 @@ impl Services {
             .providers
             .get(&written.result.provider.id)
             .cloned();
+
         Ok(v1::UpdateConnectorResponse {
             connector: self.connectors(&written.state, stored.as_slice()).pop(),
             position: written.position.0,

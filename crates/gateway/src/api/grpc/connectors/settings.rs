@@ -15,7 +15,7 @@ use crate::operations::plan::change::{Change, Subject};
 use crate::operations::plan::connector::ConnectorChange;
 use crate::validate::RequestValidator;
 
-/// Longest name of an app in bytes.
+/// Maximum length of the name of an app, in bytes.
 const APP_NAME_MAX: usize = 100;
 
 /// The shortest and the longest keep-alive, in milliseconds.

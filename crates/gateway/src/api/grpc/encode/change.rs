@@ -1,11 +1,11 @@
-//! The parts of a refresh's status that tell of changes and of mints in doubt.
+//! Adds to the status of a refresh what is known about its pending or rejected change, and about a mint in doubt.
 
 use evermint_core::change::ChangeState;
 use evermint_core::credential::{Credential, Doubt, Phase, Refresh, Verdict};
 use evermint_core::state::State;
 use evermint_proto::v1;
 
-const REMOVED: &str = "wait: the replica of the lost mint was removed, so the old refresh token is tried once more; if the issuer has replaced it, authorize again";
+const REPLICA_REMOVED_REMEDY: &str = "wait: the replica of the lost mint was removed, so the old refresh token is tried once more; if the issuer has replaced it, authorize again";
 
 /// Marks the status of a refresh that has not replaced the working one yet.
 pub(crate) fn on_trial(status: v1::RefreshStatus) -> v1::RefreshStatus {
@@ -16,7 +16,7 @@ pub(crate) fn on_trial(status: v1::RefreshStatus) -> v1::RefreshStatus {
     }
 }
 
-/// Whether no replica can bring the answer of a mint in doubt.
+/// Whether the issuer's response to a mint in doubt can no longer arrive from any replica.
 pub(crate) fn is_answer_lost(state: &State, doubt: &Doubt) -> bool {
     doubt.is_lost() || !state.replicas.contains_key(&doubt.ticket.owner)
 }
@@ -32,7 +32,7 @@ pub(crate) fn complete(
         && refresh.health.verdict == Verdict::InDoubt
         && !state.replicas.contains_key(&doubt.ticket.owner)
     {
-        REMOVED.clone_into(&mut status.remedy);
+        REPLICA_REMOVED_REMEDY.clone_into(&mut status.remedy);
     }
     if status.change_pending && status.cause.is_empty() {
         ChangeState::Pending

@@ -1,5 +1,6 @@
-//! Encodes core types as messages of `evermint.v1`. Operators see dates: times of the cluster clock are
-//! corrected by its difference to real time.
+//! Encodes core types as messages of `evermint.v1`.
+//!
+//! The state has times of the cluster clock, which can differ from real time. Operators get them as calendar dates.
 
 pub(crate) mod change;
 mod replay;
@@ -150,6 +151,7 @@ pub(crate) fn sandbox(
             ..attachment::encode(provider_name(state, *id), terms)
         })
     });
+
     v1::Sandbox {
         id: sandbox.id.to_string(),
         workspace: sandbox.workspace.to_string(),
@@ -184,7 +186,7 @@ fn provider_name(state: &State, id: ProviderId) -> String {
 }
 
 /// Cause and remedy when a pushed value is overdue.
-const OVERDUE: [&str; 2] = [
+const OVERDUE_CAUSE_AND_REMEDY: [&str; 2] = [
     "a new value is overdue: the values of this credential are pushed, and none has arrived",
     "evermint provider update NAME --credential KEY=@FILE --credential-expires-at KEY=TIME",
 ];
@@ -203,15 +205,18 @@ pub(crate) fn refresh(
     let config = &refresh.config;
     let value = credential.value.as_ref();
     let due = credential.due();
+
+    // A narrowed credential that waits for its parent shows the parent's health.
     let blocking = derived::blocking_parent(state, credential).and_then(|p| p.refresh.as_ref());
     let health = &blocking.unwrap_or(refresh).health;
     let date = date(state);
     let push_due = credential.push_due();
     let provider = provider_name(state, credential.id.provider);
+
     let deadlines = material_expiry::deadlines(refresh);
     let login_expires_at = deadlines.get("refresh_token").copied();
     let (cause, mut remedy) = match push_due.filter(|due| *due <= now) {
-        Some(_) => OVERDUE.map(str::to_owned).into(),
+        Some(_) => OVERDUE_CAUSE_AND_REMEDY.map(str::to_owned).into(),
         None if health.cause.is_empty() => material_expiry::warning(&deadlines, state.date(now))
             .map(|(cause, remedy)| (cause, remedy.to_owned()))
             .unwrap_or_default(),
@@ -234,6 +239,7 @@ pub(crate) fn refresh(
     if refresh.pending().is_some() && !remedy.is_empty() {
         remedy.push_str(&format!("; {}", ChangeState::Pending.description()));
     }
+
     let owner = state.providers.get(&credential.id.provider);
     let mut status = v1::RefreshStatus {
         workspace: credential.workspace.to_string(),
@@ -308,7 +314,7 @@ pub(crate) fn refresh(
 }
 
 pub(crate) fn revocation(state: &State, revocation: &Revocation) -> v1::Revocation {
-    use v1::revocation::State as Stated;
+    use v1::revocation::State as RevocationState;
     let date = date(state);
     let mut encoded = v1::Revocation {
         provider: revocation.provider.to_string(),
@@ -325,30 +331,32 @@ pub(crate) fn revocation(state: &State, revocation: &Revocation) -> v1::Revocati
     };
     match &revocation.stage {
         Stage::Open(work) if work.is_deferred => {
-            encoded.set_state(Stated::Open);
+            encoded.set_state(RevocationState::Open);
             encoded.cause.clone_from(&work.cause);
         }
         Stage::Open(work) if work.is_held && !encoded.grant => {
-            encoded.set_state(Stated::Open);
+            encoded.set_state(RevocationState::Open);
             "new material has replaced it; the next --revoke includes it"
                 .clone_into(&mut encoded.cause);
         }
         Stage::Open(work) if work.is_held => {
-            encoded.set_state(Stated::Open);
+            encoded.set_state(RevocationState::Open);
             "a later login has replaced it; the two are revoked together"
                 .clone_into(&mut encoded.cause);
         }
         Stage::Open(work) => {
-            encoded.set_state(Stated::Open);
+            encoded.set_state(RevocationState::Open);
             encoded.tries = work.tries;
             encoded.cause = work.cause.clone();
             encoded.due_at_ms = Some(date(work.next_at()));
         }
         Stage::Ended(ended) => {
             encoded.set_state(match &ended.end {
-                revocation::End::Revoked => Stated::Revoked,
-                revocation::End::NotRevoked(_) | revocation::End::Kept(_) => Stated::NotRevoked,
-                revocation::End::Expired => Stated::EndedByItself,
+                revocation::End::Revoked => RevocationState::Revoked,
+                revocation::End::NotRevoked(_) | revocation::End::Kept(_) => {
+                    RevocationState::NotRevoked
+                }
+                revocation::End::Expired => RevocationState::EndedByItself,
             });
             encoded.tries = ended.tries;
             encoded.cause = ended.end.cause().to_owned();
@@ -507,6 +515,7 @@ pub(crate) fn audit(state: &State, record: &AuditRecord) -> v1::AuditRecord {
             since_ms: refused.since.0,
         }),
     };
+
     let fields = record.fields().into_iter();
     v1::AuditRecord {
         number: record.number,

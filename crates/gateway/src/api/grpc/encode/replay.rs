@@ -1,4 +1,4 @@
-//! The warning about a replay policy that an earlier version of the provider's profile had wrong.
+//! Warns about a stored replay policy that an earlier version of the provider's profile had wrong.
 
 use evermint_core::credential::Credential;
 use evermint_core::profile::catalog::Catalog;
@@ -6,7 +6,8 @@ use evermint_core::state::State;
 use evermint_core::strategy::ReplayPolicy;
 use evermint_proto::v1;
 
-/// Adds the warning to a status. A failure is more urgent, so it stays first.
+/// Appends the warning to the cause and the remedy of `status`. A failure is more urgent, so it stays first. Returns
+/// `None` if there is nothing to warn about.
 pub(super) fn warn(
     state: &State,
     catalog: &Catalog,
@@ -15,10 +16,10 @@ pub(super) fn warn(
 ) -> Option<()> {
     let provider = state.providers.get(&credential.id.provider)?;
     let found = catalog.for_type(state, &provider.workspace, &provider.kind)?;
-    let right = option(found.profile().corrected_replay(credential)?);
-    let stored = option(credential.refresh.as_ref()?.config.replay);
+    let corrected = flag_value(found.profile().corrected_replay(credential)?);
+    let stored = flag_value(credential.refresh.as_ref()?.config.replay);
     let cause = format!(
-        "the replay policy {stored} is wrong for {}, whose profile has {right}: a lost response \
+        "the replay policy {stored} is wrong for {}, whose profile has {corrected}: a lost response \
          can invalidate the grant",
         provider.kind
     );
@@ -27,7 +28,7 @@ pub(super) fn warn(
         name => format!(" --workspace {name}"),
     };
     let remedy = format!(
-        "evermint provider refresh configure {}{workspace} --credential-key {} --replay-policy {right}",
+        "evermint provider refresh configure {}{workspace} --credential-key {} --replay-policy {corrected}",
         provider.name, credential.id.key
     );
     for (text, more) in [(&mut status.cause, cause), (&mut status.remedy, remedy)] {
@@ -40,7 +41,7 @@ pub(super) fn warn(
 }
 
 /// The value of `--replay-policy`.
-fn option(policy: ReplayPolicy) -> String {
+fn flag_value(policy: ReplayPolicy) -> String {
     match policy {
         ReplayPolicy::Safe => "reusable".to_owned(),
         ReplayPolicy::Strict => "single-use".to_owned(),

@@ -1,4 +1,4 @@
-//! Pages of `evermint.v1.Refreshes/ListRefreshes`.
+//! `evermint.v1.Refreshes/ListRefreshes`, whose pages are limited both in entries and in bytes.
 
 use std::sync::Arc;
 
@@ -27,15 +27,17 @@ impl Services {
     ) -> Result<v1::ListRefreshesResponse, Error> {
         let mut fields = RequestValidator::default();
         let workspace = page::workspaces(&mut fields, &request.workspace, request.all_workspaces);
-        let after = decode(&mut fields, &request.page_token);
+        let after = decode_page_token(&mut fields, &request.page_token);
         let (workspace, after) = fields.finish(|| Some((workspace?, after?)))?;
-        let wanted = PageRequest::new(after, request.page_size);
+
+        let page_request = PageRequest::new(after, request.page_size);
         let operations = &self.operations;
         let list =
-            operations.list_credentials(call, workspace.as_ref(), wanted, request.consistent);
+            operations.list_credentials(call, workspace.as_ref(), page_request, request.consistent);
         let mut list = list.await?;
-        let (state, now) = (&list.state, operations.replica.now());
-        let mut answer = v1::ListRefreshesResponse {
+        let state = &list.state;
+        let now = operations.replica.now();
+        let mut response = v1::ListRefreshesResponse {
             position: state.meta.position.0,
             staleness_ms: operations.replica.view.staleness().map(millis),
             server_time_ms: state.date(now).0,
@@ -51,10 +53,10 @@ impl Services {
                 Some(status) if request.problems && !status.has_problem() => {}
                 Some(status) => {
                     bytes += status.encoded_len();
-                    answer.refreshes.push(status);
+                    response.refreshes.push(status);
                 }
                 None if credential.verdict(now) == Verdict::Expired => {
-                    answer.expired_static.push(full_name(state, credential));
+                    response.expired_static.push(full_name(state, credential));
                 }
                 None => {}
             }
@@ -63,12 +65,14 @@ impl Services {
                 break;
             }
         }
+
         let token = |last: CredentialId| format!("{:x}.{}", last.provider.0, last.key);
-        answer.next_page_token = list.next.map(token).unwrap_or_default();
-        Ok(answer)
+        response.next_page_token = list.next.map(token).unwrap_or_default();
+        Ok(response)
     }
 }
 
+/// `workspace/provider/key`.
 fn full_name(state: &State, credential: &Credential) -> String {
     let provider = state.providers.get(&credential.id.provider);
     let provider = encode::text(provider.map(|provider| &provider.name));
@@ -76,10 +80,11 @@ fn full_name(state: &State, credential: &Credential) -> String {
 }
 
 /// Decodes the last credential of the previous page; an empty token means the first page.
-fn decode(fields: &mut RequestValidator, token: &str) -> Option<Option<CredentialId>> {
+fn decode_page_token(fields: &mut RequestValidator, token: &str) -> Option<Option<CredentialId>> {
     if token.is_empty() {
         return Some(None);
     }
+
     let last = token.split_once('.').and_then(|(provider, key)| {
         Some(CredentialId {
             provider: ProviderId(u128::from_str_radix(provider, 16).ok()?),

@@ -1,4 +1,5 @@
-//! `evermint.v1.Refreshes`.
+//! The gRPC service `evermint.v1.Refreshes`. A refresh is the configuration with which a credential is minted; the
+//! service configures, shows, rotates, tests and deletes it.
 
 pub(crate) mod list;
 
@@ -10,7 +11,7 @@ use evermint_core::profile::refresh::RefreshRequest;
 use evermint_core::provider::limit;
 use evermint_core::secret::Secret;
 use evermint_core::strategy::{ReplayPolicy, Strategy};
-use evermint_core::time::{UnixMs, millis};
+use evermint_core::time::{CalendarMs, millis};
 use evermint_core::timing::RefreshTiming;
 use evermint_proto::v1;
 use evermint_proto::v1::refreshes_server::Refreshes;
@@ -19,7 +20,7 @@ use evermint_proto::v1::{rotate_credential_response, test_step};
 use tonic::{Request, Response, Status};
 
 use super::providers::expiry;
-use super::{Services, duration, encode, open};
+use super::{Services, duration, encode, split_request};
 use crate::error::Error;
 use crate::operations::commit::{Probe, Verification, Wait};
 use crate::operations::plan::change::{Change, Mode, Subject};
@@ -27,11 +28,11 @@ use crate::operations::refresh::dry_run::{DryRun, DryRunOutcome, DryRunStep};
 use crate::operations::refresh::refreshes::{CredentialName, RotateRequest, RotationOutcome};
 use crate::validate::{RequestValidator, entry};
 
-/// Most scopes of a refresh.
+/// Maximum number of scopes of a refresh.
 const SCOPES_MAX: usize = 64;
-/// Longest URL in bytes.
+/// Maximum length of a URL, in bytes.
 const URL_MAX: usize = 2048;
-/// Longest time that a setting can have: ten years.
+/// Maximum value of a duration in the configuration: ten years.
 const TIME_MAX_MS: u64 = 10 * 366 * 86_400_000;
 
 #[tonic::async_trait]
@@ -40,7 +41,7 @@ impl Refreshes for Services {
         &self,
         request: Request<v1::ConfigureRefreshRequest>,
     ) -> Result<Response<v1::ConfigureRefreshResponse>, Status> {
-        let (call, request) = open(request)?;
+        let (call, request) = split_request(request)?;
         let mut fields = RequestValidator::default();
         let workspace = fields.workspace(&request.workspace);
         let provider = fields.parse::<Name>("provider", &request.provider);
@@ -49,6 +50,7 @@ impl Refreshes for Services {
         }
         let refresh = refresh_request(&mut fields, request);
         let ((workspace, provider), problems) = fields.hand_over(workspace.zip(provider))?;
+
         let subject = Subject::new(workspace, provider);
         let change = Change {
             mode: Mode::Configure,
@@ -65,8 +67,9 @@ impl Refreshes for Services {
                 Verification::new(Probe::Never, Wait::ForEdits),
             )
             .await?;
+
         Ok(Response::new(v1::ConfigureRefreshResponse {
-            status: self.registered(&written).1.pop(),
+            status: self.encode_changed(&written).1.pop(),
             position: written.position.0,
             known_refresh_token: written.result.is_token_known(),
             unchanged_material: written.result.is_material_unchanged(),
@@ -78,12 +81,13 @@ impl Refreshes for Services {
         &self,
         request: Request<v1::GetRefreshStatusRequest>,
     ) -> Result<Response<v1::GetRefreshStatusResponse>, Status> {
-        let (call, request) = open(request)?;
+        let (call, request) = split_request(request)?;
         let mut fields = RequestValidator::default();
         let workspace = fields.workspace(&request.workspace);
         let provider = fields.parse::<Name>("provider", &request.provider);
         let key = fields.optional::<AnyKey>("credential_key", &request.credential_key);
         let (workspace, provider, key) = fields.finish(|| Some((workspace?, provider?, key?)))?;
+
         let key = key.map(|key| key.0);
         let consistent = request.consistent;
         let refreshes =
@@ -91,6 +95,7 @@ impl Refreshes for Services {
                 .refreshes(&call, &workspace, &provider, key.as_ref(), consistent);
         let (state, refreshes) = refreshes.await?;
         let now = self.operations.replica.now();
+
         Ok(Response::new(v1::GetRefreshStatusResponse {
             refreshes: refreshes
                 .iter()
@@ -106,7 +111,7 @@ impl Refreshes for Services {
         &self,
         request: Request<v1::ListRefreshesRequest>,
     ) -> Result<Response<v1::ListRefreshesResponse>, Status> {
-        let (call, request) = open(request)?;
+        let (call, request) = split_request(request)?;
         Ok(Response::new(self.refresh_page(&call, &request).await?))
     }
 
@@ -114,8 +119,11 @@ impl Refreshes for Services {
         &self,
         request: Request<v1::RotateCredentialRequest>,
     ) -> Result<Response<v1::RotateCredentialResponse>, Status> {
-        let (call, request) = open(request)?;
-        let (workspace, key) = (&request.workspace, &request.credential_key);
+        let (call, request) = split_request(request)?;
+        let workspace = &request.workspace;
+        let key = &request.credential_key;
+
+        // A narrowed token has a derived key. It is looked up by the key of its parent.
         let derived = CredentialKey::or_derived(key)
             .ok()
             .filter(CredentialKey::is_derived);
@@ -125,11 +133,14 @@ impl Refreshes for Services {
         let name = self.credential_or_only(&call, workspace, &request.provider, key);
         let mut name = name.await?;
         name.key = derived.unwrap_or(name.key);
-        let how = RotateRequest {
+        let options = RotateRequest {
             revoke_after: request.revoke_after_ms.map(Duration::from_millis),
             wait: Duration::from_millis(request.wait_ms),
         };
-        let rotated = self.operations.rotate_credential(&call, name, how).await?;
+        let rotated = self
+            .operations
+            .rotate_credential(&call, name, options)
+            .await?;
         let (rotation, credential) = rotated.result;
         let credential = rotated.state.credentials.get(&credential);
         let now = self.operations.replica.now();
@@ -150,7 +161,7 @@ impl Refreshes for Services {
         &self,
         request: Request<v1::DeleteRefreshRequest>,
     ) -> Result<Response<v1::DeleteRefreshResponse>, Status> {
-        let (call, request) = open(request)?;
+        let (call, request) = split_request(request)?;
         let name = credential(
             &request.workspace,
             &request.provider,
@@ -168,17 +179,19 @@ impl Refreshes for Services {
         &self,
         request: Request<v1::ListRevocationsRequest>,
     ) -> Result<Response<v1::ListRevocationsResponse>, Status> {
-        let (call, request) = open(request)?;
+        let (call, request) = split_request(request)?;
         let mut fields = RequestValidator::default();
         let workspace = fields.workspace(&request.workspace);
         let provider = fields.optional::<Name>("provider", &request.provider);
         let (workspace, provider) = fields.finish(|| Some((workspace?, provider?)))?;
+
         let position = (request.position != 0).then_some(Position(request.position));
         let (state, revocations) =
             self.operations
                 .revocations(&call, &workspace, provider.as_ref(), position)?;
         let all = revocations.iter().map(|r| {
-            let (credential, asked) = (&r.id.credential, r.id.asked.0);
+            let credential = &r.id.credential;
+            let asked = r.id.asked.0;
             (
                 format!(
                     "{} {} {asked:020} {}",
@@ -189,6 +202,7 @@ impl Refreshes for Services {
         });
         let (revocations, next_page_token) =
             super::page::by_key(all, &request.page_token, request.page_size)?;
+
         Ok(Response::new(v1::ListRevocationsResponse {
             revocations,
             next_page_token,
@@ -201,8 +215,9 @@ impl Refreshes for Services {
         &self,
         request: Request<v1::TestCredentialRequest>,
     ) -> Result<Response<v1::TestCredentialResponse>, Status> {
-        let (call, request) = open(request)?;
-        let (workspace, key) = (&request.workspace, &request.credential_key);
+        let (call, request) = split_request(request)?;
+        let workspace = &request.workspace;
+        let key = &request.credential_key;
         let name = self.credential_or_only(&call, workspace, &request.provider, key);
         let name = name.await?;
         let timeout = duration(request.timeout_ms);
@@ -210,14 +225,14 @@ impl Refreshes for Services {
             .operations
             .test_credential(&call, name, timeout, request.explain);
         let replica = self.operations.replica.id();
-        Ok(Response::new(dry_run(run.await?, replica)))
+        Ok(Response::new(encode_dry_run(run.await?, replica)))
     }
 
     async fn get_unread_response(
         &self,
         request: Request<v1::GetUnreadResponseRequest>,
     ) -> Result<Response<v1::GetUnreadResponseResponse>, Status> {
-        let (call, request) = open(request)?;
+        let (call, request) = split_request(request)?;
         let name = credential(
             &request.workspace,
             &request.provider,
@@ -231,7 +246,7 @@ impl Refreshes for Services {
     }
 }
 
-fn dry_run(run: DryRun, replica: ReplicaId) -> v1::TestCredentialResponse {
+fn encode_dry_run(run: DryRun, replica: ReplicaId) -> v1::TestCredentialResponse {
     let step = |step: DryRunStep| v1::TestStep {
         name: step.name.to_owned(),
         outcome: match step.outcome {
@@ -243,6 +258,7 @@ fn dry_run(run: DryRun, replica: ReplicaId) -> v1::TestCredentialResponse {
         detail: step.detail,
         remedy: step.remedy,
     };
+
     v1::TestCredentialResponse {
         steps: run.steps.into_iter().map(step).collect(),
         strategy: encode::text(run.strategy),
@@ -255,6 +271,7 @@ fn dry_run(run: DryRun, replica: ReplicaId) -> v1::TestCredentialResponse {
     }
 }
 
+/// Decodes the full name of a credential.
 fn credential(workspace: &str, provider: &str, key: &str) -> Result<CredentialName, Error> {
     let mut fields = RequestValidator::default();
     let workspace = fields.workspace(workspace);
@@ -314,10 +331,12 @@ pub(super) fn refresh_request(
             fields.text(field, url, URL_MAX);
         }
     }
+
     fields.count("scopes", request.scopes.len(), SCOPES_MAX);
     for (i, scope) in request.scopes.iter().enumerate() {
         fields.text(format!("scopes[{i}]"), scope, limit::MAP_KEY);
     }
+
     for (field, ms) in [
         ("refresh_before_ms", request.refresh_before_ms),
         ("not_before_ms", request.not_before_ms),
@@ -330,19 +349,23 @@ pub(super) fn refresh_request(
             );
         }
     }
+
     let given = request.material.len() + request.secret_material.len();
     fields.count("material", given, limit::MATERIAL);
     fields.map("material", &request.material, usize::MAX);
     let secrets = secrets(fields, request.secret_material, &request.material);
-    let ends = request.material_expires_at_ms;
-    fields.count("material_expires_at_ms", ends.len(), limit::MATERIAL);
-    for name in ends.keys() {
+    let expiries = request.material_expires_at_ms;
+    fields.count("material_expires_at_ms", expiries.len(), limit::MATERIAL);
+    for name in expiries.keys() {
         if !request.material.contains_key(name) && !secrets.contains_key(name) {
             let field = entry("material_expires_at_ms", name);
             fields.problem(field, "is the expiry of material that is not given");
         }
     }
-    let ends = ends.into_iter().map(|(name, end)| (name, UnixMs(end)));
+
+    let expiries = expiries
+        .into_iter()
+        .map(|(name, end)| (name, CalendarMs(end)));
     RefreshRequest {
         kept: Default::default(),
         outputs: outputs(fields, key.as_ref(), &request.outputs),
@@ -350,7 +373,7 @@ pub(super) fn refresh_request(
         revoke_url: request.revoke_url,
         scopes: request.scopes,
         material: request.material,
-        material_ends: ends.collect(),
+        material_ends: expiries.collect(),
         replay: replay(fields, request.replay.as_ref()),
         timing: RefreshTiming {
             refresh_before_ms: request.refresh_before_ms,
@@ -365,7 +388,7 @@ pub(super) fn refresh_request(
     }
 }
 
-/// An empty strategy leaves the choice to the profile.
+/// Decodes the strategy. An empty text leaves the choice to the profile.
 fn strategy(fields: &mut RequestValidator, text: &str) -> Option<Strategy> {
     if text == "static" {
         let problem = "static needs no refresh: set the value and its expiry with UpdateProvider";
@@ -380,6 +403,7 @@ fn strategy(fields: &mut RequestValidator, text: &str) -> Option<Strategy> {
     fields.optional("strategy", text).flatten()
 }
 
+/// Decodes the secret material, whose names must differ from those of the public `material`.
 fn secrets(
     fields: &mut RequestValidator,
     secret_material: BTreeMap<String, String>,
@@ -420,7 +444,7 @@ fn outputs(
     outputs
 }
 
-/// `None` leaves the choice to the profile.
+/// Decodes the replay policy. `None` leaves the choice to the profile.
 fn replay(
     fields: &mut RequestValidator,
     policy: Option<&v1::ReplayPolicy>,

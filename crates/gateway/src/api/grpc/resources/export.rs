@@ -1,4 +1,4 @@
-//! Encodes objects as their declarations, without secrets.
+//! `ExportResources`: encodes stored objects as the declarations that `evermint apply` reads, without their secrets.
 
 use std::collections::BTreeMap;
 
@@ -32,6 +32,7 @@ use crate::validate::RequestValidator;
 /// A page ends after this many bytes, since profiles can be long.
 const PAGE_BYTES: usize = 1 << 20;
 
+/// Returns one page of declarations, ordered by workspace, kind and name.
 pub(super) fn page(
     operations: &Operations,
     call: &Call,
@@ -53,15 +54,18 @@ pub(super) fn page(
         .filter(|s| after.is_none_or(|after| s.place() > after))
         .collect();
     rest.sort_unstable_by_key(|stored| stored.place());
+
+    // An older client cannot write all kinds. The first page names the objects that it does not get.
     let omitted = rest.extract_if(.., |stored| {
-        !(request.all_kinds || stored.is_of_first_kinds(&state))
+        !(request.all_kinds || stored.is_known_to_release_0_1_2(&state))
     });
     let omitted = omitted.map(Stored::place).filter(|_| after.is_none());
     let omitted = omitted
-        .map(|(of, kind, name)| format!("{kind} {of}/{name}"))
+        .map(|(workspace, kind, name)| format!("{kind} {workspace}/{name}"))
         .collect();
     let (listed, _) = PageRequest::<()>::new(None, request.page_size).take(rest.iter().copied());
-    let (mut resources, mut bytes) = (Vec::new(), 0);
+    let mut resources = Vec::new();
+    let mut bytes = 0;
     for stored in listed {
         let exported = exported(operations, call, &state, stored)?;
         bytes += prost::Message::encoded_len(&exported);
@@ -87,7 +91,8 @@ fn exported(
     state: &State,
     stored: Stored<'_>,
 ) -> Result<v1::ExportedResource, Error> {
-    let (mut resource, mut has_grant) = (v1::Resource::default(), false);
+    let mut resource = v1::Resource::default();
+    let mut has_grant = false;
     match stored {
         Stored::Profile(custom) => {
             let yaml = evermint_profiles::write(&custom.profile);
@@ -133,6 +138,7 @@ fn exported(
             resource.client = Some(client(state, stored));
         }
     }
+
     let (workspace, kind, name) = stored.place();
     Ok(v1::ExportedResource {
         workspace: workspace.to_owned(),
@@ -145,7 +151,8 @@ fn exported(
     })
 }
 
-/// A renamed provider keeps the subject of its assertions. A declaration cannot, because only the cluster sets subjects.
+/// Warns if a provider was renamed and kept the subject of its assertions. A declaration cannot express that, because only
+/// the cluster sets subjects.
 fn lost_subject(state: &State, stored: Stored<'_>) -> Option<String> {
     let Stored::Provider(provider) = stored else {
         return None;
@@ -157,7 +164,8 @@ fn lost_subject(state: &State, stored: Stored<'_>) -> Option<String> {
         return None;
     }
 
-    let (name, former) = (&provider.name, &subject.provider);
+    let name = &provider.name;
+    let former = &subject.provider;
     Some(format!(
         "provider {name} was renamed and still has the subject {subject}; to keep that subject in another cluster, create it there as {former} and rename it, or else update its trust"
     ))
@@ -244,10 +252,8 @@ fn refresh(
     let ignore_profile_timing =
         spec.is_some_and(|spec| request.timing.or(spec.timing()) != request.timing);
 
-    let (outputs, ends) = (
-        request.outputs.into_iter(),
-        request.material_ends.into_iter(),
-    );
+    let outputs = request.outputs.into_iter();
+    let expiries = request.material_ends.into_iter();
     Some(v1::ConfigureRefreshRequest {
         credential_key: credential.id.key.to_string(),
         strategy: request.strategy.map(|s| s.to_string()).unwrap_or_default(),
@@ -266,7 +272,7 @@ fn refresh(
         max_lifetime_ms: request.timing.max_lifetime_ms,
         ignore_profile_timing,
         outputs: outputs.map(|(name, key)| (name, key.to_string())).collect(),
-        material_expires_at_ms: ends.map(|(name, at)| (name, at.0)).collect(),
+        material_expires_at_ms: expiries.map(|(name, at)| (name, at.0)).collect(),
         ..Default::default()
     })
 }
@@ -288,7 +294,7 @@ pub(super) fn route(state: &State, route: &Route) -> v1::SetRouteRequest {
 }
 
 /// An attachment without restrictions.
-pub(super) fn whole(provider: String) -> v1::Attachment {
+pub(super) fn unrestricted(provider: String) -> v1::Attachment {
     v1::Attachment {
         provider,
         ..Default::default()
@@ -304,8 +310,9 @@ pub(super) fn sandbox(state: &State, catalog: &Catalog, sandbox: &Sandbox) -> v1
     let attachment = |provider| {
         restricted
             .remove(&provider)
-            .unwrap_or_else(|| whole(provider))
+            .unwrap_or_else(|| unrestricted(provider))
     };
+
     v1::DeclaredSandbox {
         name: sandbox.name,
         attachments: sandbox.providers.into_iter().map(attachment).collect(),

@@ -1,4 +1,5 @@
-//! `evermint.v1.Resources`.
+//! The gRPC service `evermint.v1.Resources`, behind `evermint apply`: it makes stored objects match their declarations, and
+//! exports them as declarations.
 
 mod export;
 mod objects;
@@ -21,7 +22,7 @@ use super::connectors::settings::new_connector;
 use super::providers::new_provider;
 use super::refreshes::refresh_request;
 use super::status::{RETRY, field_errors};
-use super::{Services, open};
+use super::{Services, split_request};
 use crate::auth::caller::Call;
 use crate::auth::policy;
 use crate::auth::roles::Role;
@@ -35,13 +36,13 @@ use crate::operations::resources::sets::Set;
 use crate::reason::Reason;
 use crate::validate::RequestValidator;
 
-/// Objects in one request.
+/// Maximum number of objects in one request.
 const RESOURCES_MAX: usize = 1_000;
-/// Objects that are written side by side, so that they share entries of the log.
-const TOGETHER: usize = 64;
-/// The name of a set, in bytes.
+/// Number of objects that are written concurrently, so that they share entries of the log.
+const CONCURRENT_WRITES: usize = 64;
+/// Maximum length of the name of a set, in bytes.
 const SET_MAX: usize = 256;
-/// Refreshes of one provider.
+/// Maximum number of refreshes per provider.
 const REFRESHES_MAX: usize = evermint_core::provider::limit::CREDENTIALS;
 
 #[tonic::async_trait]
@@ -50,7 +51,7 @@ impl Resources for Services {
         &self,
         request: Request<v1::ApplyResourcesRequest>,
     ) -> Result<Response<v1::ApplyResourcesResponse>, Status> {
-        let (call, request) = open(request)?;
+        let (call, request) = split_request(request)?;
         let mut fields = RequestValidator::default();
         let workspace = fields.workspace(&request.workspace);
         fields.count("resources", request.resources.len(), RESOURCES_MAX);
@@ -58,12 +59,14 @@ impl Resources for Services {
             fields.text("set", &request.set, SET_MAX);
         }
         let workspace = fields.finish(|| workspace)?;
+
         call.require(Role::Maintainer, &workspace)?;
         self.operations.replica.catch_up().await?;
         self.operations.require_feature(Feature::Apply)?;
-        let operations = Arc::new(match request.dry_run {
-            true => self.operations.on_copy(),
-            false => self.operations.for_set(request.set.clone()),
+        let operations = Arc::new(if request.dry_run {
+            self.operations.on_copy()
+        } else {
+            self.operations.for_set(request.set.clone())
         });
         let probe = if request.check {
             Probe::First
@@ -86,23 +89,26 @@ impl Resources for Services {
             let stage = stage_of(&resource);
             stages[stage].push(run.apply(resource).map(move |result| (i, result)).boxed());
         }
+
         for stage in stages {
-            let mut running = stream::iter(stage).buffer_unordered(TOGETHER);
+            let mut running = stream::iter(stage).buffer_unordered(CONCURRENT_WRITES);
             while let Some((i, result)) = running.next().await {
                 results[i] = result.unwrap_or_else(|status| failed(&status));
                 if request.dry_run {
                     results[i].client_id.clear();
                     results[i].client_secret.clear();
                 }
-                // An object that matches awaits nothing, and reads of tokens share this thread.
+                // An unchanged object never awaits, so many of them would block the reads of tokens on this thread.
                 tokio::task::yield_now().await;
             }
         }
-        // Counting takes time for all objects.
-        let is_asked = request.dry_run && results.iter().any(|r| r.action() == Action::Create);
-        let room = match is_asked {
-            true => self.operations.room(&workspace),
-            false => BTreeMap::new(),
+
+        // Counting scans all objects, so it is done only for a dry run that would create some.
+        let needs_room = request.dry_run && results.iter().any(|r| r.action() == Action::Create);
+        let room = if needs_room {
+            self.operations.room(&workspace)
+        } else {
+            BTreeMap::new()
         };
         Ok(Response::new(v1::ApplyResourcesResponse { results, room }))
     }
@@ -111,7 +117,7 @@ impl Resources for Services {
         &self,
         request: Request<v1::ExportResourcesRequest>,
     ) -> Result<Response<v1::ExportResourcesResponse>, Status> {
-        let (call, request) = open(request)?;
+        let (call, request) = split_request(request)?;
         Ok(Response::new(export::page(
             &self.operations,
             &call,
@@ -120,7 +126,7 @@ impl Resources for Services {
     }
 }
 
-/// Objects are written after those that they depend on.
+/// The stage in which an object is written. It comes after the stages of the objects that it can depend on.
 fn stage_of(resource: &v1::Resource) -> usize {
     if resource.profile.is_some() || resource.platform_profile.is_some() {
         0
@@ -167,18 +173,21 @@ fn failed(status: &Status) -> v1::ResourceResult {
     if problems.is_empty() {
         problems.push(problem(String::new(), status.message().to_owned()));
     }
+
     // An object that exists already was created by another run at the same time.
-    let passing = [
+    let temporary = [
         Code::Unavailable,
         Code::Unknown,
         Code::DeadlineExceeded,
         Code::Aborted,
         Code::AlreadyExists,
     ];
-    let action = match passing.contains(&status.code()) || status.metadata().contains_key(RETRY) {
-        true => Action::Retry,
-        false => Action::Failed,
+    let action = if temporary.contains(&status.code()) || status.metadata().contains_key(RETRY) {
+        Action::Retry
+    } else {
+        Action::Failed
     };
+
     v1::ResourceResult {
         action: action.into(),
         problems,
@@ -229,6 +238,7 @@ impl Run<'_> {
             webhook.map(|given| objects::apply(self, given).boxed()),
         ];
         let objects = Vec::from_iter(objects.into_iter().flatten());
+
         match <[_; 1]>::try_from(objects) {
             Ok([only]) => only.await,
             Err(_) => Err(error::invalid_field("resource", "must hold exactly one object").into()),
@@ -339,6 +349,7 @@ fn declared_provider(
         .optional("renamed_from", &given.renamed_from)
         .flatten();
     let (subject, mut change) = fields.finish(|| new)?;
+
     change.refreshes.extend(further);
     Ok((
         subject,

@@ -36,6 +36,7 @@ const DEFAULT_ROUTE: &str = "inference.local";
 pub(super) trait Declared: Clone + Send + Sync {
     fn name(&self) -> &str;
 
+    /// Finds the stored object with this name, and returns it with its declaration.
     fn stored<'s>(
         state: &'s State,
         catalog: &Catalog,
@@ -61,11 +62,12 @@ pub(super) trait Declared: Clone + Send + Sync {
     async fn write(
         self,
         stored: Option<&Self>,
-        to: &Run<'_>,
+        run: &Run<'_>,
     ) -> Result<Option<(String, String)>, Status>;
 }
 
 impl Run<'_> {
+    /// Builds an internal request with the caller's identity, after checking that the caller may call its method.
     fn request<M: evermint_proto::Method>(&self, message: M) -> Result<Request<M>, Status> {
         allow::<M>(self.call)?;
         let mut request = Request::new(message);
@@ -83,15 +85,18 @@ impl Run<'_> {
     }
 }
 
+/// Makes the stored object match `declared`, and describes what has changed.
 pub(super) async fn apply<D: Declared>(
     run: Run<'_>,
     declared: D,
 ) -> Result<v1::ResourceResult, Status> {
-    let (real, mut changes) = (&run.services.operations, Changes::default());
+    let real = &run.services.operations;
+    let mut changes = Changes::default();
     let services = &Services {
         operations: Arc::new(real.on_copy()),
     };
-    let (copy, before) = (&services.operations, services.operations.replica.latest());
+    let copy = &services.operations;
+    let before = services.operations.replica.latest();
     let (object, stored) = run.stored::<D>(&before, declared.name()).unzip();
     let login = declared
         .clone()
@@ -108,6 +113,7 @@ pub(super) async fn apply<D: Declared>(
             .warnings
             .extend(real.narrowing_risks(&before, &object));
     }
+
     let is_changed = stored.is_none() || !changes.fields.is_empty();
     let adoption = object
         .map(|object| run.set.claim(object, &mut changes))
@@ -122,6 +128,7 @@ pub(super) async fn apply<D: Declared>(
         real.adopt(run.call, &run.scope(), adoption).await?;
     }
     let (client_id, client_secret) = login.unwrap_or_default();
+
     Ok(v1::ResourceResult {
         client_id,
         client_secret,
@@ -133,7 +140,7 @@ fn non_empty(text: &str) -> Option<&str> {
     (!text.is_empty()).then_some(text)
 }
 
-fn fixed(field: &str, kind: &str) -> Status {
+fn cannot_change(field: &str, kind: &str) -> Status {
     let problem = format!("cannot be changed; delete the {kind} first, or use another name");
     error::invalid_field(field, &problem).into()
 }
@@ -169,10 +176,10 @@ impl Declared for v1::SetRouteRequest {
     async fn write(
         mut self,
         _: Option<&Self>,
-        to: &Run<'_>,
+        run: &Run<'_>,
     ) -> Result<Option<(String, String)>, Status> {
-        self.workspace = to.workspace.to_string();
-        to.services.set_route(to.request(self)?).await?;
+        self.workspace = run.workspace.to_string();
+        run.services.set_route(run.request(self)?).await?;
         Ok(None)
     }
 }
@@ -198,7 +205,7 @@ impl Declared for v1::DeclaredSandbox {
 
     fn fields(&self) -> Value {
         let providers: Vec<_> = self.attachments.iter().map(|a| &a.provider).collect();
-        let restricted = self.attachments.iter().filter(|a| !is_whole(a));
+        let restricted = self.attachments.iter().filter(|a| !is_unrestricted(a));
         let restricted: BTreeMap<_, _> = restricted.map(|a| (&a.provider, a)).collect();
         json!({ "providers": providers, "restrictions": restricted })
     }
@@ -229,8 +236,8 @@ impl Declared for v1::DeclaredSandbox {
         }
     }
 
-    async fn confirm(&self, stored: Option<&Self>, to: &Run<'_>) -> Result<(), Status> {
-        let operations = &to.services.operations;
+    async fn confirm(&self, stored: Option<&Self>, run: &Run<'_>) -> Result<(), Status> {
+        let operations = &run.services.operations;
         let is_new = |new: &&v1::Attachment| {
             let mut old = stored.iter().flat_map(|stored| &stored.attachments);
             !new.narrow.is_empty()
@@ -242,19 +249,20 @@ impl Declared for v1::DeclaredSandbox {
                 .provider
                 .parse()
                 .ok()
-                .and_then(|name| state.provider_named(to.workspace, &name));
+                .and_then(|name| state.provider_named(run.workspace, &name));
             if let Some((provider, (Stored::Sandbox(sandbox), written))) =
-                provider.zip(to.stored::<Self>(&state, &self.name))
+                provider.zip(run.stored::<Self>(&state, &self.name))
                 && let Some(cause) = operations
-                    .refused_narrowing(sandbox.id, provider.id, to.verification.until)
+                    .refused_narrowing(sandbox.id, provider.id, run.verification.until)
                     .await
             {
                 if let Some(stored) = stored {
-                    stored.clone().write(Some(&written), to).await?;
+                    stored.clone().write(Some(&written), run).await?;
                 } else {
-                    let (workspace, name) = (to.workspace.to_string(), self.name.clone());
-                    to.services
-                        .delete_sandbox(to.request(v1::DeleteSandboxRequest { workspace, name })?)
+                    let workspace = run.workspace.to_string();
+                    let name = self.name.clone();
+                    run.services
+                        .delete_sandbox(run.request(v1::DeleteSandboxRequest { workspace, name })?)
                         .await?;
                 }
                 let message = format!(
@@ -265,11 +273,11 @@ impl Declared for v1::DeclaredSandbox {
             }
 
             if let Some((provider, (Stored::Sandbox(sandbox), _))) =
-                provider.zip(to.stored::<Self>(&state, &self.name))
+                provider.zip(run.stored::<Self>(&state, &self.name))
             {
                 let narrowed = sandbox.attachment(provider.id).narrowed;
                 operations
-                    .check_grant_is_whole(provider, narrowed.as_ref(), to.verification.until)
+                    .check_grant_is_whole(provider, narrowed.as_ref(), run.verification.until)
                     .await?;
             }
         }
@@ -279,25 +287,31 @@ impl Declared for v1::DeclaredSandbox {
     async fn write(
         self,
         stored: Option<&Self>,
-        to: &Run<'_>,
+        run: &Run<'_>,
     ) -> Result<Option<(String, String)>, Status> {
-        let (workspace, sandbox) = (to.workspace.to_string(), self.name);
+        let workspace = run.workspace.to_string();
+        let sandbox = self.name;
         let mut attached = stored
             .map(|stored| stored.attachments.clone())
             .unwrap_or_default();
         match stored {
             Some(stored) => {
-                allow::<v1::AttachProviderRequest>(to.call)?;
+                allow::<v1::AttachProviderRequest>(run.call)?;
                 if stored.identity != self.identity {
-                    return Err(fixed("identity", "sandbox"));
+                    return Err(cannot_change("identity", "sandbox"));
                 }
                 if host_set(&stored.allowed_hosts) != host_set(&self.allowed_hosts) {
-                    return Err(fixed("allowed_hosts", "sandbox"));
+                    return Err(cannot_change("allowed_hosts", "sandbox"));
                 }
             }
             None => {
                 // A restricted provider is never attached as a whole, not even for a moment.
-                attached.extend(self.attachments.iter().take_while(|a| is_whole(a)).cloned());
+                attached.extend(
+                    self.attachments
+                        .iter()
+                        .take_while(|a| is_unrestricted(a))
+                        .cloned(),
+                );
                 let create = v1::CreateSandboxRequest {
                     workspace: workspace.clone(),
                     name: sandbox.clone(),
@@ -306,26 +320,28 @@ impl Declared for v1::DeclaredSandbox {
                     allowed_hosts: self.allowed_hosts,
                     ..Default::default()
                 };
-                to.services.create_sandbox(to.request(create)?).await?;
+                run.services.create_sandbox(run.request(create)?).await?;
             }
         }
-        for gone in &attached {
+
+        for old in &attached {
             // Only a new attachment can be without the narrowing or the rules of the old one.
-            let follows = |a: &v1::Attachment| {
-                a.provider == gone.provider
-                    && (gone.narrow.is_empty() || !a.narrow.is_empty())
-                    && (!has_rules(gone) || has_rules(a))
+            let can_replace_it = |a: &v1::Attachment| {
+                a.provider == old.provider
+                    && (old.narrow.is_empty() || !a.narrow.is_empty())
+                    && (!has_rules(old) || has_rules(a))
             };
-            if !self.attachments.iter().any(follows) {
+            if !self.attachments.iter().any(can_replace_it) {
                 let detach = v1::DetachProviderRequest {
                     workspace: workspace.clone(),
                     sandbox: sandbox.clone(),
-                    provider: gone.provider.clone(),
+                    provider: old.provider.clone(),
                     expected_version: None,
                 };
-                to.services.detach_provider(to.request(detach)?).await?;
+                run.services.detach_provider(run.request(detach)?).await?;
             }
         }
+
         for attachment in self.attachments {
             if !attached.contains(&attachment) {
                 let set = v1::SetAttachmentRequest {
@@ -334,7 +350,7 @@ impl Declared for v1::DeclaredSandbox {
                     attachment: Some(attachment),
                     ..Default::default()
                 };
-                to.services.set_attachment(to.request(set)?).await?;
+                run.services.set_attachment(run.request(set)?).await?;
             }
         }
         Ok(None)
@@ -355,8 +371,8 @@ fn has_rules(attachment: &v1::Attachment) -> bool {
         && attachment.deny_rules.is_empty())
 }
 
-fn is_whole(attachment: &v1::Attachment) -> bool {
-    *attachment == export::whole(attachment.provider.clone())
+fn is_unrestricted(attachment: &v1::Attachment) -> bool {
+    *attachment == export::unrestricted(attachment.provider.clone())
 }
 
 #[tonic::async_trait]
@@ -404,13 +420,13 @@ impl Declared for v1::CreateClientRequest {
     async fn write(
         mut self,
         stored: Option<&Self>,
-        to: &Run<'_>,
+        run: &Run<'_>,
     ) -> Result<Option<(String, String)>, Status> {
-        self.workspace = to.workspace.to_string();
+        self.workspace = run.workspace.to_string();
         let Some(stored) = stored else {
-            let created = to
+            let created = run
                 .services
-                .create_client(to.request(self)?)
+                .create_client(run.request(self)?)
                 .await?
                 .into_inner();
             return Ok(Some((
@@ -418,16 +434,17 @@ impl Declared for v1::CreateClientRequest {
                 created.secret,
             )));
         };
-        allow::<v1::UpdateClientRequest>(to.call)?;
+        allow::<v1::UpdateClientRequest>(run.call)?;
         if stored.login != self.login {
-            return Err(fixed("login", "client"));
+            return Err(cannot_change("login", "client"));
         }
         if stored.agent != self.agent {
-            return Err(fixed("agent", "client"));
+            return Err(cannot_change("agent", "client"));
         }
         if stored.connector != self.connector {
-            return Err(fixed("connector", "client"));
+            return Err(cannot_change("connector", "client"));
         }
+
         let update = v1::UpdateClientRequest {
             workspace: self.workspace,
             name: self.name,
@@ -442,7 +459,7 @@ impl Declared for v1::CreateClientRequest {
             expires_at_ms: self.expires_at_ms,
             narrowings: self.narrowings,
         };
-        to.services.update_client(to.request(update)?).await?;
+        run.services.update_client(run.request(update)?).await?;
         Ok(None)
     }
 }
@@ -482,14 +499,15 @@ impl Declared for v1::CreateWebhookRequest {
     async fn write(
         mut self,
         stored: Option<&Self>,
-        to: &Run<'_>,
+        run: &Run<'_>,
     ) -> Result<Option<(String, String)>, Status> {
-        self.workspace = to.workspace.to_string();
+        self.workspace = run.workspace.to_string();
         if stored.is_none() {
-            let created = to.services.create_webhook(to.request(self)?).await?;
+            let created = run.services.create_webhook(run.request(self)?).await?;
             return Ok(Some((String::new(), created.into_inner().secret)));
         }
-        allow::<v1::UpdateWebhookRequest>(to.call)?;
+
+        allow::<v1::UpdateWebhookRequest>(run.call)?;
         // Unlike in that request, no events stand for all.
         let mut fields = RequestValidator::default();
         let types = Some(webhooks::types(&mut fields, &self.events));
@@ -503,10 +521,11 @@ impl Declared for v1::CreateWebhookRequest {
                 grace_ms: None,
             })
         })?;
+
         let name = named(&self.workspace, "name", &self.name)?;
-        to.services
+        run.services
             .operations
-            .update_webhook(to.call, name, changes)
+            .update_webhook(run.call, name, changes)
             .await?;
         Ok(None)
     }

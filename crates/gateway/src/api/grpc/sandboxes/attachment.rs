@@ -1,4 +1,5 @@
-//! The terms of attachments and the narrowings of clients, as messages.
+//! Converts between `evermint.v1.Attachment` and the terms on which a sandbox has a provider: the narrowing of its token,
+//! renamed variables and access rules. Clients use the same form of a narrowing.
 
 use std::collections::BTreeMap;
 
@@ -28,6 +29,7 @@ pub(crate) fn decode(fields: &mut RequestValidator, given: v1::Attachment) -> Te
         let to = fields.parse::<CredentialKey>(&field, to);
         variables.extend(from.zip(to));
     }
+
     let access = fields.optional("access", &given.access).flatten();
     let mut patterns = |field: &str, texts: &[String]| -> Vec<RequestPattern> {
         fields.count(field, texts.len(), access::limit::RULES);
@@ -47,6 +49,7 @@ pub(crate) fn decode(fields: &mut RequestValidator, given: v1::Attachment) -> Te
             "would have no effect with --access full; leave out one of them",
         );
     }
+
     Terms {
         attachment: Attachment {
             narrowed: None,
@@ -57,7 +60,7 @@ pub(crate) fn decode(fields: &mut RequestValidator, given: v1::Attachment) -> Te
     }
 }
 
-/// The terms without the status of the narrowed token.
+/// Encodes the terms of an attachment, without the status of the narrowed token.
 pub(crate) fn encode(provider: String, attachment: &Attachment) -> v1::Attachment {
     let narrowed = attachment.narrowed.as_ref();
     let variables = attachment.variables.iter();
@@ -75,7 +78,7 @@ pub(crate) fn encode(provider: String, attachment: &Attachment) -> v1::Attachmen
     }
 }
 
-/// A narrowing as an operator gives it.
+/// Converts a stored narrowing back to the keys and values that an operator gives with `--narrow`.
 pub(crate) fn narrow(narrowing: &Narrowing) -> BTreeMap<String, String> {
     let mut values = narrowing.values.clone();
     values.remove(SESSION_NAME);

@@ -1,16 +1,16 @@
-//! `evermint.v1.Calls`.
+//! The gRPC service `evermint.v1.Calls`: agents report the API calls of their sandboxes, and operators list them.
 
 use evermint_proto::v1;
 use evermint_proto::v1::calls_server::Calls;
 use tonic::{Request, Response, Status};
 
-use crate::api::grpc::{Services, bundles, named, open};
+use crate::api::grpc::{Services, bundles, named, split_request};
 use crate::operations::sandboxes::calls::history::CALLS_MAX;
 use crate::validate::RequestValidator;
 
-/// Most reports in one check-in.
+/// Maximum number of reports in one check-in.
 const REPORTS_MAX: usize = 256;
-/// Most totals in a report.
+/// Maximum number of totals in a report.
 const TOTALS_MAX: usize = 64;
 /// Longest text in a report, in bytes.
 const TEXT_MAX: usize = 512;
@@ -21,7 +21,7 @@ impl Calls for Services {
         &self,
         request: Request<v1::ReportCallsRequest>,
     ) -> Result<Response<v1::ReportCallsResponse>, Status> {
-        let (call, request) = open(request)?;
+        let (call, request) = split_request(request)?;
         let sandbox = bundles::sandbox(&call, &request.sandbox, &request.workspace)?;
         let report = request.report.unwrap_or_default();
         let mut fields = RequestValidator::default();
@@ -37,7 +37,7 @@ impl Calls for Services {
         &self,
         request: Request<v1::CheckInRequest>,
     ) -> Result<Response<v1::CheckInResponse>, Status> {
-        let (call, request) = open(request)?;
+        let (call, request) = split_request(request)?;
         let mut fields = RequestValidator::default();
         fields.count("reports", request.reports.len(), REPORTS_MAX);
         for report in request.reports.iter().flat_map(|given| &given.report) {
@@ -54,13 +54,14 @@ impl Calls for Services {
         &self,
         request: Request<v1::ListCallsRequest>,
     ) -> Result<Response<v1::ListCallsResponse>, Status> {
-        let (call, request) = open(request)?;
+        let (call, request) = split_request(request)?;
         let (workspace, name) = named(&request.workspace, "sandbox", &request.sandbox)?;
         let found = self.operations.calls(&call, &workspace, &name).await?;
         let limit = match request.limit {
             0 => CALLS_MAX,
             limit => limit as usize,
         };
+
         Ok(Response::new(v1::ListCallsResponse {
             calls: found.history.calls(limit),
             totals: found.history.totals(),

@@ -1,4 +1,5 @@
-//! `evermint.v1.Sandboxes`.
+//! The gRPC service `evermint.v1.Sandboxes`: sandboxes, the providers that are attached to them, and their secrets for a
+//! shared agent.
 
 pub(crate) mod attachment;
 pub(crate) mod calls;
@@ -14,16 +15,16 @@ use evermint_proto::v1::sandboxes_server::Sandboxes;
 use tonic::{Request, Response, Status};
 
 use super::clients::identity;
-use super::{Services, encode, named, open, page};
+use super::{Services, encode, named, page, split_request};
 use crate::error::Error;
 use crate::operations::sandboxes::Attachment;
 use crate::operations::sandboxes::NewSandbox;
 use crate::validate::RequestValidator;
 
-/// Longest path of a directory, in bytes.
+/// Maximum length of a directory's path, in bytes.
 const PATH_MAX: usize = 4096;
 
-/// The shortest and the longest time after which a sandbox ends, in milliseconds.
+/// The allowed lifetimes of a sandbox, in milliseconds.
 const TTL_MS: std::ops::RangeInclusive<u64> = 1_000..=365 * 86_400_000;
 
 #[tonic::async_trait]
@@ -32,7 +33,7 @@ impl Sandboxes for Services {
         &self,
         request: Request<v1::CreateSandboxRequest>,
     ) -> Result<Response<v1::CreateSandboxResponse>, Status> {
-        let (call, request) = open(request)?;
+        let (call, request) = split_request(request)?;
         let mut fields = RequestValidator::default();
         let workspace = fields.workspace(&request.workspace);
         let name = fields.parse("name", &request.name);
@@ -47,6 +48,7 @@ impl Sandboxes for Services {
         }
         let user = fields.optional("user", &request.user);
         let (workspace, name, user) = fields.finish(|| Some((workspace?, name?, user?)))?;
+
         let new = NewSandbox {
             name,
             providers,
@@ -60,8 +62,9 @@ impl Sandboxes for Services {
             .create_sandbox(&call, workspace, new)
             .await?;
         let sandbox = written.result.as_ref();
+
         Ok(Response::new(v1::CreateSandboxResponse {
-            sandbox: sandbox.map(|s| self.sandbox(&written.state, s)),
+            sandbox: sandbox.map(|s| self.encode_sandbox(&written.state, s)),
             position: written.position.0,
         }))
     }
@@ -70,14 +73,14 @@ impl Sandboxes for Services {
         &self,
         request: Request<v1::GetSandboxRequest>,
     ) -> Result<Response<v1::GetSandboxResponse>, Status> {
-        let (call, request) = open(request)?;
+        let (call, request) = split_request(request)?;
         let (workspace, name) = named(&request.workspace, "name", &request.name)?;
         let found = self
             .operations
             .get::<Sandbox>(&call, &workspace, &name, request.consistent);
         let (state, sandbox) = found.await?;
         Ok(Response::new(v1::GetSandboxResponse {
-            sandbox: Some(self.sandbox(&state, &sandbox)),
+            sandbox: Some(self.encode_sandbox(&state, &sandbox)),
             position: state.meta.position.0,
         }))
     }
@@ -86,14 +89,18 @@ impl Sandboxes for Services {
         &self,
         request: Request<v1::ListSandboxesRequest>,
     ) -> Result<Response<v1::ListSandboxesResponse>, Status> {
-        let (call, request) = open(request)?;
-        let (token, size) = (&request.page_token, request.page_size);
+        let (call, request) = split_request(request)?;
+        let token = &request.page_token;
+        let size = request.page_size;
         let (workspace, page) =
             page::request(&request.workspace, request.all_workspaces, token, size)?;
         let list = self.operations.list(&call, workspace.as_ref(), page)?;
         let sandboxes = list.items.iter();
+
         Ok(Response::new(v1::ListSandboxesResponse {
-            sandboxes: sandboxes.map(|s| self.sandbox(&list.state, s)).collect(),
+            sandboxes: sandboxes
+                .map(|s| self.encode_sandbox(&list.state, s))
+                .collect(),
             next_page_token: page::token(list.next),
         }))
     }
@@ -102,7 +109,7 @@ impl Sandboxes for Services {
         &self,
         request: Request<v1::DeleteSandboxRequest>,
     ) -> Result<Response<v1::DeleteSandboxResponse>, Status> {
-        let (call, request) = open(request)?;
+        let (call, request) = split_request(request)?;
         let (workspace, name) = named(&request.workspace, "name", &request.name)?;
         let written = self.operations.delete_sandbox(&call, &workspace, &name);
         let written = written.await?;
@@ -116,14 +123,17 @@ impl Sandboxes for Services {
         &self,
         request: Request<v1::AttachProviderRequest>,
     ) -> Result<Response<v1::AttachProviderResponse>, Status> {
-        let (call, request) = open(request)?;
-        let pair = pair(&request.workspace, &request.sandbox, &request.provider)?;
+        let (call, request) = split_request(request)?;
+        let pair = decode_names(&request.workspace, &request.sandbox, &request.provider)?;
         let version = request.expected_version;
         let written = self.operations.attach_provider(&call, &pair, version);
         let written = written.await?;
         let (sandbox, attached) = &written.result;
+
         Ok(Response::new(v1::AttachProviderResponse {
-            sandbox: sandbox.as_ref().map(|s| self.sandbox(&written.state, s)),
+            sandbox: sandbox
+                .as_ref()
+                .map(|s| self.encode_sandbox(&written.state, s)),
             attached: *attached,
             position: written.position.0,
         }))
@@ -133,23 +143,23 @@ impl Sandboxes for Services {
         &self,
         request: Request<v1::SetAttachmentRequest>,
     ) -> Result<Response<v1::SetAttachmentResponse>, Status> {
-        let (call, request) = open(request)?;
+        let (call, request) = split_request(request)?;
         let given = request.attachment.unwrap_or_default();
-        let pair = pair(&request.workspace, &request.sandbox, &given.provider)?;
+        let pair = decode_names(&request.workspace, &request.sandbox, &given.provider)?;
         let mut fields = RequestValidator::default();
         let terms = attachment::decode(&mut fields, given);
         let terms = fields.finish(|| Some(terms))?;
-        let (version, wait) = (
-            request.expected_version,
-            Duration::from_millis(request.wait_ms),
-        );
+
+        let version = request.expected_version;
+        let wait = Duration::from_millis(request.wait_ms);
         let written = self
             .operations
             .set_attachment(&call, &pair, terms, version, wait);
         let written = written.await?;
         let sandbox = written.result.sandbox.as_ref();
+
         Ok(Response::new(v1::SetAttachmentResponse {
-            sandbox: sandbox.map(|s| self.sandbox(&written.state, s)),
+            sandbox: sandbox.map(|s| self.encode_sandbox(&written.state, s)),
             changed: written.result.is_changed,
             position: written.position.0,
             attached: written.result.is_new,
@@ -161,7 +171,7 @@ impl Sandboxes for Services {
         &self,
         request: Request<v1::IssueSandboxSecretRequest>,
     ) -> Result<Response<v1::IssueSandboxSecretResponse>, Status> {
-        let (call, request) = open(request)?;
+        let (call, request) = split_request(request)?;
         let (workspace, name) = named(&request.workspace, "sandbox", &request.sandbox)?;
         let secret = self
             .operations
@@ -175,7 +185,7 @@ impl Sandboxes for Services {
         &self,
         request: Request<v1::IssueSandboxEnvironmentRequest>,
     ) -> Result<Response<v1::IssueSandboxEnvironmentResponse>, Status> {
-        let (call, request) = open(request)?;
+        let (call, request) = split_request(request)?;
         let mut fields = RequestValidator::default();
         let workspace = fields.workspace(&request.workspace);
         let name = fields.parse("sandbox", &request.sandbox);
@@ -198,14 +208,17 @@ impl Sandboxes for Services {
         &self,
         request: Request<v1::DetachProviderRequest>,
     ) -> Result<Response<v1::DetachProviderResponse>, Status> {
-        let (call, request) = open(request)?;
-        let pair = pair(&request.workspace, &request.sandbox, &request.provider)?;
+        let (call, request) = split_request(request)?;
+        let pair = decode_names(&request.workspace, &request.sandbox, &request.provider)?;
         let version = request.expected_version;
         let written = self.operations.detach_provider(&call, &pair, version);
         let written = written.await?;
         let (sandbox, detached) = &written.result;
+
         Ok(Response::new(v1::DetachProviderResponse {
-            sandbox: sandbox.as_ref().map(|s| self.sandbox(&written.state, s)),
+            sandbox: sandbox
+                .as_ref()
+                .map(|s| self.encode_sandbox(&written.state, s)),
             detached: *detached,
             position: written.position.0,
         }))
@@ -213,7 +226,7 @@ impl Sandboxes for Services {
 }
 
 impl Services {
-    fn sandbox(&self, state: &State, sandbox: &Sandbox) -> v1::Sandbox {
+    fn encode_sandbox(&self, state: &State, sandbox: &Sandbox) -> v1::Sandbox {
         let operations = &self.operations;
         encode::sandbox(
             state,
@@ -225,7 +238,7 @@ impl Services {
 }
 
 /// Decodes the names of a sandbox and a provider.
-fn pair(workspace: &str, sandbox: &str, provider: &str) -> Result<Attachment, Error> {
+fn decode_names(workspace: &str, sandbox: &str, provider: &str) -> Result<Attachment, Error> {
     let mut fields = RequestValidator::default();
     let workspace = fields.workspace(workspace);
     let sandbox = fields.parse("sandbox", sandbox);

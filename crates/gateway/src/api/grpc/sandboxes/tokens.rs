@@ -1,4 +1,5 @@
-//! `evermint.v1.SandboxTokens`.
+//! The gRPC service `evermint.v1.SandboxTokens`, which issues, renews and revokes the tokens with which agents
+//! authenticate as a sandbox.
 
 use std::time::Duration;
 
@@ -8,7 +9,7 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use tonic::{Request, Response, Status};
 
-use crate::api::grpc::{Services, named, open};
+use crate::api::grpc::{Services, named, split_request};
 use crate::auth::certificate::Thumbprint;
 use crate::auth::sandbox_token::LIFETIME_MAX;
 use crate::validate::RequestValidator;
@@ -19,17 +20,19 @@ impl SandboxTokens for Services {
         &self,
         request: Request<v1::IssueSandboxTokenRequest>,
     ) -> Result<Response<v1::IssueSandboxTokenResponse>, Status> {
-        let (call, request) = open(request)?;
+        let (call, request) = split_request(request)?;
         let mut fields = RequestValidator::default();
         let workspace = fields.workspace(&request.workspace);
         let sandbox = fields.parse("sandbox", &request.sandbox);
         let lifetime = fields.lifetime("lifetime_secs", request.lifetime_secs, LIFETIME_MAX);
         let certificate = fields.certificate("certificate", &request.certificate);
         let (workspace, sandbox) = fields.finish(|| Some((workspace?, sandbox?)))?;
+
         let token =
             self.operations
                 .issue_sandbox_token(&call, &workspace, &sandbox, lifetime, certificate);
         let token = token.await?;
+
         Ok(Response::new(v1::IssueSandboxTokenResponse {
             expires_at_ms: token.expires_at.0,
             token: token.text,
@@ -41,7 +44,7 @@ impl SandboxTokens for Services {
         &self,
         request: Request<v1::RenewSandboxTokenRequest>,
     ) -> Result<Response<v1::RenewSandboxTokenResponse>, Status> {
-        let (call, _) = open(request)?;
+        let (call, _) = split_request(request)?;
         let token = self.operations.renew_sandbox_token(&call).await?;
         Ok(Response::new(v1::RenewSandboxTokenResponse {
             expires_at_ms: token.expires_at.0,
@@ -54,7 +57,7 @@ impl SandboxTokens for Services {
         &self,
         request: Request<v1::RevokeSandboxTokensRequest>,
     ) -> Result<Response<v1::RevokeSandboxTokensResponse>, Status> {
-        let (call, request) = open(request)?;
+        let (call, request) = split_request(request)?;
         let (workspace, sandbox) = named(&request.workspace, "sandbox", &request.sandbox)?;
         let written = self
             .operations
@@ -67,13 +70,13 @@ impl SandboxTokens for Services {
 }
 
 impl RequestValidator {
-    /// A lifetime of at most `max`; 0 means the default.
+    /// Decodes a lifetime of at most `max`. 0 means the default.
     pub(crate) fn lifetime(&mut self, field: &str, secs: u64, max: Duration) -> Option<Duration> {
         self.at_most(field, secs, max.as_secs());
         (secs != 0).then(|| Duration::from_secs(secs))
     }
 
-    /// The first certificate in `pem`; an empty text means none.
+    /// Decodes the first certificate in `pem`. An empty text means none.
     fn certificate(&mut self, field: &str, pem: &str) -> Option<Thumbprint> {
         if pem.is_empty() {
             return None;
@@ -82,6 +85,8 @@ impl RequestValidator {
         if certificate.is_err() {
             self.problem(field, "contains no certificate in PEM");
         }
-        certificate.ok().map(|der| Thumbprint::of_certificate(&der))
+        certificate
+            .ok()
+            .map(|der| Thumbprint::from_certificate(&der))
     }
 }

@@ -1,16 +1,18 @@
-//! The newest calls of one sandbox. Merging is idempotent, so reports may come twice, late, and at several replicas.
+//! The most recent API calls of one sandbox, as its agents report them.
+//!
+//! Merging is idempotent, so a report may arrive twice, late, or at several replicas.
 
 use std::collections::BTreeMap;
 
 use evermint_core::provider::Sandbox;
 use evermint_proto::v1;
 
-/// Most calls that are kept.
+/// Maximum number of calls per history.
 pub(crate) const CALLS_MAX: usize = 200;
-/// Most totals that are kept: one for each agent process and provider.
+/// Maximum number of totals per history. There is one per agent process and provider.
 const TOTALS_MAX: usize = 512;
 
-/// Also the message between replicas.
+/// The calls of a sandbox. Replicas also exchange it as a message.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct CallHistory {
     #[prost(string, tag = "1")]
@@ -23,7 +25,7 @@ pub(crate) struct CallHistory {
     /// Orders the sandboxes with this name.
     #[prost(uint64, tag = "4")]
     pub(super) created_at: u64,
-    /// The agent that reported last is the last.
+    /// One report per agent, the most recently updated one last.
     #[prost(message, repeated, tag = "5")]
     pub(super) agents: Vec<v1::CallReport>,
 }
@@ -47,6 +49,7 @@ impl CallHistory {
             }
             return;
         }
+
         for report in other.agents {
             let known = self.agents.iter().position(|a| a.agent == report.agent);
             let merged = match known {
@@ -58,22 +61,26 @@ impl CallHistory {
         self.trim();
     }
 
+    /// Drops the oldest agents and calls until the history is within its limits.
     fn trim(&mut self) {
         let size = |agent: &v1::CallReport| agent.totals.len().max(1);
         let mut totals: usize = self.agents.iter().map(size).sum();
         while totals > TOTALS_MAX {
             totals -= size(&self.agents.remove(0));
         }
+
         // Only the oldest calls of an agent are removed, because their numbers follow from its count.
         let calls: usize = self.agents.iter().map(|agent| agent.calls.len()).sum();
         let mut removed = vec![0_usize; self.agents.len()];
         for _ in CALLS_MAX..calls {
-            let firsts = self.agents.iter().enumerate();
-            let firsts = firsts.filter_map(|(i, a)| Some((a.calls.get(removed[i])?.time_ms, i)));
-            if let Some((_, oldest)) = firsts.min() {
+            let oldest_per_agent = self.agents.iter().enumerate();
+            let oldest_per_agent =
+                oldest_per_agent.filter_map(|(i, a)| Some((a.calls.get(removed[i])?.time_ms, i)));
+            if let Some((_, oldest)) = oldest_per_agent.min() {
                 removed[oldest] += 1;
             }
         }
+
         for (agent, removed) in self.agents.iter_mut().zip(removed) {
             agent.calls.drain(..removed);
             agent.calls.shrink_to_fit();
@@ -82,12 +89,12 @@ impl CallHistory {
 
     /// An estimate of its memory in bytes.
     pub(super) fn size(&self) -> usize {
-        let of_agent = |agent: &v1::CallReport| {
+        let agent_size = |agent: &v1::CallReport| {
             size_of::<v1::CallReport>()
                 + agent.calls.len() * size_of::<v1::Call>()
                 + agent.totals.len() * size_of::<v1::CallTotals>()
         };
-        let entries: usize = self.agents.iter().map(of_agent).sum();
+        let entries: usize = self.agents.iter().map(agent_size).sum();
         3 * size_of::<Self>() + entries + prost::Message::encoded_len(self)
     }
 

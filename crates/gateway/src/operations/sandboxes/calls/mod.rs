@@ -140,6 +140,7 @@ impl Operations {
                 None => silent.push(replica),
             }
         }
+
         if self.state().sandbox_named(workspace, name).is_none() {
             // Another replica may have created it a moment ago.
             self.replica.try_catch_up().await;
@@ -152,10 +153,12 @@ impl Operations {
                 history.merge(part);
             }
         }
+
         call.caller.check(&*self.replica.view)?;
         if history.id.is_empty() {
             return Err(error::not_found(Kind::Sandbox, name));
         }
+
         Ok(FoundCalls {
             history,
             is_deleted: sandbox.is_none(),

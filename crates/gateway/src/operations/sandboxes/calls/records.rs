@@ -1,4 +1,4 @@
-//! The store of calls as operations and other replicas use it.
+//! Shares this replica's store of call histories between its operations and the other replicas.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -9,7 +9,7 @@ use super::history::CallHistory;
 use super::store::CallStore;
 use crate::ports::ClusterControl;
 
-/// Most reports on their way to other replicas. Further ones stay at this replica.
+/// Maximum number of reports that are being sent to other replicas. Further ones are stored only at this replica.
 const SHARING_MAX: usize = 1_024;
 
 /// The calls that one replica knows.
@@ -19,12 +19,13 @@ pub(crate) struct CallRecords {
 }
 
 impl CallRecords {
-    /// Starts to answer other replicas.
+    /// Creates an empty store, and registers the handler for the messages of other replicas.
     pub(crate) fn new(control: &dyn ClusterControl) -> Self {
         let store: Arc<Mutex<CallStore>> = Arc::default();
         let shared = Arc::clone(&store);
         control.answer_shares(Box::new(move |message| {
             match CallHistory::decode(message) {
+                // A message without an id is a query. Any other is a report to store.
                 Ok(wanted) if wanted.id.is_empty() => {
                     let store = lock(&shared);
                     let known = store.get(&wanted);
@@ -37,6 +38,7 @@ impl CallRecords {
                 Err(_) => Vec::new(),
             }
         }));
+
         Self {
             store,
             sharing: Arc::new(Semaphore::new(SHARING_MAX)),

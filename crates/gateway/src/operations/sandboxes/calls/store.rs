@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 
 use super::history::CallHistory;
 
-/// Memory for all histories in bytes. Those without a report for the longest time are dropped first.
+/// Maximum memory for all histories, in bytes. The least recently updated ones are dropped first.
 const BYTES_MAX: usize = 32 << 20;
 
 /// Workspace and name of a sandbox.
@@ -14,13 +14,15 @@ type SandboxName = (String, String);
 pub(super) struct CallStore {
     /// The key of each history in `by_age`.
     keys: HashMap<SandboxName, u64>,
-    /// With the size of each history.
+    /// Each history and its size, by the number of its last report.
     by_age: BTreeMap<u64, (CallHistory, usize)>,
+    /// The number of reports so far.
     reports: u64,
     bytes: usize,
 }
 
 impl CallStore {
+    /// Merges a report into the history of its sandbox, and drops old histories if the store is then too large.
     pub(super) fn add(&mut self, report: CallHistory) {
         self.reports += 1;
         let before = self.keys.insert(name(&report), self.reports);
@@ -30,6 +32,7 @@ impl CallStore {
         let size = history.size();
         self.bytes = self.bytes - former_size + size;
         self.by_age.insert(self.reports, (history, size));
+
         while self.bytes > BYTES_MAX
             && let Some((_, (oldest, size))) = self.by_age.pop_first()
         {

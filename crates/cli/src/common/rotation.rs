@@ -1,0 +1,46 @@
+//! The order in which a command tries the replicas of a cluster.
+//!
+//! A command stays with one replica until that replica fails, and then moves to the next one, in the order of
+//! `--gateway`. The gRPC calls and the credential helpers share this order. Each of them decides for itself which
+//! failures to retry, and for how long.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+/// A list of replicas, one of which is current. Concurrent calls share the position.
+pub(crate) struct Rotation<T> {
+    replicas: Vec<T>,
+    /// The number of calls to [`advance`](Self::advance) so far.
+    position: AtomicUsize,
+}
+
+impl<T> Rotation<T> {
+    /// Starts at the first replica.
+    pub(crate) fn new(replicas: Vec<T>) -> Self {
+        Self {
+            replicas,
+            position: AtomicUsize::new(0),
+        }
+    }
+
+    /// The replica that gets the next request.
+    ///
+    /// # Panics
+    /// If the list is empty.
+    pub(crate) fn current(&self) -> &T {
+        &self.replicas[self.position.load(Ordering::Relaxed) % self.replicas.len()]
+    }
+
+    /// Makes the next replica the current one. The first follows the last.
+    pub(crate) fn advance(&self) {
+        self.position.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// All replicas, in their original order.
+    pub(crate) fn all(&self) -> &[T] {
+        &self.replicas
+    }
+
+    pub(crate) fn all_mut(&mut self) -> &mut [T] {
+        &mut self.replicas
+    }
+}
