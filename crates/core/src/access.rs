@@ -1,4 +1,7 @@
-//! Rules for the requests of a sandbox, by method and path. Agents enforce them.
+//! Rules that restrict a sandbox's API requests by HTTP method and path.
+//!
+//! An operator sets the rules when attaching a provider to a sandbox. The cluster only validates and stores them. The Evermint agent, the
+//! proxy in front of the sandbox's program, enforces them. The presets and the syntax follow those of OpenShell, another product.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -8,13 +11,13 @@ use serde::{Deserialize, Serialize};
 
 /// Limits of the rules of one attachment.
 pub mod limit {
-    /// Allow rules, and deny rules.
+    /// Maximum number of allow rules, and of deny rules.
     pub const RULES: usize = 64;
-    /// Bytes of a rule.
+    /// Maximum length of one rule in bytes.
     pub const RULE: usize = 512;
 }
 
-/// The method that stands for the messages on an upgraded connection, as in OpenShell.
+/// The pseudo-method that matches messages on a WebSocket connection, as in OpenShell.
 pub const WEBSOCKET: &str = "WEBSOCKET_TEXT";
 
 /// The methods in rules of attachments. Any other word is more likely a mistake, which would disable a deny rule.
@@ -48,11 +51,11 @@ pub enum AccessLevel {
     ReadWrite,
     /// All methods.
     Full,
-    /// Like `ReadOnly`, with the POSTs by which git, Git LFS and GraphQL read. OpenShell does not have it.
+    /// Like `ReadOnly`, plus the POST requests that git, Git LFS and GraphQL use for reading. OpenShell does not have this preset.
     ReadCode,
 }
 
-/// Matches requests.
+/// A pattern for HTTP requests: one allow or deny rule.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RequestPattern {
     /// In upper case, or `*`.
@@ -107,13 +110,13 @@ impl FromStr for AccessLevel {
 }
 
 impl AccessRules {
-    /// The preset that applies.
+    /// The preset that applies: `Full` if there is neither a preset nor an allow rule, and `None` if only allow rules grant access.
     pub fn level(&self) -> Option<AccessLevel> {
         let all = self.allow.is_empty().then_some(AccessLevel::Full);
         self.access.or(all)
     }
 
-    /// Whether any request is refused.
+    /// Whether these rules can refuse any request.
     pub fn restrict(&self) -> bool {
         self.level() != Some(AccessLevel::Full) || !self.deny.is_empty()
     }

@@ -1,7 +1,11 @@
-//! Changes of an OAuth client or its request that have not minted yet (guarantee G13).
+//! Amendments: changes of a refresh's OAuth client or token request, such as a new client secret or scope, that no mint has tested yet.
 //!
-//! An amendment is stored beside the working configuration, and only a mint whose ticket names it sends its secrets. A
-//! provider tests its own amendment. A connector's amendments are stored in its template, and a user's connection tests them.
+//! A mistyped secret must not replace a working one (guarantee G13 in `docs/guarantees.md`). So an amendment is stored beside the working
+//! configuration, and only a mint whose ticket names the amendment sends its secrets. This module has the stored types and their queries;
+//! `apply/refresh/amendment.rs` runs the test.
+//!
+//! The *holder* is the credential that stores the amendments, and the *tester* is the credential whose mints test them. For a plain
+//! provider, both are the same credential. For a connector, the holder is its template, and the tester is a user's connection.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -28,12 +32,13 @@ pub struct Pending {
     pub queue: Vec<Amendment>,
     /// The providers or connections whose mints may run the test, in order of preference.
     pub testers: Vec<ProviderId>,
-    /// The material for the next ticket of the current tester.
+    /// Whether the current tester's next ticket uses the amendment or the stored material.
     #[serde(rename = "attempts")]
     pub turn: Turn,
     /// How often the stored material has minted after the amendment failed without a clear refusal.
     pub misses: u32,
-    /// A refusal that may be due to the tester's own grant. A mint with the stored material tells.
+    /// The issuer's refusal of the amendment, if the tester's own grant may be the cause. The next mint with the stored material shows
+    /// which of the two is at fault.
     pub refusal: Option<Failure>,
     /// Whether the issuer refuses the stored material. All mints use the amendment then.
     pub is_needed: bool,
@@ -42,7 +47,7 @@ pub struct Pending {
 }
 
 impl Pending {
-    /// Starts the test anew, for another tester.
+    /// Resets the progress of the test, so that another tester can start it.
     pub(crate) fn restart(&mut self) {
         self.turn = Turn::FIRST;
         self.refusal = None;
@@ -110,7 +115,7 @@ impl From<Turn> for u32 {
 pub struct Amendment {
     /// The position of the request, which identifies the amendment.
     pub asked: Position,
-    /// The caller, for the audit trail.
+    /// The caller who requested the change, for the audit trail.
     pub by: Option<Origin>,
     /// The complete configuration.
     pub config: RefreshConfig,
@@ -118,7 +123,7 @@ pub struct Amendment {
     pub material: BTreeMap<String, Sealed>,
     /// The names of the secrets that it removes.
     pub removed: BTreeSet<String>,
-    /// The complete settings, if it changes a connector.
+    /// For a connector: its complete `Provider::config` and its `Connector` settings after the change.
     pub settings: Option<(BTreeMap<String, String>, Connector)>,
 }
 
@@ -135,7 +140,7 @@ impl Amendment {
             .retain(|name, _| !self.material.contains_key(name));
     }
 
-    /// Takes over each public field that differs between `from` and `to`: a three-way merge in which `to` wins.
+    /// Copies each non-secret field that differs between `from` and `to` into this amendment: a three-way merge in which `to` wins.
     pub(crate) fn merge(&mut self, from: &Self, to: &Self) {
         merge_map(
             &mut self.config.material,
@@ -198,7 +203,8 @@ impl State {
         self.credentials.get(holder)?.refresh.as_ref()?.pending()
     }
 
-    /// The credential whose mints test the amendments in `holder`.
+    /// The credential whose mints test the amendments in `holder`: the first listed tester that still exists and, if it is a connection,
+    /// has a grant that the issuer accepts.
     pub fn tester_of(&self, holder: &CredentialId) -> Option<&Arc<Credential>> {
         self.pending_of(holder)?
             .testers

@@ -1,5 +1,7 @@
-//! The assertions with which an OAuth client has logged in. Each one works once
-//! ([RFC 7523 §3](https://www.rfc-editor.org/rfc/rfc7523#section-3), item 7).
+//! Replay protection for the JWT assertions with which OAuth clients authenticate to Evermint.
+//!
+//! Each assertion is accepted only once ([RFC 7523 §3](https://www.rfc-editor.org/rfc/rfc7523#section-3), item 7). The used ones are part
+//! of the replicated state, so an assertion cannot be replayed at another replica either.
 
 use std::collections::BTreeSet;
 
@@ -23,8 +25,8 @@ pub struct Assertion {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UsedAssertions {
     remembered: BTreeSet<Assertion>,
-    /// The latest end of those that are forgotten. All that end by then count as used, so neither a full list nor
-    /// a wrong clock lets one work twice.
+    /// The latest expiry among the assertions that were removed from `remembered`. Every assertion that expires by then counts as used, so
+    /// neither a full list nor a wrong clock allows a replay.
     forgotten: CalendarMs,
 }
 
@@ -34,11 +36,12 @@ impl UsedAssertions {
         assertion.end <= self.forgotten || self.remembered.iter().any(|a| a.id == assertion.id)
     }
 
-    /// Uses an assertion at the date `now`. Returns whether this is its first use.
+    /// Records the use of an assertion at the date `now`. Returns whether this is its first use.
     pub fn insert(&mut self, assertion: Assertion, now: CalendarMs) -> bool {
         if self.contains(assertion) {
             return false;
         }
+
         self.remembered.insert(assertion);
         while let Some(first) = self.remembered.first().copied()
             && (first.end <= now || self.remembered.len() > REMEMBERED_MAX)
@@ -71,6 +74,7 @@ mod tests {
         };
         assert!(used.insert(later, CalendarMs(800_000)));
         assert_eq!(used.remembered.len(), 1);
+
         // The clock was ahead, and is right again.
         assert!(all.clone().all(|old| !used.insert(old, CalendarMs(0))));
     }

@@ -158,8 +158,8 @@ pub struct RefusedCalls<Time> {
     pub since: Time,
 }
 
-/// Reads of one token by one OAuth client. It has the names, because the provider may be deleted before the record is
-/// written.
+/// A group of reads of one token by one OAuth client. It contains names instead of ids, because the provider may be deleted before the
+/// record is written.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, Display)]
 #[display("{workspace}/{provider} {key} reads={count}{}", user.as_ref().map(|user| format!(" user={user}")).unwrap_or_default())]
 pub struct ClientReads {
@@ -193,7 +193,7 @@ pub enum MintEnd {
 }
 
 impl AuditRecord {
-    /// All fields of the record as text.
+    /// All fields of the record as text, as they are exported and hashed. Changing a name or a format here changes the digests.
     pub fn fields(&self) -> BTreeMap<&'static str, String> {
         let mut fields = BTreeMap::from([
             ("number", self.number.to_string()),
@@ -212,6 +212,7 @@ impl AuditRecord {
                 fields.insert("name", by.name.clone());
             }
         }
+
         match &self.event {
             AuditEvent::Mint {
                 credential,

@@ -3,6 +3,9 @@
 //! A refusal does not prove that the material is invalid. Google now and then refuses a valid key, and a Conditional Access
 //! policy refuses valid grants until an admin changes it. So the *material* decides whether Evermint retries at all, and the
 //! *error* decides only how soon.
+//!
+//! A *reader* is a sandbox or client that asks for the credential's token. Material that nobody reads is retried rarely, and a reader
+//! shortens that pause. `apply/refresh/backoff.rs` applies these rules when a mint fails.
 
 use std::time::Duration;
 
@@ -18,7 +21,7 @@ use crate::time::{UnixMs, millis};
 /// The longest pause between two retries of refused material that nobody reads.
 pub const REFUSAL_PAUSE_MAX: Duration = Duration::from_secs(86_400);
 
-/// The shortest pause for a refused connection that nobody reads. Users revoke their grants every day.
+/// The shortest pause for a refused connection that nobody reads. It is long because users often revoke their grants on purpose.
 const CONNECTION_PAUSE_MIN: Duration = Duration::from_secs(300);
 
 /// The pause after a failed mint. It ends at [`Refresh::due_at`], unless a reader needs the token earlier.

@@ -1,4 +1,8 @@
-//! The objects that determine a sandbox's bundle, and its generation.
+//! Collects the objects of the state from which a sandbox's *bundle*, its current tokens and routes, is built.
+//!
+//! The gateway calls `inputs`, decrypts the tokens and encodes the bundle. It uses `Affected` to find the bundles that it has to rebuild
+//! after a change. A bundle's *generation* is the newest log position that changed one of its inputs. Clients compare generations with
+//! `SeenGeneration`, so that a replica that is behind cannot give them an older bundle.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -38,7 +42,7 @@ pub struct RouteInput {
     pub profile: Option<Arc<CustomProfile>>,
     /// The credential of the route: the one it names, or the provider's first.
     pub credential: Option<Arc<Credential>>,
-    /// The terms on which the sandbox uses the provider.
+    /// The restrictions with which the provider is attached to the sandbox.
     pub attachment: Attachment,
 }
 
@@ -49,10 +53,10 @@ pub struct AttachedInput {
     pub provider: Arc<Provider>,
     /// The provider's profile, if it was imported. Otherwise it is a built-in one, or there is none.
     pub profile: Option<Arc<CustomProfile>>,
-    /// The provider's credentials, ordered by key; with a narrowing, the derived one alone. For a connector, that
-    /// of the user's connection, or else its template.
+    /// The provider's credentials, ordered by key; with a narrowing, only the derived credential. For a connector, the credential of the
+    /// user's connection, or the connector's template if the user has not connected.
     pub credentials: Vec<Arc<Credential>>,
-    /// The terms on which the sandbox uses the provider.
+    /// The restrictions with which the provider is attached to the sandbox.
     pub attachment: Attachment,
 }
 
@@ -60,18 +64,21 @@ pub struct AttachedInput {
 pub fn inputs(state: &State, sandbox: SandboxId) -> Option<Inputs> {
     let sandbox = state.sandboxes.get(&sandbox)?.clone();
     let workspace = &sandbox.workspace;
+
     let from = (workspace.clone(), Name::least());
     let of_workspace = state.routes.range(from..);
     let of_workspace: Vec<&Arc<Route>> = of_workspace
         .take_while(|((w, _), _)| w == workspace)
         .map(|(_, route)| route)
         .collect();
+
     let routes: Vec<RouteInput> = of_workspace
         .iter()
         .filter(|route| sandbox.providers.contains(&route.provider))
         .filter_map(|route| RouteInput::collect(state, route))
         .map(|route| route.for_sandbox(state, &sandbox))
         .collect();
+
     let attached: Vec<AttachedInput> = sandbox
         .providers
         .iter()
@@ -96,6 +103,8 @@ pub fn inputs(state: &State, sandbox: SandboxId) -> Option<Inputs> {
             }
         })
         .collect();
+
+    // A deleted route has no record any more, so the workspace remembers the position of the deletion.
     let marks = state.workspaces.get(workspace).map(|m| m.route_deleted);
     let generation = std::iter::once(sandbox.touched)
         .chain(marks)
@@ -104,7 +113,7 @@ pub fn inputs(state: &State, sandbox: SandboxId) -> Option<Inputs> {
                 .chain(a.profile.iter().map(|p| p.touched))
                 .chain(a.credentials.iter().map(|c| c.touched))
         }))
-        // All routes: one that moved to a provider that is not attached left the bundle.
+        // Count all routes of the workspace: a route that moved to an unattached provider has changed the bundle by leaving it.
         .chain(of_workspace.iter().map(|route| route.touched))
         .max()
         .unwrap_or_default();
@@ -140,7 +149,8 @@ impl RouteInput {
         })
     }
 
-    /// The route as a sandbox gets it: with a narrowing, it has the derived credential or none.
+    /// Adapts the route to a sandbox. For a connector, it uses the connection of the sandbox's user. With a narrowing, it uses the derived
+    /// credential or none, but never the parent.
     fn for_sandbox(mut self, state: &State, sandbox: &Sandbox) -> Self {
         self.attachment = sandbox.attachment(self.provider.id);
         if self.provider.is_connector() && self.credential.is_some() {
@@ -180,7 +190,8 @@ impl Inputs {
     }
 }
 
-/// A connector with the settings that the login of the sandbox's user has found; any other provider as it is.
+/// For a connector, a copy that includes the settings from the login of the sandbox's user, such as a tenant. Any other provider is
+/// returned unchanged.
 fn with_settings_of_user(
     state: &State,
     provider: &Arc<Provider>,

@@ -10,6 +10,10 @@
 //! | `None`, `Amendments` | another secret or request is supplied | `begin_amendments` | `Amendments` |
 //! | `Amendments` | the oldest one mints, or is rejected | `finish_amendment` | `Amendments` if more are queued, or else `None` |
 //! | `Amendments` | they are withdrawn or replaced | `cancel_amendments` | `None` |
+//!
+//! A *trial* is a complete second refresh with its own grant or strategy. An *amendment* keeps the grant, and changes only the OAuth client
+//! or the request (see `crate::amendment`). The handlers in `apply/refresh` make these transitions. The numbered guarantees are in
+//! `docs/guarantees.md`.
 
 use std::sync::Arc;
 
@@ -67,19 +71,19 @@ impl ChangeState {
     }
 }
 
-/// The changes of a refresh since its configuration.
+/// The changes that were requested for a refresh after it was configured, and the state of their test.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "StoredChanges", into = "StoredChanges")]
 pub struct Changes {
-    /// The position of the newest one.
+    /// The log position of the newest change.
     pub position: Position,
-    /// What a mint has yet to decide.
+    /// The change that a mint has yet to test.
     pub(crate) test: Test,
-    /// The edits that came with the change under test, and share its outcome.
+    /// Other edits from the same request. They are applied if the test succeeds, and dropped if it fails.
     pub(crate) waiting: Option<Box<Waiting>>,
     /// How earlier tests have ended.
     pub(crate) results: TestResults,
-    /// Only clusters below feature level 5 create this.
+    /// The previous configuration, for a change that was stored in place. Only clusters below feature level 5 create this.
     pub(crate) legacy_undo: Option<Box<Undo>>,
 }
 
@@ -101,7 +105,8 @@ pub enum Test {
     Amendments(Box<Pending>),
 }
 
-/// The outcomes that callers and operators may still ask for. A connector's queue can produce both.
+/// The outcomes of finished tests, which callers and operators may still ask for. Both can be set, because a connector can queue several
+/// amendments.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct TestResults {
     /// The newest change, if it was given up.
@@ -144,7 +149,7 @@ impl Test {
 }
 
 impl Changes {
-    /// Returns the trial that the new one replaces.
+    /// Puts `refresh` on trial. Returns the earlier trial that it replaces, if there is one.
     pub(crate) fn start_trial(
         &mut self,
         refresh: Refresh,
@@ -225,9 +230,9 @@ impl Changes {
 pub struct Trial {
     /// The replacement, with an epoch of its own.
     pub refresh: Refresh,
-    /// Its refresh token, if it has one.
+    /// The fingerprint of its refresh token, if it has one.
     pub token: Option<Fingerprint>,
-    /// The doubt of the working grant, while the trial has the ticket.
+    /// The working grant's mint in doubt. It is kept here while the credential's `phase` holds the trial's ticket.
     pub doubt: Option<Doubt>,
 }
 
@@ -258,7 +263,7 @@ impl RefreshConfig {
 }
 
 impl Refresh {
-    /// The position of the newest change. A command that was prepared for another one is refused.
+    /// The position of the newest change. Commands carry the revision that they were planned for, and are refused if it is outdated.
     pub fn revision(&self) -> Position {
         let changes = self.changes.as_ref();
         changes.map_or(Position(self.epoch.0), |changes| changes.position)
@@ -317,12 +322,13 @@ impl Refresh {
         self.spent.as_ref().is_some_and(|s| s.contains(token))
     }
 
-    /// Whether a restore has stopped it. Only an operator's rotation sends its refresh token then.
+    /// Whether the refresh is stopped because the cluster was restored from a backup, so that its refresh token may already be spent. The
+    /// token is then sent only when an operator asks for it.
     pub fn is_restored(&self) -> bool {
         self.health.is_final && self.health.kind() == FailureKind::Restored
     }
 
-    /// Its changes, for one more at `position`.
+    /// Records that the refresh changes at `position`, and returns its `Changes` for the caller to update.
     pub(crate) fn change_at(&mut self, position: Position) -> &mut Changes {
         let changes = self.changes.get_or_insert_default();
         changes.position = position;
@@ -395,7 +401,7 @@ impl Credential {
         self.refresh.iter().chain(tried).find(|r| r.epoch == epoch)
     }
 
-    /// The credential as the mints of `epoch` see it: for a trial, with that refresh.
+    /// The credential as a mint of `epoch` has to see it. If that is the epoch of the trial, the trial takes the place of the refresh.
     pub fn in_epoch(self: &Arc<Self>, epoch: AuthorizationEpoch) -> Arc<Self> {
         match self.trial().filter(|trial| trial.refresh.epoch == epoch) {
             Some(trial) => Arc::new(self.with_trial(trial)),
@@ -403,7 +409,7 @@ impl Credential {
         }
     }
 
-    /// The credential with the refresh of its trial, which is not in doubt.
+    /// A copy of the credential with the trial as its refresh. A mint in doubt belongs to the working grant, so the copy has none.
     #[must_use]
     pub fn with_trial(&self, trial: &Trial) -> Self {
         Self {
@@ -427,7 +433,8 @@ impl Credential {
         let Some(refresh) = &self.refresh else {
             return false;
         };
-        // A mint for a narrowing leaves no value here, and an idle connection has none.
+
+        // The value alone does not show this: a mint for a derived credential stores no value here, and an idle connection has none.
         let has_minted = self.value.iter().any(|v| v.position.0 > refresh.epoch.0)
             || refresh.spent.as_ref().is_some_and(|s| s.holds_issued())
             || (self.is_connection() && !refresh.is_logging_in());

@@ -1,4 +1,8 @@
 //! OAuth clients: programs that read live tokens over HTTP, without a sandbox.
+//!
+//! An example is a CI job. The program authenticates to Evermint with one of the methods of `ClientAuthMethod`; the code calls this its
+//! *login*. These clients are unrelated to the OAuth apps that Evermint itself uses at issuers. This module has the stored types, and the
+//! checks that the gateway runs for each request.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -54,7 +58,7 @@ pub struct OAuthClient {
     /// When an operator last changed its expiry, by the cluster clock. Recorded from feature level 6 on.
     #[serde(default, skip_serializing_if = "encoding::is_default")]
     pub expiry_changed_at: UnixMs,
-    /// The tokens of its own with which it has logged in.
+    /// The JWT assertions with which it has authenticated, so that none is accepted twice.
     #[serde(default, skip_serializing_if = "encoding::is_default")]
     pub assertions: UsedAssertions,
     /// The set of files for which `evermint apply` created it; empty if it did not.
@@ -75,10 +79,11 @@ pub struct ClientConfig {
     pub min_lifetime_ms: Option<u64>,
     /// When it expires, if it does.
     pub expires_at: Option<UnixMs>,
-    /// If there are any, it may also read the providers that have all of them and that `credentials` does not name.
+    /// A label selector. If it is not empty, the client may also read the providers that have all of these labels and are not listed in
+    /// `credentials`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: Labels,
-    /// The login of a shared agent, which reads the bundles of the sandboxes whose secrets it shows.
+    /// Whether the client is a shared agent. Such a client reads the bundle of each sandbox whose sandbox secret it presents.
     #[serde(default, skip_serializing_if = "encoding::is_default")]
     pub agent: bool,
 }
@@ -90,7 +95,7 @@ pub struct ClientBinding {
     pub provider: ProviderId,
     /// The key of one credential; `None` for all credentials of the provider.
     pub key: Option<CredentialKey>,
-    /// The only credential of the provider that the client gets.
+    /// If set, the client gets only this narrowed token of the provider.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub narrowed: Option<Narrowed>,
 }
@@ -132,7 +137,7 @@ pub struct IdentityRule {
     pub issuer: String,
     /// The audience that the tokens must have.
     pub audience: String,
-    /// The values that claims must have. A `*` at the end matches any rest.
+    /// The values that claims must have. A `*` at the end matches any suffix.
     pub claims: BTreeMap<String, String>,
     /// Applies only to requests that name the workspace or the client.
     #[serde(default, skip_serializing_if = "encoding::is_default")]
@@ -200,7 +205,8 @@ impl OAuthClient {
         networks.is_empty() || address.is_some_and(is_in)
     }
 
-    /// Whether its labels let the client read a provider of its workspace that it does not name.
+    /// Whether the client's label selector grants it a provider with these `labels`. It never does for a provider that `credentials` lists.
+    /// The caller checks the workspace.
     pub fn selects(&self, provider: ProviderId, labels: &Labels) -> bool {
         let config = &self.config;
         !config.labels.is_empty()
@@ -211,7 +217,7 @@ impl OAuthClient {
                 .all(|binding| binding.provider != provider)
     }
 
-    /// Whether the client names a credential that it may read.
+    /// Whether `credentials` grants the client this credential. This ignores the label selector; see `selects`.
     pub fn may_read(&self, credential: &CredentialId) -> bool {
         let is_for = |binding: &ClientBinding| {
             let is_named = match (&binding.narrowed, &binding.key) {

@@ -22,7 +22,7 @@ use crate::time::{UnixMs, millis};
 /// A smaller difference between the cluster clock and the measured time is not a jump.
 pub const JUMP_MIN: Duration = Duration::from_secs(5);
 
-/// A change is final, and is forgotten, once the cluster has run for this long after it.
+/// A jump or a correction is final, and is forgotten, once the cluster has run for this long after it.
 pub const CONFIRMATION_TIME: Duration = Duration::from_secs(7 * 86_400);
 
 /// The most changes that the state keeps. Beyond that, it forgets the smallest one.

@@ -1,7 +1,9 @@
-//! The cluster CA, and the join tokens for new replicas.
+//! The cluster's certificate authority (CA) for mTLS between replicas, and the join tokens that admit new replicas.
 //!
-//! Without a CA, operators provide the certificates, and any replica that can connect to a member with one of
-//! them may join.
+//! The CA's private key is stored encrypted in the replicated state, so each member can sign its own certificate. A new replica presents a
+//! single-use join token to become a member. The token also contains the CA's digest, by which the new replica authenticates the cluster.
+//!
+//! Without a CA, operators provide the certificates, and any replica that can connect to a member with one of them may join.
 
 use std::fmt;
 use std::time::Duration;

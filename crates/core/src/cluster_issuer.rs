@@ -1,4 +1,8 @@
 //! The cluster as an OpenID issuer: its URL, the workspaces that may use it, and its RS256 keys.
+//!
+//! A keyless provider stores no secret. Instead, the cluster signs a short-lived JWT, an *assertion*, which the provider's issuer exchanges
+//! for a token. That issuer is the *verifier*: it checks the assertion with the cluster's public keys, which it fetches from the cluster or
+//! has as an exported copy. A new key is therefore published before it signs, and an old key stays published for a while.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -35,9 +39,9 @@ pub struct ClusterIssuer {
     pub url: String,
     /// The workspaces whose providers may use it, or [`ALL_WORKSPACES`].
     pub workspaces: BTreeSet<String>,
-    /// Whether verifiers read copies of the keys. A new key then waits for the operator.
+    /// Whether verifiers use exported copies of the public keys. A new key then signs only after the operator has activated it.
     pub is_exported: bool,
-    /// The oldest first.
+    /// The signing keys, the oldest first.
     pub keys: Vec<IssuerKey>,
     /// The key that was published after the last export.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
@@ -55,7 +59,7 @@ pub struct IssuerKey {
     pub exponent: String,
     /// The private key in PKCS #8.
     pub private: Sealed,
-    /// By the cluster clock; `None` while it waits for the operator.
+    /// The cluster time from which the key signs; `None` until the operator activates it.
     pub signs_from: Option<UnixMs>,
 }
 

@@ -1,4 +1,17 @@
-//! Credentials: values, refresh configuration, and the state of their mints.
+//! Credentials: their values, their refresh configuration, and the state of their mints.
+//!
+//! A `Credential` is one secret that a provider makes available to programs, such as `GITHUB_TOKEN`. Its `Value` is either static, or kept
+//! fresh by a `Refresh`. To *mint* is to request a new value from the issuer, using the refresh's *material*, such as a private key or a
+//! refresh token. Secret values and material are stored *sealed*, that is, encrypted.
+//!
+//! Only one mint of a credential may run at a time, and `Phase` tracks it:
+//! - `Idle`: no mint is running. When one is due, the replica that owns the credential's shard requests a *ticket*.
+//! - `Ticketed`: that replica has the exclusive right to send one request. It saves the response in its *journal*, on its own disk, and
+//!   then commits it to the log.
+//! - `InDoubt`: the ticket expired or the response was lost, so the issuer may or may not have replaced the refresh token.
+//!
+//! This module has the stored types and read-only queries. `apply/mint.rs` changes the phase, and `docs/guarantees.md` describes the
+//! protocol.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, LazyLock};
@@ -51,7 +64,7 @@ pub struct Credential {
     pub phase: Phase,
     /// The outcome of the newest settled ticket.
     pub settled: Option<Settled>,
-    /// The newest log position that changed a bundle with this credential.
+    /// The newest log position that changed what bundles contain of this credential. It contributes to their generation.
     pub touched: Position,
     /// Set while some replica cannot mint this credential. `shard` may then differ from the home shard.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -92,7 +105,7 @@ pub struct Refresh {
     pub config: Arc<RefreshConfig>,
     /// Sealed secret material by name. A rotated refresh token replaces the previous one.
     pub material: SmallMap<String, Sealed>,
-    /// The epoch of the configuration. Tickets of other epochs are void.
+    /// Identifies this configuration. After a reconfiguration, the results of tickets with the old epoch are discarded.
     pub epoch: AuthorizationEpoch,
     /// The time of the next mint.
     pub due_at: UnixMs,
@@ -115,22 +128,23 @@ pub struct Refresh {
     /// The number of failed mints since the last one that has an audit record.
     #[serde(default, skip_serializing_if = "encoding::is_default")]
     pub unrecorded: u32,
-    /// The refresh tokens that the issuer has replaced. Kept during reconfiguration.
+    /// Fingerprints of the refresh tokens that the issuer has replaced. Kept during reconfiguration.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub spent: Option<Box<SpentTokens>>,
-    /// The changes since the configuration.
+    /// Later changes of this refresh, including those that a mint has yet to test.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub changes: Option<Box<Changes>>,
-    /// Set if it belongs to a connector.
+    /// Set if the refresh is a connector's template or a user's connection.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub usage: Option<Box<Usage>>,
     /// Whether a reader is waiting for the next mint: that of a connection, or a retry.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub is_wanted: bool,
-    /// Whether it is a derived credential without users. It is not minted, and its token waits for the next task.
+    /// Whether it is a derived credential that no sandbox or client uses. It is not minted, but its token is kept so that a later sandbox
+    /// can reuse it.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub is_spare: bool,
-    /// What narrowed mints do to this grant; `None` before the first one.
+    /// What mints of narrowed tokens do to this grant; `None` before the first such mint.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub narrowed: Option<Box<NarrowedGrant>>,
     /// What is known about a user's grant.
@@ -179,8 +193,7 @@ pub struct RefreshConfig {
     /// How that endpoint works.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub revocation: RevocationRules,
-    /// The endpoints that a built-in or platform profile contains. Others need an entry in the
-    /// replicas' configuration.
+    /// The endpoints that come from a built-in or platform profile. Any other endpoint has to be allowed in the replicas' configuration.
     pub fixed_urls: BTreeSet<String>,
     /// The requested scopes.
     pub scopes: Vec<String>,
@@ -267,7 +280,7 @@ pub struct Ticket {
     pub granted_at: UnixMs,
     /// Validity in milliseconds, on the leader's monotonic clock.
     pub ttl_ms: u64,
-    /// The derived credential that gets the token, if this credential only lends its grant.
+    /// The derived credential that gets the token, if this credential mints on its behalf with its own refresh token.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub derived: Option<CredentialKey>,
     /// The pending [amendment](crate::amendment) that this mint uses instead of the stored material.
@@ -289,9 +302,9 @@ pub struct Doubt {
     pub ticket: Ticket,
     /// The beginning of the doubt.
     pub since: UnixMs,
-    /// When the old material is tried again, if the replica has not returned before.
+    /// When the old material is tried again, unless the ticket's replica has reported the outcome before then.
     pub until: UnixMs,
-    /// Whether a journal can still bring the answer.
+    /// Whether the issuer's response may still be recovered from a journal.
     #[serde(default, skip_serializing_if = "encoding::is_default")]
     pub prospect: Prospect,
     /// Whether a reader or an operator waits for the retry.
@@ -299,15 +312,15 @@ pub struct Doubt {
     pub is_wanted: bool,
 }
 
-/// Whether a journal can still bring the answer of a mint in doubt.
+/// Whether the issuer's response to a mint in doubt may still be recovered from the journal of the replica that ran it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Prospect {
-    /// Not recorded: the mint uses nothing up, or the doubt began below feature level 3 or with a restore.
+    /// Not recorded: the strategy does not consume its material, or the doubt began below feature level 3 or with a restore.
     #[default]
     Unknown,
     /// The ticket's replica has not reported what its journal contains.
     Awaited,
-    /// The ticket's replica has no answer, or was removed.
+    /// The ticket's replica has no response in its journal, or was removed.
     Lost {
         /// The earliest retry that the failure allows.
         not_before: UnixMs,
@@ -315,7 +328,7 @@ pub enum Prospect {
 }
 
 impl Doubt {
-    /// Whether no journal can bring the answer.
+    /// Whether it is certain that no journal has the issuer's response.
     pub fn is_lost(&self) -> bool {
         matches!(self.prospect, Prospect::Lost { .. })
     }
@@ -343,7 +356,7 @@ pub struct LostMint {
     pub ticket: TicketId,
     /// The replica that ran the mint.
     pub replica: ReplicaId,
-    /// The time of the grant.
+    /// The time at which the ticket was granted.
     pub at: UnixMs,
 }
 
@@ -452,7 +465,7 @@ pub struct Health {
 }
 
 impl Health {
-    /// The typed cause.
+    /// The typed cause. A status from below feature level 5 has none, so it is derived from the text of the cause.
     pub fn kind(&self) -> FailureKind {
         match self.kind {
             FailureKind::Other => crate::legacy_causes::status_kind(&self.cause),
@@ -526,7 +539,7 @@ impl Credential {
         self.next_mint().map(|(_, at, reason)| (at, reason))
     }
 
-    /// As [`due`](Self::due), with the refresh that mints: the credential's own, or its trial if that is due first.
+    /// Like [`due`](Self::due), but also returns the refresh that mints next: the credential's own, or its trial if that is due first.
     pub fn next_mint(&self) -> Option<(&Refresh, UnixMs, Reason)> {
         let refresh = self.refresh.as_ref()?;
         let own = match &self.phase {
@@ -537,13 +550,16 @@ impl Credential {
             Phase::Idle => Some((refresh.due_at, refresh.due_reason)),
         };
         let own = own.map(|(at, reason)| (refresh, at, reason));
+
         let tried = refresh.trial().map(|trial| &trial.refresh);
         let tried = tried.map(|next| (next, next.due_at, Reason::First));
         tried.into_iter().chain(own).min_by_key(|(_, at, _)| *at)
     }
 
-    /// When the next value is needed: at the end of the current one. A credential without a value is as urgent as one
-    /// that is due for replacement, so registering many at once does not let the tokens of others expire.
+    /// When the next value is needed, which orders the mints that wait for an issuer. Usually, this is the expiry of the current value.
+    ///
+    /// A credential without a value is only as urgent as one that has just become due for replacement, so that registering many at once
+    /// does not let the tokens of others expire. If a login or a reader is waiting for it, it is needed as soon as it is due.
     pub fn needed_by(&self) -> UnixMs {
         let end = self.value.as_ref().and_then(|v| v.expires_at);
         let due = self.refresh.as_ref().map_or(UnixMs(0), |r| r.due_at);
@@ -554,8 +570,8 @@ impl Credential {
         end.unwrap_or(due + Duration::from_millis(ADVISORY_MAX_MS))
     }
 
-    /// When the next pushed value is due: immediately if there is none. `None` if the current value does
-    /// not expire, or values are not pushed.
+    /// For a credential whose values another system pushes: when the next value is due, which is immediately if there is none. `None` if
+    /// the current value does not expire, or if values are not pushed.
     pub fn push_due(&self) -> Option<UnixMs> {
         let refresh = self.refresh.as_ref()?;
         let is_endless = self.value.as_ref().is_some_and(|v| v.expires_at.is_none());
@@ -575,6 +591,7 @@ impl Credential {
         let refresh = self.refresh.as_ref();
         let minted = refresh.filter(|r| !r.config.strategy.is_pushed());
         let refresh = minted.ok_or(EarlyMintRefusal::Static)?;
+
         if generation != self.generation {
             return Err(EarlyMintRefusal::Superseded);
         }
@@ -587,8 +604,10 @@ impl Credential {
         let Some(value) = &self.value else {
             return Err(EarlyMintRefusal::InProgress);
         };
+
         let floor = Duration::from_millis(refresh.config.timing.not_before_ms.unwrap_or(0));
-        // A value with a short lifetime must reach half of it first; a rejected value has no use.
+
+        // A value that is merely too short-lived must reach half of its lifetime first. A rejected value is useless, so it need not wait.
         let min_age = match (early, value.expires_at) {
             (Early::ShortLived, Some(end)) => end.since(value.issued_at) / 2,
             (Early::ShortLived, None) => return Err(EarlyMintRefusal::Superseded),

@@ -46,7 +46,7 @@ impl Destinations {
 pub struct ProviderDestinations {
     keys: Vec<CredentialKey>,
     endpoints: Vec<Binding>,
-    /// The part of `endpoints` that can be withheld.
+    /// The part of `endpoints` that belongs to the vendor, and can be withheld from a credential.
     vendor: Vec<Binding>,
     base_url: Option<ModelApi>,
     routes: Vec<RoutedApi>,
@@ -61,13 +61,14 @@ struct ModelApi {
 
 struct RoutedApi {
     route: Name,
-    /// The route's token, and the credentials in its headers.
+    /// The credentials that the route sends: its token, and those in its headers.
     keys: Vec<CredentialKey>,
     api: ModelApi,
 }
 
 impl ProviderDestinations {
-    /// For a provider with the profile and the routes that it has in `state`. Its settings need not be the stored ones.
+    /// Computes the destinations from the provider's profile and routes in `state`. `provider` may have other settings than the stored
+    /// ones.
     pub fn in_state(state: &State, catalog: &Catalog, provider: &Provider) -> Self {
         let found = catalog.for_type(state, &provider.workspace, &provider.kind);
         Self::new(
@@ -77,7 +78,7 @@ impl ProviderDestinations {
         )
     }
 
-    /// Ignores the `routes` of other providers.
+    /// Computes the destinations from a given profile and routes. Ignores the `routes` of other providers.
     pub fn new<'r>(
         profile: Option<&Profile>,
         provider: &Provider,
@@ -174,6 +175,7 @@ impl ProviderDestinations {
         destinations
     }
 
+    /// Whether the vendor's endpoints get a credential that these routes use. This implements the table at `ALLOW_VENDOR_HOSTS`.
     fn is_bound_to_vendor(&self, own_routes: Vec<&ModelApi>) -> bool {
         // A credential that no route uses follows the other credentials of its provider.
         let mut apis = own_routes;
@@ -200,7 +202,7 @@ impl ProviderDestinations {
         Some(self.route(route)?.api.is_gateway)
     }
 
-    /// Whether a route is a reason why the vendor does not get a credential, and no setting says the same.
+    /// Whether a credential of this route is withheld from the vendor only because of routes, and not because of a setting or a base URL.
     pub fn relies_on(&self, route: &Name) -> bool {
         let mut keys = self.route(route).into_iter().flat_map(|route| &route.keys);
         self.allows_vendor.is_none()
@@ -227,7 +229,7 @@ impl ProviderDestinations {
             .collect()
     }
 
-    /// The destinations that some credential has, but has in none of `others`.
+    /// The destinations that some credential has here, but in none of `others`.
     pub fn beyond(&self, others: &[&Self]) -> Vec<Binding> {
         let mut added = Vec::new();
         for key in &self.keys {
@@ -244,7 +246,7 @@ impl ProviderDestinations {
 }
 
 impl ModelApi {
-    /// Only an address that the operator has entered can be that of a gateway.
+    /// The API at `urls`. It counts as a gateway if the operator entered the address (`is_entered`), and none of its hosts is the vendor's.
     fn at(urls: &[&str], is_entered: bool, vendor: &[Binding]) -> Self {
         let addresses = Vec::from_iter(urls.iter().filter_map(|url| Binding::below(url)));
         let is_at_vendor = addresses

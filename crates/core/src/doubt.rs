@@ -1,4 +1,11 @@
 //! Calculates when a mint in doubt is retried, and how long tickets last at an issuer with a grace period.
+//!
+//! A mint is *in doubt* if its response was lost, so that the issuer may have replaced the refresh token. Sending the old token again can
+//! then revoke the grant. The refresh's `ReplayPolicy` decides what happens:
+//! - `Safe`: the old token stays valid, so the retry need not wait.
+//! - `Grace`: the issuer accepts the old token for a short *grace period*, so the retry has to fit into a `GraceWindow`.
+//! - `Strict`, or after that window: the retry is a *last resort*. It is postponed, because the replica that ran the mint may still deliver
+//!   the response from its journal.
 
 use std::time::Duration;
 
@@ -15,7 +22,7 @@ use crate::version::Feature;
 /// the issuer.
 const RESERVE_MAX: Duration = Duration::from_secs(2);
 
-/// A grace period shortens a ticket at most to this fraction of `ticket_ttl`.
+/// A grace period shortens a ticket to no less than `ticket_ttl` divided by this number.
 const TTL_DIVISOR_MAX: u64 = 6;
 
 /// The part of an issuer's grace period in which a refresh token is sent again.
@@ -39,7 +46,7 @@ impl GraceWindow {
         })
     }
 
-    /// Limits a backoff, so that several retries fit into the rest of the window.
+    /// Brings the retry at `retry_at` forward if necessary, so that several retries fit into the rest of the window.
     pub(crate) fn limit(self, retry_at: UnixMs, now: UnixMs) -> UnixMs {
         const DELAY_MIN: Duration = Duration::from_millis(100);
         retry_at.min(now + (self.last_start.since(now) / 4).max(DELAY_MIN))
@@ -108,14 +115,17 @@ pub(crate) fn until(
             latest <= spent_at + Duration::from_millis(ms)
         }
     };
+
     match is_safe {
         true => doubt.since,
         false => last_resort(state, credential, doubt),
     }
 }
 
-/// When a token is sent again although the issuer may revoke the grant for it: as late as the current access token
-/// allows unless somebody waits, and not before a journal had its time to bring the answer.
+/// When the old refresh token is sent again, although the issuer may revoke the grant for it.
+///
+/// This is as late as the current access tokens allow, but not before the ticket's replica has had time to deliver the response from its
+/// journal. If that response is certainly lost and somebody is waiting for a token, the retry is not postponed.
 pub fn last_resort(state: &State, credential: &Credential, doubt: &Doubt) -> UnixMs {
     let earliest = match doubt.prospect {
         Prospect::Lost { not_before } => not_before.max(doubt.since),
@@ -126,7 +136,8 @@ pub fn last_resort(state: &State, credential: &Credential, doubt: &Doubt) -> Uni
     if doubt.is_wanted && doubt.is_lost() {
         return earliest;
     }
-    // The credentials that borrow its tickets wait, too.
+
+    // Derived credentials that mint under this credential's tickets are blocked too, so their tokens also limit the wait.
     let borrowers = derived::borrowers(state, &credential.id);
     let borrowed = borrowers.filter_map(|child| served(child));
     let borrowed = borrowed.filter(|value| value.expires_at > doubt.since);
@@ -146,7 +157,7 @@ pub fn deferred_retry<'a>(state: &'a State, id: &CredentialId) -> Option<&'a Cre
     (is_deferred && state.has(Feature::FairQueues)).then_some(holder)
 }
 
-/// The number of mints whose answers can reach the cluster only through `replica`. Takes time for all credentials.
+/// The number of running or in-doubt mints whose responses can reach the cluster only through `replica`. This scans all credentials.
 pub fn answers_owed(state: &State, replica: ReplicaId) -> usize {
     let is_owed = |credential: &Credential| {
         let awaited = credential.doubt();
@@ -157,6 +168,7 @@ pub fn answers_owed(state: &State, replica: ReplicaId) -> usize {
     state.credentials.values().filter(|c| is_owed(c)).count()
 }
 
+/// The issue time and expiry of the credential's value; `None` if it has no value, or the value does not expire.
 pub(crate) fn served(credential: &Credential) -> Option<Served> {
     let value = credential.value.as_ref()?;
     Some(Served {

@@ -109,7 +109,7 @@ fn write<T: Serialize>(to: Sink<'_>, value: &T) {
         .expect("stored types are plain data, and memory takes any number of bytes");
 }
 
-/// One type for both uses, so that each stored type has one serializer in the program.
+/// Either collects the bytes or only counts them. With one writer type for both, each stored type's serializer is compiled only once.
 enum Sink<'a> {
     Bytes(&'a mut Vec<u8>),
     Length(&'a mut usize),

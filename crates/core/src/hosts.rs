@@ -1,4 +1,4 @@
-//! The hosts that a sandbox talks to: its agent, and those that it is allowed to reach.
+//! Parses the hosts that a sandbox is allowed to reach, and the URL at which programs reach an Evermint agent.
 
 use std::fmt;
 use std::net::Ipv6Addr;

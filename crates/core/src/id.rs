@@ -1,4 +1,7 @@
 //! Names and ids, validated when they are parsed.
+//!
+//! Each kind has its own type, so that they cannot be mixed up. Three macros define them: `name!` for validated text, `uuid_id!` for
+//! 128-bit ids, and `counter!` for sequence numbers.
 
 use std::fmt;
 use std::str::FromStr;
@@ -9,6 +12,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use crate::intern::Interner;
 
+/// Lets equal names share one allocation when they are deserialized.
 static NAMES: LazyLock<Interner<str>> = LazyLock::new(Interner::new);
 
 /// Why a name is invalid.
@@ -38,6 +42,8 @@ pub enum NameError {
     Forbidden,
 }
 
+// Defines a validated name. `first` and `rest` check its characters, and `except` rejects whole names. `stored` is a more lenient parser
+// for deserialization; the default is `new`.
 macro_rules! name {
     (@stored) => { Self::new };
     (@stored $parse:path) => { $parse };
@@ -300,7 +306,10 @@ impl RequestId {
     /// The position fills the 48 bits before the version.
     const POSITION_SHIFT: u32 = 80;
 
-    /// An id that says that its proposal was made after `applied` was applied. `random` is a random UUID.
+    /// Creates an id that records `applied`, the position that the proposer had applied. `random` is a random UUID.
+    ///
+    /// The state keeps only the newest answers. With this position, `apply` can tell that a proposal is older than all of them, and so may
+    /// already have been applied.
     pub fn after(applied: Position, random: u128) -> Self {
         let random = random & ((1 << Self::POSITION_SHIFT) - 1) & !Self::VERSION.0;
         Self(u128::from(applied.0) << Self::POSITION_SHIFT | Self::VERSION.1 | random)

@@ -1,6 +1,7 @@
-//! The idempotency keys of writes, with their answers. They are replicated, so a retry may go to any replica.
+//! Stores the idempotency keys of writes through the JSON API, with their responses. They are replicated, so a retry may go to any replica.
 //!
-//! The state has only keyed hashes of callers, keys and requests. An answer can be decrypted only with its key.
+//! One log entry *claims* a key before the write, and another stores the response after it. The state has only keyed hashes of callers,
+//! keys and requests. A stored response can be decrypted only with its idempotency key.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +15,7 @@ use crate::time::UnixMs;
 /// How long a key is remembered.
 pub const KEY_LIFETIME: Duration = Duration::from_secs(24 * 3_600);
 
-/// Most keys of a cluster. Beyond it, the caller with the most keys loses its oldest one.
+/// Maximum number of keys in a cluster. Beyond it, the caller with the most keys loses its oldest one.
 pub const KEYS_MAX: usize = 20_000;
 
 /// Longest stored answer, in bytes.
@@ -34,7 +35,7 @@ pub struct IdempotencyId {
 pub struct KeyUse {
     /// Hash of the method and its request.
     pub request: u128,
-    /// A random number of the call that has claimed the key.
+    /// A random number that identifies the call that has claimed the key.
     pub attempt: u128,
     /// The position of the claim.
     pub position: Position,
@@ -51,7 +52,7 @@ impl KeyUse {
     }
 }
 
-/// The end of a call that has, or may have, taken effect.
+/// The result of a call that has, or may have, taken effect.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CallEnd {
     /// The encrypted answer.

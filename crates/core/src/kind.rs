@@ -1,7 +1,7 @@
-//! What a provider or a credential is.
+//! Tells apart the kinds of objects that share the record types `Provider` and `Credential`.
 //!
-//! Connectors and connections are stored as providers, and derived credentials beside their parents. A listing or a check
-//! uses the iterator of one kind, or matches on the kind, so that it cannot forget one.
+//! Connectors and their users' connections are stored as providers, and narrowed tokens as *derived* credentials beside their parents. Code
+//! that lists or checks records should use the iterator for one kind, or match on the kind, so that it cannot overlook one.
 
 use std::sync::Arc;
 

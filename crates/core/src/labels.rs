@@ -1,13 +1,13 @@
-//! Labels of providers, and the selection by them.
+//! Labels of providers. A *selection* is a set of labels, and matches the providers that have all of them.
 
 use std::collections::BTreeMap;
 
 /// Values by name.
 pub type Labels = BTreeMap<String, String>;
 
-/// Labels of one provider or one selection.
+/// Maximum number of labels of one provider or one selection.
 pub const LABELS_MAX: usize = 32;
-/// A name or a value, in bytes.
+/// Maximum length of a name or a value in bytes.
 pub const LABEL_MAX: usize = 128;
 
 /// Whether `labels` has all of `selection`.

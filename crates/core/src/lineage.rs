@@ -19,7 +19,8 @@ const TENURES_MAX: usize = 128;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lineage(OrdMap<Position, Tenure>);
 
-/// The time in which one process led the cluster. A process never writes two commands at one position.
+/// The period in which one process led the cluster. A process never writes two commands at one position, so two histories agree at a
+/// position if the same tenure wrote it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tenure {
     /// The Raft term.
@@ -40,7 +41,7 @@ pub struct History {
     lineage: Lineage,
 }
 
-/// The point at which one history parted from another.
+/// The point at which one history diverged from another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fork {
     /// The newest position that both have in common.
@@ -91,7 +92,7 @@ impl History {
         }
     }
 
-    /// Finds the point at which two [conflicting](Self::conflicts_with) histories parted.
+    /// Finds the point at which two [conflicting](Self::conflicts_with) histories diverged.
     pub fn fork_from(&self, other: &Self) -> Option<Fork> {
         if !self.conflicts_with(other) {
             return None;

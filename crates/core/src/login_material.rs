@@ -5,10 +5,10 @@
 use crate::secret::Secret;
 use crate::time::CalendarMs;
 
-/// Followed by the expiry in milliseconds or nothing, a colon, and the token.
+/// Marks an access token. It is followed by the expiry in milliseconds (empty if unknown), a colon, and the token.
 const ACCESS_TOKEN_PREFIX: &str = "access-token?";
 
-/// Followed by a form.
+/// Marks an unfinished login. It is followed by the URL-encoded parameters of the token request.
 const CODE_PREFIX: &str = "authorization-code?";
 
 /// What Evermint holds of a user's login.

@@ -19,14 +19,14 @@ const DAY: Duration = Duration::from_secs(86_400);
 /// The status warns this long before the expiry.
 pub const SOON: Duration = Duration::from_secs(30 * 86_400);
 
-/// Suffix of the name of a second item of material that replaces the first one.
+/// Suffix for the name of a secret's successor, such as `client_secret_next`, which is stored beside it.
 pub const NEXT: &str = "_next";
 
 /// The warning is urgent this long before the expiry.
 pub const URGENT: Duration = Duration::from_secs(7 * 86_400);
 
-/// Stores the lifetimes of material from a response. If an item is replaced without a new lifetime, its expiry is
-/// unknown. The lifetimes start at `sent_at`; `last_mint_at` is the time of the previous committed mint.
+/// Updates `known` with the lifetimes of material that the issuer reported in `mint`. If an item is replaced without a new lifetime, its
+/// expiry becomes unknown. The lifetimes start at `sent_at`; `last_mint_at` is the time of the previous committed mint.
 pub(crate) fn learn(
     known: &mut BTreeMap<String, LearnedExpiry>,
     sent_at: CalendarMs,
@@ -36,10 +36,12 @@ pub(crate) fn learn(
     let lifetimes_ms = &mint.material_lifetimes_ms;
     known
         .retain(|name, _| lifetimes_ms.contains_key(name) || !mint.new_material.contains_key(name));
+
     let between = last_mint_at.map_or(Duration::ZERO, |last| sent_at.since(last));
     for (name, ms) in lifetimes_ms {
         let at = sent_at + Duration::from_millis(*ms);
-        // The expiry moved by less than half of the time since the last mint, so mints do not extend it.
+
+        // If the expiry moved by less than half of the time since the last mint, mints do not extend it.
         let is_fixed = match known.get(name) {
             Some(was) if between > Duration::ZERO => at.since(was.at) < between / 2,
             Some(was) => was.is_fixed,
@@ -61,12 +63,13 @@ pub fn expiries(refresh: &Refresh) -> BTreeMap<String, CalendarMs> {
     expiries
 }
 
-/// The expiries that need an action: those that mints do not extend, and for two parallel secrets
-/// (`client_secret` and `client_secret_next`) the later one.
+/// The expiries that need an operator's action: those that mints do not extend. Of a secret and its successor (`client_secret` and
+/// `client_secret_next`), only the later expiry counts.
 pub fn deadlines(refresh: &Refresh) -> BTreeMap<String, CalendarMs> {
     let mut deadlines = expiries(refresh);
     let learned = &refresh.learned_expiries;
     deadlines.retain(|name, _| learned.get(name).is_none_or(|expiry| expiry.is_fixed));
+
     let beside = refresh.material.keys().filter_map(|next| {
         let name = next.strip_suffix(NEXT)?;
         refresh.material.contains_key(name).then_some((name, next))
@@ -95,6 +98,7 @@ pub fn warning(
         1 => "expires in 1 day".to_owned(),
         days => format!("expires in {days} days"),
     };
+
     let remedy = match left {
         left if left <= URGENT => {
             "replace it now: get a new one from the issuer and configure the refresh with it"

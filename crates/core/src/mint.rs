@@ -1,4 +1,7 @@
-//! Input and output of mints. Types with plaintext secrets are never stored or proposed.
+//! The input and output of a *mint*, one request to an issuer for a new token, and of a revocation.
+//!
+//! A credential's actor passes a `MintOrder` to the minter, and gets `Minted` or a `Failure` back. It encrypts the result as a `SealedMint`
+//! for its journal and the Raft log. Types with plaintext secrets are never stored or proposed.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -15,16 +18,16 @@ use crate::secret::{Sealed, Secret};
 use crate::spent::Fingerprint;
 use crate::time::UnixMs;
 
-/// A mint that is due and has no ticket yet.
+/// A mint that is due and has no ticket yet. The minter uses these fields to place it in its issuer's queue.
 #[derive(Clone, Copy)]
 pub struct DueMint<'a> {
     /// Strategy, endpoints and public material.
     pub config: &'a RefreshConfig,
     /// Secret material by name.
     pub secrets: &'a BTreeMap<String, Secret>,
-    /// Workspaces take turns at an issuer.
+    /// The credential's workspace. Workspaces take turns in an issuer's queue.
     pub workspace: &'a crate::id::Workspace,
-    /// Whether nobody waits for the token. Such mints get what the others leave of the issuer's limits.
+    /// Whether nobody waits for the token. Such mints use only the part of the issuer's limits that other mints leave.
     pub is_keep_alive: bool,
     /// When the new token is needed. The most urgent mint of a workspace is first.
     pub needed_by: UnixMs,
@@ -87,8 +90,8 @@ pub trait MintDeadline: Send + Sync {
     fn admission(&self) -> Option<Admission> {
         None
     }
-    /// Stores a successful response that cannot be read, before anything else is decided: it may contain the only copy
-    /// of a new refresh token. Returns the place in words; `None` if responses are not stored.
+    /// Stores a successful response that cannot be parsed, before anything else is decided: it may contain the only copy of a new refresh
+    /// token. Returns a description of where it is stored; `None` if responses are not stored.
     fn save_response(&self, response: Secret) -> BoxFuture<'static, Option<String>> {
         drop(response);
         Box::pin(std::future::ready(None))
@@ -112,11 +115,12 @@ pub struct Minted {
     /// The granted scopes. Without them, the requested scopes were granted
     /// ([RFC 6749 §5.1](https://www.rfc-editor.org/rfc/rfc6749#section-5.1)).
     pub scopes: Option<Vec<String>>,
-    /// Why nobody may get the token: it can do more than a narrowing asked for. The new material counts anyway.
+    /// Set if the token allows more than a narrowing asked for, with the explanation. The token is then discarded, but the new material is
+    /// still stored.
     pub excess: Option<String>,
     /// Settings of the provider that the exchange of a login's code has found.
     pub settings: BTreeMap<String, String>,
-    /// The account that this exchange has named.
+    /// The user's account at the issuer, if the exchange of a login's code has reported it.
     pub account: Option<Account>,
 }
 
@@ -303,7 +307,7 @@ pub enum FailureClass {
 }
 
 impl FailureClass {
-    /// Whether the issuer has understood the request, and said no.
+    /// Whether the issuer has received the request and refused it.
     pub fn is_refusal(self) -> bool {
         matches!(
             self,

@@ -1,4 +1,7 @@
 //! The assignment of credentials to shards, and of shards to replicas.
+//!
+//! A *shard* is a fixed group of credentials, and its *owner* is the replica that mints them. A hash of the credential's id selects its
+//! shard. The leader calls `rendezvous` to select the owners, and stores them in the state.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,7 @@
-//! The traits through which the domain uses other components. Each has a production and a test implementation.
+//! The traits that connect the crates. Each has a production and a test implementation.
+//!
+//! `replica` implements `Proposer` and `StateView`, `minter` implements `Minter` and `Prober`, and `clock` implements `Clock`. The gateway
+//! and the actors use only these traits, so they depend on neither Raft nor an HTTP client.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -76,8 +79,8 @@ pub trait StateView: Send + Sync + 'static {
     /// was.
     fn staleness(&self) -> Option<Duration>;
 
-    /// The newest position that every replica with a recent state has applied, so that readers who remember no
-    /// position may see it.
+    /// The newest position that every replica with a recent state has applied. A value up to this position is safe for HTTP readers, who
+    /// remember no position: no other replica can give them an older one afterwards.
     fn settled(&self) -> Position;
 
     /// Waits at most `bound` until `position` is [`settled`](Self::settled). Returns whether it is.
@@ -91,7 +94,7 @@ pub trait StateView: Send + Sync + 'static {
         self.staleness().unwrap_or_default()
     }
 
-    /// Whether this replica has known for seconds of committed entries that it does not apply.
+    /// Whether this replica has been failing for several seconds to apply entries that it knows to be committed.
     fn is_behind(&self) -> bool {
         false
     }
@@ -102,8 +105,8 @@ pub trait StateView: Send + Sync + 'static {
         !self.is_behind()
     }
 
-    /// Whether the disk had this ticket of an earlier session when the replica started. If not, the disk may have been set
-    /// back, and the journal says nothing about the ticket.
+    /// Whether this ticket of an earlier process was already on the disk when the replica started. If not, the disk may have been restored
+    /// from an older snapshot, and a missing journal entry does not prove that nothing was sent.
     fn started_with(&self, _ticket: crate::id::TicketId) -> bool {
         true
     }

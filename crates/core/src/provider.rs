@@ -1,4 +1,8 @@
-//! Providers, routes and sandboxes.
+//! The stored types of providers, routes and sandboxes.
+//!
+//! A *provider* is an account at an external service, and has credentials. A *route* names a model and the provider that serves it. A
+//! *sandbox* is the identity of a program: it lists the providers that are *attached* to it, and receives their tokens and routes in its
+//! *bundle*. The `touched` positions of these objects determine the generation of that bundle.
 
 use std::collections::BTreeMap;
 
@@ -97,10 +101,10 @@ pub struct Route {
     pub set: String,
 }
 
-/// Begins the secret that the programs of a sandbox show to an agent, also for secret scanners.
+/// The prefix of the secret with which a sandbox's programs authenticate to a shared agent. It also lets secret scanners recognize it.
 pub const SANDBOX_SECRET_PREFIX: &str = "evermint-sandbox-";
 
-/// A client that reads bundles.
+/// The identity of a program that reads a bundle. It is only a record, and does not confine any process.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sandbox {
     /// The unique id.
@@ -119,19 +123,19 @@ pub struct Sandbox {
     pub created_at: CalendarMs,
     /// The log position of the newest change.
     pub touched: Position,
-    /// The newest tokens of its holders, the newest last.
+    /// The newest sandbox token of each holder, the newest last, to detect a copied token (see `crate::renewal`).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub renewals: Vec<ChainEnd>,
-    /// The identity tokens of its platform with which it can log in, without a token of the cluster.
+    /// The identity tokens of its platform with which it can authenticate instead of a sandbox token.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub identity: Option<IdentityRule>,
     /// Identity tokens that were issued until this date are revoked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revoked_at: Option<CalendarMs>,
-    /// The terms of those providers whose terms are not the default.
+    /// The restrictions of the attached providers. A provider with the default attachment has no entry.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub attachments: BTreeMap<ProviderId, Attachment>,
-    /// When it ends, by the cluster clock.
+    /// When it expires, by the cluster clock.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_at: Option<UnixMs>,
     /// When its limited lifetime began, by the cluster clock. Recorded from feature level 6 on.
@@ -149,12 +153,12 @@ pub struct Sandbox {
 }
 
 impl Sandbox {
-    /// The terms on which it uses a provider.
+    /// The restrictions with which it uses a provider.
     pub fn attachment(&self, provider: ProviderId) -> Attachment {
         self.attachments.get(&provider).cloned().unwrap_or_default()
     }
 
-    /// Whether its time appears to be over. It is deleted once that is [certain](crate::state::State::deletable_from).
+    /// Whether it has expired by the cluster clock. It is deleted only once that is [certain](crate::state::State::deletable_from).
     pub fn is_expired(&self, now: UnixMs) -> bool {
         self.expires_at.is_some_and(|end| end <= now)
     }

@@ -119,6 +119,7 @@ impl Proxies {
         if is_loopback(&host) {
             return None;
         }
+
         let fits = |route: &&ProxyRoute| match &route.hosts {
             Hosts::All => true,
             Hosts::Domain(domain) => host
@@ -142,7 +143,8 @@ impl Proxies {
     }
 }
 
-/// The rules of the environment: exceptions first. There are none if it names no proxy, as on a laptop outside the office.
+/// The rules from `HTTPS_PROXY` or `ALL_PROXY`, preceded by the exceptions in `NO_PROXY`. If no proxy is set, there are no rules and no
+/// error, so that the same configuration works on a laptop outside the office.
 fn environment(variable: &impl Fn(&str) -> Option<String>) -> Result<Vec<ProxyRoute>, ProxyError> {
     let first = |names: [&str; 2]| {
         let mut values = names.into_iter().filter_map(variable);
@@ -153,6 +155,7 @@ fn environment(variable: &impl Fn(&str) -> Option<String>) -> Result<Vec<ProxyRo
         return Ok(Vec::new());
     };
     let proxy = proxy(&url).ok_or(ProxyError::UnusableVariable)?;
+
     let exceptions = first(["NO_PROXY", "no_proxy"]).unwrap_or_default();
     let exceptions = exceptions.split(',').map(str::trim).filter_map(hosts);
     let direct = exceptions.map(|hosts| ProxyRoute { hosts, proxy: None });
@@ -164,6 +167,7 @@ fn environment(variable: &impl Fn(&str) -> Option<String>) -> Result<Vec<ProxyRo
     Ok(routes)
 }
 
+/// Parses `*`, an address, a network or a domain.
 fn hosts(text: &str) -> Option<Hosts> {
     if text == "*" {
         return Some(Hosts::All);

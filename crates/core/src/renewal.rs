@@ -1,8 +1,10 @@
-//! Renewals of sandbox tokens, and the detection of two holders of one token.
+//! Detects that a sandbox token was copied, from the order of its renewals.
 //!
-//! Each renewal replaces the newest token of a chain, which begins with a token that an operator issued. If somebody
-//! copied a token, the chain has two ends. A renewal of the older end shows that both are in use. A response that was
-//! lost, or an agent that starts again with an older token, leaves an end that nobody renews.
+//! An operator issues a sandbox token, and its holder keeps exchanging it for a new one. These tokens form a *chain*, and the newest token
+//! is the chain's *end*. If somebody copies a token and renews it too, the chain gets a second end.
+//!
+//! A second end alone proves nothing: a lost response, or an agent that restarts with an older token, also leaves one. But nobody renews
+//! such an abandoned end. So a second holder is reported only when an end is renewed although its chain has a newer one.
 
 use serde::{Deserialize, Serialize};
 
@@ -34,14 +36,15 @@ pub struct ChainEnd {
     pub is_reported: bool,
 }
 
-/// Adds a renewal to the ends of all chains of a sandbox, the newest last. Returns whether it shows a second holder
-/// that was not reported yet.
+/// Records a renewal in `ends`, the ends of all chains of a sandbox with the newest last. Returns whether the renewal reveals a second
+/// holder that has not been reported yet.
 pub(crate) fn record(ends: &mut Vec<ChainEnd>, renewal: &Renewal) -> bool {
     let at = ends.iter().position(|end| end.token == renewal.old);
     let of_chain = |end: &&ChainEnd| end.issued == renewal.issued;
     let newer = at.map_or(&[][..], |at| &ends[at + 1..]);
     let is_shared = newer.iter().any(|end| of_chain(&end));
     let was_reported = ends.iter().filter(of_chain).any(|end| end.is_reported);
+
     if let Some(at) = at {
         ends.remove(at);
     }
@@ -53,6 +56,7 @@ pub(crate) fn record(ends: &mut Vec<ChainEnd>, renewal: &Renewal) -> bool {
     if ends.len() > ENDS_MAX {
         ends.remove(0);
     }
+
     is_shared && !was_reported
 }
 

@@ -1,4 +1,7 @@
-//! Cluster-wide settings, set by the bootstrap and stored in the log.
+//! Cluster-wide settings, which are part of the replicated state so that all replicas use the same values.
+//!
+//! The bootstrap sets them, and `evermint cluster settings` changes them. Each replica also has local settings, which are in the `server`
+//! crate.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -70,7 +73,7 @@ pub struct SettingsError {
 }
 
 impl Settings {
-    /// The time limit of an owner, from before its request for a ticket.
+    /// How long the owner of a ticket may work under it, counted from before it requests the ticket.
     pub fn mint_budget(&self) -> Duration {
         Duration::from_millis(self.ticket_ttl_ms.saturating_sub(self.ticket_margin_ms))
     }
@@ -116,6 +119,8 @@ impl Settings {
         Ok(new)
     }
 
+    /// Checks that each setting is within its bounds, and fits the others.
+    ///
     /// # Errors
     /// The first invalid setting.
     pub fn validate(&self) -> Result<(), SettingsError> {

@@ -2,6 +2,10 @@
 //!
 //! Two grants of one app depend on each other if they have the same token, or if they belong to the same account and the
 //! profile does not say that revocation stops at one login.
+//!
+//! `apply` uses this to postpone or drop a revocation that would disconnect somebody else. To avoid a scan of all credentials, an in-memory
+//! index maps a *mark*, a 32-bit hash of an account or a token, to the providers that have it. The numbered guarantees are in
+//! `docs/guarantees.md`.
 
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
@@ -13,7 +17,7 @@ use crate::revocation::{Revocation, Target};
 use crate::spent::Fingerprint;
 use crate::state::State;
 
-/// The index stores only the first 32 bits of a provider's id.
+/// The number of bits that the index omits from a provider's id. It stores only the first 32 of the 128 bits.
 const ID_SUFFIX_BITS: u32 = 96;
 
 /// A token that the issuer may have given to several logins.
@@ -26,7 +30,8 @@ pub enum GrantToken {
 }
 
 impl Credential {
-    /// The token that another holder of its grant would have too.
+    /// The fingerprint of the token that another holder of the same grant would have too: the login's token, or one that no mint has
+    /// replaced.
     pub(crate) fn lasting_token(&self) -> Option<Fingerprint> {
         let refresh = self.refresh.as_ref()?;
         match refresh.granted.as_ref().and_then(|granted| granted.token) {
@@ -54,6 +59,7 @@ impl State {
             return None;
         }
 
+        // The candidates are the providers with the same account or token, and the same user's connections at any connector.
         let indexed = marks(work.account.as_deref(), work.token)
             .flat_map(|mark| self.spent.holders.range((mark, 0)..=(mark, u32::MAX)))
             .flat_map(|((_, prefix), _)| {
@@ -112,7 +118,7 @@ impl State {
     }
 }
 
-/// A short hash of a credential's account and of its token, each with the beginning of its provider's id.
+/// The index entries of a credential: the marks of its account and of its token, each with the first 32 bits of its provider's id.
 ///
 /// Eight bytes per entry keep the index small with very many users. Lookups verify each candidate.
 pub(crate) fn index_entries(credential: Option<&Credential>) -> Vec<(u32, u32)> {

@@ -1,4 +1,7 @@
 //! Keys that sign sandbox tokens.
+//!
+//! The keys are replicated, so every replica accepts the tokens that any other has issued. After a rotation, the replaced key stays valid
+//! until its last token has expired.
 
 use std::time::Duration;
 

@@ -42,15 +42,15 @@ pub struct Fingerprint(pub u64);
 
 /// The spent refresh tokens of one credential, the newest last.
 ///
-/// Tokens that operators entered are kept apart from those that the issuer returned. The former remain in scripts and files
-/// and are the most likely to be entered again, so frequent mints must not displace them.
+/// Tokens that operators entered (`given`) are kept apart from those that the issuer returned (`issued`). The former remain in scripts and
+/// files and are the most likely to be entered again, so frequent mints must not displace them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SpentTokens {
     given: Box<[Fingerprint]>,
     issued: Box<[Fingerprint]>,
-    /// Whether the current token came with a response.
+    /// Whether the current token came from the issuer's response to a mint, and not from an operator.
     holds_issued: bool,
-    /// The current token, until it has minted.
+    /// The current token, until a mint has used it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) unused: Option<Fingerprint>,
 }
@@ -77,7 +77,7 @@ impl SpentTokens {
         self.holds_issued = true;
     }
 
-    /// The same tokens, for a refresh whose current token an operator gave.
+    /// A copy for a new configuration of the refresh, whose current token comes from an operator.
     pub(crate) fn inherited(&self) -> Box<Self> {
         Box::new(Self {
             holds_issued: false,
@@ -87,7 +87,7 @@ impl SpentTokens {
     }
 }
 
-/// The spent tokens of a deleted refresh. Its grant may live on, such as in a cluster that was restored from a backup.
+/// The spent tokens of a deleted refresh. Its grant may still be in use elsewhere, such as in a cluster that was restored from a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RetiredTokens {
     workspace: Workspace,
@@ -134,11 +134,11 @@ impl RetiredTokens {
 /// Who has or had a refresh token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Holder<'s> {
-    /// It is going to use the token.
+    /// This credential is going to use the token.
     Unused(&'s Credential),
-    /// It has used the token up.
+    /// This credential has spent the token.
     Spent(&'s Credential),
-    /// A deleted refresh of this workspace has used the token up.
+    /// A deleted refresh of this workspace has spent the token.
     Deleted(&'s Workspace),
 }
 
@@ -194,7 +194,8 @@ impl SpentIndex {
         self.retired.extend(is.map(|is| (id, is)));
     }
 
-    /// The workspaces with tokens of this token endpoint. Their fingerprints may be from below feature level 4.
+    /// The workspaces with tokens of this token endpoint. Fingerprints from below feature level 4 include the workspace, so a lookup has to
+    /// compute one for each of these.
     pub fn workspaces(&self, config: &RefreshConfig) -> impl Iterator<Item = &Workspace> {
         let issuer = issuer_hash(config);
         let rest = self.workspaces.range((issuer, None)..);
@@ -247,7 +248,7 @@ impl State {
                 return Some(Holder::Spent(other));
             }
 
-            // A credential whose grant has ended will not send its token again.
+            // A credential whose grant the issuer has refused will not send its token again.
             let has_ended = refresh.health.verdict == Verdict::NeedsReauthorization
                 && !refresh.is_restored()
                 && refresh.trial().is_none();
@@ -280,7 +281,8 @@ fn tokens(credential: &Credential) -> impl Iterator<Item = (Fingerprint, &Refres
     })
 }
 
-/// Counts `is` in place of `was`. Keys that stay are not written, because each write copies a part of the map.
+/// Decrements the counts of the keys in `was`, and increments those in `is`. Keys in both are skipped, because each write copies a part of
+/// the persistent map.
 fn recount<K: Ord + Clone>(counts: &mut OrdMap<K, u32>, was: Vec<K>, mut is: Vec<K>) {
     for key in was {
         if let Some(at) = is.iter().position(|other| *other == key) {

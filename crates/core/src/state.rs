@@ -1,7 +1,13 @@
-//! The replicated state.
+//! The replicated state: everything that the replicas of a cluster agree on through Raft.
 //!
-//! The maps share data between copies: cloning a [`State`] copies only a few pointers. So readers and snapshots
-//! have a consistent copy while new entries are applied. The maps are ordered, so iteration is the same everywhere.
+//! Each replica holds the whole `State` in memory, and changes it only by applying the commands of the log. `docs/concepts/README.md`
+//! defines the objects in it.
+//!
+//! The maps are persistent data structures: cloning a [`State`] copies only a few pointers. So readers and snapshots have a consistent copy
+//! while new entries are applied. The maps are ordered, so iteration is the same on every replica.
+//!
+//! On disk, in snapshots and in the state hash, each object is one *record*: a `Key` and the encoded value. `State::record`, `State::keys`
+//! and `State::load` convert between the two forms, so a new kind of object has to be added to all three.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -42,8 +48,8 @@ use crate::time::{CalendarMs, UnixMs};
 use crate::webhook::Webhooks;
 use crate::{encoding, version};
 
-/// The number of answers that are kept, so that a retried proposal is not applied twice. A proposal that is older
-/// than all of them is refused: see [`RequestId::after`].
+/// The number of *answers*, the stored outcomes of proposals, that are kept so that a retried proposal is not applied twice. A proposal
+/// that is older than all of them is refused: see [`RequestId::after`].
 pub const ANSWERS_MAX: usize = 4096;
 
 /// The replicated state of a cluster. Only [`apply`](crate::apply::apply) changes it.
@@ -51,7 +57,7 @@ pub const ANSWERS_MAX: usize = 4096;
 pub struct State {
     /// Position, clock, counters and settings.
     pub meta: Meta,
-    /// Wrapped data keys.
+    /// The keys that encrypt secrets, each encrypted with the key-encryption key (KEK).
     pub data_keys: OrdMap<DataKeyId, Arc<WrappedKey>>,
     /// The members of the cluster.
     pub replicas: OrdMap<ReplicaId, Arc<Replica>>,
@@ -69,7 +75,7 @@ pub struct State {
     pub sandboxes: OrdMap<SandboxId, Arc<Sandbox>>,
     /// The audit trail by sequence number.
     pub audit: OrdMap<u64, Arc<AuditRecord>>,
-    /// The newest answers by request.
+    /// The outcomes of the newest proposals, to recognize retries.
     pub answers: OrdMap<RequestId, Arc<Answer>>,
     /// The keys that sign sandbox tokens.
     pub signing_keys: OrdMap<SigningKeyId, Arc<SigningKey>>,
@@ -127,7 +133,7 @@ pub struct Meta {
     /// The replicas that get no tickets because they are about to be removed, each until that time.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub draining: BTreeMap<ReplicaId, UnixMs>,
-    /// Increases with every change of the placement.
+    /// Increases with every change of the shards' owners.
     pub placement_version: u64,
     /// The newest command that deleted or replaced secrets for an operator. Copies remain in the logs until
     /// every replica has purged its log up to here.
@@ -144,10 +150,12 @@ pub struct Meta {
     /// The newest deleted routine audit record.
     #[serde(default, skip_serializing_if = "encoding::is_default")]
     pub routine_anchor: Link,
-    /// The command that raised the feature level to [`version::GROUPED_RECORDS`] or beyond.
+    /// The command that raised the feature level to [`version::GROUPED_RECORDS`] or beyond. Later audit records and answers share rows on
+    /// disk.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub grouped_since: Option<Position>,
-    /// A part of each sandbox's secret. It changes when the signing keys are revoked, and no API shows it.
+    /// An input of each sandbox's secret. It changes when the signing keys are revoked, which invalidates those secrets too. No API shows
+    /// it.
     #[serde(default, skip_serializing_if = "encoding::is_default")]
     pub secret_salt: crate::audit::AuditDigest,
     /// The leaders that wrote this state.
@@ -229,7 +237,7 @@ pub struct WorkspaceMeta {
     pub route_deleted: Position,
 }
 
-/// The part of [`Meta`] that every build can read.
+/// The part of [`Meta`] that every release can read. It is decoded first, so that a newer state is not mistaken for a damaged one.
 #[derive(Deserialize)]
 struct Level {
     feature_level: u32,
@@ -389,6 +397,7 @@ impl State {
         }
     }
 
+    /// Stores a provider, and indexes it: a connection by its connector and user, and any other provider by its name.
     pub(crate) fn put_provider(&mut self, id: ProviderId, provider: Provider) {
         // Inserting copies part of a shared index even if the entry is unchanged, so both branches look it up first.
         let name = (provider.workspace.clone(), provider.name.clone());

@@ -1,4 +1,7 @@
-//! The stored form of [`Changes`]. Its fields are those of earlier releases, so that all replicas write the same bytes.
+//! The stored form of [`Changes`].
+//!
+//! In memory, `Changes` uses an enum for the state of its test. On disk, it keeps the flat fields of earlier releases, so that replicas of
+//! different releases write the same bytes. serde converts between the two.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,6 @@
-//! The minting strategies.
+//! The minting strategies: the protocols by which Evermint gets a token from an issuer.
+//!
+//! This module has only their names and the properties that the state machine needs. The `minter` crate implements them.
 
 use std::fmt;
 use std::str::FromStr;

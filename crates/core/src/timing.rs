@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Maximum advisory window in milliseconds.
+/// Maximum length of the default *advisory window*, the time before a token's expiry in which it is replaced, in milliseconds.
 pub const ADVISORY_MAX_MS: u64 = 15 * 60_000;
 
 /// When a token is replaced, as far as an operator or a profile says it.
@@ -28,7 +28,7 @@ impl RefreshTiming {
         }
     }
 
-    /// The settings of `newer`, except those in which `self` differs from `base`.
+    /// A three-way merge: keeps each setting that `self` has changed from `base`, and takes the others from `newer`.
     #[must_use]
     pub fn rebased(self, base: Self, newer: Self) -> Self {
         let pick = |of: fn(Self) -> Option<u64>| match of(self) == of(base) {

@@ -73,7 +73,7 @@ pub struct RouteUpstream {
     pub url: Option<UpstreamUrl>,
     /// The API that `url` serves, if the operator has named it.
     pub protocol: Option<ApiFamily>,
-    /// By their names in lower case.
+    /// The headers that the route adds to each call, by their names in lower case.
     pub headers: BTreeMap<String, HeaderValue>,
 }
 

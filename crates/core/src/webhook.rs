@@ -2,6 +2,9 @@
 //!
 //! An event is stored by the command that causes it, and removed after its receiver has accepted it. So it is delivered
 //! at least once, whichever replica leads.
+//!
+//! `apply` finds the events by comparing each credential before and after a command (`EventType::happens`). The leader delivers them; that
+//! code is in the `server` crate.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -26,7 +29,7 @@ pub const WAITING_MAX: u64 = 200_000;
 /// An event is dropped if a delivery fails when the event is at least this old.
 pub const GIVE_UP: Duration = Duration::from_secs(3 * 86_400);
 
-/// A credential is failing from this number of failed mints in a row.
+/// A credential counts as failing once this many mints in a row have failed.
 const FAILING_FROM_FAILURES: u32 = 3;
 
 /// The webhooks of all workspaces.
@@ -53,7 +56,7 @@ impl Webhooks {
         all.find(|w| w.name == *name && w.workspace == *workspace)
     }
 
-    /// The events to send at `now`: first attempts before retries, and of each the oldest first.
+    /// The events to send at `now`: first attempts before retries, and the oldest first within each group.
     pub fn due(&self, id: WebhookId, now: UnixMs) -> impl Iterator<Item = (u64, &Arc<Event>)> {
         let deliveries = self.all.get(&id).map(|webhook| &webhook.deliveries);
         let is_open = deliveries.is_some_and(|d| !d.is_gone && d.paused_until <= now);
@@ -153,7 +156,7 @@ pub struct Event {
     pub credential: CredentialKey,
     /// The cause in the credential's status, which has no secret.
     pub cause: String,
-    /// When the credential or its material ends.
+    /// When the credential or its material expires.
     pub ends_at: Option<UnixMs>,
     /// The failed attempts to deliver it.
     pub failures: u32,
@@ -225,7 +228,7 @@ impl EventType {
         let begins =
             |holds: &dyn Fn(&Credential) -> bool| is.is_some_and(holds) && !was.is_some_and(holds);
 
-        // No other replica applies a restore, so its events do not depend on the feature level.
+        // A restore is not applied through the log by other replicas, so its events need not depend on the feature level.
         let is_exact = has_recovery || begins(&is_restored);
         match self {
             Self::NeedsReauthorization | Self::Failing if is_exact => {
@@ -283,8 +286,8 @@ impl Credential {
         needs_reauthorization(self).then_some(EventType::NeedsReauthorization)
     }
 
-    /// Remembers that `was` had a problem, until a mint succeeds. A rotation or a new configuration clears the status, but is
-    /// no proof of a recovery.
+    /// Carries over from `was`, the previous version of this credential, that it had a problem, until a mint succeeds. A rotation or a new
+    /// configuration clears the status, but is no proof of a recovery.
     pub(crate) fn inherit_trouble(&mut self, was: &Self) {
         let Some((refresh, old)) = self.refresh.as_mut().zip(was.refresh.as_ref()) else {
             return;
@@ -346,7 +349,7 @@ pub fn expires_soon(credential: &Credential, now: UnixMs, ahead: Duration) -> bo
 /// offset needs a new feature level.
 pub(crate) const EVENT_CLOCK_OFFSET: Duration = Duration::ZERO;
 
-/// [`expires_soon`], as stored events decide it.
+/// [`expires_soon`] with the clock offset that stored events assume.
 fn ends_soon(credential: &Credential, now: UnixMs) -> bool {
     expires_soon(credential, now, EVENT_CLOCK_OFFSET)
 }

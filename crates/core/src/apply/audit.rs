@@ -1,5 +1,8 @@
-//! Adds audit records and removes old ones. The number and digest of the last removed record are kept, so the
-//! remaining chain can be verified.
+//! Appends records to the audit trail, and removes old ones.
+//!
+//! The trail consists of two hash chains, one for security events and one for routine events (see `crate::audit`). Command handlers call
+//! the `audit_*` methods to record what they changed. For each chain, the state keeps the *head*, its newest record, and the *anchor*, the
+//! number and digest of the last removed record. The anchor lets an auditor verify the remaining chain.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +21,8 @@ use crate::version::Feature;
 /// Maximum number of records that one command removes, to limit its duration.
 const DROPS_MAX: usize = 64;
 
-/// Changes that a platform makes for each task, many times a second. They must not push out security records.
+/// Commands that a platform sends for every task that it runs in a sandbox, up to many times a second. They are recorded as routine events,
+/// so that they do not displace security records.
 const OF_TASKS: [&str; 9] = [
     "create-sandbox",
     "attach-provider",
@@ -32,8 +36,10 @@ const OF_TASKS: [&str; 9] = [
 ];
 
 impl Tx<'_> {
+    /// Appends one security record per group of denied calls. Skips groups with an overlong text.
     pub(super) fn record_denied_calls(&mut self, command: &RecordDeniedCalls) -> Outcome {
         check_count("kinds of refused calls", command.calls.len(), REFUSED_MAX)?;
+
         for (by, refused) in &command.calls {
             let texts = [&by.who, &by.from, &refused.method, &refused.reason];
             if texts.iter().all(|text| text.len() <= TEXT_MAX) {
@@ -50,8 +56,10 @@ impl Tx<'_> {
         Ok(Done::Ok)
     }
 
+    /// Appends one routine record per group of token reads. Skips groups with an overlong caller or address.
     pub(super) fn record_client_reads(&mut self, command: &RecordClientReads) -> Outcome {
         check_count("groups of reads", command.reads.len(), READS_MAX)?;
+
         for (by, reads) in &command.reads {
             if by.who.len().max(by.from.len()) <= TEXT_MAX {
                 let event = change("read-token", reads);
@@ -61,17 +69,20 @@ impl Tx<'_> {
         Ok(Done::Ok)
     }
 
+    /// Records that a caller received a sandbox's bundle, token or secret.
     pub(super) fn record_access(&mut self, command: &RecordAccess) -> Outcome {
         let RecordAccess { sandbox, access } = *command;
         let sandbox = self.state.sandboxes.get(&sandbox).cloned();
         let sandbox = sandbox.ok_or(Refusal::NotFound(Kind::Sandbox))?;
+
         let name = match access {
             Access::BundleRead => "read-bundle",
             Access::TokenIssued => "issue-sandbox-token",
             Access::SecretIssued => "issue-sandbox-secret",
         };
         let object = format!("{}/{}", sandbox.workspace, sandbox.name);
-        // A platform may read the bundle of each task.
+
+        // A sandbox with a limited lifetime stands for one task. A platform may read the bundle of every task, so that is routine.
         if sandbox.expires_at.is_some() && self.state.has(Feature::TaskRecords) {
             self.audit_routine_change(name, object);
         } else {
@@ -84,6 +95,7 @@ impl Tx<'_> {
         self.append(Trail::Routine, self.by.cloned(), event);
     }
 
+    /// Records that `command` changed `object`: as a security event, unless the command is in `OF_TASKS`.
     pub(super) fn audit_change(&mut self, command: &str, object: impl std::fmt::Display) {
         if OF_TASKS.contains(&command) && self.state.has(Feature::TaskRecords) {
             return self.audit_routine_change(command, object);
@@ -97,6 +109,7 @@ impl Tx<'_> {
     }
 
     fn append(&mut self, trail: Trail, by: Option<Origin>, event: AuditEvent) {
+        // Both chains share one sequence of numbers, so that they can be listed together in order.
         let meta = &self.state.meta;
         let newest = meta.audit_head.number.max(meta.routine_head.number);
         let head = meta.head(trail);
@@ -109,12 +122,14 @@ impl Tx<'_> {
             previous: head.digest,
             trail,
         };
+
         match trail {
             Trail::Security => self.state.meta.audit_head = record.link(),
             Trail::Routine => self.state.meta.routine_head = record.link(),
         }
         self.touched.insert(Key::Audit(record.number));
         self.state.put_audit(record);
+
         self.drop_old(Trail::Security);
         self.drop_old(Trail::Routine);
     }
@@ -125,16 +140,18 @@ impl Tx<'_> {
             .get(self.state.audit_numbers(trail).get_min()?)
     }
 
-    /// Removes records of a part that exceed its configured number or the age.
+    /// Removes the oldest records of one chain while it has too many records, or while they exceed the maximum age.
     fn drop_old(&mut self, trail: Trail) {
         let settings = self.settings();
         let kept = match trail {
             Trail::Security => settings.audit_retention,
             Trail::Routine => settings.audit_routine_retention,
         };
+
         // After a jump of the clock, records may be younger than their dates suggest.
         let uncertainty = self.state.meta.clock_changes.date_uncertainty();
         let age = Duration::from_millis(settings.audit_max_age_ms) + uncertainty;
+
         for _ in 0..DROPS_MAX {
             let count = self.state.audit_numbers(trail).len();
             let Some(oldest) = self.oldest_record(trail).cloned() else {
@@ -144,7 +161,9 @@ impl Tx<'_> {
             if count <= kept as usize && !is_old {
                 return;
             }
+
             self.state.remove_audit(&oldest);
+
             // The next record contains the digest, so it need not be calculated again.
             let next = self.oldest_record(trail);
             let anchor = next.map_or_else(

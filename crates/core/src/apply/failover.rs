@@ -1,4 +1,8 @@
 //! Applies the [failover rules](crate::failover) to the results of mints.
+//!
+//! A mint can fail for a reason that is local to one replica, such as its DNS. The handlers here wrap those for `CommitMint` and
+//! `FailMint`: they record which replica succeeded or failed, and move the credential to another replica's shard if that may help. They
+//! also handle `PassCredential`, which an owner proposes when its circuit breaker keeps a mint from starting.
 
 use std::time::Duration;
 
@@ -9,7 +13,8 @@ use crate::failover::{self, FailedAttempt};
 use crate::id::{CredentialId, ReplicaId, TicketId};
 use crate::mint::{Failure, FailureClass};
 
-/// A token with less time left moves after a single failed connection, because a second timeout could outlast it.
+/// If the current token expires within this time, the credential moves after a single failed connection, because a second timeout could
+/// outlast the token.
 const URGENT_TIME_LEFT: Duration = Duration::from_secs(30);
 
 /// The defaults of a replica's circuit breaker: the failures that open it, and its longest pause in multiples of the
@@ -79,6 +84,8 @@ impl Tx<'_> {
         (open.id == ticket).then_some(open.owner)
     }
 
+    /// Records that `replica` failed to mint, moves the credential if the failure is repeated or a token is urgently needed, and adjusts
+    /// the time of the retry.
     fn fail_over(&mut self, mut credential: Credential, replica: ReplicaId, failure: &Failure) {
         let now = self.stamp.at;
         let attempt = FailedAttempt {

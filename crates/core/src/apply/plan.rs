@@ -27,7 +27,7 @@ const EXPIRIES_MAX: usize = 16;
 
 impl Tx<'_> {
     pub(super) fn apply_plan(&mut self, plan: &ApplyPlan) -> Outcome {
-        // Earlier steps may have changed the state. `apply` rolls it back after a refusal if `Meta` is the only marked key.
+        // The steps before a refused one may have changed the state. Marking only `Meta` as changed makes `apply` roll them back.
         self.try_plan(plan)
             .inspect_err(|_| self.touched = BTreeSet::from([Key::Meta]))
     }
@@ -38,7 +38,7 @@ impl Tx<'_> {
             check_version(Kind::Provider, provider.version, plan.version)?;
         }
 
-        // Whether a mint has to test the change shows only when its commands run, so try them on a copy.
+        // Whether a mint has to test the change is known only once its commands have run, so run them on a copy of the state.
         let tested = plan.awaits.iter().find(|id| {
             self.rehearse(|tx| {
                 tx.run_steps(plan, &plan.refreshes).is_ok()
@@ -48,6 +48,7 @@ impl Tx<'_> {
             })
         });
 
+        // With a test, only the refresh commands run now. The edits are checked on a copy, and then wait for the mint.
         let done = if let Some(tested) = tested {
             let done = self.run_steps(plan, &plan.refreshes)?;
             self.rehearse(|tx| tx.run_steps(plan, &plan.edits))?;
@@ -56,7 +57,8 @@ impl Tx<'_> {
         } else {
             let done = self.run_steps(plan, plan.steps())?;
 
-            // These edits also join any that are waiting, so that an earlier edit cannot undo them when it is applied later.
+            // If earlier edits are waiting for a mint, append these edits to them. Otherwise, an earlier edit could undo them when it is
+            // finally applied.
             let own = provider.iter().flat_map(|p| self.state.credentials_of(p));
             let holders = own.filter(|c| c.waiting().is_some()).map(|c| c.id.clone());
             for holder in Vec::from_iter(holders) {
@@ -69,6 +71,7 @@ impl Tx<'_> {
             self.record_unused_token(id, *token)?;
         }
 
+        // These credentials have no grant yet, so they stay stopped until somebody logs in.
         for id in &plan.without_login {
             let mut credential = self.credential(id)?;
             let refresh = credential.refresh.as_mut().ok_or(Refusal::NoRefresh)?;
@@ -102,7 +105,7 @@ impl Tx<'_> {
         })
     }
 
-    /// Runs `work` on a copy of the state.
+    /// Runs `work` on a copy of the state, and discards its changes: a dry run.
     pub(super) fn rehearse<T>(&self, work: impl FnOnce(&mut Tx<'_>) -> T) -> T {
         work(&mut Tx {
             state: &mut self.state.clone(),
@@ -128,7 +131,7 @@ impl Tx<'_> {
             .unwrap_or_default();
         all.retain(|(_, edit)| !edits.contains(edit));
 
-        // One command gives a credential at most one new value.
+        // A later value for a credential replaces an earlier waiting one, so that applying the edits changes each value at most once.
         for (_, earlier) in &mut all {
             for later in edits {
                 if let (Command::UpdateProvider(earlier), Command::UpdateProvider(later)) =
@@ -160,7 +163,7 @@ impl Tx<'_> {
         let refresh = credential.refresh.as_mut()?;
         refresh.changes.as_mut()?.waiting = None;
         for (_, edit) in &waiting.edits {
-            // A connection has the secrets of its connector only to test them.
+            // A connection stores its connector's new secrets only while it tests them, so remove them again.
             if let Command::UpdateConnector(update) = edit
                 && let Some(template) = &update.template
             {
@@ -181,7 +184,8 @@ impl Tx<'_> {
             };
             let outcome = tx.execute(edit);
 
-            // A sandbox may have taken the name of a new credential. The new token still needs its settings.
+            // The edit can fail because a sandbox has meanwhile used the name of one of its new credentials. The new token still needs the
+            // provider's settings, so apply those alone.
             if let (Err(_), Command::UpdateProvider(update)) = (&outcome, edit) {
                 let mut settings = update.clone();
                 settings.credentials.clear();
@@ -201,13 +205,14 @@ impl Tx<'_> {
         Some(())
     }
 
-    /// Records the unused token of a refresh that this command has stored.
+    /// Records the fingerprint of a refresh token that this plan has stored and no mint has used yet. Refuses the plan if another
+    /// credential has or had that token.
     fn record_unused_token(
         &mut self,
         id: &CredentialId,
         token: Fingerprint,
     ) -> Result<(), Refusal> {
-        // An import skips the users who have a connection.
+        // The credential may not exist, because an import skips users who already have a connection.
         let Ok(mut credential) = self.credential(id) else {
             return Ok(());
         };
@@ -220,6 +225,7 @@ impl Tx<'_> {
             return Err(Refusal::TokenKnown);
         }
 
+        // A trial stores the fingerprint of its token itself.
         if refresh.trial().is_none() {
             refresh.spent.get_or_insert_default().unused = Some(token);
             self.put_credential(credential);
@@ -227,7 +233,8 @@ impl Tx<'_> {
         Ok(())
     }
 
-    /// Keeps the index of tokens current, and the spent tokens of a refresh that is deleted.
+    /// Updates the index of known refresh tokens for the change of a credential from `was` to `is`; `None` means that it does not exist.
+    /// The tokens of a deleted refresh are remembered as retired.
     pub(super) fn index_tokens(&mut self, was: Option<&Credential>, is: Option<&Credential>) {
         self.state.spent.update(was, is);
 
@@ -236,6 +243,7 @@ impl Tx<'_> {
             return;
         };
 
+        // Remove a few old records first. A jump of the clock does not count towards their age.
         let (index, now) = (&mut self.state.spent, self.stamp.at);
         let changes = &self.state.meta.clock_changes;
         for id in index.retired.clone().keys().take(EXPIRIES_MAX) {

@@ -1,4 +1,7 @@
 //! Commands for the connections of users, and for hosted logins.
+//!
+//! A *connector* is an OAuth app, and a *connection* is one user's grant for it (see `crate::connector`). A *hosted login* is the OAuth
+//! flow on the cluster's own pages by which a user creates that grant. The handlers are in `apply/connector`.
 #![allow(missing_docs, reason = "the names say it")]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,7 +16,8 @@ use crate::granted::Granted;
 use crate::id::{CredentialId, Generation, ProviderId};
 use crate::secret::Sealed;
 
-/// Creates the connections of users who have none. They are not due before their keep-alive.
+/// Creates connections from existing refresh tokens, and skips users who already have one. A new connection is not minted until it is read
+/// or its keep-alive is due.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImportConnections {
     pub connector: ProviderId,
@@ -38,12 +42,12 @@ pub struct ImportedGrant {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeleteConnection {
     pub id: ProviderId,
-    /// The secrets of the app, sealed for this connection: the revocation can outlast the connector.
+    /// The connector's secrets, sealed for this connection, because the revocation may still be running after the connector is deleted.
     pub material: BTreeMap<String, Sealed>,
-    /// Whether the issuer is not told.
+    /// Whether to skip the revocation, so that the grant stays valid at the issuer.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub keeps_grant: bool,
-    /// Has the revocation endpoint, if the profile has got one since the login.
+    /// A configuration with the revocation endpoint, if the profile has gained one since the user's login.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub endpoint: Option<Box<RefreshConfig>>,
 }
@@ -61,7 +65,7 @@ pub struct DropExpiredTokens {
     pub credentials: Vec<CredentialId>,
 }
 
-/// Stores a link, and removes expired logins.
+/// Stores a new login link, and removes expired logins.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CreateLogin {
     pub login: Login,
@@ -69,7 +73,7 @@ pub struct CreateLogin {
     pub user: Option<UserId>,
 }
 
-/// Takes the step after `from`. Refused if it was taken before, or is too late.
+/// Advances a login from the stage `from` to the next one. Refused if the login has already left that stage, or has expired.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AdvanceLogin {
     pub id: LoginId,

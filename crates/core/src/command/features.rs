@@ -1,4 +1,7 @@
 //! The [feature level](crate::version) that each command needs. A command can need a higher level if it sets a newer field.
+//!
+//! During a rolling upgrade, older replicas cannot apply commands or fields that they do not know. So a command may be proposed only once
+//! the cluster has reached its level.
 
 use super::{Access, Command};
 use crate::access::AccessLevel;

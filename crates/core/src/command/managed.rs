@@ -1,4 +1,4 @@
-//! Commands for objects that are managed as code.
+//! Commands that edit the labels of providers and the settings of clients, so that files for `evermint apply` can manage them.
 #![allow(missing_docs, reason = "the names say it")]
 
 use std::collections::BTreeMap;
@@ -17,19 +17,19 @@ pub struct SetLabels {
     pub labels: BTreeMap<String, Option<String>>,
 }
 
-/// Changes a client; its id and its login stay. Entries are removed before others are added.
+/// Changes an OAuth client, but not its id or its authentication method. Entries are removed before others are added.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UpdateClient {
     pub id: ClientId,
     /// Without a key, all credentials of the provider.
     pub remove_credentials: Vec<(ProviderId, Option<CredentialKey>)>,
     pub add_credentials: Vec<ClientBinding>,
-    /// `None` deletes one.
+    /// The labels to set; `None` deletes a label.
     pub labels: BTreeMap<String, Option<String>>,
     pub remove_networks: Vec<IpNetwork>,
     pub add_networks: Vec<IpNetwork>,
-    /// 0 removes it.
+    /// `None` keeps the minimum lifetime, and 0 removes it.
     pub min_lifetime_ms: Option<u64>,
-    /// 0 removes it.
+    /// `None` keeps the expiry, and 0 removes it.
     pub expires_at: Option<UnixMs>,
 }

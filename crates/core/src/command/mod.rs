@@ -199,7 +199,10 @@ pub enum Command {
 }
 
 impl Command {
-    /// Changes settings by their names. In the pretended next version, the name `next` stands for its new command.
+    /// Builds the command that changes settings by their names.
+    ///
+    /// Upgrade tests build a simulated next version with the feature `next-version`. There, the name `next` selects that version's new
+    /// command.
     pub fn change_settings(changes: BTreeMap<String, u64>) -> Self {
         #[cfg(feature = "next-version")]
         if let Some(value) = changes.get("next") {
@@ -214,12 +217,12 @@ impl Command {
     }
 }
 
-/// Runs a command that creates an object, and records the set of files in the object.
+/// Runs a command that creates an object, and marks the object as belonging to a *set*: a named group of files for `evermint apply`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CreateForSet {
-    /// Names the files.
+    /// The name of the set.
     pub set: String,
-    /// One that [`takes`](Self::takes) accepts.
+    /// A command that [`takes`](Self::takes) accepts.
     pub command: Command,
 }
 

@@ -1,4 +1,8 @@
 //! The payload of each command. The names of the fields are part of the [stored format](crate::encoding).
+//!
+//! Each struct belongs to the variant of `Command` with the same name, and has a handler in `crate::apply`. Its documentation says what the
+//! command does, and when it is *refused*, which means that it changes nothing. Secrets are *sealed* (encrypted) before they are put into a
+//! command. `docs/concepts/README.md` defines the other terms.
 #![allow(missing_docs, reason = "the fields' types say what they are")]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -64,7 +68,7 @@ pub struct RemoveReplica {
     pub replica: ReplicaId,
 }
 
-/// Moves shards. Refused if the placement has changed since `based_on`.
+/// Moves shards to new owners. Refused if the placement version is no longer `based_on`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AssignShards {
     pub based_on: u64,
@@ -84,14 +88,14 @@ pub struct CreateProvider {
     pub refreshes: BTreeMap<CredentialKey, NewRefresh>,
 }
 
-/// The provider has one refresh, which becomes the template, and no static credential.
+/// Creates a connector. `provider` must have exactly one refresh, which becomes the template, and no static credential.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CreateConnector {
     pub provider: CreateProvider,
     pub connector: Connector,
 }
 
-/// Replaces everything except the name, the type and the key. Refused if `expected_version` is outdated.
+/// Replaces a connector's settings, but not its name, its type or its credential key. Refused if `expected_version` is outdated.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UpdateConnector {
     pub id: ProviderId,
@@ -100,11 +104,12 @@ pub struct UpdateConnector {
     pub connector: Connector,
     /// `None` keeps the template.
     pub template: Option<NewRefresh>,
-    /// Lets the connections mint again that a restore has stopped.
+    /// Whether to resume the connections that a restore from a backup has stopped.
     pub resume: bool,
 }
 
-/// Gives a user's connection the code of a login. A grant that works stays until the code has minted.
+/// Stores the authorization code of a user's login as the material of their connection. A working grant stays in use until a mint has
+/// exchanged the code.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Connect {
     pub connector: ProviderId,
@@ -120,7 +125,7 @@ pub struct Connect {
     pub granted: Option<Box<Granted>>,
 }
 
-/// Merges the changes; `None` deletes a key. Refused if `expected_version` is outdated.
+/// Merges changes into a provider's settings and static credentials; `None` deletes a key. Refused if `expected_version` is outdated.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UpdateProvider {
     pub id: ProviderId,
@@ -131,7 +136,7 @@ pub struct UpdateProvider {
     pub expires_at: BTreeMap<CredentialKey, Option<CalendarMs>>,
 }
 
-/// Refused while a sandbox, route or client uses the provider.
+/// Deletes a provider. Refused while a sandbox, route or client uses it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeleteProvider {
     pub id: ProviderId,
@@ -152,14 +157,14 @@ pub struct UpdateProfile {
     pub expected_version: Option<u64>,
 }
 
-/// Refused while a provider uses the profile.
+/// Deletes an imported profile. Refused while a provider uses it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeleteProfile {
     pub scope: Scope,
     pub id: ProfileId,
 }
 
-/// Starts a new authorization epoch. A running mint of the old one is void.
+/// Sets a credential's refresh, which starts a new authorization epoch. The result of a running mint of the old epoch is discarded.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConfigureRefresh {
     pub credential: CredentialId,
@@ -187,7 +192,7 @@ pub struct ReplaceGrant {
     pub based_on: Option<Position>,
     /// The refresh token in the material. Refused if the credential has spent it.
     pub token: Option<Fingerprint>,
-    /// Whether that is the token of the current refresh. Refused then while a mint may be using it.
+    /// Whether `token` is the token that the current refresh already has. If so, the command is refused while a mint may be using it.
     pub is_stored_token: bool,
 }
 
@@ -213,7 +218,7 @@ pub struct AmendRefresh {
     pub withdraws: bool,
 }
 
-/// A replica gets no tickets for this time, so that it can finish its mints before its removal.
+/// Grants a replica no tickets for `for_ms`, so that it can finish its mints before its removal.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DrainReplica {
     pub replica: ReplicaId,
@@ -239,7 +244,7 @@ pub struct RotateCredential {
     pub credential: CredentialId,
 }
 
-/// Deletes the material. The value stays until its expiry.
+/// Deletes a credential's refresh with its material. The current value stays until its expiry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeleteRefresh {
     pub credential: CredentialId,
@@ -261,14 +266,14 @@ pub struct SetRoute {
     pub upstream: RouteUpstream,
 }
 
-/// Changes nothing if the route does not exist.
+/// Deletes a route. Changes nothing if it does not exist.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeleteRoute {
     pub workspace: Workspace,
     pub name: Name,
 }
 
-/// Refused if the name is used, or if two of the providers have the same credential key.
+/// Creates a sandbox. Refused if the name is used, or if two of the providers have the same credential key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CreateSandbox {
     pub id: SandboxId,
@@ -277,7 +282,7 @@ pub struct CreateSandbox {
     pub providers: Vec<ProviderId>,
     #[serde(default, skip_serializing_if = "encoding::is_default")]
     pub identity: Option<IdentityRule>,
-    /// The time after which the sandbox ends.
+    /// The time after which the sandbox expires.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ttl_ms: Option<u64>,
     /// The user whose tokens it gets from connectors.
@@ -288,7 +293,7 @@ pub struct CreateSandbox {
     pub allowed_hosts: Vec<HostPattern>,
 }
 
-/// Changes nothing if the sandbox does not exist.
+/// Deletes a sandbox. Changes nothing if it does not exist.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeleteSandbox {
     pub id: SandboxId,
@@ -302,7 +307,7 @@ pub struct AttachProvider {
     pub expected_version: Option<u64>,
 }
 
-/// Attaches a provider on these terms, which replace those that it had.
+/// Attaches a provider with the restrictions in `attachment`, which replace any earlier ones.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetAttachment {
     pub sandbox: SandboxId,
@@ -311,7 +316,7 @@ pub struct SetAttachment {
     pub expected_version: Option<u64>,
 }
 
-/// Deletes sandboxes whose time is over.
+/// Deletes sandboxes that have expired.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExpireSandboxes {}
 
@@ -343,7 +348,7 @@ pub struct GrantTicket {
     pub derived: Option<CredentialKey>,
 }
 
-/// Accepted while the ticket is the current one, or the one in doubt.
+/// Stores the result of a successful mint. Accepted while the ticket is the current one, or the one in doubt.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CommitMint {
     pub credential: CredentialId,
@@ -359,14 +364,14 @@ pub struct FailMint {
     pub failure: Failure,
 }
 
-/// Proposed only by the Raft leader.
+/// Ends a ticket whose lifetime is over. Proposed only by the Raft leader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExpireTicket {
     pub credential: CredentialId,
     pub ticket: TicketId,
 }
 
-/// Proposed when the owner knows that no request was sent.
+/// Returns an unused ticket. The owner proposes this when it knows that no request was sent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AbandonTicket {
     pub credential: CredentialId,
@@ -458,7 +463,7 @@ pub struct ClaimRevocation {
     pub expected_tries: u32,
 }
 
-/// The result of an attempt.
+/// Records the result of the revocation attempt with the number `tries`. Without a `failure`, it has succeeded.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SettleRevocation {
     pub revocation: RevocationId,
@@ -495,7 +500,7 @@ pub struct RecordDeniedCalls {
     pub calls: Vec<(Origin, RefusedCalls<UnixMs>)>,
 }
 
-/// An operator received a secret.
+/// Writes an audit record that an operator received a sandbox's secret.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordAccess {
     pub sandbox: SandboxId,
@@ -518,7 +523,7 @@ pub struct CreateClient {
     pub config: ClientConfig,
 }
 
-/// Adds a secret, and ends the one before it after `keep_old_ms`.
+/// Adds a client secret. The previous one expires after `keep_old_ms`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RotateClientSecret {
     pub id: ClientId,
@@ -526,13 +531,13 @@ pub struct RotateClientSecret {
     pub keep_old_ms: u64,
 }
 
-/// Changes nothing if the client does not exist.
+/// Deletes an OAuth client. Changes nothing if it does not exist.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeleteClient {
     pub id: ClientId,
 }
 
-/// An operator read the live token of a credential, or a stored response of its issuer.
+/// Writes an audit record that an operator read the live token of a credential, or a stored response of its issuer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordTokenRead {
     pub credential: CredentialId,
@@ -546,7 +551,7 @@ pub struct RecordClientReads {
     pub reads: Vec<(Origin, ClientReads)>,
 }
 
-/// A client logs in with a token that it signed. Changes nothing if the token was used before.
+/// Marks a client's JWT assertion as used. Changes nothing if it was used before.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UseAssertion {
     pub client: ClientId,
@@ -561,7 +566,7 @@ pub struct ClaimIdempotencyKey {
     pub attempt: u128,
 }
 
-/// Stores the end of the call that has claimed a key. Without an end, the key is free again.
+/// Stores the result of the call that has claimed an idempotency key. Without an `end`, the key is free again.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SettleIdempotencyKey {
     pub id: IdempotencyId,
@@ -589,28 +594,28 @@ pub struct ChooseVoters {
     pub voters: BTreeSet<ReplicaId>,
 }
 
-/// Begins the change to another cluster CA. Refused during another change.
+/// Begins the rotation of the cluster CA. Refused during another rotation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplaceClusterCa {
     pub certificate: Vec<u8>,
     pub key: Sealed,
 }
 
-/// Does the next step of the change, if the newest one was at this position. Proposed by the leader alone, once
-/// all replicas have applied that step.
+/// Runs the next step of the CA's rotation, if the previous step was at `position`. Only the leader proposes this, once all replicas have
+/// applied that step.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AdvanceClusterCa {
     pub position: Position,
 }
 
-/// A sandbox renewed its token.
+/// Records that a sandbox renewed its token, so that a copied token can be detected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordRenewal {
     pub sandbox: SandboxId,
     pub renewal: Renewal,
 }
 
-/// A command that only the pretended next version knows.
+/// A command that only the simulated next version of the upgrade tests knows.
 #[cfg(feature = "next-version")]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetNext {
@@ -622,9 +627,9 @@ pub struct SetNext {
 pub enum Access {
     /// The live tokens of a sandbox.
     BundleRead,
-    /// A token by which a sandbox logs in.
+    /// A token with which the sandbox authenticates to the cluster.
     TokenIssued,
-    /// The secret that its programs show to an agent.
+    /// The secret with which the sandbox's programs authenticate to a shared agent.
     SecretIssued,
 }
 
@@ -669,7 +674,7 @@ impl From<Option<CalendarMs>> for ValueEnd {
     }
 }
 
-/// Stores what an attempt has minted for an issuer that revokes a grant only by a live access token.
+/// Stores the access token that a revocation attempt has minted. Some issuers revoke a grant only if the request has a valid access token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RenewRevocation {
     pub revocation: RevocationId,

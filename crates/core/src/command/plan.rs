@@ -1,4 +1,8 @@
-//! The command that applies a planned change, and the steps that only it has.
+//! The command that applies a *plan*, and the commands that rename a provider and assign an object to a set.
+//!
+//! The gateway turns each change of a provider or a connector into a plan: several commands that take effect atomically. If the plan
+//! changes how a credential is minted, a mint may have to test that first, and the plan's other commands wait for the result. The handler
+//! is in `apply/plan.rs`.
 
 use serde::{Deserialize, Serialize};
 
@@ -15,15 +19,15 @@ use crate::spent::Fingerprint;
 pub struct ApplyPlan {
     /// The stored provider or connector that it changes.
     pub provider: Option<ProviderId>,
-    /// Refused if that has another version.
+    /// The expected version of that provider. The plan is refused if it is outdated.
     pub version: Option<u64>,
     /// The commands that change how a credential is minted.
     pub refreshes: Vec<Command>,
     /// All other commands.
     pub edits: Vec<Command>,
-    /// If a mint has to test a change of one of these, the edits [wait](Waiting) for it.
+    /// If a mint has to test a change of one of these credentials, the `edits` [wait](Waiting) for that mint.
     pub awaits: Vec<CredentialId>,
-    /// A mint tests a change of these although they have no working grant.
+    /// The credentials whose change a mint has to test even if they have no working grant.
     pub tested: Vec<CredentialId>,
     /// The refresh tokens that it stores. Refused if another credential has or had one.
     pub tokens: Vec<(CredentialId, Fingerprint)>,
@@ -43,12 +47,12 @@ impl ApplyPlan {
 pub struct Waiting {
     /// The position of the change that is being tested.
     pub asked: Position,
-    /// Each with its caller, for the audit trail.
+    /// Each edit with the caller who requested it, for the audit trail.
     pub edits: Vec<(Option<Origin>, Command)>,
 }
 
 impl Waiting {
-    /// The secrets of the edits that wait in `holder`, each with the place that it is going to have.
+    /// The encrypted secrets in the edits that wait in `holder`, each with the place in the state that it will have once it is applied.
     pub(crate) fn sealed(&self, holder: &CredentialId) -> Vec<(Place, &Sealed)> {
         let mut all = Vec::new();
         for (_, edit) in &self.edits {
@@ -86,20 +90,20 @@ impl Waiting {
     }
 }
 
-/// Gives a provider another name. Sandboxes, routes and clients refer to its id, so they follow.
+/// Renames a provider. Sandboxes, routes and clients refer to its id, so they need no change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RenameProvider {
-    /// Not a connector, whose name is also in its connections and links.
+    /// The provider. It must not be a connector, whose name is also stored in its connections and login links.
     pub id: ProviderId,
-    /// Refused if it is used.
+    /// The new name. The command is refused if another provider has it.
     pub name: Name,
 }
 
-/// Records the set of files to which an object belongs.
+/// Records the *set* to which an object belongs: a named group of files for `evermint apply`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AssignSet {
     /// An object that files can declare.
     pub object: Key,
-    /// Names the files.
+    /// The name of the set.
     pub set: String,
 }

@@ -9,7 +9,7 @@ use crate::id::{Name, WebhookId, Workspace};
 use crate::secret::Sealed;
 use crate::webhook::EventType;
 
-/// Refused if the name is used.
+/// Creates a webhook. Refused if the name is used.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CreateWebhook {
     pub id: WebhookId,
@@ -20,14 +20,14 @@ pub struct CreateWebhook {
     pub key: Sealed,
 }
 
-/// Changes what is given, and tries the waiting events at once.
+/// Changes the fields that are set, and retries the waiting events immediately.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UpdateWebhook {
     pub id: WebhookId,
     pub url: Option<String>,
     pub types: Option<BTreeSet<EventType>>,
     pub key: Option<Sealed>,
-    /// For how long the replaced key signs as well.
+    /// How long the replaced key keeps signing beside the new one.
     pub grace_ms: u64,
 }
 
@@ -37,13 +37,13 @@ pub struct DeleteWebhook {
     pub id: WebhookId,
 }
 
-/// The results of attempts to deliver events. A repetition changes nothing.
+/// Records the results of the leader's attempts to deliver events. Applying it twice changes nothing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SettleDeliveries {
     pub id: WebhookId,
     /// The numbers of the events that the receiver has accepted.
     pub delivered: Vec<u64>,
-    /// The attempt after them.
+    /// The attempt that failed after those deliveries, if there was one.
     pub failed: Option<FailedDelivery>,
 }
 
@@ -58,12 +58,12 @@ pub struct FailedDelivery {
     pub retry_after_ms: u64,
     /// Whether the receiver wants no more events.
     pub is_gone: bool,
-    /// Whether the receiver may still accept other events. Set from feature level 4 on.
+    /// Whether the failure is specific to this event, so that the receiver may still accept others. Set from feature level 4 on.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub is_of_event: bool,
 }
 
-/// Stores an event for each credential whose end has come near.
+/// Stores an event for each credential that expires soon and has not been announced to this webhook yet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AnnounceEnds {
     pub id: WebhookId,

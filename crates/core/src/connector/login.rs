@@ -1,4 +1,8 @@
-//! Logins on the pages that the cluster hosts. Each step can run on another replica, and is taken once.
+//! The stored form of a *hosted login*: the OAuth authorization code flow on pages that the cluster serves.
+//!
+//! An app creates a login link. The user's browser opens it and signs in at the issuer, which redirects back with a code. The app then
+//! confirms the user, and a mint exchanges the code. Each step can reach a different replica and must work only once, so the progress is
+//! part of the replicated state.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,7 +14,7 @@ use crate::profile::connection::WantedValue;
 use crate::state::State;
 use crate::time::UnixMs;
 
-/// How long a login may take after the end of its link.
+/// How long a login that was opened may continue after its link has expired.
 pub const LOGIN_TIME: Duration = Duration::from_secs(900);
 
 /// Maximum number of unfinished logins of one workspace.
@@ -23,7 +27,7 @@ pub const LOGIN_VALUES: &str = "login_values";
 /// Why a login with [`LoginValues::needs_refresh_token`] has failed.
 pub const NO_REFRESH_TOKEN: &str = "the issuer gave no refresh token, and the stored grant has one; ask for it with the scope offline_access or a new consent, or delete the stored grant first";
 
-/// Identifies a login. Ids are ordered by the ends of their links.
+/// Identifies a login. Ids are ordered by the expiry of their links.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct LoginId {
     /// The link can be opened until this time of the cluster clock.
@@ -62,7 +66,7 @@ pub struct Login {
     pub target: Name,
     /// The last step that was taken.
     pub stage: LoginStage,
-    /// Everything else, encrypted with the secret of the next step. The cluster does not store that secret.
+    /// The rest of the login's data, encrypted with a key from the secret of the next step. The cluster does not store that secret.
     #[serde(with = "serde_bytes")]
     pub sealed: Vec<u8>,
 }
@@ -78,14 +82,14 @@ pub enum LoginStage {
     Returned,
 }
 
-/// What the mint of a code finds out about the connection.
+/// Instructions for the mint that exchanges a login's authorization code: the settings that it has to store for the connection.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LoginValues {
     /// The settings from the issuer's redirect.
     pub known: BTreeMap<String, String>,
-    /// The values in the issuer's other answers.
+    /// The values to extract from the token response or from an API of the issuer.
     pub wanted: Vec<WantedValue>,
-    /// Whether it would replace a refresh token that works, so that it fails without one.
+    /// Whether the login would replace a working refresh token. It then fails unless the issuer returns a new one.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub needs_refresh_token: bool,
 }

@@ -1,8 +1,12 @@
-//! Connectors: one OAuth app, and the grants of its users.
+//! Connectors: one OAuth app, and the grants of its many users.
 //!
-//! Both are providers. The one credential of a *connector* is a template: it has the app's configuration and secrets,
-//! and is never minted. A *connection* has the name of its connector and one ordinary credential, whose only material
-//! is the user's refresh token. It is due when the issuer needs a sign of life, and a reader brings that forward.
+//! Connectors and their connections are both stored as providers, so that the mint protocol needs no special case for them:
+//! - A *connector* has one credential, its *template*. The template has the app's configuration and secrets, and is never minted.
+//! - A *connection* is one user's grant. It has the name of its connector and one ordinary credential, whose only material is the user's
+//!   refresh token.
+//!
+//! Most users are idle, so a connection is minted only when somebody reads its token, or as a *keep-alive* that prevents the issuer from
+//! expiring an unused grant. `docs/internals/connectors.md` explains the design.
 
 pub mod login;
 pub mod problems;
@@ -61,7 +65,7 @@ impl FromStr for UserId {
     }
 }
 
-/// What makes a provider a connector.
+/// The settings that only a connector has, in addition to those of every provider.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Connector {
     /// The addresses to which a login may return.
@@ -81,7 +85,7 @@ impl Connector {
         !self.app_name.is_empty()
     }
 
-    /// Whether users would be shown the same app and be sent to the same places.
+    /// Whether both have the same app name and addresses, that is, whether they differ at most in their keep-alive.
     pub fn looks_like(&self, other: &Self) -> bool {
         *self
             == Self {
@@ -105,28 +109,29 @@ impl Connector {
     }
 }
 
-/// What makes a provider the connection of a user.
+/// The fields that only a user's connection has, in addition to those of every provider.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Connection {
-    /// Has the app's configuration and secrets.
+    /// The connector, which has the app's configuration and secrets.
     pub connector: ProviderId,
     /// Unique within the connector.
     pub user: UserId,
     /// The date of the newest login or import.
     pub connected_at: CalendarMs,
-    /// The user's settings from feature level 4 on. In the provider's `config`, the first one would take 550 bytes.
+    /// The user's settings from feature level 4 on. They are not in the provider's `config`, because a `BTreeMap` allocates 550 bytes for
+    /// its first entry.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) settings: Option<SmallMap<String, String>>,
 }
 
-/// The part of a refresh in a connector.
+/// The role of a refresh that belongs to a connector or a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Usage {
-    /// It is never minted.
+    /// The connector's template, which is never minted.
     Template,
-    /// It is the grant of a user.
+    /// The grant of one user.
     Connection {
-        /// Has the template.
+        /// The connector whose template it uses.
         connector: ProviderId,
         /// The date at which the login ends, if the profile knows it. It is not part of the configuration, which all
         /// connections share in memory.

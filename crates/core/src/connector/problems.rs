@@ -1,4 +1,7 @@
-//! The problems of connections, summed up by cause, for `doctor`, the console and the alerts.
+//! Groups the failing connections of each connector by cause, for `doctor`, the console and the alerts.
+//!
+//! A connector can have very many users, and some of them always have a revoked grant. Operators therefore see counts and one example per
+//! cause, and `Summary::is_serious` decides whether they have to act.
 
 use std::collections::BTreeMap;
 
@@ -6,40 +9,40 @@ use crate::credential::{Refresh, Verdict};
 use crate::id::ProviderId;
 use crate::state::State;
 
-/// Most causes with one verdict that are told apart. Further ones count for the last of them.
+/// Maximum number of distinct causes per verdict. Further causes are counted with the last one.
 const CAUSES_MAX: usize = 4;
 
-/// Fewer users with a problem say nothing about their connector.
+/// A problem of fewer users than this does not suggest a problem of their connector.
 const USERS_MIN: u64 = 3;
 
-/// The connections of one connector.
+/// The health of one connector's connections.
 #[derive(Debug, Default)]
 pub struct Summary<'a> {
-    /// Their number.
+    /// The number of connections.
     pub all: u64,
-    /// Those whose user has to log in.
+    /// The number of connections whose user has to log in again.
     pub ended: u64,
-    /// Those with another problem.
+    /// The number of connections with another problem.
     pub failing: u64,
-    /// Those of the failing ones that have failed repeatedly.
+    /// The number of failing connections that are in doubt, stopped, or have failed repeatedly.
     lasting: u64,
-    /// The most frequent one first.
+    /// The problems by cause, the most frequent first.
     pub problems: Vec<Problem<'a>>,
 }
 
 /// The connections that have one cause.
 #[derive(Debug)]
 pub struct Problem<'a> {
-    /// Their number.
+    /// The number of connections with this cause.
     pub users: u64,
-    /// One of them.
+    /// One of these connections.
     pub example: ProviderId,
     /// The refresh of that example.
     pub refresh: &'a Refresh,
 }
 
 impl<'a> Summary<'a> {
-    /// Those of all connectors that have connections. Takes time for all credentials.
+    /// Summarizes every connector that has connections. This scans all credentials.
     pub fn of_all(state: &'a State) -> BTreeMap<ProviderId, Self> {
         let mut all: BTreeMap<_, Self> = BTreeMap::new();
         for credential in state.credentials.values() {
@@ -69,17 +72,18 @@ impl<'a> Summary<'a> {
         all
     }
 
-    /// Whether an operator has to act. That some users revoke their grants is normal.
+    /// Whether an operator has to act on a problem. It is normal for some users to revoke their grants.
     pub fn is_serious(&self, Problem { refresh, .. }: &Problem<'_>) -> bool {
         match refresh.health.verdict {
             _ if refresh.is_restored() => true,
             Verdict::Misconfigured => true,
             Verdict::NeedsReauthorization => self.ended >= USERS_MIN && self.ended * 2 >= self.all,
-            // Idle users cannot fail, so the share of all users says little.
+            // Idle connections are not minted and so cannot fail. Compare with a fixed number instead of a share of all users.
             _ => self.lasting >= USERS_MIN.min(self.all),
         }
     }
 
+    /// Adds a connection to the problem with the same verdict and cause, or starts a new problem.
     fn count(&mut self, example: ProviderId, refresh: &'a Refresh) {
         let kind = |r: &Refresh| (r.health.verdict, r.is_restored());
         let similar = self
@@ -100,7 +104,8 @@ impl<'a> Summary<'a> {
     }
 }
 
-/// A cause without its details, which often have the id of a request.
+/// The beginning of the cause, without the details, which often contain a request id. `None` for a mint in doubt, so that all of those form
+/// one group.
 fn headline(refresh: &Refresh) -> Option<&str> {
     let is_doubt = refresh.health.verdict == Verdict::InDoubt;
     refresh

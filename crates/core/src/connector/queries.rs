@@ -1,4 +1,7 @@
-//! What the state says about connectors and connections.
+//! Read-only queries about connectors and connections, for `apply`, the actors and the gateway.
+//!
+//! The parent module defines connectors, templates and connections. A *reader* is a sandbox or client that asks for a token. A connection
+//! is *wanted* if a reader should cause a mint, because its token is missing or due for replacement.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -15,7 +18,7 @@ use crate::refresh;
 use crate::state::State;
 use crate::time::{UnixMs, millis};
 
-/// Readers cause no mint within this time after the last one, however short its token lasts.
+/// Readers cause no mint within this time after the previous one, however short the token's lifetime is.
 const DEMAND_GAP: Duration = Duration::from_secs(1);
 
 impl Provider {
@@ -35,7 +38,7 @@ impl Provider {
 }
 
 impl OAuthClient {
-    /// The connector of which it is the app.
+    /// The connector whose users' tokens this client reads, if its first binding is a connector.
     pub fn connector<'a>(&self, state: &'a State) -> Option<&'a Arc<Provider>> {
         let bound = state
             .providers
@@ -45,8 +48,8 @@ impl OAuthClient {
 }
 
 impl RefreshConfig {
-    /// The configuration of a connection, with what its connector has by now. Endpoints and scopes stay those of the
-    /// login.
+    /// This configuration of a connection, updated from its connector's current `template`. The token endpoint and the scopes stay those of
+    /// the user's login.
     #[must_use]
     pub fn following(&self, template: &Self) -> Self {
         // A grant belongs to its client, even after the connector has registered another one.
@@ -129,13 +132,13 @@ impl Credential {
         value.issued_at + Duration::from_millis(after).max(DEMAND_GAP)
     }
 
-    /// Whether a read at `now` has to make it due.
+    /// Whether a read at `now` has to bring the next mint forward.
     pub fn is_wanted_at(&self, now: UnixMs) -> bool {
         self.wanted_from().is_some_and(|from| from <= now)
             && self.refresh.iter().all(|refresh| now < refresh.due_at)
     }
 
-    /// Whether it is a connection whose next mint nobody waits for. Means nothing before
+    /// Whether it is a connection whose next mint nobody waits for. The result is meaningful only once the cluster has
     /// [`FairQueues`](crate::version::Feature::FairQueues).
     pub fn is_keep_alive(&self) -> bool {
         self.refresh.as_ref().is_some_and(|refresh| {
@@ -149,8 +152,8 @@ impl Credential {
         })
     }
 
-    /// Why a reader gets no token before the user logs in. The token of a refused grant is not served: it has usually
-    /// ended with the grant.
+    /// Why the user has to log in before a reader can get a token; `None` if no login is needed. The access token of a refused grant is not
+    /// served, because the issuer has usually revoked it with the grant.
     pub fn missing_grant(&self, now: UnixMs) -> Option<MissingGrant> {
         if self.is_template() {
             return Some(MissingGrant::Missing);
@@ -161,7 +164,7 @@ impl Credential {
                 refresh.trial().is_none() && self.value.iter().all(|value| value.is_expired(now))
             }
             Verdict::NeedsReauthorization => true,
-            // The code expires before an operator can correct the connector.
+            // The authorization code will expire before an operator can correct the connector.
             Verdict::Misconfigured => refresh.is_logging_in(),
             _ => false,
         };
@@ -217,7 +220,7 @@ impl State {
         self.providers.get(id)
     }
 
-    /// The connections of a connector by user, from the id `from` on.
+    /// The connections of a connector, ordered by user id and starting at `from`. An empty `from` returns all of them.
     pub fn connections_of<'a>(
         &'a self,
         connector: ProviderId,

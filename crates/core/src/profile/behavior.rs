@@ -1,5 +1,8 @@
 //! What a profile knows about an issuer beyond one token request: its clouds and custom domains, the effect of a
 //! refresh on the old token, and replay policies that earlier versions of the profile had wrong.
+//!
+//! A *variant* replaces the endpoints and scopes of a `RefreshSpec` for providers with certain settings, such as those in another national
+//! cloud. `RefreshSpec::selected` picks the variant when a refresh is planned.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -11,7 +14,7 @@ use crate::credential::Credential;
 use crate::id::CredentialKey;
 use crate::strategy::ReplayPolicy;
 
-/// In a condition: any value except the default.
+/// In a variant's `when` condition, matches any value except the default.
 pub const ANY_GIVEN: &str = "*";
 
 /// The behavior of an issuer.
@@ -79,13 +82,15 @@ impl RefreshSpec {
         spec
     }
 
-    /// The specification for a provider of `profile` with these settings and this public material.
+    /// This specification with the first variant whose conditions hold for these settings and this public material. Unchanged if no variant
+    /// matches.
     pub fn selected(
         &self,
         profile: &Profile,
         settings: &BTreeMap<String, String>,
         material: &BTreeMap<String, String>,
     ) -> Cow<'_, Self> {
+        // A condition names either an item of public material or a setting. The material takes precedence.
         let holds = |(name, wanted): (&String, &Vec<String>)| {
             let known = self.material.iter().find(|m| m.name == *name);
             let key = profile.config.iter().find(|key| key.name == *name);
@@ -98,6 +103,7 @@ impl RefreshSpec {
                 wanted => value.is_some_and(|value| super::matches(wanted, value)),
             })
         };
+
         let mut variants = self.behavior.variants.iter();
         match variants.find(|variant| variant.when.iter().all(holds)) {
             Some(variant) => Cow::Owned(self.with_variant(variant)),

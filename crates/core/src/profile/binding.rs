@@ -1,5 +1,8 @@
 //! Applies a profile to the environment of a sandbox: the endpoints that accept each credential, and the variables
 //! that are not secret.
+//!
+//! A *binding* is one of a profile's endpoints, with the provider's settings filled into its host. The Evermint agent inserts a credential
+//! only into requests that match one of its bindings.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -16,20 +19,20 @@ pub struct Binding {
     pub port: u16,
     /// A pattern for the path; empty for any path.
     pub path: String,
-    /// Whether placeholders are replaced in request bodies.
+    /// Whether the agent replaces the credential's placeholder in request bodies, too.
     pub body_rewrite: bool,
     /// HTTP statuses, besides 401, that may mean a refused token.
     pub refused_statuses: Vec<u16>,
 }
 
 impl Binding {
-    /// The URL and all paths below it. `None` if secrets may not be sent to the URL.
+    /// The binding for a URL and all paths below it. `None` if secrets may not be sent to the URL.
     pub fn of_url(url: &str) -> Option<Self> {
         Format::Url.check(url).ok()?;
         Self::below(url)
     }
 
-    /// A URL that has been checked, and all paths below it.
+    /// Like `of_url`, for a URL that the caller has already validated.
     pub(crate) fn below(url: &str) -> Option<Self> {
         let (scheme, rest) = url.split_once("://")?;
         let rest = rest.split(['?', '#']).next()?;
@@ -39,6 +42,7 @@ impl Binding {
             _ if scheme == "http" => (authority, 80),
             _ => (authority, 443),
         };
+
         let path = path.trim_end_matches('/');
         Some(Self {
             host: host
@@ -55,11 +59,11 @@ impl Binding {
         })
     }
 
-    /// Whether it has the host and the port of `other`, with any path.
+    /// Whether this binding matches the host and the port of `other`. Paths are ignored.
     pub(crate) fn has_host_of(&self, other: &Self) -> bool {
         let [pattern, host] = [self, other].map(|binding| Vec::from_iter(binding.host.split('.')));
 
-        // Two different patterns are not compared.
+        // If `other` has a pattern too, only an identical pattern counts as a match.
         self.port == other.port
             && (self.host == other.host
                 || (!other.host.contains('*') && labels_match(&pattern, &host)))
@@ -103,13 +107,13 @@ fn labels_match(pattern: &[&str], host: &[&str]) -> bool {
 }
 
 impl Profile {
-    /// The place of a variable's value in requests.
+    /// Where the credential `key` is placed in requests, such as in a header.
     pub fn auth(&self, key: &CredentialKey) -> Auth {
         let credential = self.credential_for(key);
         credential.map(|c| c.auth.clone()).unwrap_or_default()
     }
 
-    /// The value and syntax of a placeholder.
+    /// The value of the setting `name` in `config`, or its default, together with its format. Templates are filled from this.
     pub fn config_value<'a>(
         &'a self,
         config: &'a BTreeMap<String, String>,
@@ -159,12 +163,13 @@ impl Profile {
                 refused_statuses: endpoint.refused_statuses.clone(),
             }));
         }
+
         bindings.sort();
         bindings.dedup();
         bindings
     }
 
-    /// The variables that are not secret.
+    /// The environment variables through which sandboxes receive the provider's non-secret settings.
     pub fn environment(
         &self,
         config: &BTreeMap<String, String>,

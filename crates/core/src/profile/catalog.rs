@@ -1,4 +1,7 @@
-//! Finds profiles. A workspace's own profiles have priority over those of the platform, and these over built-in ones.
+//! Finds the profile of a provider type. A workspace's own profiles take precedence over *platform* profiles, which an admin has imported
+//! for all workspaces, and those over built-in ones.
+//!
+//! Imported profiles are part of the replicated state. Built-in ones are compiled into the program, and held by the `Catalog`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -52,7 +55,7 @@ impl CatalogEntry {
 }
 
 impl Catalog {
-    /// The first profile with an id or alias has priority.
+    /// Creates the catalog. If several profiles have the same id or alias, the first one is used.
     pub fn new(builtin: impl IntoIterator<Item = Profile>) -> Self {
         let mut catalog = Self::default();
         for profile in builtin {
@@ -135,6 +138,7 @@ impl Catalog {
         if self.find(state, workspace, &id).is_some() {
             return ProviderType::from(id);
         }
+
         let custom = [Scope::Workspace(workspace.clone()), Scope::Platform]
             .into_iter()
             .flat_map(|scope| state.profiles_in(scope))
@@ -153,6 +157,7 @@ impl Catalog {
         let custom = scopes.flat_map(|scope| state.profiles_in(scope));
         let mut all: Vec<_> = custom.cloned().map(CatalogEntry::Custom).collect();
         all.extend(self.builtin().cloned().map(CatalogEntry::Builtin));
+
         // The sort is stable, so it keeps the priorities.
         all.sort_by(|a, b| a.profile().id.cmp(&b.profile().id));
         all

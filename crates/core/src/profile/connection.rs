@@ -19,7 +19,8 @@ impl Profile {
         specs.any(|spec| spec.scopes_required || !spec.login.is_default())
     }
 
-    /// Whether a provider's own values can select any host for the API that has the value of `setting`.
+    /// Whether a provider's own settings or material can choose an arbitrary host for the API from which a login reads `setting`. That API
+    /// receives the new access token.
     pub fn can_select_api_host(&self, setting: &str) -> bool {
         let mut specs = self.credentials.iter().flat_map(|c| &c.refresh);
         specs.any(|spec| {
@@ -38,9 +39,10 @@ impl Profile {
         })
     }
 
-    /// The new value of the setting of `wanted`. `found` has what the issuer sent: the value at the field first, then
-    /// those of the other items of a list. `None` if the setting stays as it is: nothing was found, or `settings` has
-    /// one of the values already.
+    /// Validates what the issuer sent for `wanted`, and returns the new value of its setting.
+    ///
+    /// `found` starts with the value at the profile's field. If that field is in a list, such as a user's accounts, the values of the other
+    /// items follow. Returns `None` if the setting stays as it is: nothing was found, or `settings` already has one of the values.
     ///
     /// # Errors
     /// If the value is outside the profile's bounds. The text does not contain the value.
@@ -124,11 +126,13 @@ impl WantedValue {
 }
 
 impl ConnectionValue {
-    /// The value for a setting of this format.
+    /// Checks `value` against the allowed hosts and `format`, and returns it as it is stored. For a setting that is a host, a URL is
+    /// reduced to its host.
     fn accept(&self, value: &str, format: &Format) -> Result<String, ValueProblem> {
         if value.len() > limit::TEXT || value.contains(char::is_control) {
             return Err(ValueProblem::NotOneLine);
         }
+
         let mut value = value.to_owned();
         if !self.hosts.is_empty() {
             let is_allowed = |host: &String| self.hosts.iter().any(|p| is_within(p, host));
@@ -138,6 +142,7 @@ impl ConnectionValue {
                 value = host;
             }
         }
+
         format.check(&value)?;
         Ok(value)
     }
@@ -152,7 +157,7 @@ fn host_of(text: &str) -> Option<String> {
     template::is_host(&host).then_some(host)
 }
 
-/// Matches label by label: `*` within a label, and `**.` at the start for one or more labels.
+/// Whether `host` matches `pattern`, label by label: `*` matches within a label, and `**.` at the start matches one or more labels.
 fn is_within(pattern: &str, host: &str) -> bool {
     let pattern = pattern.to_ascii_lowercase();
     let below = pattern.strip_prefix("**.");

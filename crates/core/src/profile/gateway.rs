@@ -1,4 +1,8 @@
-//! Applies a route's own URL and headers, which lead to a model gateway, on top of the provider's profile.
+//! Applies a route's own URL and headers on top of the provider's profile.
+//!
+//! They usually lead to a *model gateway*: a proxy, such as LiteLLM, that serves models through the API of OpenAI or Anthropic. It is
+//! unrelated to Evermint's own gateway. The result is the route's `Upstream`, which tells the Evermint agent where and how to send model
+//! calls.
 
 use std::collections::BTreeMap;
 
@@ -58,6 +62,8 @@ impl RouteUpstream {
         Ok(upstream)
     }
 
+    /// The upstream of a route that has its own URL. The API family is the one that the operator named, or else the one that the URL
+    /// suggests. Without either, it is the profile's own API if that accepts any base URL, and otherwise OpenAI's.
     fn at_own_url(
         &self,
         url: &UpstreamUrl,
@@ -102,7 +108,8 @@ impl RouteUpstream {
             }
         };
 
-        // OpenAI's SDKs add no version to a base URL, but other tools do, so gateways document both forms.
+        // OpenAI's SDKs add no version to a base URL, but other tools do, so gateways document both forms. Use the URL as given, and fall
+        // back to the one with `/v1`.
         let path = path_of(&upstream.base_url);
         let is_openai = upstream
             .protocols
@@ -133,6 +140,7 @@ impl Profile {
         self.inference.iter().flat_map(|api| &api.base_url_from)
     }
 
+    /// Whether the profile has model APIs, and a setting can replace the base URL of each of them.
     fn takes_any_url(&self) -> bool {
         !self.inference.is_empty()
             && self

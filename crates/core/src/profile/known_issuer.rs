@@ -1,6 +1,7 @@
-//! Recognizes the issuers that differ from the standards, when a login finds them by discovery.
+//! Recognizes issuers that deviate from the OAuth standards, by the URLs of their endpoints.
 //!
-//! A built-in profile describes the login at each of them. This module adds what a profile has no need to say.
+//! A login that finds its issuer by discovery has no profile with that issuer's special parameters. This module names the built-in profile
+//! that describes them, and adds the rules that profiles do not express.
 
 /// An issuer for which the standard parameters of a login do not work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,4 +1,7 @@
-//! What a service requires of a user's login, and the values of a login that belong to the connection.
+//! The part of a profile that describes a user's OAuth login, and the checks of the issuer's identity during a login.
+//!
+//! `LoginRules` has what a service requires beyond the standard flow, and the values that a login stores as settings, such as a tenant's
+//! id. `ExpectedIssuer` protects against mix-up attacks, in which a code from one issuer is sent to another.
 
 use std::collections::BTreeMap;
 
@@ -30,7 +33,7 @@ pub mod setting {
     pub const DYNAMIC: &str = "dynamic";
     /// The identity provider for Cross-App Access.
     pub const IDENTITY_PROVIDER: &str = "identity_provider";
-    /// `apply` keeps these although no file declares them.
+    /// All of these settings. `evermint apply` keeps them although no file declares them.
     pub const ALL: [&str; 10] = [
         PAGE,
         DEVICE_PAGE,
@@ -93,7 +96,7 @@ impl RedirectKind {
 pub struct ConnectionValue {
     /// The name of the setting that stores it.
     pub setting: String,
-    /// The answer that contains it.
+    /// Where the issuer sends it.
     pub source: ValueSource,
     /// A query parameter, or a path in JSON such as `accounts.0.base_uri`.
     pub field: String,
@@ -101,7 +104,7 @@ pub struct ConnectionValue {
     pub hosts: Vec<String>,
 }
 
-/// The answer that contains a [`ConnectionValue`].
+/// Where the issuer sends a [`ConnectionValue`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ValueSource {
     /// The URL to which the issuer redirects the browser.

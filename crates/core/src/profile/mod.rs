@@ -4,6 +4,10 @@
 //! A profile comes from a YAML file (`evermint-profiles`) or from the replicated state, and contains no secret. Its
 //! texts are not trusted, so URLs are built with [`template`]. [`catalog`] finds the profile of a provider, [`route`]
 //! applies it to an inference route, and [`binding`] to the environment of a sandbox.
+//!
+//! The types here are the stored form of a profile; `docs/reference/profiles.md` describes the YAML. In these modules, a *setting* is a
+//! non-secret entry in a provider's `config`, and *material* is an input of a mint, such as a client secret. Evermint also imports the
+//! profiles of OpenShell, another product, and keeps some of their fields without using them.
 
 pub mod behavior;
 pub mod binding;
@@ -229,13 +233,13 @@ pub struct RefreshSpec {
     /// What the service requires of a login.
     #[serde(default, skip_serializing_if = "login::LoginRules::is_default")]
     pub login: login::LoginRules,
-    /// Time in days without a mint after which a login ends.
+    /// The number of days without a mint after which the issuer expires a login's grant.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub login_idle_days: Option<u16>,
-    /// Time in days after which a login ends, however often tokens are minted.
+    /// The number of days after which the issuer expires a login's grant, however often tokens are minted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub login_lifetime_days: Option<u16>,
-    /// What sandboxes and clients can have taken away at the issuer.
+    /// The ways in which the issuer can restrict a token for one sandbox or client, such as to certain repositories.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub narrow: NarrowSpec,
 }
@@ -457,7 +461,7 @@ pub struct CustomProfile {
 }
 
 impl Profile {
-    /// Whether a login stores the setting with this name.
+    /// Whether a login discovers and stores the setting with this name.
     pub fn is_of_connection(&self, name: &str) -> bool {
         let specs = self
             .credentials
@@ -473,7 +477,7 @@ impl Profile {
         self.credentials.iter().find(|c| c.name == name)
     }
 
-    /// The credential with this name in sandboxes.
+    /// The credential that has `key` as one of its environment variables.
     pub fn credential_for(&self, key: &CredentialKey) -> Option<&ProfileCredential> {
         self.credentials.iter().find(|c| c.env_vars.contains(key))
     }

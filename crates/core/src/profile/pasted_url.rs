@@ -1,4 +1,5 @@
-//! Finds the base URL in a URL that was copied from a vendor's console, which often shows the URL of one call.
+//! Finds the base URL of a model API in a URL that an operator copied from a vendor's console. Consoles often show the URL of one call,
+//! such as `https://api.example.com/v1/chat/completions`, instead of the base URL.
 
 use crate::upstream::{ApiFamily, UpstreamUrl, parameter_name};
 
@@ -7,7 +8,7 @@ pub const AZURE_API_VERSION: &str = "2024-10-21";
 
 const CHAT: &str = "/chat/completions";
 
-/// The ends of the paths of calls. `CHAT` has to come before `/completions`.
+/// The path suffixes of model calls, with their APIs. `CHAT` has to come before `/completions`, which it ends with.
 const CALLS: [(&str, ApiFamily); 5] = [
     (CHAT, ApiFamily::OpenAi),
     ("/completions", ApiFamily::OpenAi),
@@ -18,7 +19,7 @@ const CALLS: [(&str, ApiFamily); 5] = [
 
 /// What a URL says about its API.
 pub(super) struct PastedUrl {
-    /// Without the path of a call, and without the query.
+    /// The URL without the path of a call, and without the query.
     pub(super) base: String,
     pub(super) query: String,
     /// Set if the URL is that of a call or a deployment. The paths of calls then follow `base` directly.
@@ -30,7 +31,8 @@ impl PastedUrl {
         let call = CALLS.iter().find_map(|(end, family)| {
             let base = url.path.strip_suffix(end)?;
 
-            // A gateway can also serve a whole API below a word such as `/embeddings`.
+            // A gateway can also serve a whole API below a path such as `/embeddings`, so the suffix alone does not prove that this is a
+            // call.
             let is_call = *end == CHAT
                 || !url.query.is_empty()
                 || has_version(base)
@@ -39,6 +41,7 @@ impl PastedUrl {
         });
         let (path, mut family) = call.unwrap_or((&url.path, None));
 
+        // The URL of an Azure OpenAI deployment implies OpenAI's API, and needs an `api-version`.
         let mut query = url.query.clone();
         if let Some((root, _)) = deployment(path) {
             let has_api_version = query

@@ -1,4 +1,7 @@
 //! Turns the [`RefreshRequest`] of an operator into a complete [`Plan`], with the defaults and endpoints of a profile.
+//!
+//! The gateway calls `Profile::plan` whenever a refresh is configured or changed. The plan's `RefreshConfig` is what the cluster stores, so
+//! a later change of the profile cannot redirect the refresh's secrets.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -57,7 +60,8 @@ pub struct Plan {
     pub secrets: BTreeMap<String, Secret>,
     /// See [`RefreshRequest::expires_at`].
     pub expires_at: Option<Option<CalendarMs>>,
-    /// Public material that is used in a template. The strategy may not need it.
+    /// The names of the placeholders in the endpoints' templates. Material with such a name is in use, even if the strategy does not need
+    /// it.
     pub placed: BTreeSet<String>,
     /// The endpoints and scopes with which a user logs in.
     pub login: LoginSpec,
@@ -139,7 +143,7 @@ impl RefreshSpec {
         }
     }
 
-    /// The material that filled the token endpoint, such as a tenant. It is not stored separately.
+    /// Recovers the material that was filled into `token_url`, such as a tenant, because it is not stored separately.
     pub fn placed_in(&self, token_url: &str) -> BTreeMap<String, String> {
         let TokenUrl::Template(template) = &self.token_url else {
             return BTreeMap::new();
@@ -154,7 +158,8 @@ impl RefreshSpec {
     }
 }
 
-/// Fills the placeholders of `rules`: `url` fills a template, and `value` is that of a name.
+/// Fills the placeholders of `rules`, and leaves out the entries that lack a value. `url` fills a URL template, and `value` looks up a
+/// name.
 fn fill_login_rules(
     rules: &LoginRules,
     url: impl Fn(&str) -> String,
@@ -242,7 +247,8 @@ impl Profile {
             let sends_secret = known.name == "client_auth"
                 && known.default.as_deref() == Some("client_secret_basic");
 
-            // A public client has no secret to send, and an identity replaces some of the material.
+            // Skip material that does not apply. A public client has no secret to send, and a keyless provider's identity replaces some of
+            // the material.
             if (is_public && sends_secret)
                 || (identity.is_some() && identity::REPLACED.contains(&known.name.as_str()))
             {
@@ -308,7 +314,8 @@ impl Profile {
             // A problem of the token endpoint usually affects this one, too, and is already reported.
             (template, given) => match template::fill(template, value) {
                 Ok(url) if given.is_empty() || given == url => url,
-                // An earlier version of the profile may have had none. The replicas have to allow this one.
+                // The operator gave another endpoint, perhaps because an earlier version of the profile had none. It does not count as
+                // fixed, so the replicas' configuration has to allow it.
                 Ok(_) => {
                     has_own_revocation = true;
                     given.to_owned()
@@ -334,7 +341,7 @@ impl Profile {
             rules: fill_login_rules(&spec.login, page, |name| Some(value(name)?.0.to_owned())),
         };
 
-        // A refresh token has the scopes of its login, which checks them.
+        // A refresh token has the scopes of its login, and the login checks them. Only other strategies need scopes here.
         let needs_scopes = spec.scopes_required && !spec.strategy.has_lasting_grant();
         if needs_scopes && request.scopes.is_empty() && spec.scopes.is_empty() {
             let problem = "are missing; this issuer requires at least one: add --scope SCOPE";
@@ -361,6 +368,7 @@ impl Profile {
             true => self.output_keys(spec),
             false => request.outputs,
         };
+
         Plan {
             secrets: request.secrets,
             expires_at: request.expires_at,

@@ -1,4 +1,7 @@
 //! Responses by which an API reports that it refused a token.
+//!
+//! Most APIs use status 401, and a profile lists the exceptions. The Evermint agent matches responses against these rules to decide whether
+//! a new token would help.
 
 use serde::{Deserialize, Serialize};
 
@@ -41,6 +44,7 @@ impl Profile {
     }
 }
 
+/// Whether `text` matches `pattern`, in which each `*` stands for any characters.
 pub(super) fn fits(pattern: &str, text: &str) -> bool {
     let Some((first, rest)) = pattern.split_once('*') else {
         return pattern == text;

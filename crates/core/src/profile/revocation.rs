@@ -14,7 +14,7 @@ pub struct RevocationRules {
     pub format: Option<RequestFormat>,
     /// The token with which a grant is revoked; `None` for each of its tokens.
     pub token: Option<TokenKind>,
-    /// What else ends with a grant; `None` if that is not known.
+    /// How much one revocation invalidates; `None` if that is not known.
     pub reach: Option<Reach>,
 }
 
@@ -61,7 +61,7 @@ pub enum TokenKind {
     Access,
 }
 
-/// What one revocation ends.
+/// How much one revocation invalidates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, Display)]
 #[strum(serialize_all = "kebab-case")]
 pub enum Reach {
@@ -80,7 +80,8 @@ impl RefreshConfig {
             .extend(other.fixed_urls.get(&other.revoke_url).cloned());
     }
 
-    /// Leaves only what a replica without [`LastingRevocations`](crate::version::Feature::LastingRevocations) can revoke.
+    /// Removes the rules, for a cluster that does not have [`LastingRevocations`](crate::version::Feature::LastingRevocations) yet. If the
+    /// endpoint does not work without them, it is removed too.
     pub fn drop_revocation_rules(&mut self) {
         let rules = std::mem::take(&mut self.revocation);
         if rules.format.is_some() || rules.token == Some(TokenKind::Access) {

@@ -1,4 +1,9 @@
 //! Applies a profile to an inference route: base URL, headers and the place of the credential.
+//!
+//! A *route* is a model together with the provider that serves it, and its *upstream* is the API to which the Evermint agent forwards
+//! calls. `Profile::upstream` selects the profile's API for the model, and builds its URL from the profile's template or from a URL in the
+//! provider's settings. Operators copy such URLs in many forms, so most of this file completes or shortens them. If two readings are
+//! plausible, the second becomes the *fallback* URL. `docs/reference/routing.md` describes routing for operators.
 
 use std::collections::BTreeMap;
 
@@ -99,6 +104,7 @@ impl Profile {
             .ok_or(NoUpstream::NoApi)?;
         let mut address = self.address(api, config, model)?;
 
+        // A later API with the same models, conditions and protocols is a second address of the same API, and serves as the fallback.
         let twin = apis.find(|other| {
             (&other.models, &other.when, &other.protocols)
                 == (&api.models, &api.when, &api.protocols)
@@ -133,7 +139,7 @@ impl Profile {
         })
     }
 
-    /// The place of a credential in calls. A key that the operator has chosen counts as the profile's first credential.
+    /// Where the credential `key` is placed in calls. A key that the profile does not know is treated like the profile's first credential.
     pub(super) fn auth_of_calls(&self, key: Option<&CredentialKey>) -> Auth {
         let credential = key
             .and_then(|key| self.credential_for(key))
@@ -150,6 +156,7 @@ impl Profile {
         &self,
         provider: &'a Provider,
     ) -> Result<Option<&'a CredentialKey>, NoUpstream> {
+        // The credentials that a call can carry, as opposed to those that only sign requests.
         let carried = self
             .credentials
             .iter()
@@ -159,11 +166,12 @@ impl Profile {
         let known = carried
             .iter()
             .find_map(|key| provider.credentials.iter().find(|k| k == key));
-        // A key that the operator chose counts as the profile's first credential.
+        // A key that the profile does not know is treated like its first credential, so it is no error if `known` is `None`.
         if known.is_some() || carried.is_empty() || has.any(|k| self.credential_for(k).is_none()) {
             return Ok(known);
         }
-        // Agents make short-term API keys of Bedrock from a session or a key pair.
+
+        // For Bedrock, the agent derives a short-term API key from an AWS session or key pair.
         let key_id = provider
             .credentials
             .iter()
@@ -171,10 +179,12 @@ impl Profile {
         if self.id.as_str() == "aws-bedrock" && key_id.is_some() {
             return Ok(key_id);
         }
+
         let names: Vec<&str> = carried.into_iter().map(CredentialKey::as_str).collect();
         Err(NoUpstream::NoCredential(names.join(", ")))
     }
 
+    /// Whether `api` serves `model`, and its `when` conditions hold for the provider's settings.
     fn is_for(&self, api: &Api, config: &BTreeMap<String, String>, model: &str) -> bool {
         let model_fits = api.models.is_empty() || api.models.iter().any(|p| matches(p, model));
         model_fits
@@ -225,7 +235,7 @@ impl Profile {
         }
     }
 
-    /// The address of an API at the URL of a setting, which may be that of a call.
+    /// The address of `api` if a provider's setting gives its URL. The setting may be a base URL, or the URL of one call.
     fn at_setting(
         &self,
         api: &Api,
@@ -251,7 +261,8 @@ impl Profile {
                 ..Upstream::at(base_url, fallback)
             }
         } else {
-            // All routes of the provider share this URL, and on Azure the model of each is the name of its deployment.
+            // The URL is that of a call or a deployment, and all routes of the provider share it. On Azure, a route's model is the name of
+            // its deployment, so try that deployment first.
             let at = match deployment(&pasted.base) {
                 Some((root, _)) if root.ends_with("/openai") && template::is_segment(model) => {
                     Upstream::at(
@@ -272,16 +283,21 @@ impl Profile {
         Ok(address)
     }
 
-    /// The base URL of an API at the URL of a setting. A host alone, as the vendors' SDKs take it, gets the API's path.
-    /// So does the URL of another API of the profile, such as Gemini's on a route to Claude.
+    /// Completes the URL `given` from a provider's setting, and returns the base URL of `api` and an optional fallback.
+    ///
+    /// A bare host, as the vendors' SDKs take it, gets the path from the profile. So does the URL of another API of the same profile, such
+    /// as Gemini's on a route to Claude.
     fn at_given_url(
         &self,
         api: &Api,
         config: &BTreeMap<String, String>,
         given: &str,
     ) -> Result<(String, Option<String>), NoUpstream> {
+        // `own` is the API's path in the profile, and `path` is the one that the operator gave.
         let (own, path) = (path_of(&api.base_url), path_of(given));
         let origin = &given[..given.len() - path.len()];
+
+        // Whether the given path looks like that of an API. A template with placeholders is compared only by its last segment.
         let is_of = |api: &Api| {
             let theirs = path_of(&api.base_url);
             theirs.matches('/').count() > 1
@@ -289,6 +305,7 @@ impl Profile {
                     || (theirs.contains('{')
                         && theirs.rsplit('/').next() == path.rsplit('/').next()))
         };
+
         let is_beginning = own
             .strip_prefix(path)
             .is_some_and(|rest| rest.starts_with('/'));
@@ -308,11 +325,14 @@ impl Profile {
         {
             return Ok((format!("{given}{own}"), None));
         }
-        // Agents add a path that is only a version by themselves.
+
+        // Keep the given URL if the profile's path has only one segment, such as `/v1`, which the agent adds by itself. Also keep it if its
+        // path is neither a prefix of the profile's nor that of another API.
         if own.matches('/').count() < 2 || !(is_beginning || is_of_other) {
             return Ok((given.to_owned(), None));
         }
-        // The project and the location of a given URL stay.
+
+        // Use the profile's path, but keep the given segments up to `locations/NAME`, which select the project and the location.
         let (own, path) = (
             Vec::from_iter(own.split('/')),
             Vec::from_iter(path.split('/')),
@@ -324,7 +344,8 @@ impl Profile {
         };
         let kept = named("locations").map_or(1, |at| (at + 2).min(path.len()).min(own.len()));
         let whole = origin.to_owned() + &[&path[..kept], &own[kept..]].concat().join("/");
-        // A host of another vendor serves its compatible API at the given URL.
+
+        // A host of another vendor probably serves its compatible API at the given URL, so that URL is tried first.
         let is_compatible = whole.contains('{') && !is_at_vendor;
         let whole = template::fill(&whole, |name| self.config_value(config, name));
         if api.model_in_path || is_of_other {
@@ -337,7 +358,8 @@ impl Profile {
         })
     }
 
-    /// The URLs and the query of an API.
+    /// The base URL, the fallback and the query of `api`: from the first setting in `base_url_from` that has a value, or else from the
+    /// profile.
     fn address(
         &self,
         api: &Api,
@@ -363,6 +385,7 @@ impl Profile {
                 return Ok(Upstream::at(base_url, fallback));
             }
         }
+
         if api.base_url.is_empty() {
             return Err(match api.base_url_from.as_slice() {
                 // Some profiles of OpenShell only state that there is an API.

@@ -197,7 +197,7 @@ pub fn can_select_host<'a>(template: &str, format: impl Fn(&str) -> Option<&'a F
     pieces(template).is_ok_and(|pieces| pieces.into_iter().any(is_free))
 }
 
-/// Checks whether a value is allowed in a template.
+/// Checks that a value cannot change the structure of the URL. `in_host` tells whether its placeholder is in the host or in the path.
 fn check_placeholder_value(
     value: &str,
     format: &Format,

@@ -1,7 +1,10 @@
 //! The settings with which each user of a connector selects a tenant at the issuer.
 //!
-//! These are the placeholders of the token endpoint to which the connector gives no value. A value fills a path segment,
-//! or labels below a domain that the profile or the connector names, so the app's secret stays at that domain.
+//! Some token endpoints differ per customer, such as `https://{subdomain}.example.com/token`. If a connector gives such a placeholder no
+//! value, the setting is *open*, and each user supplies it. A user's value can only fill a path segment, or labels below a domain that the
+//! profile or the connector names, so the app's secret stays at that domain.
+//!
+//! To validate a connector before it has users, each required open setting is filled with a dummy value, its *stand-in*.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +21,7 @@ pub struct TenantSetting<'p> {
     pub key: &'p ConfigKey,
     /// Whether there is no token endpoint without it.
     pub is_required: bool,
-    /// A value of each allowed format that no tenant has.
+    /// A dummy value that is valid in every allowed format, and that no real tenant has.
     stand_in: String,
 }
 
@@ -50,7 +53,8 @@ impl Tenancy<'_> {
         })
     }
 
-    /// Makes the endpoints with stand-ins patterns, to which no request is allowed.
+    /// Replaces the stand-ins in the endpoints of `config` by `{NAME}`. Such an endpoint does not count as fixed, and no request to it is
+    /// allowed.
     pub fn leave_open(&self, config: &mut RefreshConfig) {
         config.token_url = self.pattern(&config.token_url);
         config.revoke_url = self.pattern(&config.revoke_url);
@@ -59,7 +63,7 @@ impl Tenancy<'_> {
 }
 
 impl Profile {
-    /// What a connector with these settings and this public material leaves to its users.
+    /// Finds the open settings of a connector with these settings and this public material.
     pub fn tenancy(&self, spec: &RefreshSpec, settings: &Values, material: &Values) -> Tenancy<'_> {
         let is_placed = |key: &ConfigKey, settings: &Values| {
             let selected = spec.selected(self, settings, material);
@@ -68,6 +72,8 @@ impl Profile {
                 _ => false,
             }
         };
+
+        // The candidates are the settings without a value whose format cannot select a whole host.
         let open = self.config.iter().enumerate().filter(|(_, key)| {
             matches!(
                 key.format,
@@ -81,6 +87,8 @@ impl Profile {
             stand_in: format!("ffffffff-0000-0000-0000-{n:012}"),
         });
         let mut tenancy = Tenancy(open.collect());
+
+        // Keep those that appear in the token endpoint, and cannot change the domain of any endpoint.
         let completed = tenancy.completed(settings);
         tenancy.0.retain(|open| {
             let mut settings = completed.clone();
@@ -103,7 +111,7 @@ impl Profile {
         tenancy
     }
 
-    /// The plan of a stored configuration with other settings, for its endpoints and its login.
+    /// Plans a stored configuration again with other settings, to get the endpoints and the login for those settings.
     pub fn plan_with(&self, spec: &RefreshSpec, config: &RefreshConfig, settings: &Values) -> Plan {
         let mut material = spec.placed_in(&config.token_url);
         material.extend(config.material.clone());
@@ -118,7 +126,7 @@ impl Profile {
     }
 }
 
-/// Whether the last two labels of the host of a URL, or of a host, are free of `value`.
+/// Whether `value` stays out of the last two labels of the host, so that it cannot select another domain. `url` may be a bare host.
 fn is_bounded(url: &str, value: &str) -> bool {
     let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
     let host = rest.split('/').next().unwrap_or(rest).trim_end_matches('.');

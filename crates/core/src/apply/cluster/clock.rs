@@ -1,4 +1,8 @@
 //! Records [jumps and corrections](crate::clock_changes) of the cluster clock, and moves the deadlines that they affect.
+//!
+//! A *jump* is an advance of the cluster clock that the leader's monotonic clock did not measure. A *correction* records that the cluster
+//! clock is ahead of real time. Where the two cancel each other, that time never passed, so it is *refunded*: the deadlines of sandboxes,
+//! clients, join tokens and replaced keys move later by that amount.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -54,7 +58,8 @@ impl Tx<'_> {
         changed(true)
     }
 
-    /// Keeps the date of each value whose expiry an operator gave as a date.
+    /// Moves each expiry that an operator entered as a date, so that it means the same date after a correction. `corrected` maps the old
+    /// cluster time to the new one.
     fn move_dated_values(&mut self, corrected: impl Fn(UnixMs) -> UnixMs) {
         for stored in self.state.credentials.clone().values() {
             let dated = stored.value.as_ref().filter(|value| value.expires_by_date);
@@ -66,6 +71,7 @@ impl Tx<'_> {
             if let Some(value) = &mut credential.value {
                 value.expires_at = Some(corrected(end));
             }
+
             // Pushed values are due when the current one expires.
             if let Some(refresh) = &mut credential.refresh
                 && refresh.config.strategy.is_pushed()
@@ -91,6 +97,7 @@ impl Tx<'_> {
         }
     }
 
+    /// Stores a jump or a correction, and extends the deadlines by the time that it shows never to have passed.
     fn record_clock_change(&mut self, kind: ChangeKind, length: Duration) {
         let changes = &mut self.state.meta.clock_changes;
         let before = changes.clone();
@@ -174,14 +181,14 @@ impl Tx<'_> {
     }
 }
 
-/// The time that one change of the clock gives back.
+/// The recorded clock changes before and after a new one. Their difference is the time by which deadlines are extended.
 struct Refund {
     before: ClockChanges,
     after: ClockChanges,
 }
 
 impl Refund {
-    /// The time that is given back to a lifetime that began at `start`.
+    /// The extension for a lifetime that began at `start`. It excludes what earlier clock changes have already refunded.
     fn since(&self, start: UnixMs) -> Duration {
         let undone = self.after.undone_since(start);
         undone.saturating_sub(self.before.undone_since(start))

@@ -1,4 +1,8 @@
-//! Changes of a connector's OAuth client.
+//! Changes a connector's OAuth client, for example its client secret.
+//!
+//! A mistyped secret would cut off all users of the connector. So the change is normally queued as an *amendment* in the connector's
+//! *template*, the credential that stores the client. A few users' connections, the *testers*, then try it in their mints.
+//! `apply/refresh/amendment.rs` evaluates those mints, and calls `apply_connector_amendment` when it accepts the amendment.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,12 +16,14 @@ use crate::credential::Credential;
 use crate::id::CredentialId;
 use crate::shared_grant::GrantToken;
 
-/// How many connections take over a test. With several, one user's revoked grant cannot decide it.
+/// The number of connections that are chosen when all testers have left. With several, one user's revoked grant cannot decide the test.
 const REPLACEMENT_TESTERS: usize = 3;
 
 impl Tx<'_> {
+    /// Queues the change as an amendment if the command names testers, and otherwise applies it immediately.
     pub(crate) fn amend_connector(&mut self, command: &AmendConnector) -> Outcome {
-        // The steps below write before the last check, and a refused command must change nothing.
+        // A refused command must change nothing, but the steps below write before their last check. So run the checks on a copy of the
+        // state first.
         self.rehearse(|tx| tx.replace_client(command))?;
         let Rollout::TestedBy(testers) = &command.rollout else {
             return self.replace_client(command);
@@ -32,6 +38,7 @@ impl Tx<'_> {
             QUEUE_MAX,
         )?;
 
+        // The amendment stores only the secrets that change. A changed name without a new value is a removal.
         let NewRefresh {
             config,
             mut material,
@@ -61,7 +68,7 @@ impl Tx<'_> {
         self.put_credential(template);
         self.audit_change("amend-refresh", &holder);
 
-        // Stopped connections cannot test anything, so this part does not wait.
+        // Connections that a restore has stopped cannot test anything, so they are resumed now instead of after the test.
         if update.resume {
             self.audit_change("resume-connector", &name);
             self.reschedule_connections(update, false);
@@ -131,13 +138,14 @@ impl Tx<'_> {
         self.write_connector(update)
     }
 
-    /// Gives all users an amendment that has minted.
+    /// Applies an accepted amendment to the connector, and thereby to all its users. If it conflicts with a later change, it is recorded as
+    /// rejected.
     pub(crate) fn apply_connector_amendment(
         &mut self,
         holder: &CredentialId,
         amendment: &Amendment,
     ) -> Option<()> {
-        // Later amendments were planned without this one, and must not take it back.
+        // The amendments that are still queued were planned without this one. Merge it into them, so that they do not revert it.
         let stored = self.stored_as_amendment(holder)?;
         self.update_pending(holder, |pending| {
             for later in &mut pending.queue {
@@ -183,7 +191,7 @@ impl Tx<'_> {
         Some(())
     }
 
-    /// The amendment that would leave a connector as it is, as one side of a merge.
+    /// The connector's stored configuration in the form of an amendment, for use as one side of a three-way merge.
     pub(super) fn stored_as_amendment(&self, holder: &CredentialId) -> Option<Amendment> {
         let provider = self.state.providers.get(&holder.provider)?;
         let refresh = self.state.credentials.get(holder)?.refresh.as_ref()?;

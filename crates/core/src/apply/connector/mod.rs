@@ -1,5 +1,12 @@
-//! [Connectors](crate::connector). `connection` has the grants of their users, `demand` the times of their mints, and
-//! `login` the steps of hosted logins.
+//! Handles the commands for [connectors](crate::connector): OAuth apps through which many users connect their accounts.
+//!
+//! A connector is stored as a provider whose only credential, the *template*, holds the app's configuration and secrets. This file creates
+//! and updates connectors. The submodules handle the rest:
+//! - `amendment`: changes of the OAuth client that a mint has to test first.
+//! - `connection`: the users' grants.
+//! - `demand`: when a connection is due for a mint.
+//! - `login`: the steps of hosted logins.
+//! - `revocation`: revoking a user's grant.
 
 mod amendment;
 mod connection;
@@ -25,6 +32,8 @@ impl Tx<'_> {
         }
         let addresses = command.connector.return_to.len();
         check_count("return addresses", addresses, RETURN_TO_MAX)?;
+
+        // Create an ordinary provider, then mark it as a connector and its credential as the template.
         let done = self.create_provider_as("create-connector", new)?;
         let mut provider = self.provider(new.id)?;
         let mut template = self.sole_credential(&provider)?;
@@ -32,6 +41,7 @@ impl Tx<'_> {
             refresh.usage = Some(Box::new(Usage::Template));
         }
         provider.connector = Some(Box::new(command.connector.clone()));
+
         self.put_provider(provider);
         self.put_credential(template);
         Ok(done)
@@ -42,7 +52,7 @@ impl Tx<'_> {
         let before = self.stored_as_amendment(&template);
         let done = self.write_connector(command)?;
 
-        // A pending amendment must not take this later change back when it applies.
+        // Merge this change into the pending amendments, so that they do not revert it when they are applied.
         if let Some((before, after)) = before.zip(self.stored_as_amendment(&template)) {
             self.update_pending(&template, |pending| {
                 for amendment in &mut pending.queue {
@@ -56,6 +66,7 @@ impl Tx<'_> {
         Ok(done)
     }
 
+    /// Stores a connector's new settings and template without a test, and reschedules its connections if the change affects them.
     fn write_connector(&mut self, command: &UpdateConnector) -> Outcome {
         let mut provider = self.connector(command.id)?;
         let expected = Some(command.expected_version);
@@ -63,6 +74,7 @@ impl Tx<'_> {
         check_count("config entries", command.config.len(), limit::CONFIG)?;
         let addresses = command.connector.return_to.len();
         check_count("return addresses", addresses, RETURN_TO_MAX)?;
+
         if let Some(new) = &command.template {
             let mut template = self.sole_credential(&provider)?;
             let refresh = template.refresh.as_mut().ok_or(Refusal::NoRefresh)?;
@@ -73,12 +85,14 @@ impl Tx<'_> {
                     "its connections belong to its client id and its token endpoint, so these cannot change; create another connector",
                 ));
             }
+
             refresh.config = new.config.clone().interned();
             refresh.material = new.material.clone().into();
             self.require_log_purge();
             self.put_credential(template);
             self.retry_revocations(command.id);
         }
+
         let old = provider
             .connector
             .replace(Box::new(command.connector.clone()));
@@ -87,6 +101,7 @@ impl Tx<'_> {
         provider.version += 1;
         provider.touched = self.stamp.position;
         let version = provider.version;
+
         let name = match command.resume {
             true => "resume-connector",
             false => "update-connector",
@@ -96,6 +111,7 @@ impl Tx<'_> {
             format_args!("{}/{}", provider.workspace, provider.name),
         );
         self.put_provider(provider);
+
         if command.template.is_some() || command.resume || is_sooner {
             self.reschedule_connections(command, is_sooner);
         }

@@ -1,4 +1,12 @@
 //! Tests [amendments](crate::amendment), and applies or rejects them by the outcome of mints.
+//!
+//! An amendment is a change of the OAuth client or its request that is stored beside the working configuration. The *holder* is the
+//! credential that stores it, and the *tester* is the credential whose mints try it. For a connector, these are its template and a user's
+//! connection; for a plain provider, they are the same credential. The tester's tickets alternate between the amendment and the stored
+//! material, and comparing the results shows which of the two is at fault.
+//!
+//! `apply/mint.rs` calls `assign_amendment` when it grants a ticket, `judge_success` and `continue_test` when it commits a mint, and
+//! `judge_failure` when a mint fails. Functions that return `Option<()>` do so only to use `?`; `None` is not an error.
 
 use crate::amendment::{Amendment, Pending, Turn};
 use crate::apply::Tx;
@@ -80,7 +88,7 @@ impl Tx<'_> {
         Some(())
     }
 
-    /// Draws the conclusion from a mint that is about to be committed.
+    /// Accepts or rejects the amendment under test, or counts a miss against it, based on a mint that is about to be committed.
     pub(crate) fn judge_success(
         &mut self,
         id: &CredentialId,
@@ -92,7 +100,8 @@ impl Tx<'_> {
         let pending = self.state.pending_of(&holder)?;
         let ticket = own_ticket(credential, ticket)?;
 
-        // A user without a refresh token is served the token of the login, and the issuer is not asked.
+        // A connection without a refresh token returns the access token of its login, and sends nothing to the issuer. It cannot test
+        // anything, so remove it from the testers.
         let token = mint.granted.as_ref().and_then(|granted| granted.token);
         let is_login = credential.refresh_of(ticket.epoch)?.is_logging_in();
         if credential.is_connection() && !is_login && matches!(token, Some(GrantToken::Access(_))) {
@@ -119,8 +128,10 @@ impl Tx<'_> {
         }
     }
 
-    /// Draws the conclusion from a failed mint. If other material may still work, the failure does not count, and this
-    /// returns the time and the reason of the next mint.
+    /// Evaluates a refused mint for the test of an amendment.
+    ///
+    /// Returns the time and the reason of the next mint if other material may still work. The caller then passes them to `excuse_failure`.
+    /// Returns `None` if the failure is to be handled like any other.
     pub(crate) fn judge_failure(
         &mut self,
         id: &CredentialId,
@@ -139,7 +150,7 @@ impl Tx<'_> {
         let client = self.state.credentials.get(&holder)?.refresh.as_ref()?;
         let again = Some((self.stamp.at, Reason::Rotate));
 
-        // Another user's mint may have decided while this request was in flight.
+        // Another user's mint may have decided the test while this request was in flight. The refusal is then about outdated material.
         let tested = client.pending().and_then(|pending| pending.queue.first());
         let is_outdated = match ticket.amendment {
             Some(asked) => tested.is_none_or(|tested| tested.asked != asked),
@@ -164,6 +175,8 @@ impl Tx<'_> {
 
         if blames_client && used_amendment {
             self.reject_amendment(&holder, failure.cause.clone());
+
+            // If this was the first ticket of the test, a healthy provider returns to its previous schedule.
             let is_undisturbed = pending.turn == Turn::FIRST.next();
             return if is_undisturbed {
                 pending.former_due.or(again)
@@ -171,6 +184,8 @@ impl Tx<'_> {
                 again
             };
         }
+
+        // The issuer refuses the stored client, so the amendment may be the only secret that still works.
         if blames_client {
             self.update_pending(&holder, |pending| pending.is_needed = true);
             return again;
@@ -179,6 +194,7 @@ impl Tx<'_> {
             return None;
         }
 
+        // The refusal may be due to this user's grant. Try the other material, and dismiss the tester once both have been refused.
         match pending.refusal {
             _ if used_amendment && pending.is_needed => self.dismiss_tester(&credential, failure),
             Some(refusal) if !used_amendment => self.dismiss_tester(&credential, &refusal),
@@ -259,12 +275,14 @@ impl Tx<'_> {
         Some(())
     }
 
+    /// Whether `credential` is the current tester. The mint of a trial does not count, because it tests a new grant.
     fn is_tester(&self, credential: &Credential) -> bool {
         let tester = self.state.tester_of(&credential.client_holder());
         !credential.is_on_trial() && tester.is_some_and(|tester| tester.id == credential.id)
     }
 
-    /// False for a connection whose connector has registered another client since its login.
+    /// Whether the credential mints with the OAuth client that its holder stores. False for a connection whose connector has registered
+    /// another client since the user's login.
     fn shares_client(&self, credential: &Credential) -> bool {
         credential.is_on_trial() || !self.state.has_former_client(credential)
     }
@@ -289,13 +307,14 @@ impl Tx<'_> {
             .filter_map(|connection| self.state.sole_credential(connection))
             .any(|other| other.id != tester.id && other.has_accepted_grant());
         if refusal.class == FailureClass::GrantRefused && !has_working_user {
-            // The issuer did not object to the client, and nobody is left to cut off.
+            // The issuer refused only the grant, not the client, and no other user has a working grant that a wrong client could cut off.
             self.accept_amendment(&holder);
         } else {
             self.reject_amendment(&holder, refusal.cause.clone());
         }
     }
 
+    /// Removes the oldest amendment from the queue, and makes it the working configuration.
     fn accept_amendment(&mut self, holder: &CredentialId) -> Option<()> {
         let mut credential = self.credential(holder).ok()?;
         let refresh = credential.refresh.as_mut()?;
@@ -318,6 +337,7 @@ impl Tx<'_> {
         Some(())
     }
 
+    /// Removes the oldest amendment from the queue, and records why it was rejected.
     fn reject_amendment(&mut self, holder: &CredentialId, cause: String) -> Option<()> {
         let mut credential = self.credential(holder).ok()?;
         let refresh = credential.refresh.as_mut()?;

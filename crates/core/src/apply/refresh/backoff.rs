@@ -1,4 +1,7 @@
 //! Applies the [rules for retries](crate::backoff) to failed mints.
+//!
+//! After a failure, a refresh has two retry times. `due_at` applies if nobody needs the token. `earliest_retry` is the limit to which a
+//! *reader*, a sandbox or client that asks for the token, can bring the retry forward. `apply/mint.rs` calls `start_backoff` to set them.
 
 use std::time::Duration;
 
@@ -10,8 +13,8 @@ use crate::refresh::{RETRY_AFTER_MAX_MS, URGENT_RETRY_MS, refusal_floor_ms};
 use crate::time::UnixMs;
 
 impl Tx<'_> {
-    /// Starts the pause after `failure`. The caller has already scheduled the ordinary retry and set the health, which
-    /// was `former_health` before.
+    /// Starts the pause after `failure`. The caller has already scheduled the ordinary retry and updated `refresh.health`; `former_health`
+    /// is its value before this failure.
     pub(crate) fn start_backoff(
         &self,
         credential: &Credential,
@@ -31,13 +34,14 @@ impl Tx<'_> {
                 let since = refused_since.unwrap_or(self.stamp.at);
                 BackoffCause::Refused { since }
             }
-            // An outage says nothing about the material. It must neither hide the refusal, nor put all dead grants back
-            // on the fast schedule.
+            // An outage after a refusal says nothing about the material. It must neither hide the refusal in the status, nor cause fast
+            // retries of all refused grants.
             (_, Some(since)) => {
                 refresh.health = former_health.clone();
                 BackoffCause::Refused { since }
             }
-            // Readers must not hurry an issuer that limits the rate, or a retry that follows the rules for a lost mint.
+            // Without a `Backoff`, readers cannot bring the retry forward. They must not do so if the issuer limits the rate, or if the
+            // retry follows the rules for a lost mint.
             (FailureClass::Throttled, None) => return,
             (_, None) if refresh.lost.is_some() => return,
             (FailureClass::Unsent, None) => BackoffCause::Unreachable,
@@ -50,6 +54,7 @@ impl Tx<'_> {
         let earliest_retry = self.earliest_retry(refresh, cause, failure);
         if let BackoffCause::Refused { since } = cause {
             refresh.due_at = retry_after_refusal(credential, since, earliest_retry, self.stamp.at);
+
             // Until a reader asks again, the retry waits behind the mints that somebody needs.
             refresh.is_wanted = false;
             if refresh.health.verdict == former_health.verdict {
@@ -62,6 +67,7 @@ impl Tx<'_> {
         }));
     }
 
+    /// The earliest time to which a reader may bring the retry forward. It respects the issuer's `Retry-After`.
     fn earliest_retry(&self, refresh: &Refresh, cause: BackoffCause, failure: &Failure) -> UnixMs {
         let pause_ms = match cause {
             BackoffCause::Unreachable => URGENT_RETRY_MS,

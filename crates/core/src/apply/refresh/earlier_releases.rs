@@ -1,4 +1,7 @@
-//! How a cluster below feature level 5 tests a changed request: it stores the change in place, and keeps an [`Undo`].
+//! How a cluster below feature level 5 tests a change of the OAuth client or its request, such as a new client secret.
+//!
+//! It stores the change in place, and keeps the previous configuration as an [`Undo`]. If the next mint succeeds, the undo is dropped. If
+//! the issuer refuses the mint, the undo is restored. From level 5 on, amendments replace this mechanism.
 //!
 //! This code applies the log entries of such clusters, and finishes the tests that were running during an upgrade.
 
@@ -13,7 +16,8 @@ use crate::spent::REFRESH_TOKEN;
 use crate::stored_changes::Undo;
 
 impl Tx<'_> {
-    /// Prepares for changing the request of `refresh` in place. An earlier undo stays, because it has what last minted.
+    /// Saves an undo before the request of `refresh` is changed in place, if `can_return` is set. An existing undo is kept instead, because
+    /// it has the last configuration that minted.
     pub(super) fn keep_undo(
         &self,
         credential: &Credential,
@@ -30,6 +34,7 @@ impl Tx<'_> {
         }
     }
 
+    /// The current configuration as an undo. It omits the refresh token, because a mint may replace that in the meantime.
     fn undo_of(&self, credential: &Credential, refresh: &Refresh) -> Box<Undo> {
         let mut material = refresh.material.clone();
         material.retain(|name, _| name != REFRESH_TOKEN);
@@ -54,20 +59,21 @@ impl Tx<'_> {
         }
     }
 
-    /// Returns to the request that minted, if the issuer refuses a changed one. Returns whether it did.
+    /// Restores the previous configuration if the issuer has refused a mint with the changed one. Returns whether it did.
     pub(crate) fn undo_amendment(
         &mut self,
         refresh: &mut Refresh,
         ticket: &Ticket,
         failure: &Failure,
     ) -> bool {
-        // A user's connection tests the change of its connector only once.
+        // A user's connection tests the change of its connector only once, so any failure ends its test.
         let ends = failure.class.is_refusal() || refresh.connector().is_some();
         let is_tested = |undo: &mut Box<Undo>| ends && undo.attempt < ticket.attempt;
         let changes = refresh.changes.as_mut();
         let Some(undo) = changes.and_then(|c| c.legacy_undo.take_if(is_tested)) else {
             return false;
         };
+
         let mut material = BTreeMap::from(undo.material);
         let token = refresh.material.get(REFRESH_TOKEN).cloned();
         material.extend(token.map(|token| (REFRESH_TOKEN.to_owned(), token)));
@@ -77,12 +83,13 @@ impl Tx<'_> {
         if refresh.due_reason != Reason::Rotate {
             (refresh.due_at, refresh.due_reason) = undo.due;
         }
+
         self.reject(refresh, undo.asked, failure.cause.clone());
         true
     }
 }
 
-/// Keeps a change of the timing from being undone with the request.
+/// Copies a change of the timing into the undo, so that restoring the undo does not revert it.
 pub(super) fn retime_undo(refresh: &mut Refresh, config: &RefreshConfig) {
     if let Some(undo) = refresh
         .changes
