@@ -8,26 +8,31 @@
 //! The clock measures lifetimes, so the stamps never run back, even if wrong wall clocks have set them ahead. The clock
 //! then continues at its usual speed, and the leader records how far it is ahead ([`ClockCorrection`]). Displayed and
 //! entered dates are corrected by this difference.
+//!
+//! A *stamp* is the cluster time that the leader puts on a log entry or a heartbeat response. The `replica` crate drives these types, and
+//! `docs/internals/time.md` explains the design.
 
 use std::time::Duration;
 
 use evermint_core::time::{CalendarMs, MonoMs, UnixMs};
 
-/// Between stamps the clock runs slow by one part in this number. Nothing sets the clock back, so with
-/// a fast oscillator it would otherwise get further ahead of the stamps every day.
+/// Between stamps, the clock runs slow by one part in this number. Stamps only push the clock forward, so with a fast oscillator it would
+/// otherwise get further ahead of them every day.
 const SLACK: u32 = 1_000;
 
-/// A smaller difference between the cluster clock and real time is no error.
+/// Clocks that differ by no more than this count as agreeing.
 const TOLERANCE: Duration = Duration::from_secs(1);
 
-/// The cluster clock is ahead of real time for this long before the leader records it. Wall clocks that
-/// are set back by mistake are often corrected by then.
+/// How long the cluster clock has to be ahead of real time before the leader records it. Wall clocks that are set back by mistake are often
+/// corrected by then.
 pub const CORRECTION_DELAY: Duration = Duration::from_secs(60);
 
 /// The cluster clock as computed by one process. It goes back only to [follow the leader](Self::fall_back).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClusterClock {
+    /// The cluster time at `seen`, from which the clock continues.
     stamp: UnixMs,
+    /// The boot time at which the clock was last set.
     seen: MonoMs,
     /// Whether this process knows a stamp that a leader made since it started.
     is_current: bool,
@@ -125,7 +130,7 @@ impl ClusterClock {
 /// Decides when the leader records how far the cluster clock is ahead of real time.
 #[derive(Clone, Debug, Default)]
 pub struct ClockCorrection {
-    /// Since when the recorded difference is too small.
+    /// Since when the recorded difference has been wrong.
     since: Option<MonoMs>,
 }
 
@@ -149,7 +154,8 @@ impl ClockCorrection {
             self.since = None;
             return None;
         }
-        // A date that is too late would keep an expired value alive, so that is corrected at once.
+
+        // If the recorded difference is too large, values that expire on a date are served for too long. Correct that immediately.
         let since = *self.since.get_or_insert(now);
         (ahead < recorded || now.since(since) >= CORRECTION_DELAY).then_some(ahead)
     }
@@ -159,12 +165,12 @@ impl ClockCorrection {
 /// receiver of a one-way message cannot tell a delay from a clock that is behind.
 pub const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
 
-/// The wall clock of another machine, from readings with a [bounded round trip](ROUND_TRIP_MAX).
+/// Estimates the wall clock of another machine, from readings with a [bounded round trip](ROUND_TRIP_MAX).
 ///
-/// A message that was delayed makes the clock look behind, and never ahead. So the latest of the recent readings counts.
+/// A delayed message makes the clock look behind, and never ahead. So of the recent readings, the one that is furthest ahead counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PeerWall {
-    /// The latest readings of the current and of the previous window, each with its arrival.
+    /// The reading that is furthest ahead in the current window, and that of the previous window, each with its time of arrival.
     latest: [(CalendarMs, MonoMs); 2],
     window_since: MonoMs,
 }
@@ -270,6 +276,7 @@ mod tests {
             let Some(time) = majority(known, 3) else {
                 continue;
             };
+
             // For this check, an unknown clock is as good as a correct one.
             if all.iter().filter(wrong).count() <= 1 {
                 assert!(time >= CalendarMs(70), "{all:?}");
@@ -388,6 +395,7 @@ mod tests {
         let mut restarted = at(3 * HOUR, 0);
         let wall = CalendarMs(2 * HOUR);
         assert_eq!(restarted.stamp(wall, ahead, MonoMs(0)), UnixMs(4 * HOUR));
+
         // Not if another replica went on: then its clock is known.
         restarted.synchronize(UnixMs(4 * HOUR), MonoMs(0));
         assert_eq!(restarted.stamp(wall, ahead, MonoMs(0)), UnixMs(4 * HOUR));

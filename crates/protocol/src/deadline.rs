@@ -1,4 +1,7 @@
 //! The time limit of a mint ticket, as measured by its owner.
+//!
+//! The owner must stop sending before the leader expires the ticket and lets another replica mint. So its *budget* is shorter than the
+//! ticket's lifetime, and starts before it requests the ticket. Attempts to revoke a token use the same limit.
 
 use std::time::Duration;
 

@@ -2,6 +2,9 @@
 //!
 //! Both use the leader's own monotonic clock, so the clocks of different machines need not agree. The leader proposes these
 //! commands itself; they are never forwarded.
+//!
+//! The `replica` crate runs one `Leader` on every replica. It reports heartbeats and applied entries, and proposes the commands that `tick`
+//! returns. A *session* is one run of a replica's process, and the *placement* is the assignment of shards to sessions.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -28,6 +31,7 @@ pub const PROPOSAL_RETRY: Duration = Duration::from_secs(1);
 pub struct Leader {
     lost_after: Duration,
     timers: TicketTimers,
+    /// Set while this replica is the leader.
     leadership: Option<Leadership>,
 }
 
@@ -116,8 +120,8 @@ impl Leader {
         };
         let known = leadership.replicas.get(&replica).copied();
 
-        // A heartbeat of the previous session is a delayed one, unless the newer session has fallen silent. The newer one
-        // may have been a copy of the replica that ran while the original was paused.
+        // A heartbeat of the previous session is a delayed one, unless the newer session has stopped sending heartbeats. The newer one may
+        // have been a copy of the replica that ran while the original was paused.
         let is_delayed = known.is_some_and(|member| {
             member.previous == Some(session) && now.since(member.heartbeat) < self.lost_after
         });
@@ -138,6 +142,8 @@ impl Leader {
             heartbeat: now,
         };
         leadership.replicas.insert(replica, member);
+
+        // Check the placement immediately if the replica is new, has restarted, has changed its eligibility, or had timed out.
         let news = known.is_none_or(|m| {
             m.session != Some(session)
                 || m.eligible != eligible
@@ -220,7 +226,7 @@ impl Leader {
 }
 
 impl Leadership {
-    /// Updates the known replicas from the state.
+    /// Updates the known replicas from the state, and schedules a check of the placement if the members or the placement have changed.
     fn applied(&mut self, state: &State, now: MonoMs) {
         let members = self.replicas.len();
         self.replicas
@@ -246,13 +252,14 @@ impl Leadership {
         self.wake = Some(self.wake.map_or(at, |wake| wake.min(at)));
     }
 
-    /// Moves shards to their calculated owners. Returns the time of the next check.
+    /// Returns the command that moves shards to their calculated owners, if one is needed, and the time of the next check.
     fn assign(
         &mut self,
         state: &State,
         now: MonoMs,
         lost_after: Duration,
     ) -> (Option<Command>, Option<MonoMs>) {
+        // While the placement version is unchanged, the previous proposal may still be on its way.
         let version = state.meta.placement_version;
         let retry = match self.assigned {
             Some((based_on, at)) if based_on == version => Some(at + PROPOSAL_RETRY),
@@ -261,6 +268,7 @@ impl Leadership {
         if let Some(retry) = retry.filter(|retry| now < *retry) {
             return (None, Some(retry));
         }
+
         // Until the next heartbeat, a replica's health changes only by timeout.
         let timeouts = self.replicas.values().map(|m| m.heartbeat + lost_after);
         let next = timeouts.filter(|at| *at > now).min();
@@ -286,6 +294,8 @@ impl Leadership {
         now: MonoMs,
         lost_after: Duration,
     ) -> Vec<(ShardId, ReplicaId, SessionId)> {
+        // `candidates` take part in the hashing, but only the replicas in `fit` receive shards. The session of an unknown replica is a
+        // dummy.
         let mut candidates = BTreeMap::new();
         let mut fit = BTreeMap::new();
         for (replica, member) in &self.replicas {
@@ -303,6 +313,7 @@ impl Leadership {
         if fit.is_empty() {
             return Vec::new();
         }
+
         (0..state.settings().shards)
             .map(ShardId)
             .filter_map(|shard| {

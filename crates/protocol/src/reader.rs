@@ -1,4 +1,12 @@
-//! Decides whether a replica may answer a read.
+//! Decides whether a replica may answer a read from its own copy of the state.
+//!
+//! Reads do not go through Raft, so a replica has to know how old its state may be. The leader regularly sends it a *confirmation*: a log
+//! position that includes everything that was committed at a certain time. Once the replica has applied that position, it is *caught up* as
+//! of that time, and its *staleness* is the time since then. The `replica` crate tracks this in a `Freshness`, and the gateway passes the
+//! result to `admit`.
+//!
+//! A reader must never go back to an older token. Sandboxes ensure that by sending the newest position that they have seen. HTTP clients
+//! remember none, so they get only values that are *settled*: applied by every replica that may answer reads by itself.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -13,12 +21,12 @@ use crate::progress::STALL;
 /// leader.
 pub const RECENT: Duration = Duration::from_secs(1);
 
-/// A value that this replica has known for this time is known to all replicas with a [`RECENT`] state, so no reader
-/// gets an older one from them. The difference allows for clocks of different speed. Usually the leader knows it
-/// earlier: see [`leases`](crate::leases).
+/// A value that this replica has had for this time is known to all replicas with a [`RECENT`] state, so no reader gets an older one from
+/// them. The margin over `RECENT` allows for clocks of different speed. Usually the leader can confirm this earlier: see
+/// [`leases`](crate::leases).
 pub const SETTLED: Duration = Duration::from_millis(1_200);
 
-/// A longer time between two ticks means that the process was paused.
+/// A longer time between two calls of `Freshness::applied` means that the process was paused.
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// Maximum number of confirmations that a slow replica remembers.
@@ -30,6 +38,7 @@ const PENDING_MAX: usize = 64;
 pub struct Freshness {
     /// Time without contact after which the replica counts as disconnected.
     lost_after: Duration,
+    /// Everything that was committed by this time is applied here.
     caught_up: Option<MonoMs>,
     /// The start of the current uninterrupted contact, and the time of the newest heartbeat that was answered.
     contact: Option<(MonoMs, MonoMs)>,
@@ -39,10 +48,11 @@ pub struct Freshness {
     pending: VecDeque<Pending>,
     /// The time of the newest confirmation, applied or not.
     confirmed: Option<MonoMs>,
-    /// The first and the newest tick without a pause between them.
+    /// The first and the newest call of `applied` since the last pause of the process.
     awake: Option<(MonoMs, MonoMs)>,
 }
 
+/// A confirmation: `position` includes everything that was committed at `as_of`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Pending {
     position: Position,
@@ -65,12 +75,12 @@ impl Freshness {
         }
     }
 
-    /// A leader says that `position` contains everything that was committed at `as_of`. Call
-    /// [`reached`](Self::reached) next.
+    /// Records a leader's confirmation that `position` includes everything that was committed at `as_of`. Call [`reached`](Self::reached)
+    /// next.
     pub fn confirmed(&mut self, position: Position, as_of: MonoMs, now: MonoMs) {
         self.leader_confirmed(as_of);
         if self.pending.len() == PENDING_MAX {
-            // The oldest one tells for how long this replica has been behind.
+            // Drop the second oldest, because the oldest tells how long this replica has been behind.
             self.pending.remove(1);
         }
         self.pending.push_back(Pending {
@@ -85,7 +95,7 @@ impl Freshness {
         self.confirmed = self.confirmed.max(Some(as_of));
     }
 
-    /// Uses the confirmations up to `position`, which is applied.
+    /// Records that `position` is applied, which makes the replica caught up as of the newest confirmation up to that position.
     pub fn reached(&mut self, position: Position, now: MonoMs) {
         let reached = self.pending.iter().filter(|p| p.position <= position);
         if let Some(as_of) = reached.map(|pending| pending.as_of).max() {
@@ -105,7 +115,8 @@ impl Freshness {
         oldest.is_some_and(|oldest| now.since(oldest.received).min(self.awake_for(now)) >= STALL)
     }
 
-    /// How long this process has been running without a confirmation. A pause says nothing about the leader.
+    /// How long this process has been running without a confirmation. A pause of the process does not count, because it says nothing about
+    /// the leader.
     pub fn without_leader(&self, now: MonoMs) -> Duration {
         let awake = self.awake_for(now);
         self.confirmed.map_or(awake, |at| now.since(at).min(awake))
@@ -122,6 +133,7 @@ impl Freshness {
     pub fn caught_up(&mut self, as_of: MonoMs, now: MonoMs) {
         self.leader_confirmed(as_of);
         self.caught_up = self.caught_up.max(Some(as_of));
+
         // The contact was at some time between a heartbeat and its response. So any interruption lies between the
         // previous heartbeat and this response.
         let unbroken = self.contact.filter(|(_, last)| self.is_near(*last, now));
@@ -154,7 +166,7 @@ impl Freshness {
         }
     }
 
-    /// The newest position that is known to be applied here for [`SETTLED`].
+    /// The newest position that has been applied here for at least [`SETTLED`].
     pub fn settled(&self, now: MonoMs) -> Position {
         let settled = self
             .applied
@@ -316,6 +328,7 @@ mod tests {
         let mut freshness = Freshness::new(MINUTE);
         run(&mut freshness, 0, 1_000);
         freshness.caught_up(MonoMs(1_000), MonoMs(1_000));
+
         // A read can come before the first tick after the pause.
         assert_eq!(freshness.without_leader(MonoMs(5_000)), Duration::ZERO);
         run(&mut freshness, 5_000, 7_000);

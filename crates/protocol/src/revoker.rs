@@ -88,7 +88,7 @@ impl RevocationFacts {
         }
     }
 
-    /// The revocation's work, unless it has ended or is held back.
+    /// The data for the next attempt, unless the revocation has ended or is held until an operator asks for it.
     fn work(&self) -> Option<&Work> {
         self.revocation
             .as_ref()?
@@ -116,7 +116,7 @@ enum RevokerStage {
     Waiting,
     /// The claim was proposed.
     Claiming(RevokeAttempt),
-    /// The outcome of the claim is unknown until the state shows it or the deadline passes.
+    /// The state does not show the claim yet, or its outcome is unknown. This lasts until the state shows it or the deadline passes.
     ClaimUnknown(RevokeAttempt),
     /// The request to the issuer is running.
     Revoking(RevokeAttempt),

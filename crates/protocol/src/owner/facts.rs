@@ -1,4 +1,7 @@
-//! What the owner reads from the replicated state.
+//! The input of the owner's state machine: what it needs to know from the replicated state, and the current time.
+//!
+//! The credential's actor builds new `Facts` for every step. A *flight* is one attempt to mint, from the request for a ticket on. A
+//! *borrower* is a derived (narrowed) credential that mints under its parent's tickets, because both use the same refresh token.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,8 +19,8 @@ use super::flight::Flight;
 /// its journal before another replica retries a mint in doubt. Shorter if the doubt itself waits less.
 pub const RECOVERY_GRACE: Duration = Duration::from_secs(10);
 
-/// How long the only voter waits after a restart or a pause before it spends a single-use refresh token. If its machine was
-/// restored from a snapshot, the replicas that joined since then get this time to call it.
+/// How long the only voter waits after a restart or a pause before it spends a single-use refresh token. Its machine may have been restored
+/// from a snapshot in which that token is outdated. The wait lets replicas that joined after the snapshot contact it and reveal that.
 pub const RESUME_WAIT: Duration = Duration::from_secs(5);
 
 /// A process of a replica.
@@ -53,11 +56,12 @@ pub struct Facts {
     pub budget: Duration,
     /// The recovery grace period that must pass before a ticket is requested.
     pub recovery_grace: Duration,
-    /// The window for the retry of a lost mint, and the earliest time of the retry after that window.
+    /// After a lost mint: the part of the issuer's grace period in which it can be retried safely, and the earliest time of a retry after
+    /// that.
     pub grace: Option<(GraceWindow, UnixMs)>,
     /// Tickets whose results are needed for revocations, although the refresh was deleted.
     pub revoked: Vec<TicketId>,
-    /// Whether the issuer admits a request now.
+    /// Whether the issuer's rate limit, concurrency limit and circuit breaker allow a request now.
     pub is_admitted: bool,
     /// The most that this replica's cluster clock can be ahead of the leader's. The caller sets it from
     /// [`ClusterClock::lead`](crate::clock::ClusterClock::lead).
@@ -71,7 +75,8 @@ pub struct Facts {
 }
 
 impl Facts {
-    /// Reads the facts about credential `id` for the process `me`, for an issuer that admits each request.
+    /// Reads the facts about credential `id` for the process `me`. `is_admitted` starts as true, so the caller has to apply the issuer's
+    /// limits.
     pub fn from_state(state: &State, id: &CredentialId, me: Identity) -> Self {
         let credential = state.credentials.get(id).cloned();
         let owned = credential
@@ -152,7 +157,7 @@ impl Facts {
         self.borrower.as_ref().filter(is_first)
     }
 
-    /// The credentials of a mint of `credential`, or for `borrower` under its ticket.
+    /// The parent and the derived credential, if a mint is for a derived one: either `credential` itself, or a `borrower` of its ticket.
     pub fn derivation(
         &self,
         credential: &Arc<Credential>,

@@ -35,6 +35,18 @@
 //!   shard, or when a ticket of this session is open (after a panic), and keep it until
 //!   [`Owner::is_done`] or [`Owner::is_at_rest`]. Before creating a new one, close the old one's connection, wait for its journal
 //!   writes, and pass the current journal entry.
+//!
+//! # Terms
+//! - The *caller* is the credential's actor in the `actors` crate, or the simulation.
+//! - A *ticket* is the replicated, exclusive right to run one mint. To *settle* it is to commit its outcome to the log: a value, a failure,
+//!   or that it was *abandoned* unused.
+//! - A *flight* is one attempt to mint, from the request for a ticket on.
+//! - The *journal* is on this replica's own disk. It records that a request may have been sent, and then the response.
+//! - An *admission* is the permission to send one request within the issuer's rate limit, concurrency limit and circuit breaker.
+//! - A mint is *in doubt* if nobody knows whether the issuer has processed it.
+//!
+//! A successful mint passes through the stages `Waiting`, `Requesting`, `JournalingRequest`, `Minting`, `JournalingResponse` and
+//! `Settling`. The numbered guarantees are in `docs/guarantees.md`.
 
 mod facts;
 mod flight;
@@ -202,6 +214,7 @@ pub struct Owner {
     writing_since: Option<MonoMs>,
     /// The last journal write took longer than [`JOURNAL_WAIT`].
     is_journal_slow: bool,
+    /// The time of the timer that the caller has set.
     wake: Option<MonoMs>,
 }
 
@@ -278,7 +291,7 @@ impl Owner {
         out
     }
 
-    /// Updates what the owner tracks in every stage: its timer, the speed of the journal, and the lead of its clock.
+    /// Updates what the owner tracks in every stage: its timer, the speed of the journal, and how far its clock is ahead of the leader's.
     fn observe(&mut self, event: &Event, now: MonoMs, facts: &Facts) {
         if *event == Event::Woken {
             self.wake = None;
@@ -450,10 +463,11 @@ impl Owner {
         }
     }
 
-    /// The part of the lead at the newest grant that the leader has not made up since.
+    /// How far this replica's cluster clock may still be ahead of the leader's: the lead measured at the newest grant, capped by the lead
+    /// at the newest contact with the leader.
     ///
-    /// Only a grant measures the lead again. Without this limit, an outdated lead would postpone that very grant, and
-    /// the token would expire (simulation seed 16696).
+    /// Only a grant updates `clock_lead`. Without the cap, an outdated lead would postpone that very grant, and the token would expire
+    /// (simulation seed 16696).
     fn remaining_lead(&self, facts: &Facts) -> Duration {
         let limit = facts.max_clock_lead.unwrap_or(Duration::MAX);
         self.clock_lead.min(limit)
@@ -464,7 +478,7 @@ impl Owner {
         facts.position >= self.min_position
     }
 
-    /// The outcome of an open ticket of this replica for which no mint is running.
+    /// The command that settles an open ticket of this replica for which no mint is running, such as one from before a restart.
     fn unsettled(&self, facts: &Facts) -> Option<(TicketId, Command)> {
         let credential = facts.credential.as_deref()?;
         let ticket = credential.open_ticket()?.id;
@@ -533,7 +547,8 @@ impl Owner {
         }
     }
 
-    /// The credential, if the request may still be sent.
+    /// The credential to mint with, if the request may still be sent: the ticket is not lost, enough time is left, and the configuration is
+    /// unchanged.
     fn ready(&self, flight: &Flight, now: Now, facts: &Facts) -> Option<Arc<Credential>> {
         // A state that has not caught up with the grant cannot show that the ticket was lost.
         let is_ticket_lost = self.is_caught_up(facts) && !facts.is_current(flight.ticket);
@@ -555,6 +570,7 @@ impl Owner {
         )
     }
 
+    /// Proposes `end`, the command with the ticket's outcome.
     fn settle(&self, ticket: TicketId, end: Command, out: &mut Vec<Action>) -> OwnerStage {
         out.push(Action::Propose(end.clone()));
         OwnerStage::Settling(ticket, Box::new(end))
@@ -573,6 +589,7 @@ impl Owner {
         Some(self.writing_since? + wait)
     }
 
+    /// Starts writing the ticket's progress to the journal.
     fn record(&mut self, ticket: TicketId, progress: Progress, now: MonoMs, out: &mut Vec<Action>) {
         self.writing_since = Some(now);
         let entry = JournalEntry {
@@ -605,6 +622,7 @@ impl Owner {
             .min(longest);
         let spread = u32::try_from(ticket.0 % 1024).unwrap_or(0);
 
+        // The delay is between half of the backoff and all of it.
         self.failures = self.failures.saturating_add(1);
         self.retry_at = now + full / 2 + full / 2 * spread / 1024;
     }
