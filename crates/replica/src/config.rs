@@ -1,4 +1,7 @@
 //! The configuration of a replica.
+//!
+//! The `server` crate builds it from the replica's settings, and passes it to `Node::start`. Settings that all replicas share are in the
+//! replicated state instead.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -36,7 +39,7 @@ pub struct Config {
     pub tls: Option<Tls>,
     /// Intervals and timeouts of replication.
     pub timing: RaftTiming,
-    /// The longest log, in bytes. When it is longer, a checkpoint replaces the older half.
+    /// Maximum size of the log in bytes. When it is exceeded, a checkpoint of the state replaces the older half.
     pub log_bytes: u64,
     /// Memory that the store may use as a cache, in bytes.
     pub cache_bytes: u64,
@@ -93,10 +96,9 @@ pub struct PeerTlsFiles {
     pub allow: Vec<String>,
 }
 
-/// Times of the replication protocol.
+/// Intervals and timeouts of the replication protocol.
 ///
-/// A lost leader is replaced after its lease of `election_timeout_max`, and a random time between the two election
-/// timeouts.
+/// Replacing a lost leader takes its lease, which is `election_timeout_max`, plus a random time between the two election timeouts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RaftTiming {
     /// Interval of the leader's heartbeats to each follower.
@@ -181,6 +183,7 @@ impl Config {
         };
         let is_interval = |time| (ms(10)..=ms(10_000)).contains(&time);
         let (min, max) = (t.election_timeout_min, t.election_timeout_max);
+
         require(is_interval(t.heartbeat), "heartbeat must be 10 ms to 10 s")?;
         require(
             min >= t.heartbeat * 2,
@@ -203,6 +206,7 @@ impl Config {
             "propose must be at least election_timeout_max",
         )?;
         require(t.snapshot >= ms(1_000), "snapshot must be at least 1 s")?;
+
         if let Some(Tls::BuiltIn(tls)) = &self.tls {
             require(
                 (ms(1_000)..=ms(90 * 24 * 3_600_000)).contains(&tls.lifetime),

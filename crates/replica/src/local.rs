@@ -1,4 +1,14 @@
-//! State that all parts of a running replica share.
+//! `Local`: the state that all tasks of a running replica share, and their common queries about leadership, freshness and health.
+//!
+//! `Node` creates it once Raft has started. It uses these terms:
+//! - A *session* is one run of the replica's process.
+//! - A *confirmation* is the leader's statement that a log position includes everything that was committed at a certain time. A replica
+//!   that has applied that position is *caught up* as of that time, and may answer reads for a short while: it holds a *read lease*.
+//! - A position is *settled* once every holder of a read lease has applied it. HTTP readers, who remember no position, get only settled
+//!   values, so that they never go back to an older token.
+//! - A replica is *impaired* if it runs but cannot do its work, for example because its disk is full.
+//!
+//! `docs/internals/health.md` explains the design.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -60,17 +70,19 @@ pub(crate) struct Local {
     pub(crate) share_handler: std::sync::OnceLock<evermint_core::port::ShareHandler>,
     pub(crate) refused: RefusedJoins,
     pub(crate) stamper: Stamper,
-    /// The log contains nothing up to this position.
+    /// The position up to which deleted secrets have been erased from this replica's files.
     purged: AtomicU64,
     freshness: Mutex<Freshness>,
-    /// Notified when a confirmation waits for entries.
+    /// Notified when a confirmation arrives whose position is not applied yet.
     pub(crate) awaits_entries: Notify,
     pub(crate) leases: Arc<LeaseBook>,
-    /// The newest position that readers without one of their own may see, and the newest for which one of them waits.
+    /// The newest settled position.
     pub(crate) settled: watch::Sender<Position>,
+    /// The newest position for which a reader is waiting until it is settled.
     pub(crate) wanted: watch::Sender<Position>,
-    /// When the last append arrived or was confirmed, and the last response to a heartbeat, in boot time.
+    /// When the last append arrived, or on the leader, when a quorum last confirmed it. In boot time.
     pub(crate) appended: Mutex<MonoMs>,
+    /// When the leader last responded to a heartbeat, in boot time.
     pub(crate) reported: Mutex<MonoMs>,
     pub(crate) disk: Arc<Mutex<DiskWatch>>,
     /// Whether committed entries in this replica's log have not been applied for seconds.
@@ -84,7 +96,7 @@ pub(crate) struct Local {
     pub(crate) journal_fails: AtomicBool,
 }
 
-/// Moves a position forward.
+/// Moves a watched position forward to `to`, unless it is already there or beyond.
 pub(crate) fn raise(position: &watch::Sender<Position>, to: Position) {
     position.send_if_modified(|position| {
         let is_newer = *position < to;
@@ -161,7 +173,7 @@ impl Local {
         }
     }
 
-    /// The log contains nothing up to this position, as far as this session knows.
+    /// The position up to which deleted secrets have been erased from this replica's files.
     pub(crate) fn purged(&self) -> Position {
         Position(self.purged.load(Ordering::Relaxed))
     }
@@ -217,6 +229,7 @@ impl Local {
         self.leader_id().map(|(_, leader)| leader)
     }
 
+    /// Whether Raft has this replica as the leader, and no message has announced a later one.
     pub(crate) fn leads(&self) -> bool {
         let (vote, state) = {
             let metrics = self.raft.server_metrics();
@@ -260,7 +273,7 @@ impl Local {
         self.timing.lost_after.max(STALL)
     }
 
-    /// The newest known address of a replica, or the one from its join.
+    /// The newest known address of a replica, or else the one with which it joined.
     pub(crate) fn address(&self, replica: ReplicaId) -> Option<String> {
         if let Some(address) = self.peer_status.address(replica) {
             return Some(address);
@@ -306,8 +319,8 @@ impl Local {
         self.batcher.submit(proposal).await
     }
 
-    /// On the leader, returns a position that contains everything that was committed before the call,
-    /// confirmed by a quorum afterwards. Never reused for another call.
+    /// On the leader, returns a *read index*: a position that includes everything that was committed before the call. A quorum confirms the
+    /// leadership anew for each call.
     ///
     /// # Errors
     /// If this replica is not the leader, or reaches no quorum.
@@ -320,33 +333,38 @@ impl Local {
             .map_err(|e| ConfirmError::NoQuorum(Box::new(e)))?;
         let index = index.index();
         lock(&self.freshness).leader_confirmed(as_of);
+
         // Confirmed entries are committed, and will be applied in a moment.
         let state = self.views.applied_index(index).await;
         let state = state.ok_or(ConfirmError::Stopping)?;
         Ok(state.meta.position)
     }
 
-    /// On the leader, lets a quorum confirm its leadership, and stores the time.
+    /// On the leader, has a quorum confirm its leadership. This renews its own freshness, and the basis of the leases that it grants.
     pub(crate) async fn confirm(&self) -> Result<(), ConfirmError> {
         let as_of = self.clock.boot();
+
         // Without the cluster time, the leader could serve expired tokens.
         let stamp = self.stamper.stamp();
         let stamp = stamp.ok_or(ConfirmError::WallClocksUnknown)?;
         let leader = self.leader_id().ok_or(ConfirmError::NoLeader)?;
+
         self.confirmed_position().await?;
+
         // A confirmed leader sets the clock, as its entries do. Otherwise a leader that was just started would continue at
         // the time of its last entry, and serve expired tokens.
         self.views.clock_pushed(self.clock.synchronize(stamp));
         if self.leader_id() == Some(leader) && leader.1 == self.me.replica {
             self.leases.confirmed(leader, as_of);
         }
+
         let now = self.clock.boot();
         *lock(&self.appended) = now;
         lock(&self.freshness).caught_up(as_of, now);
         Ok(())
     }
 
-    /// Takes a confirmation of the leader, which made it after `after` in this replica's boot time.
+    /// Records a confirmation from the leader. The leader made it no earlier than `after`, in this replica's boot time.
     pub(crate) fn take_confirmation(&self, confirmed: wire::Confirmed, after: MonoMs) {
         let now = self.clock.boot();
         let as_of = after.min(now) - Duration::from_millis(confirmed.age_ms);
@@ -357,7 +375,7 @@ impl Local {
         }
     }
 
-    /// Takes the lease on an append, if it is for this process.
+    /// Records that an append has arrived, and accepts its lease if that is addressed to this session.
     pub(crate) fn take_append(&self, lease: Option<wire::Lease>) {
         *lock(&self.appended) = self.clock.boot();
         if let Some(lease) = lease.filter(|lease| lease.session == self.short_session())
@@ -370,7 +388,8 @@ impl Local {
         }
     }
 
-    /// The receipt for the response to an append.
+    /// The receipt for the response to an append. The leader echoes its clock reading in the next lease, which lets this replica date the
+    /// lease on its own clock.
     pub(crate) fn receipt(&self) -> wire::Receipt {
         wire::Receipt {
             session: self.short_session(),
@@ -379,6 +398,7 @@ impl Local {
         }
     }
 
+    /// The lower 64 bits of the session id, as receipts and leases carry it.
     pub(crate) fn short_session(&self) -> u64 {
         Uuid::from_u128(self.session.0).as_u64_pair().1
     }
@@ -419,8 +439,8 @@ impl Local {
         lock(&self.freshness).awake_for(self.clock.boot())
     }
 
-    /// Whether this replica does not apply entries of which it knows. One that only lacks a leader to send them is
-    /// not behind, and serves what it has.
+    /// Whether this replica fails to apply entries that it knows to be committed. A replica that only lacks a leader to send them does not
+    /// count as behind, and serves what it has.
     pub(crate) fn is_behind(&self) -> bool {
         let lacks_entries = lock(&self.freshness).is_behind(self.clock.boot());
         self.stuck.load(Ordering::Relaxed)

@@ -92,16 +92,20 @@ pub(crate) fn collect(local: &Local, disk_bytes: u64) -> Status {
     for assignment in state.shards.values() {
         *shards.entry(assignment.replica).or_insert(0) += 1;
     }
+
     let removed = local.removed.load(Ordering::Relaxed);
     let mut health = local.health();
     let has_leader = local.without_leader() <= local.patience();
     let leader = local.leader_id().filter(|_| has_leader);
     let leads = has_leader && local.leads();
     let report_age = local.clock.boot().since(*lock(&local.reported));
+
+    // The health of the others comes from the leader, so it counts only while this replica leads or is in contact with the leader.
     let is_informed = leads || has_leader && report_age.min(local.awake_for()) <= local.patience();
     let is_failed = local.impairment().is_some_and(Impairment::is_failure);
     for (id, health) in &mut health {
-        // The leader's last report says nothing about the present.
+        // Show a replica as silent if its reported health cannot be trusted: this one if it has failed, and the others if the report is
+        // outdated.
         let is_silent = match *id == local.me.replica {
             true => is_failed,
             false => !is_informed,
@@ -110,6 +114,7 @@ pub(crate) fn collect(local: &Local, disk_bytes: u64) -> Status {
             *health = VoterHealth::Silent.max(*health);
         }
     }
+
     let voters = membership.voter_ids().map(ReplicaId).collect();
     Status {
         replica: local.me.replica,
@@ -117,7 +122,7 @@ pub(crate) fn collect(local: &Local, disk_bytes: u64) -> Status {
         role: match (&metrics.running_state, metrics.state) {
             (Err(_), _) | (_, ServerState::Shutdown) => RaftRole::Stopped,
             (_, ServerState::Leader) if leads => RaftRole::Leader,
-            // Raft's task hangs, or keeps a leader without a majority in its role.
+            // Raft can still report the leader role while its task hangs, or after the majority is lost.
             (_, ServerState::Leader) if leader.is_some() => RaftRole::Follower,
             (_, ServerState::Leader) => RaftRole::Candidate,
             (_, ServerState::Follower) => RaftRole::Follower,
@@ -162,7 +167,7 @@ fn reports(local: &Local, state: &State) -> BTreeMap<ReplicaId, ReplicaStatus> {
     let is_member = |id| state.replicas.contains_key(&id);
     let mut reports = local.peer_status.members(date, is_member);
     for report in reports.values_mut() {
-        // A replica that is silent may have any problem.
+        // The impairment in an outdated report says nothing about the present.
         if report.age > local.patience() {
             report.impairment = None;
         }

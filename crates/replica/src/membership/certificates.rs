@@ -1,4 +1,7 @@
 //! Creates and replaces the cluster CA, and renews the certificate of this replica.
+//!
+//! Only clusters with built-in certificates have a CA. Its key is in the replicated state, so each replica signs its own certificate. A
+//! replacement has three steps: all replicas trust the next CA, the next CA starts to sign, and the former one is removed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +15,7 @@ use crate::network::security::BuiltIn;
 use crate::raft::propose;
 use crate::storage::view::Applied;
 
-/// Minimum and maximum interval between checks of a certificate.
+/// Minimum and maximum interval between checks of this replica's certificate.
 const POLL_INTERVAL: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(30));
 
 /// Interval between checks while the CA is being replaced.
@@ -29,7 +32,7 @@ pub(crate) async fn create_ca(built_in: &BuiltIn, local: &Local) -> Result<(), E
         let command = Command::AddClusterCa(AddClusterCa { certificate, key });
         match propose::propose(local, command).await?.outcome {
             Ok(_) => tracing::info!("the cluster has a certificate authority"),
-            // The answer to the first try was lost.
+            // The CA exists already, for example because the response to an earlier attempt was lost.
             Err(Refusal::ClusterCaExists) => {}
             Err(refusal) => return Err(refusal.into()),
         }
@@ -69,6 +72,7 @@ pub(crate) async fn run_renewal(built_in: Arc<BuiltIn>, local: Arc<Local>) {
                 problem = Some(error);
             }
         }
+
         let is_other = |applied: &Applied| {
             let now = applied.state.cluster_ca.as_ref().map(Arc::as_ptr);
             now != state.cluster_ca.as_ref().map(Arc::as_ptr)
@@ -93,11 +97,13 @@ pub(crate) async fn run_ca_change(local: Arc<Local>) {
         let Some(change) = change.filter(|_| local.leads()) else {
             continue;
         };
+
         let applied = local.peer_status.each(|report| report.applied);
         let has_applied = |id| applied.get(id).is_some_and(|at| *at >= change.position);
         if !state.replicas.keys().all(has_applied) {
             continue;
         }
+
         let position = change.position;
         let command = Command::AdvanceClusterCa(AdvanceClusterCa { position });
         match propose::propose(&local, command).await {

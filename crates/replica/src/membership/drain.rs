@@ -1,5 +1,7 @@
-//! Lets a running replica finish its mints before it is removed. The cluster takes no answer of an issuer from a
-//! replica that is not a member, and that answer may contain the only copy of a refresh token.
+//! Lets a running replica finish its mints before it is removed.
+//!
+//! The cluster rejects the result of a mint from a replica that is no longer a member, and that result may contain the only copy of a
+//! refresh token. `Node::remove_replica` therefore calls `run` first.
 
 use std::time::Duration;
 
@@ -45,6 +47,7 @@ pub(crate) async fn run(
     } else {
         propose::read_index(local).await?
     };
+
     let until = Instant::now() + WAIT_MAX;
     loop {
         let state = local.views.state();
@@ -52,6 +55,8 @@ pub(crate) async fn run(
             .health()
             .get(&replica)
             .is_none_or(|h| *h == VoterHealth::Lost);
+
+        // The count is valid only once this replica has applied `position`.
         let owed = (state.meta.position >= position).then(|| answers_owed(&state, replica));
         match owed {
             Some(mints) if mints == 0 || is_lost => return Ok(()),

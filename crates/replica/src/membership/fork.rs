@@ -2,6 +2,9 @@
 //!
 //! Neither side of a fork is overwritten, because each has acknowledged writes that the other lacks. The side with a
 //! majority of the voters goes on. A replica on the other side stops and keeps its files.
+//!
+//! A *fork* can arise when a disk is restored from an older snapshot. `rejoin` calls `check` with the findings of each survey of the peers.
+//! The peers on the other side of the fork are this replica's *opponents*.
 
 use std::collections::BTreeSet;
 
@@ -36,8 +39,8 @@ pub(crate) fn check(
         voters.intersection(&opponents).count() >= majority(voters.len())
     };
 
-    // The two sides can disagree about the voters. A disk from before the cluster grew lists fewer of them, so the
-    // larger set counts. A replica that this disk has never heard of proves by itself that the disk's list is outdated.
+    // The two sides can disagree about the voters. A disk from before the cluster grew lists fewer of them, so the larger set counts. A
+    // replica that this disk does not know proves by itself that the disk's list is outdated.
     let prevails = |id: &ReplicaId, peer: &PeerHistory| {
         let has_grown = peer.voters.len() > voters.len();
         let is_stranger = id.0 >= state.meta.next_replica;
@@ -59,7 +62,7 @@ pub(crate) fn check(
     }
 }
 
-/// The error of an only voter that has led, although it had missed that the `strangers` joined its cluster.
+/// The error for a sole voter that has acted as the leader, although `strangers` that it does not know have joined its cluster.
 pub(crate) fn led_without(
     strangers: &BTreeSet<ReplicaId>,
     state: &State,

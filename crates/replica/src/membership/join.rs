@@ -279,7 +279,7 @@ fn interrupted_bootstrap() -> Error {
     Error::Config(problem.to_owned())
 }
 
-/// Registers the addresses of this process whenever the cluster has other ones for this replica, until it stops.
+/// Keeps the addresses that the cluster stores for this replica up to date, until the replica stops.
 pub(crate) async fn announce(
     local: Arc<Local>,
     identity: DiskIdentity,
@@ -307,8 +307,8 @@ pub(crate) async fn announce(
         register_addresses(&local, &register).await;
     }
 
-    // A copy of this replica can register its own addresses later. The two must not take turns, so only the process that
-    // the leader gives shards to registers again.
+    // A clone of this replica's data directory can register other addresses later. The two processes must not keep overwriting each other,
+    // so only the one that the leader gives shards to registers again.
     loop {
         tokio::time::sleep(ADDRESS_CHECK_INTERVAL).await;
         let state = local.views.state();

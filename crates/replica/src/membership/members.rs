@@ -1,4 +1,7 @@
-//! The leader changes Raft's membership by the steps of [`evermint_protocol::membership`].
+//! The leader's task that changes Raft's membership, and the checks before an operator changes it.
+//!
+//! The replicated state lists the replicas that should be members. `run` assesses their health, asks [`evermint_protocol::membership`] for
+//! the next step, such as adding a learner or changing the voters, and passes that step to openraft.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -91,6 +94,7 @@ pub(crate) async fn run(local: Arc<Local>) {
             observer = None;
             failed_since.clear();
         }
+
         let look = tokio::time::timeout(poll_interval(&local), server.changed()).await;
         if matches!(look, Ok(Err(_))) {
             return;
@@ -98,7 +102,7 @@ pub(crate) async fn run(local: Arc<Local>) {
     }
 }
 
-/// Interval between checks: short enough for the observer to notice a pause of this process.
+/// Interval between checks. It is short enough that the observer can recognize a longer gap as a pause of this process.
 fn poll_interval(local: &Local) -> Duration {
     POLL_INTERVAL.min(local.timing.lost_after / 3)
 }
@@ -119,7 +123,8 @@ fn observe(
             false => last_contact.get(id).copied(),
         };
         let impairment = local.peer_status.impairment(*id);
-        // Heartbeats without progress count as silence.
+
+        // A replica that sends heartbeats but makes no progress is treated as if it had stopped responding.
         let last_contact = if impairment.is_some_and(Impairment::is_failure) {
             let since = *failed_since.entry(*id).or_insert(now);
             heard.min(Some(since - local.timing.lost_after))
@@ -133,6 +138,7 @@ fn observe(
                 && is_near(metrics, id.0),
         }
     };
+
     let contacts = state.replicas.keys().map(|id| (*id, contact(id)));
     let health = observer.assess(&contacts.collect(), now);
     local.peer_status.set_health(health.clone());
@@ -168,8 +174,8 @@ pub(crate) fn may_choose(local: &Local, chosen: &BTreeSet<ReplicaId>) -> Result<
     checked.map_err(|missing| Error::VotersMissing(problems(&missing, &members)))
 }
 
-/// Whether a replica is a voter, as far as this one knows. It is one until a membership without it is
-/// committed.
+/// Whether a replica may still be a voter, as far as this replica knows. While a change of the membership is not applied here, every
+/// replica counts as one.
 pub(crate) fn votes(local: &Local, replica: ReplicaId) -> bool {
     let metrics = local.metrics();
     let membership = &metrics.membership_config;
@@ -177,7 +183,7 @@ pub(crate) fn votes(local: &Local, replica: ReplicaId) -> bool {
     !is_committed || voters(membership).contains(&replica)
 }
 
-/// Waits until a removed replica has no vote.
+/// Waits until a removed replica is no longer a voter.
 ///
 /// # Errors
 /// [`Error::StillVotes`] if that takes too long.
@@ -219,6 +225,7 @@ fn problems(missing: &BTreeSet<ReplicaId>, members: &RegisteredReplicas) -> Stri
     problems.join(", ")
 }
 
+/// Runs one step of a membership change.
 async fn take(local: &Local, step: MembershipStep) -> Result<(), String> {
     let ids = |ids: BTreeSet<ReplicaId>| ids.into_iter().map(|id| id.0).collect();
     let change: ChangeMembers<u64, Peer> = match step {

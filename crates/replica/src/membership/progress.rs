@@ -1,4 +1,8 @@
 //! Watches whether this replica makes progress, and keeps it from leading while it does not.
+//!
+//! Heartbeats need no disk, so a replica can keep sending them while its disk hangs or while it applies nothing. It is then *impaired*. The
+//! two tasks here probe the disk and watch the applied index. They stop an impaired replica from standing for election, and hand its
+//! leadership to another voter. The decisions themselves are in `evermint_protocol::progress`.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -22,11 +26,11 @@ use crate::storage::probe;
 /// Interval between checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// How long a leader with a slow disk waits before it hands over. If the other disks became slow with it, they report it
-/// meanwhile, and it stays: slow disks may not complete an election.
+/// How long a leader with a slow disk waits before it hands over the leadership. If the other disks became slow at the same time, they
+/// report it meanwhile, and the leader stays: with slow disks, an election might not complete.
 const CRAWL_WAIT: Duration = PROBE_INTERVAL.saturating_mul(2);
 
-/// Tests the disk, until the replica stops. An idle replica would not notice that it hangs.
+/// Probes the disk regularly, until the replica stops. Otherwise, an idle replica would not notice that its disk hangs.
 pub(crate) async fn probe_disk(local: Arc<Local>, data_dir: PathBuf) {
     loop {
         sleep(PROBE_INTERVAL).await;
@@ -53,6 +57,7 @@ pub(crate) async fn run(local: Arc<Local>) {
     loop {
         sleep(POLL_INTERVAL).await;
         waiting = watch_apply(&local, waiting);
+
         let impairment = local.impairment();
         match impairment {
             _ if impairment == reported => {}
@@ -62,6 +67,7 @@ pub(crate) async fn run(local: Arc<Local>) {
         if impairment != reported {
             (reported, since) = (impairment, local.clock.boot());
         }
+
         let is_early = impairment == Some(Impairment::DiskCrawls)
             && local.clock.boot().since(since) < CRAWL_WAIT;
         local.batcher.set_full_disks(full_disks(&local));
@@ -116,7 +122,8 @@ pub(crate) fn wants_traffic(local: &Local) -> bool {
     !is_healthy.into_values().any(|is_healthy| is_healthy)
 }
 
-/// Notices committed entries that are not applied. `waiting` is the applied index and since when it stands still.
+/// Sets `Local::stuck` if committed entries stay unapplied. `waiting` is the result of the previous call: the applied index, and since when
+/// it has not advanced.
 fn watch_apply(
     local: &Local,
     waiting: Option<(Option<u64>, MonoMs)>,
@@ -131,7 +138,7 @@ fn watch_apply(
     waiting
 }
 
-/// Whether a quorum has lately followed a leader whose appends do not arrive here.
+/// Whether a leader with a quorum is running, but its appends do not arrive here. Other replicas then probably cannot connect to this one.
 fn is_bypassed(local: &Local) -> bool {
     let without_leader = local.without_leader();
     let without_append = local.clock.boot().since(*lock(&local.appended));
@@ -142,7 +149,8 @@ fn is_bypassed(local: &Local) -> bool {
             > without_leader + local.timing.election_timeout_min
 }
 
-/// On the leader, what it knows about another replica. A replica has its time to answer a new leader, or one that was paused.
+/// On the leader, what it knows about another replica. After an election or a pause of the leader, every replica gets the full timeout to
+/// respond.
 pub(crate) fn follower(local: &Local, replica: ReplicaId) -> Follower {
     let (contact, now) = (local.leases.contact(replica), local.clock.boot());
     let is_recent = |at: MonoMs| now.since(at).min(local.led_for()) < local.patience();
@@ -159,6 +167,7 @@ fn better_leader(local: &Local, own: Option<Impairment>) -> Option<ReplicaId> {
     if local.led_for() < local.timing.election_timeout_max {
         return None;
     }
+
     let (metrics, state) = (local.metrics(), local.views.state());
     let lag = members::lag(&metrics);
     let mut voters = members::voters(&metrics.membership_config);

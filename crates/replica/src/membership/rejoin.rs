@@ -1,7 +1,12 @@
-//! Acts on what the other replicas know about this one. It detects a disk that was restored from an older snapshot and a
-//! copy of a running replica, and it fetches lost data from the leader.
+//! Acts on what the other replicas know about this one. It detects a disk that was restored from an older snapshot and a copy of a running
+//! replica, and it fetches lost data from the leader.
 //!
-//! Repair only adds data. A replica that is merely behind catches up, and one with a [fork] stops.
+//! Raft assumes that disks keep what they have acknowledged. To notice when they did not, a replica *surveys* its peers before it starts,
+//! and regularly afterwards: it asks each one what it has committed. A *stranger* is a member of the cluster that this disk does not know.
+//! A disk that lists this replica as the *only voter* needs the most care, because the replica could elect itself.
+//!
+//! Repair only adds data. A replica that is merely behind catches up. One whose history conflicts with the majority's has a [fork], and
+//! stops.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -42,6 +47,7 @@ pub(crate) async fn before_start(
     let me = survey.me.replica;
     let findings = survey.run(state, configured).await;
 
+    // Call this replica's own known addresses. If another process responds as this replica, one of the two is a copy.
     let known_as = findings
         .histories
         .values()
@@ -57,7 +63,8 @@ pub(crate) async fn before_start(
     survey.trust.set_forked(fork::opponents(&findings));
     learn_committed(survey.trust, &findings);
 
-    // With several voters, the election is another comparison. The only voter elects itself.
+    // With several voters, an election compares the logs again. The only voter would elect itself, so it waits if the survey was
+    // inconclusive.
     let is_unsure = findings.is_incomplete || !findings.strangers.is_empty();
     survey
         .trust
@@ -65,7 +72,7 @@ pub(crate) async fn before_start(
     Ok(())
 }
 
-/// Keeps comparing for the replica at `address`, and stops it if it must not go on.
+/// Keeps comparing this replica with its peers, and stops it if it must not continue. `address` is its own peer address.
 pub(crate) async fn run(local: Arc<Local>, address: String, configured: Vec<String>) {
     let error = tokio::select! {
         error = watch_histories(&local, &configured) => error,
@@ -85,6 +92,7 @@ pub(crate) async fn shares_history(local: &Local, leader: ReplicaId) -> bool {
     peer.is_some_and(|peer| !peer.conflicts)
 }
 
+/// Surveys the peers repeatedly. Returns only if this replica has to stop.
 async fn watch_histories(local: &Local, configured: &[String]) -> Error {
     let started = Instant::now();
     let mut findings = Findings::default();
@@ -124,6 +132,7 @@ async fn watch_histories(local: &Local, configured: &[String]) -> Error {
     }
 }
 
+/// Waits for the survey interval, which is shorter while something looks wrong. A suspicious message ends the wait early.
 async fn wait_for_next_survey(local: &Local, last: &Findings) {
     let began = Instant::now();
     loop {
@@ -135,7 +144,7 @@ async fn wait_for_next_survey(local: &Local, last: &Findings) {
             return;
         }
 
-        // Replicas that start together could not respond to each other.
+        // Replicas that start together cannot respond to each other's first survey, so repeat it soon.
         if local.staleness().is_none() && local.awake_for() < PEER_WAIT {
             return;
         }
@@ -188,7 +197,7 @@ fn check_only_voter(
         return Ok(());
     }
 
-    // A standby has newer data. No leader can send them, unless the cluster has got more voters since.
+    // A standby has newer data. No leader can send that data, unless the cluster has gained more voters since.
     let knows_other_voters =
         |voters: &BTreeSet<ReplicaId>| voters.iter().any(|id| *id != local.me.replica);
     let has_grown = findings
@@ -226,7 +235,7 @@ fn learn_committed(trust: &DiskTrust, findings: &Findings) {
     }
 }
 
-/// Restores lost data, and returns if a copy of this replica has taken its place.
+/// Restores lost data whenever that is needed. Returns only if a copy of this replica has taken its place.
 async fn watch_own_disk(local: &Local, address: &str) -> Error {
     let me = local.me.replica;
     let survey = Survey::from_local(local);
@@ -236,7 +245,7 @@ async fn watch_own_disk(local: &Local, address: &str) -> Error {
             restore(local, &survey).await;
         }
 
-        // The copy has started while this process was paused or cut off.
+        // A copy may have started and registered its address while this process was paused or cut off.
         let state = local.views.state();
         if let Some(registered) = state.replicas.get(&me).map(|replica| &replica.peer_address)
             && registered != address
@@ -248,20 +257,23 @@ async fn watch_own_disk(local: &Local, address: &str) -> Error {
     }
 }
 
-/// One attempt to get back what was lost.
+/// One attempt to fetch the lost entries from the leader, after which this replica votes again. `None` if it has to be repeated.
 async fn restore(local: &Local, survey: &Survey<'_>) -> Option<()> {
     let warn = |error| tracing::warn!(%error, "cannot restore the lost data yet");
     local.trust.mark().await.map_err(warn).ok()?;
-    // This replica answers no append, so the quorum that confirms the read consists of others.
+
+    // This replica refuses all appends until it follows again, so the quorum that confirms this read consists of other replicas.
     if let Err(error) = propose::read_index(local).await {
         tracing::warn!(%error, "this replica has lost data, and waits for a majority without it; start the other replicas, or if they are lost, use `evermint cluster recover`");
         return None;
     }
+
     let (term, leader) = local.leader_id()?;
     let end = survey.log_end(leader, &local.address(leader)?).await?;
     local.trust.follow(Vote::new_committed(term, leader.0));
     let applied = local.views.applied_index(end.next_index.saturating_sub(1));
     timeout(local.timing.propose, applied).await.ok()??;
+
     local.trust.restored().await.map_err(warn).ok()?;
     tracing::info!("restored the lost data from the leader; this replica votes again");
     Some(())

@@ -2,6 +2,8 @@
 //!
 //! The members that a disk lists are not enough: a disk that was restored from a snapshot does not know the replicas that
 //! joined later. So a survey also covers the configured peer addresses.
+//!
+//! `rejoin` runs the surveys and acts on their findings, and `respond` answers those of other replicas.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -45,7 +47,7 @@ pub(crate) struct Survey<'a> {
 #[derive(Debug, Default)]
 pub(crate) struct Findings {
     pub(crate) histories: BTreeMap<ReplicaId, PeerHistory>,
-    /// Replicas of this cluster that this disk has never heard of, and that run but did not report their history.
+    /// Replicas of this cluster that this disk does not know, and that run but did not report their history.
     pub(crate) strangers: BTreeSet<ReplicaId>,
     /// Whether a member or a configured address did not respond.
     pub(crate) is_incomplete: bool,
@@ -187,6 +189,7 @@ impl<'a> Survey<'a> {
         Some(peer)
     }
 
+    /// Asks `replica` at `address` where its log ends. `None` if it does not respond, or refuses the call.
     pub(crate) async fn log_end(&self, replica: ReplicaId, address: &str) -> Option<wire::LogEnd> {
         let request = wire::ReadIndexRequest {
             envelope: self.envelope(replica),
@@ -201,7 +204,7 @@ impl<'a> Survey<'a> {
         Some(response.ok()?.into_inner())
     }
 
-    /// An envelope without this process's address. If it is a copy, the original must keep getting its messages.
+    /// An envelope without this process's address. If this process is a copy of a running replica, peers must keep sending to the original.
     fn envelope(&self, to: ReplicaId) -> Option<wire::Envelope> {
         let mut envelope = self.peer_status.envelope(to)?;
         envelope.address.clear();

@@ -1,4 +1,7 @@
-//! Raises the feature level of the cluster once every replica knows the next one.
+//! Raises the cluster's feature level once every replica supports the next one.
+//!
+//! The feature level decides which commands and fields may be used. Each replica reports the highest level of its release in its
+//! heartbeats, so the leader raises the level by itself at the end of a rolling upgrade.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,8 +37,8 @@ fn next_level(local: &Local, state: &State) -> Option<u32> {
     next_feature_level(state.meta.feature_level, known)
 }
 
-/// A replica that does not know the level stops at the entry, even if `apply` refuses it. So the entry is written only
-/// if the log has no other replicas than those whose versions were seen.
+/// Proposes the next level. A replica that does not know the level stops at that entry, even if `apply` refuses the command. So the entry
+/// is written only if no replica has joined since the versions were checked.
 async fn raise(local: &Local) -> Result<(), String> {
     local
         .confirmed_position()
@@ -45,6 +48,7 @@ async fn raise(local: &Local) -> Result<(), String> {
     let Some(level) = next_level(local, &state) else {
         return Ok(());
     };
+
     let proposal = Proposal {
         request: RequestId(Uuid::new_v4().as_u128()),
         by: None,

@@ -1,4 +1,7 @@
-//! Appends between a leader and a follower: their messages, and the stream on which several are in flight.
+//! Raft's `AppendEntries` calls (*appends*): their messages, and the gRPC stream on which the leader keeps several in flight.
+//!
+//! Besides Raft's own fields, an append carries a read lease, and the newest entry that the follower has acknowledged, so that the follower
+//! can detect that it lost data. The first append of a stream also has a summary of the leader's history, to detect a fork.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -32,7 +35,7 @@ use crate::storage::view::Views;
 /// Timeout of an append, which a slow disk or connection may delay.
 pub(crate) const APPEND_DEADLINE: Duration = Duration::from_secs(5);
 
-/// Time after which a leader opens the next stream: a connection with an old certificate ends only without streams.
+/// Time after which a leader replaces its stream. A connection with an old certificate can be closed only when it has no streams.
 pub(crate) const STREAM_AGE: Duration = Duration::from_secs(60);
 
 /// Maximum number of appends on a stream that have no response yet.
@@ -56,7 +59,7 @@ pub(crate) struct AppendLink {
     pub(crate) log: LogReader,
     pub(crate) views: Arc<Views>,
     pub(crate) progress: Progress,
-    /// Time after which a leader whose disk does not answer stops sending.
+    /// A leader stops sending once a write to its disk has been pending for this long.
     pub(crate) disk_timeout: Duration,
 }
 
@@ -76,7 +79,8 @@ impl AppendLink {
         if self.disk.stalled() > self.disk_timeout {
             return Err(Status::unavailable("the leader's disk does not answer"));
         }
-        // openraft reads the commit index after its own check, so the index may be that of a later leader.
+
+        // openraft reads the commit index after it has checked that it still leads, so the index may be that of a later leader.
         if self.log.has_vote_after(&request.vote) {
             return Err(Status::unavailable(
                 "this replica no longer leads in that term",
@@ -165,6 +169,7 @@ impl AppendStream {
     }
 }
 
+/// Sends the appends of `input` to `requests`, and reports each one to `sent`, so that its response can be matched with it.
 async fn send_all(
     link: AppendLink,
     input: BoxStream<'static, Append>,
@@ -178,6 +183,7 @@ async fn send_all(
             Ok(message) => message,
             Err(status) => return drop(sent.send(Err(status)).await),
         };
+
         // A stream goes to one process, so one comparison of the histories is enough.
         if is_first {
             is_first = false;
@@ -218,7 +224,7 @@ impl Results {
     }
 }
 
-/// The status of a call without an answer in time.
+/// The status of a call that has timed out.
 pub(crate) fn late(_: Elapsed) -> Status {
     Status::deadline_exceeded("no answer in time")
 }

@@ -1,8 +1,11 @@
-//! Heartbeats from each replica to the leader, outside the log.
+//! Heartbeats from each replica to the leader, outside the log. They are separate from Raft's heartbeats, which go the other way.
 //!
-//! The response contains the cluster clock and a lease: a position that the leader's last confirmation by a quorum covers.
-//! When a replica has applied it, it was caught up *at the time of its request*, less the age of that confirmation.
-//! Appends carry leases too, so one direction of connections is enough for reads.
+//! A heartbeat reports the replica's session, its applied position, its health and the digest of its state. The leader uses these to assign
+//! shards and to detect diverging states.
+//!
+//! The response contains the cluster clock and a *read lease*: a position that the leader's last confirmation by a quorum covers. When a
+//! replica has applied that position, it was caught up at the time of its request, less the age of that confirmation. Appends carry leases
+//! too, so reads keep working if connections can be opened in only one direction.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -45,6 +48,7 @@ async fn send_all(local: &Local) {
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
+
         // A first connection to a distant leader takes several round trips.
         let sent = timeout(local.timing.lost_after * 2 / 3, send_status(local));
         tokio::select! {
@@ -75,6 +79,7 @@ async fn confirm_all(local: &Local) {
     }
 }
 
+/// Keeps the replica's freshness up to date: on every tick, and whenever a position that the leader has confirmed may have been applied.
 async fn track(local: &Local) {
     let mut ticks = interval(TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -103,6 +108,7 @@ pub(crate) async fn send_status(local: &Local) -> Result<(), PeerError> {
             .heartbeat(leader, local.session, eligible, now);
         return Ok(());
     }
+
     if local.trust.is_forked(leader) {
         return Ok(());
     }
@@ -140,6 +146,7 @@ pub(crate) async fn send_status(local: &Local) -> Result<(), PeerError> {
     }
 
     let leader_time = UnixMs(leader_status.clock_ms);
+
     // A leader without a quorum may have missed a jump of the cluster clock, so it must not set this one back.
     let moved = if leader_status.confirmed.is_some() {
         local.clock.follow_leader(leader_time, asked)
@@ -210,6 +217,7 @@ pub(crate) fn answer(
     }
 }
 
+/// On the leader, records the sender's report and builds the response.
 fn result(local: &Local, from: ReplicaId, request: &wire::HeartbeatRequest) -> HeartbeatResult {
     if !local.leads() {
         return HeartbeatResult::NotLeader(wire::Empty {});
@@ -217,8 +225,10 @@ fn result(local: &Local, from: ReplicaId, request: &wire::HeartbeatRequest) -> H
     if local.was_removed(from) {
         return HeartbeatResult::NotMember(wire::Empty {});
     }
+
     let now = local.clock.mono();
     local.leases.heartbeat(from);
+
     // A replica that is being removed still gets a response, but has no influence.
     if local.views.state().replicas.contains_key(&from)
         && let Ok(session) = <[u8; 16]>::try_from(&request.session[..])
@@ -242,11 +252,13 @@ fn result(local: &Local, from: ReplicaId, request: &wire::HeartbeatRequest) -> H
             backups: BackupStatus::from_wire(request.backups.clone()),
             impairment,
         };
+
         raise(&local.erase_up_to, Position(request.erase_up_to));
         local.peer_status.set_report(from, report);
         let eligible = is_eligible(local, from, request.draining);
         local.leader_tasks.heartbeat(from, session, eligible, now);
     }
+
     HeartbeatResult::LeaderStatus(wire::LeaderStatus {
         differs: differs(local, from, request),
         erase_up_to: local.erase_up_to.borrow().0,
@@ -260,10 +272,11 @@ fn result(local: &Local, from: ReplicaId, request: &wire::HeartbeatRequest) -> H
 /// Whether the state of the sender differs from that of the majority. Stops this replica if its own
 /// state does.
 fn differs(local: &Local, from: ReplicaId, request: &wire::HeartbeatRequest) -> bool {
-    // A new replica has no state yet, and reports index 0. A restored cluster has a state at that index.
+    // A new replica has no state yet, and reports index 0. A restored cluster does have a state at that index, so it cannot be compared.
     if request.digest_index == 0 {
         return false;
     }
+
     let theirs = StateDigest {
         index: request.digest_index,
         sum: request.digest,

@@ -1,5 +1,11 @@
-//! What a replica knows about leaders and followers apart from Raft, whose task stops while the disk hangs: the newest
-//! leader, and on the leader the read leases and the last contact with each follower.
+//! Tracks leaders and followers outside of Raft, whose task blocks while the disk hangs.
+//!
+//! Every replica records the newest leader that a message has *announced*. The leader also records its last contact with each follower, and
+//! the *read leases* that it has granted. A lease lets a follower answer reads by itself for a short time. A position is *settled* once all
+//! lease holders have applied it. The rules are in `evermint_protocol::leases`.
+//!
+//! A follower's response to an append has a *receipt* with a reading of its own clock. The next lease echoes that reading, so the follower
+//! can date the lease even if the message was delayed.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -26,7 +32,7 @@ pub(crate) type LeaderId = (u64, ReplicaId);
 pub(crate) struct LeaseBook {
     clock: SharedClock,
     views: Arc<Views>,
-    /// The newest other leader of which a message has told.
+    /// The newest other leader that a message has announced.
     announced: watch::Sender<Option<LeaderId>>,
     term: Mutex<Option<Term>>,
     followers: Mutex<BTreeMap<ReplicaId, Contact>>,
@@ -65,8 +71,8 @@ impl LeaseBook {
         }
     }
 
-    /// Records that another replica was elected. Call it before Raft gets an entry of that leader: such an entry is
-    /// not settled by the leases of this one.
+    /// Records that another replica was elected. Call it before Raft gets an entry of that leader, because the leases that this replica
+    /// granted say nothing about that entry.
     pub(crate) fn announce(&self, leader: LeaderId) {
         if self.announced() >= Some(leader) {
             return;
@@ -137,7 +143,9 @@ impl LeaseBook {
             let mut followers = lock(&self.followers);
             let contact = followers.get_mut(&to)?;
             let held = now.since(contact.answered);
-            // The error of a longer time could exceed the allowance for clocks of different speed.
+
+            // The lease is dated by adding `held`, measured on this clock, to the follower's reading. Over a longer time, the error could
+            // exceed the allowance for clocks of different speed.
             if held > RECENT || now.since(contact.leased) < LEASE_INTERVAL {
                 return None;
             }

@@ -1,8 +1,11 @@
-//! The status of the other replicas.
+//! What this replica knows about the others: their addresses, wall clocks, heartbeat reports and health.
 //!
-//! Each message between members contains the address of its sender: a replica that moved can change its
-//! registered address only through a leader, and a leader is elected only by replicas that reach each other. Heartbeats
-//! contain more, and the leader repeats it in its answers, so that operators can ask any replica.
+//! Each message between members has an *envelope* with the address of its sender. The addresses in the replicated state are not enough: a
+//! replica that moved can change its registered address only through a leader, and a leader is elected only by replicas that reach each
+//! other.
+//!
+//! Heartbeats to the leader contain a fuller report. The leader includes all reports in its responses, so that operators can ask any
+//! replica for the status of the cluster.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -34,7 +37,7 @@ pub(crate) struct PeerStatus {
     round_trip_max: Duration,
 }
 
-/// The sender of a message.
+/// The address and the wall clock that another replica has sent.
 #[derive(Clone, Debug, Default)]
 struct Sender {
     address: Option<ReportedAddress>,
@@ -53,7 +56,7 @@ struct ReportedAddress {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct HeartbeatReport {
     pub(crate) session: SessionId,
-    /// The time of the heartbeat since boot.
+    /// When the heartbeat was received, in this replica's boot time.
     pub(crate) at: MonoMs,
     /// Its wall clock then.
     pub(crate) wall: CalendarMs,
@@ -64,7 +67,7 @@ pub(crate) struct HeartbeatReport {
     /// The newest feature level that its version knows.
     pub(crate) feature_level: u32,
     pub(crate) backups: BackupStatus,
-    /// What it reports, or what the leader has found.
+    /// The impairment that it reports, or that the leader has detected.
     pub(crate) impairment: Option<Impairment>,
 }
 
@@ -134,7 +137,7 @@ impl PeerStatus {
             senders: Mutex::default(),
             reports: Mutex::default(),
             health: Mutex::default(),
-            // A vote that is fast enough to elect a leader has to give it the time, too.
+            // A vote that arrives in time to elect a leader must also count as a clock reading, or that leader could not stamp its entries.
             round_trip_max: ROUND_TRIP_MAX.max(timing.election_timeout_min),
         }
     }
@@ -244,6 +247,7 @@ impl PeerStatus {
     pub(crate) fn reports(&self) -> Vec<wire::PeerReport> {
         let now = self.clock.boot();
         let reports = lock(&self.reports);
+
         // A heartbeat may have been delayed, so the clock reading in it is not passed on as reliable.
         let verified_wall = |replica: ReplicaId, report: &HeartbeatReport| {
             if replica == self.me.replica {
@@ -356,7 +360,7 @@ pub(crate) fn impairment_to_wire(impairment: Option<Impairment>) -> wire::Impair
     }
 }
 
-/// An impairment with the same effect that a leader of release 0.1.2 knows. It takes an unknown one for none.
+/// Maps an impairment to one with the same effect that a leader of release 0.1.2 knows. That leader would ignore an unknown one.
 pub(crate) fn known_to_all(impairment: Impairment) -> Impairment {
     match impairment {
         Impairment::DiskFull | Impairment::JournalFails | Impairment::DiskHangs => {
@@ -382,7 +386,7 @@ pub(crate) fn impairment_from_wire(impairment: wire::Impairment) -> Option<Impai
     }
 }
 
-/// Most key-encryption keys that a replica can have, and the longest name of one, in bytes.
+/// Maximum number of key-encryption keys of one replica, and maximum length of a key's name in bytes.
 const KEKS_MAX: (usize, usize) = (4, 64);
 
 /// Returns the key names that a peer sent, if they are valid.

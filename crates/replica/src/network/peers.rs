@@ -54,10 +54,10 @@ impl PeerError {
 /// size, or a chunk of a snapshot.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 8 * 1024 * 1024;
 
-/// How long a connection may take to come about.
+/// Time limit for establishing a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Longest time for the answer of an unknown replica.
+/// Time limit for a `Hello` call, which asks which replica is at an address.
 pub(crate) const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
 /// Keepalive interval of idle connections, and timeout of the response.
 const KEEP_ALIVE: Duration = Duration::from_secs(5);
@@ -69,7 +69,8 @@ const CONNECTION_WINDOW: u32 = 8 * 1024 * 1024;
 /// A client for calls to another member.
 pub(crate) type PeerClient = ReplicaClient<InterceptedService<Channel, ProofSigner>>;
 
-/// The use of a connection. Bulk data does not delay messages for the leader's lease.
+/// The kind of traffic on a connection. Each kind has its own connection, so that bulk data, such as a snapshot, cannot delay Raft's
+/// heartbeats and votes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum TrafficClass {
     /// Raft's own messages.

@@ -34,24 +34,28 @@ pub(crate) async fn run(local: &Local) -> Position {
     }
 }
 
+/// Asks the voters where their logs end. Returns the applied position if no log of a quorum goes beyond it.
 async fn attempt(local: &Local) -> Option<Position> {
     let applied = local.views.watch().borrow().clone();
     let next = applied.index? + 1;
-    // The voters count only if the entry that named them is applied.
+
+    // This replica's own log must be fully applied too. That also ensures that the membership from which `voters` comes is committed.
     let (own, voters) = log_end(local).await?;
     if own > next || !local.trust.is_complete() {
         return None;
     }
+
     let mut agreed = BTreeSet::from([local.me.replica]);
     let all: BTreeSet<ReplicaId> = voters.iter().flatten().copied().collect();
     let mut asked = FuturesUnordered::new();
     for voter in all.difference(&agreed) {
         asked.push(ask(local, *voter));
     }
+
     while !is_quorum(&voters, &agreed) {
         match asked.next().await? {
             Some((voter, end)) if end <= next => agreed.insert(voter),
-            // Waiting for a voter that is down would delay the next try.
+            // This voter has entries that are not applied here. Give up now: waiting for a voter that is down would delay the next attempt.
             Some(_) => return None,
             None => false,
         };
@@ -68,8 +72,8 @@ async fn ask(local: &Local, voter: ReplicaId) -> Option<(ReplicaId, u64)> {
     Some((voter, response.ok()?.into_inner().next_index))
 }
 
-/// The index after the newest entry that this replica has accepted, and the sets of voters in its log. Raft's metrics
-/// could lack an entry that was acknowledged.
+/// The index after the newest entry that this replica has accepted, and the sets of voters in its log. This reads Raft's own state, because
+/// its metrics can lag behind an entry that was already acknowledged.
 pub(crate) async fn log_end(local: &Local) -> Option<(u64, Vec<BTreeSet<ReplicaId>>)> {
     let read = local.raft.with_raft_state(|raft| {
         let membership = raft.membership_state.effective().membership();

@@ -1,4 +1,7 @@
-//! Raft's messages to other replicas.
+//! Implements openraft's network traits with gRPC calls to other replicas: appends, votes, leadership transfers and snapshots.
+//!
+//! The receiving side is in `server/members.rs`. Responses to votes and single appends also carry the peer's wall clock, from which a
+//! leader computes the cluster time.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -77,7 +80,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 pub(crate) struct PeerLink {
     network: Network,
     to: ReplicaId,
-    /// The address from its join.
+    /// The address with which it joined. It is used if no newer one is known.
     address: String,
     /// Whether appends share a stream. Opening one takes a round trip, which a single heartbeat has no time for.
     streams: bool,
@@ -134,16 +137,19 @@ impl PeerLink {
         };
         let mut client = self.client(TrafficClass::Raft)?;
         let sent_at = self.network.peer_status.now();
-        // A first connection to a distant peer takes longer than openraft waits. The task completes it for the next round.
+
+        // A first connection to a distant peer takes longer than openraft waits. A separate task lets it complete, so that the next round
+        // of the election can use it.
         let asking = tokio::spawn(timeout(APPEND_DEADLINE, async move {
             match is_pre_vote {
                 true => client.pre_vote(message).await,
                 false => client.vote(message).await,
             }
         }));
+
         let answer = asking.await.map_err(|e| Status::internal(e.to_string()))?;
         let response = match answer.map_err(appends::late)? {
-            // A replica of release 0.1.1 decides in the election itself.
+            // A replica of release 0.1.1 has no pre-vote. Count it as granted; that replica decides in the election itself.
             Err(status) if is_pre_vote && status.code() == Code::Unimplemented => {
                 return Ok(VoteResponse::new(request.vote, None, true));
             }
@@ -152,6 +158,7 @@ impl PeerLink {
         self.network
             .peer_status
             .set_wall(self.to, response.wall_ms, sent_at);
+
         let vote = response.vote.map(vote_from_wire);
         Ok(VoteResponse::new(
             vote.ok_or_else(|| Status::internal("the vote response contains no vote"))?,
@@ -171,7 +178,7 @@ impl PeerLink {
         };
         let mut client = self.client(TrafficClass::Raft)?;
         match client.transfer_leader(message).await {
-            // A successor of release 0.1.1.
+            // A successor of release 0.1.1 knows only the older call `TakeOver`.
             Err(status) if status.code() == Code::Unimplemented && successor == self.to.0 => {
                 let asked = client.take_over(wire::TakeOverRequest { envelope }).await;
                 asked.map(drop)
@@ -194,6 +201,7 @@ impl PeerLink {
             snapshot_id: String::new(),
         });
         let parts = std::iter::once(header).chain(snapshot::parts(snapshot.snapshot.0));
+
         // Encoding a large state takes too long for the threads that answer calls.
         let messages = stream::unfold(parts, |mut parts| async move {
             let encoding = evermint_runtime::compute(move || Some((parts.next()?, parts)));
@@ -245,7 +253,7 @@ impl RaftNetworkV2<TypeConfig> for PeerLink {
                     // A replica of release 0.1.1 gets one call for each append.
                     Err(status) if status.code() == Code::Unimplemented => {}
                     Err(status) => {
-                        // openraft's backoff is part of `input`, which was not polled.
+                        // openraft's own backoff runs only when `input` is polled, which has not happened. So wait here.
                         tokio::time::sleep(self.network.retry).await;
                         return Err(failed(status));
                     }
@@ -305,7 +313,8 @@ impl RaftNetworkV2<TypeConfig> for PeerLink {
     }
 }
 
-/// Converts an error. A peer that cannot be reached, or is another replica, is not asked again for a moment.
+/// Converts an error for openraft. `Unreachable` makes it pause before the next attempt, which suits a peer that is down or refuses this
+/// replica.
 fn failed(status: Status) -> RpcError {
     match status.code() {
         Code::Unavailable

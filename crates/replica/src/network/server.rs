@@ -1,7 +1,8 @@
-//! The server for other replicas.
+//! The gRPC server on the peer port, which other replicas call.
 //!
-//! It starts before the replica is a member of a cluster, so that new replicas find each other; all calls but
-//! `Hello` are refused until then.
+//! It starts before the replica is a member of a cluster, so that new replicas find each other; all calls but `Hello` are refused until
+//! then. `admission` handles the calls of replicas that want to join, `members` those of members, and `authorize` checks the sender of each
+//! member's call.
 
 mod admission;
 mod authorize;
@@ -51,15 +52,15 @@ pub(crate) struct ServerState {
     pub(crate) member: OnceLock<Member>,
     /// Key-encryption keys, to verify that a call is from a replica of this cluster.
     keyring: Arc<Keyring>,
-    /// The challenge for new replicas; drawn at each start.
+    /// A random value that a new replica has to include in its proof, so that a join request cannot be replayed after a restart.
     challenge: [u8; 16],
-    /// Identifies the replica at the other end.
+    /// The TLS mode, which determines how the replica at the other end is identified.
     security: Security,
     /// Set once the replica is a member.
     pub(crate) local: OnceLock<Arc<Local>>,
     /// Limits the installation of snapshots to one at a time.
     installing: Semaphore,
-    /// For streams, which last longer than their call.
+    /// A handle for streams, which outlive the `&self` of the call that opens them.
     this: Weak<Self>,
     stop: CancellationToken,
 }
@@ -107,9 +108,11 @@ pub(crate) fn serve(
     let admission = AdmissionServer::from_arc(state.clone());
     let join_limiter =
         JoinLimiter::new(admission.max_decoding_message_size(join_limiter::BYTES_MAX));
+
     let mut server = Server::builder()
         .max_concurrent_streams(STREAMS_MAX)
-        // When this replica was busy for a moment, others cancel many calls at the same time.
+        // After this replica was busy for a moment, its peers cancel many calls at once. With a lower limit, HTTP/2 would close the
+        // connection.
         .http2_max_pending_accept_reset_streams(Some(STREAMS_MAX as usize))
         .http2_max_header_list_size(HEADER_BYTES_MAX);
     if let Some(age) = state.security.connection_age() {
@@ -117,6 +120,7 @@ pub(crate) fn serve(
     }
     let tls = state.security.server();
     let router = server.add_service(members).add_service(join_limiter);
+
     async move {
         let graceful = stop.clone().cancelled_owned();
         let serving = async {
@@ -145,6 +149,7 @@ pub(crate) fn serve(
                 }
             }
         };
+
         let late = async {
             stop.cancelled().await;
             tokio::time::sleep(SHUTDOWN_GRACE).await;

@@ -1,7 +1,10 @@
-//! Finds out when a new value may be given to readers who remember no position.
+//! Finds out when a new value may be given to readers who remember no position, such as HTTP clients.
 //!
-//! A read that waits makes this replica ask the leader, which asks each holder of a lease. Without an answer, the value
-//! is released when this replica has known it for longer than a lease lasts.
+//! Such a reader must not get a new token from one replica and then the old one from another. So the value's log position has to be
+//! *settled* first: applied by every replica that holds a *read lease*, the right to answer reads by itself.
+//!
+//! A read that waits makes this replica ask the leader, which asks each lease holder. Without a response, the position is settled once this
+//! replica has had it for longer than a lease lasts (see `Local::tick`).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,7 +31,7 @@ pub(crate) async fn wait(local: &Local, position: Position, bound: Duration) -> 
     matches!(settled, Ok(Ok(_)))
 }
 
-/// Asks the leader for all reads that wait, until the replica stops.
+/// Asks the leader to settle the newest position for which a read is waiting, until the replica stops.
 pub(crate) async fn run(local: Arc<Local>) {
     let (mut wanted, mut settled) = (local.wanted.subscribe(), local.settled.subscribe());
     loop {
@@ -81,7 +84,8 @@ async fn poll(local: &Local, position: Position) {
     }
 }
 
-/// A replica that does not answer, as one of release 0.1.1, reports its position with its next heartbeat.
+/// Asks a lease holder to respond once it has applied `position`, and records the result. A replica of release 0.1.1 lacks this call, and
+/// reports its position with its next heartbeat.
 async fn await_applied(local: &Local, holder: ReplicaId, position: Position) {
     if let Ok(mut client) = local.client(holder)
         && let Ok(response) = client.await_applied(request(local, holder, position)).await

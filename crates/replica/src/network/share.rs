@@ -1,4 +1,5 @@
-//! Messages between the gateways of replicas, outside of the log. They may be lost.
+//! Lets a gateway send an opaque message to the gateways of all other replicas, outside of the log. Messages may be lost, and are not
+//! retried.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The connections under the messages between replicas: TCP, or those of a simulator.
+//! The transport for messages between replicas: TCP, or the simulated network of the replica simulation.
 
 use std::net::SocketAddr;
 

@@ -1,4 +1,7 @@
 //! Group commit: proposals that arrive while the log is busy go into its next entry together.
+//!
+//! On the leader, every proposal goes through the `Batcher`. Its task collects a batch, stamps it with the cluster time, writes it as one
+//! Raft entry, and returns each proposal's answer to its caller.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -49,10 +52,10 @@ const LINGER_PROPOSALS_MAX: usize = 16;
 /// Why a proposal has no answer.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum SubmitError {
-    /// The proposal is in no log: this replica is not the leader, or does not know the cluster time yet.
+    /// The proposal was not written, and may be retried: this replica is not the leader, or does not know the cluster time yet.
     #[error("not the leader, or the cluster clock is not synchronized yet")]
     NotLeader,
-    /// The proposal is in no log.
+    /// The proposal was not written, and is not retried.
     #[error("{0}")]
     NotTaken(String),
     /// The proposal may be in the log.
@@ -63,7 +66,7 @@ pub(crate) enum SubmitError {
 struct Waiting {
     proposal: Proposal,
     bytes: usize,
-    /// If given, the proposal is written only while this is the id of the next replica, at the end of the log.
+    /// If set, the proposal is written only if `Meta::next_replica` still has this value, that is, if no replica has joined since.
     next_replica: Option<u64>,
     answer: oneshot::Sender<Result<Answer, SubmitError>>,
 }
@@ -171,6 +174,7 @@ fn may_use_reserve(command: &Command) -> bool {
     )
 }
 
+/// Collects proposals into batches, and writes each batch as one entry. Runs until the queue is closed.
 async fn gather(
     mut queue: mpsc::Receiver<Waiting>,
     raft: Raft,
@@ -178,8 +182,11 @@ async fn gather(
     is_closed: Arc<AtomicBool>,
 ) {
     let slots = Arc::new(Semaphore::new(IN_FLIGHT_MAX as usize));
+
+    // A proposal that did not fit into the previous batch.
     let mut held: Option<Waiting> = None;
     let mut linger_until = Instant::now();
+
     while let Ok(slot) = slots.clone().acquire_owned().await {
         let first = match held.take() {
             Some(first) => first,
@@ -188,6 +195,7 @@ async fn gather(
                 None => return,
             },
         };
+
         let mut bytes = first.bytes;
         let mut batch = vec![first];
         while batch.len() < PROPOSALS_MAX
@@ -201,8 +209,9 @@ async fn gather(
             batch.push(next);
         }
         linger_until = Instant::now() + LINGER;
+
         if batch.iter().any(|waiting| waiting.next_replica.is_some()) {
-            // With all slots free, the state shows every earlier entry.
+            // Wait for the other entries in flight, so that the state shows every earlier join.
             drop(slots.acquire_many(IN_FLIGHT_MAX - 1).await);
             refuse_after_joins(&mut batch, stamper.views.state().meta.next_replica);
         }
@@ -211,6 +220,7 @@ async fn gather(
         if batch.is_empty() {
             continue;
         }
+
         let (mut proposals, mut answers): (Vec<_>, Answers) =
             batch.into_iter().map(|w| (w.proposal, w.answer)).unzip();
         let is_open = leads(&raft) && !is_closed.load(Ordering::Relaxed);
@@ -219,6 +229,7 @@ async fn gather(
             answer_all(answers, &SubmitError::NotLeader);
             continue;
         };
+
         // The jump is recorded in the same entry, so that no command is applied at the new time before it.
         if let Some(command) = stamper.jump_before(at) {
             let jump = Proposal {
@@ -229,6 +240,7 @@ async fn gather(
             proposals.insert(0, jump);
             answers.insert(0, oneshot::channel().0);
         }
+
         let entry = EncodedBatch::new(&Batch { at, proposals }, stamper.feature_level());
         let raft = raft.clone();
         let (responder, written) = ProgressResponder::complete_only();
@@ -243,7 +255,7 @@ async fn gather(
     }
 }
 
-/// Takes the proposals out of `batch` that were made for other replicas than the log has.
+/// Refuses the proposals in `batch` that require that no replica has joined, if one has, or is joining in this batch.
 fn refuse_after_joins(batch: &mut Vec<Waiting>, next_replica: u64) {
     let is_joining = batch.iter().any(|waiting| {
         matches!(
@@ -303,7 +315,7 @@ async fn await_outcome(
         biased;
         written = written => match written {
             Ok(Ok(response)) => response,
-            // Also from a leader that has no majority, or that hands over.
+            // openraft also returns this from a leader that has no majority, or that is handing over the leadership.
             Ok(Err(ClientWriteError::ForwardToLeader(_))) => return answer_all(answers, &SubmitError::NotLeader),
             Ok(Err(e)) => return answer_all(answers, &SubmitError::Unknown(e.to_string())),
             Err(_) => {

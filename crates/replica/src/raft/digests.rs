@@ -92,7 +92,7 @@ impl Digests {
         };
         self.compared.insert(from, difference);
 
-        // Both sides are counted at one log index, the one at which the sender began to differ.
+        // Count both sides at one log index: the one at which the sender began to differ.
         let mut equal = BTreeSet::from([me]);
         let mut different = BTreeSet::new();
         for (replica, compared) in &self.compared {

@@ -36,6 +36,7 @@ impl Forwarder {
     /// The status of the call that contained the proposal.
     pub(crate) async fn send(&self, forwarded: Forwarded) -> Result<wire::ProposalOutcome, Status> {
         let (reply, outcome) = oneshot::channel();
+
         // If the task has ended, `reply` is dropped, which ends the wait.
         drop(self.0.send((forwarded, reply)).await);
         outcome
@@ -44,7 +45,7 @@ impl Forwarder {
     }
 }
 
-/// A call never waits for an earlier one, which may hang at a former leader.
+/// Groups the queued proposals into calls. Each call runs in its own task, because an earlier one may hang at a former leader.
 async fn collect(mut queue: mpsc::Receiver<(Forwarded, Reply)>) {
     while let Some(first) = queue.recv().await {
         // Let the tasks that are ready add their proposals.
@@ -52,6 +53,7 @@ async fn collect(mut queue: mpsc::Receiver<(Forwarded, Reply)>) {
         let others = std::iter::from_fn(|| queue.try_recv().ok());
         let ready = std::iter::once(first).chain(others).take(PROPOSALS_MAX);
         let mut ready = ready.filter(|(_, reply)| !reply.is_closed()).peekable();
+
         while let Some((first, reply)) = ready.next() {
             let mut bytes = first.proposal.len();
             let (mut proposals, mut replies) = (vec![first.proposal], vec![reply]);
@@ -71,7 +73,7 @@ async fn collect(mut queue: mpsc::Receiver<(Forwarded, Reply)>) {
     }
 }
 
-/// The call is cancelled when no caller waits any more.
+/// Makes one call, and passes each outcome to its caller. The call is cancelled when no caller waits any more.
 async fn call(mut client: PeerClient, request: wire::ProposeRequest, mut replies: Vec<Reply>) {
     let abandoned = async {
         for reply in &mut replies {

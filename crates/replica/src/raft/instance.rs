@@ -24,18 +24,18 @@ pub(crate) fn config(timing: &RaftTiming, may_lead: bool) -> Result<openraft::Co
     let (min, max) = (timing.election_timeout_min, timing.election_timeout_max);
     let raft = openraft::Config {
         cluster_name: "evermint".to_owned(),
-        // openraft drops the response to a heartbeat that takes longer than this, so it is as long as it may be.
-        // `leadership` sends the heartbeats.
+        // openraft drops the response to a heartbeat that takes longer than this interval, so it is set as high as openraft allows. The
+        // heartbeats themselves are sent more often, by `leadership`.
         heartbeat_interval: millis(min) - 1,
         enable_heartbeat: false,
         election_timeout_min: millis(min),
         election_timeout_max: millis(max),
         install_snapshot_timeout: millis(timing.snapshot),
-        // See `log_purge`.
+        // `storage::log_purge` decides when to take a snapshot and purge the log.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,
         enable_pre_vote: Some(true),
-        // Check-quorum: a leader without a majority is silent for long enough that the others can elect one.
+        // Check-quorum: a leader without a majority stops sending for long enough that the others can elect a new one.
         quorum_loss_probe_interval: Some(millis(max * 2)),
         // A restarted leader may have lost entries that it had sent. In its old term, it would reuse their ids.
         enable_leader_restore: Some(false),

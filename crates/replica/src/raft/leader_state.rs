@@ -1,4 +1,6 @@
-//! The state of the leader's tasks, which heartbeats and [`leader_tasks`](crate::raft::leader_tasks) share.
+//! Holds the leader's state machine, which expires tickets and assigns shards.
+//!
+//! Incoming heartbeats update it, and the task in [`leader_tasks`](crate::raft::leader_tasks) proposes its commands.
 
 use std::sync::Mutex;
 use std::time::Duration;

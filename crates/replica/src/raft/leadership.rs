@@ -25,7 +25,8 @@ pub(crate) async fn send_heartbeats(local: Arc<Local>) {
     }
 }
 
-/// Transfers the leadership to `next`, and gives it up if nobody takes it: openraft would refuse writes for ever.
+/// Transfers the leadership to `next`, and steps down if that does not succeed in time. openraft has no timeout for a transfer, and would
+/// refuse writes forever.
 pub(crate) async fn hand_over(local: &Local, next: ReplicaId) {
     let (before, bound) = (local.metrics().vote, local.timing.election_timeout_max * 2);
     let transfer = async {
@@ -33,11 +34,14 @@ pub(crate) async fn hand_over(local: &Local, next: ReplicaId) {
             local.leader_changed(Some(local.me.replica)).await;
         }
     };
+
     // Raft's task may hang on the disk. The others then elect a leader by themselves.
     if timeout(bound, transfer).await.is_ok() {
         return;
     }
-    // No replica has the id 0, and each candidate of the next term outranks it.
+
+    // Step down by voting for a fictitious candidate of the next term. No replica has the id 0, so every real candidate of that term
+    // outranks it.
     let vote = Vote::new(before.leader_id.term + 1, 0);
     let nobody = VoteRequest {
         vote,
@@ -47,8 +51,8 @@ pub(crate) async fn hand_over(local: &Local, next: ReplicaId) {
     drop(timeout(bound, local.raft.vote(nobody)).await);
 }
 
-/// Transfers the leadership to another voter for good, if this replica leads. New writes wait for the next leader
-/// meanwhile.
+/// Transfers the leadership to another voter before a shutdown, if this replica leads. It accepts no more writes, so they wait for the next
+/// leader.
 pub(crate) async fn resign(local: &Local) {
     if !local.leads() || members::voters(&local.metrics().membership_config).len() == 1 {
         return;
@@ -77,7 +81,7 @@ async fn transfer(local: &Local) -> Option<ReplicaId> {
     another.await.ok()?.current_leader.map(ReplicaId)
 }
 
-/// Returns a voter with a complete log.
+/// Returns another voter that has all entries of this replica's log.
 fn successor(local: &Local) -> Option<ReplicaId> {
     let metrics = local.metrics();
     let lag = members::lag(&metrics);

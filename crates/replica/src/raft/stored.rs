@@ -1,4 +1,6 @@
-//! Storage and wire formats of Raft's data. They do not depend on a library's encoding.
+//! The storage and wire formats of Raft's log ids, votes, memberships and entries.
+//!
+//! They are separate from openraft's types, so that an upgrade of openraft cannot change what is stored or sent.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -68,7 +70,7 @@ pub(crate) fn from_wire(id: wire::LogId) -> LogId {
     .into()
 }
 
-/// A vote of a replica.
+/// The stored form of a Raft vote. `committed` means that a quorum has elected the candidate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Ballot {
     pub(crate) term: u64,
@@ -174,6 +176,7 @@ impl UnreadableBytes {
     }
 }
 
+// The first byte of an entry's payload says which kind it is.
 const BLANK: u8 = 0;
 const BATCH: u8 = 1;
 const MEMBERS: u8 = 2;

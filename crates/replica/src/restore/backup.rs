@@ -63,8 +63,10 @@ pub fn backup(
     let ring = keyring.without_data_keys();
     let wrapped = ring.first_data_key()?;
     ring.load([(DATA_KEY, &wrapped)])?;
+
     let mut head = [&MAGIC[..], &[VERSION]].concat();
     head.extend(framed(&encode(&wrapped)));
+
     let sealed = (0..).zip(parts(state)).map(move |(part, content)| {
         let message = wire::InstallSnapshotRequest {
             part: Some(content),
@@ -89,10 +91,12 @@ pub fn read_backup(mut file: impl Read, keyring: &Keyring) -> Result<State, Back
             return Err(Newer { found, known }.into());
         }
     }
+
     let wrapped: WrappedKey =
         decode(&frame(&mut file)?).map_err(|_| damaged("its key cannot be read"))?;
     let ring = keyring.without_data_keys();
     ring.load([(DATA_KEY, &wrapped)])?;
+
     let mut assembly = Assembly::default();
     for part in 0.. {
         let unreadable = || damaged(&format!("part {part} cannot be read"));

@@ -152,6 +152,8 @@ impl Survivor {
     }
 }
 
+/// Reads the newest intact state of the data directory `survivor`, through a copy in `copy`. Also returns descriptions of what may be
+/// missing.
 async fn intact_state(
     survivor: &Path,
     copy: &Path,
@@ -186,7 +188,7 @@ async fn begin(
     begin_with(config, state, survivor, |_, _| {}).await
 }
 
-/// Writes the new data directory. `adjust` may change the restarted state before.
+/// Turns `state` into that of a new cluster, and writes its data directory. `adjust` can change the state before it is written.
 pub(crate) async fn begin_with(
     config: &Config,
     mut state: State,
@@ -200,6 +202,7 @@ pub(crate) async fn begin_with(
     if FILES.iter().any(|name| path.join(name).exists()) {
         return Err(unusable(path, USED));
     }
+
     let mut identity = DiskIdentity::new();
     let peer_address = config.peer_address.clone();
     let how = Restart {
@@ -214,6 +217,7 @@ pub(crate) async fn begin_with(
         cluster: ClusterId(identity.installation.0),
         replica: restarted.replica,
     });
+
     let path = path.clone();
     let me = Peer::new(how.peer_address);
     let writing = tokio::task::spawn_blocking(move || write(&path, &identity, me, &state));
@@ -231,6 +235,7 @@ fn write(path: &Path, identity: &DiskIdentity, me: Peer, state: &State) -> Resul
         last_log_id: Some(begin),
         last_membership: StoredMembership::new(Some(begin), members),
     };
+
     create_dir(path)?;
     let (hold, installation) = (Hold::lock(path)?, identity.installation);
     Checkpoint::new(&path.join(CHECKPOINT), installation, hold.clone()).write(&meta, state)?;

@@ -1,4 +1,4 @@
-//! Whether the disk answers.
+//! Counts the pending writes of the log, to tell whether the disk is responding and to wait until they are durable.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -49,7 +49,7 @@ impl DiskActivity {
         }
     }
 
-    /// How long the disk has owed an answer; zero if it owes none.
+    /// How long syncs have been pending without any of them ending; zero if none is pending.
     pub(crate) fn stalled(&self) -> Duration {
         lock(&self.0)
             .since

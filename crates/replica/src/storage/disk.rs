@@ -1,4 +1,7 @@
-//! The data directory of a replica: its identity, its log with the guard record, and its state.
+//! Opens the data directory of a replica: its identity, its Raft log and its state machine.
+//!
+//! Opening also creates a new directory, converts an older format, and repairs a damaged log where that is safe. `storage/mod.rs` gives an
+//! overview of the files.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -25,7 +28,8 @@ use crate::storage::state::rebuild::StorePlace;
 use crate::storage::state::recorder::StoreHome;
 use crate::time::clock::SharedClock;
 
-/// The files of this crate, with the identity last.
+/// The files and directories that this crate keeps in a data directory. The identity is last, so that an interrupted removal is resumed at
+/// the next start.
 pub(crate) const FILES: [&str; 9] = [
     STORE,
     CHECKPOINT,
@@ -66,15 +70,17 @@ impl DataDir {
         create_dir(path)?;
         let hold = Hold::lock(path)?;
         salvage::finish_repair(path)?;
+
         let mut known = DiskIdentity::from_directory(path)?;
         if known.is_some_and(|identity| identity.left) {
-            // The other replicas have all its data. An interrupted removal continues.
+            // The other replicas have all its data. If this removal is interrupted, the next start continues it.
             tracing::info!("this replica had left its cluster: it starts as a new one");
             for name in FILES {
                 remove(&path.join(name))?;
             }
             known = None;
         }
+
         let identity = known.unwrap_or_else(DiskIdentity::new);
         if known.is_none() {
             check_unused(path)?;
@@ -84,9 +90,11 @@ impl DataDir {
                 purged: None,
             };
             create(path, &head)?;
+
             // Written last: an identity means that all other files are complete.
             identity.write(&path.join(IDENTITY))?;
         }
+
         let open_log = || {
             legacy::upgrade(path, cache, &hold)?;
             LogStore::open(&path.join(LOG), &path.join(GUARD), hold.clone())
@@ -101,11 +109,13 @@ impl DataDir {
             }
             (opened, _) => opened?,
         };
+
         let head = log.head();
         if head.installation != identity.installation {
             return Err(Damage::new("identity", "the log belongs to another installation").into());
         }
         identity.store(path)?;
+
         let checkpoint = Checkpoint::new(&path.join(CHECKPOINT), head.installation, hold.clone());
         let place = StorePlace {
             path: &path.join(STORE),
@@ -114,7 +124,8 @@ impl DataDir {
         };
         let first = place.open(&checkpoint, &head)?;
         if first.index() > log.reader.last().map(|id| id.index) {
-            // Entries are applied when a majority has them, perhaps without this replica. Raft purges the log up to there.
+            // The state can be ahead of the log, because an entry is applied once a majority has it, perhaps without this replica. Raft
+            // then purges the log up to the state, so the checkpoint has to cover it.
             checkpoint.write(first.meta(), first.state())?;
         }
         log.follow(checkpoint.covered());
@@ -126,7 +137,9 @@ impl DataDir {
             hold: hold.clone(),
         };
         let mut machine = Machine::start(first, home, checkpoint, clock)?;
-        // Without a leader, a replica needs the addresses and the certificates in these entries to find one.
+
+        // Apply the entries that are known to be committed. The replica may need the addresses and the certificates in them to find a
+        // leader.
         let end = log.committed.map_or(0, |index| index + 1);
         log.reader.for_each(machine.next_index(), end, |entries| {
             machine.try_apply(entries).map(drop)
@@ -166,7 +179,7 @@ impl DataDir {
     }
 }
 
-/// Runs work on the disk outside of the runtime.
+/// Runs blocking disk work outside of the async runtime's threads.
 pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {

@@ -1,4 +1,6 @@
-//! The files of a data directory, and its format.
+//! The names of the files in a data directory, and the check of its format.
+//!
+//! The format's number is stored in the `guard` file, together with the *claims* about what the log must contain.
 
 use std::path::Path;
 
@@ -17,7 +19,7 @@ pub(crate) const DAMAGED_LOG: &str = "log.damaged";
 pub(crate) const CHECKPOINT: &str = "checkpoint";
 /// A copy of the identity, with a checksum.
 pub(crate) const MEMBER: &str = "member";
-/// The position up to which deleted secrets have left all files.
+/// Stores the position up to which deleted secrets have been erased from all files.
 pub(crate) const ERASED: &str = "erased";
 /// Exists while the log may lack something that the replica has acknowledged.
 pub(crate) const LOST_DATA: &str = "lost-data";

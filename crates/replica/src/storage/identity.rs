@@ -1,4 +1,6 @@
-//! The identity of a data directory: a small text file beside the store.
+//! The identity of a data directory: its random *installation* id, and its cluster and replica id once it has joined.
+//!
+//! It is stored twice: as text in the file `identity`, which operators can read, and with a checksum in the file `member`.
 
 use std::path::Path;
 use std::{fmt, io};
@@ -60,10 +62,11 @@ impl DiskIdentity {
         member.is_some_and(|member| member.cluster.0 == self.installation.0)
     }
 
-    /// The identity of a data directory. The text has no checksum, so an intact copy counts more.
+    /// Reads the identity of a data directory. The text has no checksum, so an intact copy takes precedence.
     pub(crate) fn from_directory(dir: &Path) -> Result<Option<Self>, Error> {
         let text = Self::read(&dir.join(IDENTITY));
-        // An earlier release leaves the copy behind when it joins as a new replica.
+
+        // The copy counts only if it belongs to this log: an earlier release leaves it behind when it joins as a new replica.
         let log = slots::read::<Head>(&dir.join(LOG).join(HEAD), "log").ok();
         let copy = Self::copy(dir)
             .filter(|copy| log.is_some_and(|log| log.installation == copy.installation));

@@ -36,6 +36,7 @@ pub async fn inspect(data_dir: &Path, scratch: &Path) -> Result<Inspection, Erro
     if identity.is_none_or(|identity| identity.left) {
         return Ok(Inspection::Unused);
     }
+
     let is_locked = |file: File| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock));
     if locks(data_dir).flat_map(File::open).any(is_locked) {
         return match data_dir.join(GUARD).exists() {
@@ -54,8 +55,8 @@ fn locks(data_dir: &Path) -> impl Iterator<Item = PathBuf> {
     paths.into_iter().filter(|path| path.exists())
 }
 
-/// The state of a data directory after all entries of its log: each may have been acknowledged. Only a copy in the empty
-/// directory `scratch` is opened, so that the directory stays usable for its cluster and its version.
+/// The state of a data directory after applying all entries of its log, since any of them may have been acknowledged. Only a copy in the
+/// empty directory `scratch` is opened, so that the directory stays usable for its cluster and its version.
 pub(crate) async fn whole_state(data_dir: &Path, scratch: &Path) -> Result<State, Error> {
     copy_files(data_dir, scratch).await?;
     let clock = SharedClock::new(Arc::new(SystemClock));

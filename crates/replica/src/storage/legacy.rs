@@ -1,7 +1,10 @@
-//! Converts between the current format and [`LOG_IN_SLED`].
+//! Converts a data directory between the current format and [`LOG_IN_SLED`], the format of releases up to 0.1.1.
 //!
-//! In both directions, the new files are complete before the guard record is replaced, which names the format. The old
-//! ones are removed afterwards. So a crash at any point loses nothing.
+//! A replica upgrades the directory when it starts. While the cluster is below feature level 3, it downgrades the directory again at a
+//! clean shutdown, so that an operator can return to the old release.
+//!
+//! In both directions, the new files are complete before the `guard` file, which names the format, is replaced. The old files are removed
+//! afterwards. So a crash at any point loses nothing.
 
 use std::path::Path;
 
@@ -55,11 +58,13 @@ pub(crate) fn upgrade(dir: &Path, cache: u64, hold: &Hold) -> Result<(), StoreEr
     if !old.join("db").exists() {
         return Err(Damage::new("store", "missing").into());
     }
+
     let _lock = lock_shared(&old.join("db"))?;
     tracing::info!("converting the data directory to format {FORMAT}");
     let converted = copy(&old, &scratch).and_then(|()| convert(dir, cache, &guarded, hold));
     remove(&scratch)?;
     converted?;
+
     Store::unmark(&old)?;
     slots::create(
         &dir.join(GUARD),
@@ -76,11 +81,12 @@ fn convert(dir: &Path, cache: u64, guarded: &GuardClaims, hold: &Hold) -> Result
     let store = Store::open(&dir.join(COPY), cache, hold.clone())?;
     let meta = store.meta()?;
     let head = Head {
-        // A first start that was interrupted has stored none, and nothing else.
+        // The installation id is missing only if the first start was interrupted, and the store is empty then.
         installation: tables::installation(&store)?.unwrap_or(InstallationId(0)),
         vote: read(&meta, VOTE)?,
         purged: read(&meta, PURGED)?,
     };
+
     let purged = head.purged.map(|id| id.index);
     let mut entries = Vec::new();
     for record in store.table(LOG_TABLE)?.all() {
@@ -102,6 +108,7 @@ fn convert(dir: &Path, cache: u64, guarded: &GuardClaims, hold: &Hold) -> Result
 pub(crate) fn downgrade(dir: &Path, cache: u64) -> Result<(), StoreError> {
     let hold = Hold::lock(dir)?;
     let guarded = GuardClaims::read(&dir.join(GUARD))?;
+
     let mut records = Vec::new();
     let log = scan::scan(&dir.join(LOG), &guarded, |entry| {
         let id = StoredLogId::from(entry.log_id);
@@ -109,6 +116,7 @@ pub(crate) fn downgrade(dir: &Path, cache: u64) -> Result<(), StoreError> {
         let value = [leader.as_flattened(), &payload_bytes(&entry)].concat();
         records.push((id.index.to_be_bytes().to_vec(), value));
     })?;
+
     let (head, path) = (log.head, dir.join(STORE));
     let checkpoint = Checkpoint::new(&dir.join(CHECKPOINT), head.installation, hold.clone());
     let place = StorePlace {
@@ -121,6 +129,7 @@ pub(crate) fn downgrade(dir: &Path, cache: u64) -> Result<(), StoreError> {
         FirstState::Unwritten { meta, state } => place.create(head.installation, meta, state)?,
     }
     .store;
+
     // After a failure, the next start rebuilds the store without these tables.
     store.set_sound(false);
     store.drop_table(LOG_TABLE)?;
@@ -133,9 +142,12 @@ pub(crate) fn downgrade(dir: &Path, cache: u64) -> Result<(), StoreError> {
     ])?;
     store.set_sound(true);
     drop(store);
+
     if !Store::was_closed(&path) {
         return Err(Damage::new("state store", "could not be closed").into());
     }
+
+    // Replacing the guard file switches the format. Only then are the newer files removed.
     Store::unmark(&path)?;
     let claims = GuardClaims {
         format: LOG_IN_SLED,
@@ -246,6 +258,7 @@ mod tests {
             LOG_IN_SLED
         );
         copy(&dir.join(STORE), old).unwrap();
+
         // Before the commit, any of the new files may be incomplete.
         for name in [LOG, COPY] {
             fs::create_dir(dir.join(name)).unwrap();
@@ -259,6 +272,7 @@ mod tests {
             fs::write(dir.join(name), "incomplete").unwrap();
         }
         check(dir).await;
+
         // After it, the old store may still be there.
         remove(&dir.join(STORE)).unwrap();
         copy(old, &dir.join(STORE)).unwrap();

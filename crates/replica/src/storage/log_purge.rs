@@ -1,13 +1,13 @@
-//! Purges the log.
+//! The task that *purges* the log, that is, removes old entries after writing a checkpoint of the state. It has two reasons to do so:
 //!
-//! - When the log is too long, a checkpoint replaces its older half.
-//! - A deleted or replaced secret leaves the state at once, but the log, the checkpoint and sled still have it, encrypted.
-//!   Erasing it writes the whole state twice, so deletions are collected for a [time](batch_time), unless a caller waits.
-//!   A replica then erases as soon as all others have applied the deletion, so that one that restarts needs no snapshot.
-//!   After [`RaftTiming::absence`](crate::RaftTiming::absence) nothing waits for it any more.
+//! - The log is too long. A checkpoint then replaces its older half.
+//! - A secret was deleted or replaced. It leaves the state immediately, but the log, the checkpoint and sled still have it, encrypted.
+//!   *Erasing* it writes the whole state twice, so deletions are collected for a [time](batch_time), unless a caller is waiting.
 //!
-//! Heartbeats contain the erased position, so operators see when no file has the secrets. Freed blocks of the disk are not
-//! overwritten.
+//! Before it erases, a replica waits until all others have applied the deletion, so that one that is restarting needs no snapshot. It waits
+//! at most [`RaftTiming::absence`](crate::RaftTiming::absence).
+//!
+//! Heartbeats contain the erased position, so operators see when no file has the secrets. Freed blocks of the disk are not overwritten.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -42,10 +42,10 @@ const PAUSE_FACTOR: u32 = 9;
 /// The longest of these pauses.
 const PAUSE_MAX: Duration = Duration::from_secs(20);
 
-/// How long deletions are collected, for each credential and each ten audit records of the state.
+/// The time for which deletions are collected grows by this much per credential, and per ten audit records, in the state.
 const BATCH_TIME_EACH: Duration = Duration::from_millis(50);
 
-/// The longest of these times.
+/// Maximum time for which deletions are collected.
 const BATCH_TIME_MAX: Duration = Duration::from_secs(3_600);
 
 /// The parts of a data directory that a purge uses.
@@ -66,7 +66,7 @@ struct Deleted {
     position: Position,
 }
 
-/// Purges a log of more than `bytes_max` and of deleted secrets, until the replica stops.
+/// Purges the log whenever it exceeds `bytes_max` or contains deleted secrets, until the replica stops.
 pub(crate) async fn run(local: Arc<Local>, log: Purged, bytes_max: u64) {
     let at_start = local.views.state().meta.position;
     let erased = slots::read(&log.dir.join(ERASED), ERASED).ok();
@@ -75,8 +75,10 @@ pub(crate) async fn run(local: Arc<Local>, log: Purged, bytes_max: u64) {
             .filter(|erased| *erased <= at_start)
             .unwrap_or_default(),
     );
-    // Restarts must not postpone an erasure.
+
+    // Deletions from before this start are erased without a batching delay, so that repeated restarts cannot postpone them.
     let overdue = local.views.state().meta.destroyed;
+
     // When the oldest deletion that is not erased was seen.
     let mut since: Option<Instant> = None;
     let mut deleted: Option<Deleted> = None;
@@ -90,7 +92,8 @@ pub(crate) async fn run(local: Arc<Local>, log: Purged, bytes_max: u64) {
         let meta = &now.state.meta;
         since = (meta.destroyed > local.purged()).then(|| since.unwrap_or_else(Instant::now));
         let waited = since.map(|since| since.elapsed());
-        // An operator who replaces the key-encryption key waits, too.
+
+        // Decide whether an erasure is due. Replacing the key-encryption key also counts as a waiting caller.
         let wanted = overdue.max(meta.rewrapped).max(*local.erase_up_to.borrow());
         if waited.is_some_and(|waited| wanted > local.purged() || waited >= batch_time(&now.state))
         {
@@ -99,6 +102,8 @@ pub(crate) async fn run(local: Arc<Local>, log: Purged, bytes_max: u64) {
                 position: meta.position,
             });
         }
+
+        // Purge as far as the erasure or the size of the log requires.
         let ready = deleted.filter(|deleted| {
             waited > Some(local.timing.absence) || all_applied(&local, deleted.position)
         });
@@ -106,6 +111,7 @@ pub(crate) async fn run(local: Arc<Local>, log: Purged, bytes_max: u64) {
         let Some(up_to) = ready.map(|deleted| deleted.index).max(excess) else {
             continue;
         };
+
         let began = Instant::now();
         let purged = purge(&local, &log, up_to).await;
         pause = (began.elapsed() * PAUSE_FACTOR).clamp(POLL_INTERVAL, PAUSE_MAX);
@@ -114,6 +120,7 @@ pub(crate) async fn run(local: Arc<Local>, log: Purged, bytes_max: u64) {
             continue;
         }
         tracing::info!(index = up_to, "purged the log");
+
         if let Some(gone) = deleted.take_if(|deleted| deleted.index <= up_to) {
             match rewrite_store(&log, gone).await {
                 Ok(()) => {
@@ -158,6 +165,7 @@ fn all_applied(local: &Local, position: Position) -> bool {
 /// Replaces the log up to `index` by a checkpoint, and by a snapshot for replicas that lack those entries.
 async fn purge(local: &Local, log: &Purged, index: u64) -> Result<(), String> {
     let trigger = local.raft.trigger();
+
     // Raft takes no snapshot of entries that it has not seen applied.
     wait_for_metrics(local, "the entries were not applied in time", |m| {
         m.last_applied.is_some_and(|id| id.index >= index)
@@ -168,6 +176,7 @@ async fn purge(local: &Local, log: &Purged, index: u64) -> Result<(), String> {
         m.snapshot.is_some_and(|id| id.index >= index)
     })
     .await?;
+
     let snapshot = local.raft.get_snapshot().await.map_err(|e| e.to_string())?;
     let snapshot = snapshot.ok_or("there is no snapshot")?;
     let checkpoint = log.checkpoint.clone();
@@ -175,6 +184,7 @@ async fn purge(local: &Local, log: &Purged, index: u64) -> Result<(), String> {
         evermint_runtime::on_disk(move || checkpoint.write(&snapshot.meta, &snapshot.snapshot.0));
     let written = writing.await.map_err(|e| e.to_string())?;
     written.map_err(|e| e.to_string())?;
+
     trigger.purge_log(index).await.map_err(|e| e.to_string())?;
     wait_for_metrics(local, "the log was not purged in time", |m| {
         m.purged.is_some_and(|id| id.index >= index)

@@ -1,4 +1,7 @@
-//! The replicated state machine: the state in memory, which the [`Recorder`] copies to the state store.
+//! Raft's state machine: it applies committed entries to the replicated state in memory.
+//!
+//! The commands themselves are executed by `evermint_core::apply`. After each group of entries, the machine publishes the new state to the
+//! rest of the replica through `Views`, and the [`Recorder`] copies the changed records to sled in the background.
 
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -49,7 +52,7 @@ pub(crate) struct Machine {
 }
 
 impl Machine {
-    /// Continues with the `first` state.
+    /// Starts the state machine from `first`, the state that was loaded from the disk.
     pub(crate) fn start(
         first: FirstState,
         home: StoreHome,
@@ -126,7 +129,7 @@ impl Machine {
             .map_err(|e| e.into_store_error(format!("log entry {}", id.index)))?;
         self.views.clock_pushed(self.clock.observe(batch.at));
 
-        // This replica could not read the entries after a level that it does not know.
+        // Stop at a feature level that this release does not know, because it could not read the entries after it.
         for proposal in &batch.proposals {
             if let Command::RaiseFeatureLevel(RaiseFeatureLevel { level }) = proposal.command {
                 version::check(level)?;
@@ -169,6 +172,7 @@ impl Machine {
         });
     }
 
+    /// Replaces the state by a snapshot from the leader, once that is durable as the checkpoint.
     async fn try_install(
         &mut self,
         meta: &SnapshotMeta,

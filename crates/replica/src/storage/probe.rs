@@ -1,4 +1,5 @@
-//! Tests whether the disk takes writes, and has room for new files.
+//! Tests whether the disk accepts writes and has free space. `membership::progress` runs the test regularly, so that an idle replica also
+//! notices a failing disk.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -11,7 +12,7 @@ use evermint_core::time::MonoMs;
 /// The file that each test overwrites.
 const PROBE: &str = "probe";
 
-/// The file that tests the room.
+/// The temporary file that tests for free space.
 const ROOM: &str = "probe.new";
 
 /// A disk without room for this many bytes is full: the log and the journal are about to fail.
@@ -30,7 +31,7 @@ pub struct DiskSpace {
 }
 
 impl DiskSpace {
-    /// Of the file system with `path`. Blocks.
+    /// Measures the file system that contains `path`. Blocks.
     ///
     /// # Errors
     /// The error of the system.
@@ -48,7 +49,7 @@ impl DiskSpace {
 /// Syncs one write in `data_dir`. Blocks.
 pub(crate) fn test(data_dir: &Path, now: MonoMs) -> io::Result<()> {
     if !has_room_for(data_dir, 0) {
-        // Only a write shows whether this process may use reserved blocks.
+        // The file system reports too little free space, but only a real write shows whether this process may use its reserved blocks.
         let path = data_dir.join(ROOM);
         return sync(&path, &vec![1; ROOM_BYTES]).and(fs::remove_file(&path));
     }

@@ -1,4 +1,8 @@
 //! Collects what is intact in a damaged data directory, and replaces its log where that is safe.
+//!
+//! The newest intact copy of the state, from the checkpoint or from sled, is the *base*. Log entries with valid checksums continue it up to
+//! the first gap, and those after the gap are *stranded*. A starting replica calls `repair`, which builds a new log without the stranded
+//! entries, so that the leader can supply the rest. `evermint cluster recover` calls `into_state`, which applies them too.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -30,7 +34,7 @@ pub(crate) struct Salvage<'a> {
     checkpoint: Checkpoint,
     head: Option<Head>,
     guarded: Option<GuardClaims>,
-    /// The newer one of sled and the checkpoint.
+    /// The newer of the states in sled and in the checkpoint.
     base: (SnapshotMeta, Arc<State>),
     /// The entries that continue `base`.
     entries: Vec<Entry>,
@@ -56,10 +60,12 @@ impl<'a> Salvage<'a> {
         {
             base = (stored.meta, stored.state);
         }
+
         let head: Option<Head> = intact(slots::read(&dir.join(LOG).join(HEAD), "log"))?;
         let mut found = scan::intact_entries(&dir.join(LOG))?;
         let mut last = base.0.last_log_id;
         let is_foreign = head.is_some_and(|head| head.installation != installation);
+
         // An older copy of the log can have entries that a later leader has replaced.
         let is_replaced =
             last.is_some_and(|id| found.get(&id.index).is_some_and(|entry| entry.log_id != id));
@@ -68,6 +74,8 @@ impl<'a> Salvage<'a> {
                 && !is_replaced
                 && last.is_none_or(|id| *index > id.index && entry.log_id > id)
         });
+
+        // Take the entries that continue the base without a gap.
         let mut entries = Vec::new();
         while let Some(next) = found.first_entry()
             && *next.key() == last.map_or(0, |id| id.index + 1)
@@ -76,6 +84,7 @@ impl<'a> Salvage<'a> {
             last = Some(next.get().log_id);
             entries.push(next.remove());
         }
+
         Ok(Self {
             dir,
             installation,
@@ -93,7 +102,7 @@ impl<'a> Salvage<'a> {
         last.or(self.base.0.last_log_id).map(StoredLogId::from)
     }
 
-    /// The newest entry that any file names.
+    /// The newest entry of which any file has evidence. If that is beyond `last`, entries were lost.
     fn known(&self) -> Option<StoredLogId> {
         let stranded = self
             .stranded
@@ -121,6 +130,7 @@ impl<'a> Salvage<'a> {
         let membership = memberships
             .next_back()
             .unwrap_or(self.base.0.last_membership.membership());
+
         let is_alone = membership.voter_ids().all(|id| id == me.0);
         let has_entries = self.last() >= self.known();
         let has_format = self
@@ -129,6 +139,8 @@ impl<'a> Salvage<'a> {
         if !has_format || !state.replicas.contains_key(&me) || (is_alone && !has_entries) {
             return Ok(false);
         }
+
+        // If an entry or the vote may be lost, the replica must not vote until it has caught up with a leader.
         let is_whole = has_entries && self.head.is_some() && self.guarded.is_some();
         if !is_alone && !is_whole {
             write_file(&self.dir.join(LOST_DATA), b"")?;
@@ -136,8 +148,11 @@ impl<'a> Salvage<'a> {
         self.write().map(|()| true)
     }
 
+    /// Writes the base as the checkpoint, and replaces the log and the guard record.
     fn write(self) -> Result<(), StoreError> {
         let last = self.last();
+
+        // Keep the highest vote of which there is evidence. The last entry shows that this replica followed its leader.
         let followed = last.map(|id| Ballot {
             term: id.term,
             candidate: id.leader,
@@ -156,10 +171,12 @@ impl<'a> Salvage<'a> {
                 .max_by_key(|vote| (vote.term, vote.candidate, vote.committed)),
             purged: self.base.0.last_log_id.map(StoredLogId::from),
         };
+
         self.checkpoint.write(&self.base.0, &self.base.1)?;
         remove(&self.dir.join(STORE))?;
         scan::create(&self.dir.join(NEW_LOG), &head, &self.entries)?;
         finish_repair(self.dir)?;
+
         let claims = GuardClaims {
             format: FORMAT,
             vote: head.vote,
@@ -174,7 +191,7 @@ impl<'a> Salvage<'a> {
         slots::create(&self.dir.join(GUARD), &claims)
     }
 
-    /// The state after all intact entries, and what it may lack.
+    /// The state after all intact entries, and descriptions of the changes that it may lack.
     pub(crate) fn into_state(mut self) -> Result<(State, Vec<String>), StoreError> {
         let last = self.last();
         for (index, entry) in scan::intact_entries(&self.dir.join(DAMAGED_LOG))? {
@@ -214,6 +231,7 @@ pub(crate) fn finish_repair(dir: &Path) -> Result<(), StoreError> {
     let [log, new, old] = [LOG, NEW_LOG, OLD_LOG].map(|name| dir.join(name));
     if new.join(HEAD).exists() {
         let failed = || StoreError::io("replace the damaged log");
+
         // The entries behind the damage are the last copy if the other replicas never return.
         let kept = dir.join(DAMAGED_LOG);
         let is_needed = dir.join(LOST_DATA).exists() && !kept.exists();
@@ -243,7 +261,7 @@ pub(crate) fn apply<'a>(
     Ok(())
 }
 
-/// `None` in place of damage.
+/// Turns an error about damage into `None`, and passes other errors on.
 fn intact<T>(read: Result<T, StoreError>) -> Result<Option<T>, StoreError> {
     match read {
         Err(StoreError::Damaged(_)) => Ok(None),

@@ -1,4 +1,8 @@
-//! How far a replica may rely on its disk, which may have been damaged or set back.
+//! Decides whether this replica may vote, lead or follow, given that its disk may have lost data or been restored from an older snapshot.
+//!
+//! Raft is safe only if a replica remembers what it has acknowledged. `DiskTrust` collects the evidence to the contrary, from the repair at
+//! startup, from the leader's appends and from surveys of the peers. The handlers of votes and appends consult it before openraft sees a
+//! message, and `membership::rejoin` drives the recovery.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -19,6 +23,7 @@ use crate::storage::log::LogReader;
 
 /// The evidence about one replica's disk.
 pub(crate) struct DiskTrust {
+    /// The path of the file that records a loss across restarts.
     mark: PathBuf,
     pub(crate) log: LogReader,
     pub(crate) activity: DiskActivity,
@@ -29,7 +34,7 @@ pub(crate) struct DiskTrust {
     tickets: Mutex<BTreeSet<TicketId>>,
     /// The replicas whose committed history conflicts with this one. Their messages are ignored.
     forked: Mutex<BTreeSet<ReplicaId>>,
-    /// The replicas that have called although this disk has never heard of them.
+    /// The replicas that have called although this disk does not know them.
     strangers: Mutex<BTreeSet<ReplicaId>>,
     /// Whether this replica has to compare its history with more peers before it leads.
     awaits_peers: AtomicBool,
@@ -37,7 +42,7 @@ pub(crate) struct DiskTrust {
     pub(crate) suspicion: Notify,
 }
 
-/// The steps back for a replica that has lost what it acknowledged.
+/// The stages of recovery for a replica that has lost what it acknowledged.
 #[derive(Clone, Copy)]
 enum Loss {
     /// It may have forgotten a vote, so it could help a deposed leader to commit. It follows nobody.
@@ -71,10 +76,12 @@ impl DiskTrust {
         lock(&self.tickets).contains(&ticket)
     }
 
-    /// Whether this replica may take data from `leader`, to which it has `acknowledged` an entry.
+    /// Whether this replica may accept entries from `leader`. `acknowledged` is the newest entry that the leader says this replica has
+    /// stored. If the log lacks it, this records the loss.
     pub(crate) fn may_follow(&self, leader: &Vote, acknowledged: Option<LogId>) -> bool {
         let mut loss = lock(&self.loss);
-        // A later leader may have removed that entry.
+
+        // A missing entry is no loss if a later leader may have removed it.
         if loss.is_none() && acknowledged > self.last() && !self.log.has_vote_after(leader) {
             tracing::error!(
                 "the disk has lost entries that this replica had acknowledged; it does not vote until it has them again"
@@ -102,7 +109,8 @@ impl DiskTrust {
         !self.has_lost_data() && of_peers.is_none_or(covers)
     }
 
-    /// Whether this replica may stand for election, or count for the quorum of a read.
+    /// Whether this replica has everything that is known to be committed, so that it may stand for election, or count for the quorum of a
+    /// read.
     pub(crate) fn is_complete(&self) -> bool {
         !self.awaits_peers.load(Ordering::Relaxed) && self.may_vote(self.last())
     }
@@ -111,7 +119,7 @@ impl DiskTrust {
         self.awaits_peers.store(awaits, Ordering::Relaxed);
     }
 
-    /// Records a caller that this disk has never heard of, and asks for a comparison of histories.
+    /// Records a caller that this disk does not know, and asks for a comparison of histories.
     pub(crate) fn note_stranger(&self, caller: ReplicaId) {
         if lock(&self.strangers).insert(caller) {
             self.set_awaits_peers(true);
@@ -146,7 +154,7 @@ impl DiskTrust {
         *committed = id.max(*committed);
     }
 
-    /// Records the loss for the next start: the leader forgets it once this replica follows again.
+    /// Records the loss on disk for the next start, because the leader's appends no longer reveal it once this replica follows again.
     pub(crate) async fn mark(&self) -> Result<(), Error> {
         let mark = self.mark.clone();
         blocking(move || Ok(write_file(&mark, b"")?)).await
@@ -157,7 +165,7 @@ impl DiskTrust {
         *lock(&self.loss) = Some(Loss::CatchingUp(leader));
     }
 
-    /// Ends the loss: the log has been given everything that the leader had.
+    /// Completes the recovery, once the log has received everything that the leader had.
     pub(crate) async fn restored(&self) -> Result<(), Error> {
         self.activity.flushed().await;
         let mark = self.mark.clone();

@@ -1,4 +1,7 @@
-//! Publishes the applied state: its newest version, and a stream of changes.
+//! Publishes the applied state to the rest of the process: its newest version, and a stream of changes.
+//!
+//! The state machine is the only writer. A reader of the stream that falls behind gets one change that says that anything may have changed,
+//! so a slow reader never blocks the state machine.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -26,7 +29,7 @@ const CLOCK_JUMP: Duration = Duration::from_secs(1);
 /// The published state of one replica.
 pub(crate) struct Views {
     applied: watch::Sender<Applied>,
-    /// The state of `applied`, or the next one. Each request reads it several times, and takes no lock for that.
+    /// The same state as in `applied`, or briefly the next one. Each request reads it several times, so it can be read without a lock.
     state: ArcSwap<State>,
     changes: broadcast::Sender<Change>,
     digests: Mutex<Digests>,
@@ -76,6 +79,7 @@ impl Views {
             index,
             state: state.clone(),
         });
+
         // There may be no reader.
         let _ = self.changes.send(Change { state, touched });
     }
@@ -148,7 +152,8 @@ impl Reader {
                 Err(_) => break,
             }
         }
-        // After a restart from the newest state, older changes may follow.
+
+        // After `start_over`, the channel can still deliver an older state. Never go back to it.
         if merged.state.meta.position < self.newest {
             merged.state = self.applied.borrow().state.clone();
         }

@@ -19,7 +19,7 @@ pub(crate) struct SharedClock {
     continuity: Arc<Mutex<Continuity>>,
 }
 
-/// What this process knows about gaps in the cluster's time.
+/// What this process knows about *gaps*: restarts, and jumps of the cluster clock that the monotonic clock did not measure.
 #[derive(Default)]
 struct Continuity {
     /// The stamp of the newest applied entry, and the monotonic clock when it was applied.
@@ -115,7 +115,8 @@ impl SharedClock {
         lock(&self.continuity).is_resuming = true;
     }
 
-    /// The cluster time after the last restart or jump. It is the current time until a restarted process knows better.
+    /// The cluster time after the last restart or jump. Until a restarted process has learned the time from a leader, this is the current
+    /// time.
     pub(crate) fn resumed_at(&self) -> UnixMs {
         let continuity = lock(&self.continuity);
         if continuity.is_resuming {

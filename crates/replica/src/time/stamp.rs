@@ -40,7 +40,8 @@ impl Stamper {
             .map(|wall| self.clock.stamp(wall, ahead))
     }
 
-    /// The command that has to open an entry with `stamp`, if no monotonic clock has measured the time up to it.
+    /// The command that records a jump of the clock, if `stamp` is well ahead of what the monotonic clock has measured. It has to be the
+    /// first command of its entry.
     pub(crate) fn jump_before(&self, stamp: UnixMs) -> Option<Command> {
         let measured = self.clock.measured();
         let has_jumped = stamp.since(measured) >= JUMP_MIN
@@ -50,9 +51,10 @@ impl Stamper {
         has_jumped.then_some(Command::NoteClockJump(NoteClockJump { measured }))
     }
 
-    /// The wall clock readings of a majority, as far as this replica knows them.
+    /// The time according to the wall clocks of a majority of the voters; `None` while too few of them are known.
     pub(crate) fn majority_wall(&self) -> Option<CalendarMs> {
         let membership = membership(&self.raft);
+
         // A majority that can commit an entry can also provide the time.
         let voters: Vec<_> = membership.membership().voter_ids().map(ReplicaId).collect();
         let now = self.clock.boot();

@@ -30,7 +30,7 @@ use crate::error::Error;
 use crate::mutex::lock;
 use crate::storage::identity::{DiskIdentity, Member};
 
-/// A certificate is renewed after this part of its lifetime: one half.
+/// A certificate is renewed after its lifetime divided by this number.
 const RENEW_AT: u32 = 2;
 
 /// A clock that goes back by less than this does not cause a renewal.
@@ -78,13 +78,15 @@ impl BuiltIn {
         let certificate = self_signed(&join_identity.key).map_err(unusable)?;
         let placeholder = identity_of(certificate, None, &join_identity.key)?;
         let server = server_config(placeholder, ClientAuth::None)?;
-        // No CA has this digest: without its own certificate, a replica accepts no members.
+
+        // No CA has this digest, so connections to members fail until this replica has its own certificate.
         let client = client_config(Arc::new(PinnedCaVerifier::new(Some([0; 32]))), None)?;
         let ca = tls
             .join_token
             .as_ref()
             .map(|join_token| join_token.ca_digest);
         let joining_client = client_config(Arc::new(PinnedCaVerifier::new(ca)), None)?;
+
         Ok(Self {
             keyring: Arc::clone(&config.keyring),
             lifetime: tls.lifetime,
@@ -139,8 +141,8 @@ impl BuiltIn {
         join_identity.write().map_err(|e| e.to_string())
     }
 
-    /// Sets the identity of this replica. Data that is not in the local state yet comes from the cluster's
-    /// response.
+    /// Sets the identity of this replica, and installs its certificate. Until the local state has the cluster CA, it uses the certificate
+    /// from the response to its join.
     pub(crate) fn set_member(&self, me: Member, state: &State) -> Result<(), Error> {
         self.me.get_or_init(|| me);
         let join_identity = lock(&self.join_identity);
@@ -174,6 +176,7 @@ impl BuiltIn {
         if lock(&self.current).as_ref().is_some_and(is_good) {
             return Ok(());
         }
+
         let signer = self.signer(state, ca)?;
         let key = KeyPair::generate().map_err(unusable)?;
         let issued = signer.issue(me.cluster, me.replica, &key, now + self.lifetime);

@@ -1,4 +1,4 @@
-//! The cluster CA, which signs the certificates of replicas.
+//! X.509 operations for the cluster CA: it generates the CA, signs the certificates of replicas, and reads certificate requests.
 
 use std::time::{Duration, SystemTime};
 
@@ -31,7 +31,7 @@ pub(super) fn generate_ca() -> Result<(Vec<u8>, Secret), rcgen::Error> {
     Ok((certificate.der().to_vec(), Secret::new(key.serialize_der())))
 }
 
-/// A certificate with its private key and lifetime.
+/// A signed certificate and its expiry.
 pub(super) struct Issued {
     pub(super) certificate: CertificateDer<'static>,
     pub(super) ends: SystemTime,

@@ -1,4 +1,5 @@
-//! Certificates from files, as cert-manager and others write them.
+//! Mutual TLS between replicas with certificates that the operator provides as files, for example through cert-manager. The files are read
+//! again when they change.
 
 use std::sync::Arc;
 

@@ -22,7 +22,7 @@ const FILE: &str = "newcomer";
 /// Id of the data key of the file, which is used for nothing else.
 const DATA_KEY: DataKeyId = DataKeyId(0);
 
-/// A replica that has no state yet.
+/// The private key of a joining replica, and its first certificate once the cluster has admitted it.
 pub(crate) struct JoinIdentity {
     path: PathBuf,
     keyring: Arc<Keyring>,
@@ -103,7 +103,7 @@ impl JoinIdentity {
         Ok(write_file(&self.path, &bytes)?)
     }
 
-    /// Removes the file: the state on the disk contains everything from now on.
+    /// Removes the file. It is not needed once the replica's state has the cluster CA.
     pub(crate) fn forget(&self) {
         match std::fs::remove_file(&self.path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {

@@ -1,4 +1,8 @@
-//! The calls of replicas that are in no cluster yet.
+//! Handles the calls of replicas that are in no cluster yet.
+//!
+//! `Hello` tells anybody which replica and cluster is at this address. `Join` admits the caller, if its release supports the cluster's
+//! feature level and it proves that it has the key-encryption key. With built-in certificates, it also needs a join token, and receives its
+//! first certificate. With certificates from files, its host has to be allowed.
 
 use std::collections::BTreeSet;
 
@@ -42,6 +46,7 @@ impl Admission for ServerState {
         let from = request.remote_addr().map(|address| address.ip());
         let (_, extensions, request) = request.into_parts();
         let answer = self.admit(local, &extensions, request).await;
+
         let reason = match &answer {
             Ok(answer) if answer.keks_lacking.is_empty() => None,
             Ok(_) => Some(JoinRefusal::AnotherKek),
@@ -69,6 +74,7 @@ impl ServerState {
             return Err(Status::invalid_argument("peer_address: must not be empty"));
         }
         let installation = InstallationId(u128::from_be_bytes(installation));
+
         let (needed, known) = (local.stamper.feature_level(), request.feature_level.max(1));
         if known < needed {
             let problem = format!(
@@ -77,6 +83,8 @@ impl ServerState {
             );
             return Err(Status::permission_denied(problem));
         }
+
+        // Check the credentials that the TLS mode requires.
         let certificate_request = match &self.security {
             Security::BuiltIn(built_in) => {
                 let checked = built_in.check_join_request(&request)?;
@@ -85,6 +93,7 @@ impl ServerState {
             }
             Security::Files(files) => {
                 files.check_joining_host(&local.views.state(), &request.peer_address)?;
+
                 // A new replica has no id yet, but it has an address.
                 let name = files
                     .names
@@ -95,10 +104,14 @@ impl ServerState {
             }
             Security::Plain => None,
         };
+
+        // The proof needs the right key-encryption key. Compare the names first, so that the replica learns which key it lacks.
         if let Some(refused) = missing_kek_response(local, &request) {
             return Ok(refused);
         }
         security::check_join(&self.keyring, &self.challenge, &request)?;
+
+        // Without built-in certificates, there is no token to spend and no certificate to sign.
         let Some((built_in, checked)) = certificate_request else {
             let register = Command::RegisterReplica(RegisterReplica {
                 installation,
@@ -107,6 +120,7 @@ impl ServerState {
             });
             return Ok(join_response(local, propose_join(local, register).await?));
         };
+
         let admit = Command::AdmitReplica(AdmitReplica {
             token: checked.token,
             installation,
@@ -124,18 +138,20 @@ impl ServerState {
         })
     }
 
-    /// Checks that a token is known before a log entry is written for it. This replica may not have a new
-    /// token yet.
+    /// Checks that a join token is known, so that callers without one cannot cause log entries. A token may be too new for this replica's
+    /// state, so it catches up with the leader before it refuses one.
     async fn check_token_known(&self, local: &Local, checked: &CheckedJoin) -> Result<(), Status> {
         let known = || local.views.state().join_tokens.contains_key(&checked.token);
         if known() {
             return Ok(());
         }
+
         let position = propose::read_index(local).await;
         let position = position.map_err(|e| Status::unavailable(e.to_string()))?;
         if !local.views.reached(position, local.timing.propose).await {
             return Err(Status::unavailable("this replica is behind"));
         }
+
         let refusal = Refusal::BadJoinToken(BadJoinToken::Unknown);
         match known() {
             true => Ok(()),

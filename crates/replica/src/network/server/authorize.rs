@@ -1,4 +1,7 @@
 //! Checks the sender and the receiver of a call between members.
+//!
+//! Every handler in `members` calls `authorize` first. A message's *envelope* names its cluster, sender and receiver. The *proof* in the
+//! call's metadata shows that the sender has the cluster's key-encryption key, and has already been verified.
 
 use std::sync::Arc;
 

@@ -1,4 +1,8 @@
-//! The calls of members: Raft's messages, proposals, heartbeats and reads.
+//! Handles the calls of other members: Raft's messages, forwarded proposals, heartbeats and reads.
+//!
+//! Each handler first authorizes the sender. Raft's messages get further checks before openraft sees them, because a disk may have lost
+//! data or been restored from an older snapshot. `check_history` refuses a leader that would overwrite committed entries. `check_leader`
+//! and `answer_vote` keep a replica that has lost data out of quorums. `proto/replica/v1/replica.proto` documents each call.
 
 use std::sync::atomic::Ordering;
 
@@ -58,6 +62,7 @@ impl Replica for ServerState {
             .upgrade()
             .ok_or_else(|| stopped("the replica is stopping"))?;
         let ended = tokio::time::timeout(STREAM_AGE * 2, self.stop.clone().cancelled_owned());
+
         // The first message that is refused ends the stream with its status, after the responses to those before it.
         let (refuse, mut refusal) = oneshot::channel::<Status>();
         let mut refuse = Some(refuse);
@@ -66,6 +71,7 @@ impl Replica for ServerState {
             let append = append.map_err(|status| refuse.take().map(|refuse| refuse.send(status)));
             std::future::ready(append.ok())
         });
+
         let follower = local.clone();
         let responses = local.raft.stream_append(accepted).map(move |result| {
             let result = result.map_err(stopped)?;
@@ -120,10 +126,12 @@ impl Replica for ServerState {
                 "a snapshot begins with its header",
             ));
         };
+
         let sent = MessageKind::Ballot(header.vote);
         let local = self.authorize(&extensions, header.envelope.as_ref(), sent)?;
         check_history(local, header.vote, header.last, None)?;
         check_leader(local, header.vote, None)?;
+
         let _alone = self
             .installing
             .try_acquire()
@@ -135,6 +143,7 @@ impl Replica for ServerState {
             last_log_id: header.last.map(from_wire),
             last_membership: members.into(),
         };
+
         let receiving = tokio::time::timeout(local.timing.snapshot, receive(messages));
         let received = receiving.await;
         let data =
@@ -153,10 +162,12 @@ impl Replica for ServerState {
             meta,
             snapshot: data,
         };
+
         // While the log is being flushed, openraft can postpone the installation, and apply later entries before it.
         wait_until_flushed(local).await?;
         let installed = local.raft.install_full_snapshot(vote, snapshot).await;
         let installed = installed.map_err(stopped)?;
+
         // openraft skips a snapshot whose entries are in the log, and answers before they are on the disk. A snapshot that
         // it installs becomes the end of the log only in its next step.
         wait_until_flushed(local).await?;
@@ -325,7 +336,8 @@ impl ServerState {
         };
         check_history(local, message.vote, ids.flatten(), history)?;
         if local.staleness().is_none() {
-            // If this disk was restored, it must not help to elect a leader with only a part of what follows.
+            // This replica has not caught up since its start, so its disk may be an older copy. Remember what the leader has committed, so
+            // that it does not vote for a candidate with less.
             local
                 .trust
                 .learn_committed(message.committed.map(from_wire));
@@ -347,13 +359,16 @@ impl ServerState {
         if !local.trust.may_vote(request.last.map(from_wire)) {
             return Err(lacks_data());
         }
-        // A successor of release 0.1.1 does not say that it is one.
+
+        // A successor of release 0.1.1 does not mark its request as a leadership transfer, so assume one while this leader is shutting
+        // down.
         let hands_over = local.leads() && local.draining.load(Ordering::Relaxed);
         let vote = VoteRequest {
             vote: vote_from_wire(present(request.vote, "vote")?),
             last_log_id: request.last.map(from_wire),
             leadership_transfer: request.is_transfer || hands_over,
         };
+
         let response = match is_pre_vote {
             true => local.raft.pre_vote(vote).await,
             false => local.raft.vote(vote).await,
@@ -445,6 +460,7 @@ fn lacks_data() -> Status {
     Status::unavailable("this replica, or the candidate, lacks committed entries")
 }
 
+/// Assembles a snapshot from the chunks that follow its header.
 async fn receive(
     mut messages: Streaming<wire::InstallSnapshotRequest>,
 ) -> Result<SnapshotData, Status> {

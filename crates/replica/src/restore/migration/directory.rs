@@ -14,7 +14,8 @@ use crate::storage::durable::{self, Hold, Store, slots};
 use crate::storage::format::{GUARD, IDENTITY, STORE, check_format};
 use crate::storage::identity::{DiskIdentity, Member};
 
-/// The copy of an old store, below the new data directory. sled writes to every store that it opens.
+/// The name of a temporary copy of the old sled database, in the new data directory. Only the copy is opened, because sled writes to every
+/// database that it opens.
 const COPY: &str = "migration";
 const JOURNAL: &str = "journal";
 const JOURNAL_MAGIC: &[u8] = b"EVMINTJ1";
@@ -44,6 +45,7 @@ impl OldDirectory {
         let (path, copy) = (path.to_owned(), scratch.join(COPY));
         let reading = tokio::task::spawn_blocking(move || {
             let read = read(&path, &copy);
+
             // A copy that remains is harmless: it is sealed, and nothing reads it.
             let _ = fs::remove_dir_all(&copy);
             read
@@ -51,6 +53,7 @@ impl OldDirectory {
         reading.await.map_err(|e| Error::Stopped(e.to_string()))?
     }
 
+    /// Reads the records of the state, and checks them against the digest in the table's summary.
     fn read_state(&mut self, store: &Store) -> Result<(), Error> {
         let generation = match store.meta()?.get(b"machine")? {
             None => 0,
@@ -61,11 +64,13 @@ impl OldDirectory {
             .get(b"!seal")?
             .map(|bytes| parse(&bytes, "the summary"));
         let summary: Summary = summary.transpose()?.unwrap_or_default();
+
         let mut records = table.range(Bound::Included(b"r"), Bound::Unbounded);
         for record in &mut records {
             let (key, value) = record?;
             self.records.push((key[1..].to_vec(), value));
         }
+
         let found = records.digest();
         if (found.chunks, found.sum) != summary.digest {
             return Err(damaged(&self.path, "state", "a record is missing or stale"));
@@ -75,6 +80,7 @@ impl OldDirectory {
         Ok(())
     }
 
+    /// Reads the log entries, and checks that none is missing after the applied state.
     fn read_log(&mut self, store: &Store) -> Result<(), Error> {
         let log = store.table("log")?;
         for record in log.all() {
@@ -93,6 +99,8 @@ impl OldDirectory {
                 self.batches.push((index, batch.to_vec()));
             }
         }
+
+        // The guard file names the last entry that the log must contain.
         let claims = slots::encoded(&self.path.join(GUARD)).unwrap_or_default();
         if parse::<Claims>(&claims, "the guard record")?.last > self.last {
             return Err(damaged(&self.path, "log", "its last entries are missing"));
@@ -115,10 +123,12 @@ fn read(path: &Path, copy: &Path) -> Result<OldDirectory, Error> {
     }
     let member = identity.member;
     let member = member.ok_or_else(|| unusable("has no data: its replica joined no cluster"))?;
+
     let source = path.join(STORE);
     let lock = lock(&source)?;
     let _ = fs::remove_dir_all(copy);
     durable::copy(&source, copy)?;
+
     let mut dir = OldDirectory {
         path: path.to_owned(),
         member,
@@ -147,13 +157,15 @@ fn lock(store: &Path) -> Result<File, Error> {
     }
 }
 
-/// Reads every entry. A missing journal is an error: a missing entry proves that no request was sent.
+/// Reads every entry of the mint journal. A missing journal is an error and not an empty one, because a missing entry would be taken as
+/// proof that no request was sent.
 fn read_journal(data_dir: &Path) -> Result<Vec<JournalEntry>, Error> {
     let dir = data_dir.join(JOURNAL);
     let failed = || Error::io(format!("read the mint journal {}", dir.display()));
     let mut entries = Vec::new();
     for file in fs::read_dir(&dir).map_err(failed())? {
         let path = file.map_err(failed())?.path();
+
         // Other files are interrupted writes.
         if path.extension().is_some_and(|suffix| suffix == "mint") {
             let bytes = fs::read(&path).map_err(failed())?;

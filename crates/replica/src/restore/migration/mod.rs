@@ -83,6 +83,9 @@ pub async fn migrate(config: &Config, directories: &[PathBuf]) -> Result<Migrate
             missing.join(" or ")
         ));
     }
+
+    // Starting a new cluster stops all single-use refresh tokens, in case they were spent. With all directories given, the state is known
+    // to be current, so undo that.
     let credentials = state.credentials.clone();
     let keep_refreshing = |state: &mut State, restarted: &mut Restarted| {
         if missing.is_empty() {
@@ -90,6 +93,7 @@ pub async fn migrate(config: &Config, directories: &[PathBuf]) -> Result<Migrate
             restarted.stopped.clear();
         }
     };
+
     // The replica gets a new id: its empty journal says nothing about the tickets of the old ones.
     let restarted = new_cluster::begin_with(config, state, None, keep_refreshing).await?;
     Ok(Migrated {
@@ -140,7 +144,7 @@ impl Migration {
         Ok(())
     }
 
-    /// A record in MessagePack; `None` if it has no successor.
+    /// Converts one record to MessagePack; `None` if the current state does not keep it.
     fn record(&mut self, key: &Key, bytes: &[u8], name: &str) -> Result<Option<Vec<u8>>, Error> {
         fn as_is<T: DeserializeOwned + Serialize>(
             bytes: &[u8],
@@ -234,14 +238,14 @@ impl Migration {
         if has_effect {
             apply(&mut self.state, &convert(&proposal, name)?, at);
         } else {
-            // Later commands name positions.
+            // The command still takes its position, because later commands refer to positions.
             self.state.meta.position = Position(self.state.meta.position.0 + 1);
         }
         Ok(())
     }
 
-    /// Ends all tickets as their owners would after a restart: an answer in a journal is committed, and a ticket without an
-    /// entry in its owner's journal was not used. All others end in doubt.
+    /// Settles all tickets as their owners would after a restart: a response in a journal is committed, and a ticket without an entry in
+    /// its owner's journal was not used. The remaining mints end in doubt.
     fn settle_mints(&mut self, old: &[OldDirectory]) -> Result<(), Error> {
         for dir in old {
             let entries = dir.journal.iter();
@@ -258,6 +262,7 @@ impl Migration {
                     ));
                 }
             }
+
             let me = Identity {
                 replica: dir.member.replica,
                 session: SessionId(Uuid::new_v4().as_u128()),
@@ -265,6 +270,7 @@ impl Migration {
             let commands = recover(&self.state, &journal, me).propose;
             self.execute(commands);
         }
+
         let open = self.state.ticketed().filter_map(|credential| {
             Some(Command::ExpireTicket(ExpireTicket {
                 credential: credential.id.clone(),
@@ -317,7 +323,7 @@ fn convert<T: DeserializeOwned>(old: &impl Serialize, name: &str) -> Result<T, E
     decode(&encode(old)).map_err(|error| not_convertible(name, &error))
 }
 
-/// An error of bytes with a valid checksum, which are not damaged.
+/// The error for data that is intact, but that this version cannot convert.
 fn not_convertible(name: &str, problem: &dyn std::fmt::Display) -> Error {
     Error::Config(format!(
         "cannot migrate {name}: {problem}; the data directory is unchanged: start the version that wrote it, \
@@ -368,6 +374,7 @@ mod tests {
         assert_eq!(stored.routes, replayed.routes);
         assert_eq!(stored.sandboxes, replayed.sandboxes);
         assert_eq!(stored.profiles, replayed.profiles);
+
         // Due times and texts follow the rules of each version.
         let secrets = |state: &State| -> Vec<_> {
             let credentials = state.credentials.values();

@@ -56,7 +56,7 @@ pub(crate) struct Content<'a> {
     pub(crate) count: u16,
     /// Its part of the record.
     pub(crate) bytes: &'a [u8],
-    /// Its weight in the table's [`Digest`].
+    /// A 64-bit hash of its checksum, which is added to the table's [`Digest`].
     pub(crate) weight: u64,
 }
 
@@ -79,7 +79,7 @@ fn checksum(table: &str, chunk_key: &[u8], rest: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c_append(sum, chunk_key), rest)
 }
 
-/// The weight of the chunk with this checksum (the finalizer of SplitMix64).
+/// Spreads a chunk's checksum over 64 bits for the digest, with the finalizer of SplitMix64.
 fn weight(sum: u32) -> u64 {
     let mut z = u64::from(sum).wrapping_add(0x9e37_79b9_7f4a_7c15);
     z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

@@ -22,10 +22,11 @@ pub(crate) fn sync_log_file(file: &File) -> io::Result<()> {
     file.sync_data()
 }
 
-/// The exclusive use of a data directory. Everything that writes to it has a clone.
+/// The exclusive lock on a data directory. Everything that writes to the directory keeps a clone, so the lock lasts until the last writer
+/// has finished.
 #[derive(Clone, Default)]
 pub(crate) struct Hold {
-    // Dropped first.
+    // Declared first, so that the lock is released before `released` returns.
     _lock: Option<Arc<File>>,
     users: watch::Sender<()>,
 }
@@ -49,7 +50,7 @@ impl Hold {
     }
 }
 
-/// Keeps writers away from a file or a directory. Blocks.
+/// Takes a shared lock on a file or a directory, so that no replica can start on it meanwhile. Blocks.
 ///
 /// # Errors
 /// [`StoreError::InUse`] if there is one.

@@ -1,5 +1,7 @@
-//! The unit of the log and of checkpoints: a length (`u32`), a CRC-32C of length and body (`u32`), both big endian, and
-//! the body. Zeros are no frame.
+//! A *frame* is the checksummed unit in which the log and checkpoints are written.
+//!
+//! It consists of a length (`u32`), a CRC-32C of length and body (`u32`), both big endian, and the body. A run of zeros is not a valid
+//! frame, so preallocated space is never mistaken for data.
 
 use std::io::{self, Read};
 
@@ -31,6 +33,7 @@ pub(crate) fn read(from: &mut impl Read) -> io::Result<Option<Vec<u8>>> {
         read => read?,
     }
     let wanted = u32::from_be_bytes(len);
+
     // A damaged length must not decide how much is allocated.
     let mut body = Vec::with_capacity(wanted.min(1 << 20) as usize);
     from.take(wanted.into()).read_to_end(&mut body)?;

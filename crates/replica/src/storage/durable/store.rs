@@ -1,7 +1,8 @@
-//! Opens and closes sled.
+//! Opens and closes sled, the embedded database that holds a copy of the replicated state.
 //!
-//! sled overwrites old pages before their new copies are on the disk, so a power cut can leave anything in its file. A
-//! store is therefore marked when it was closed and synced. Nothing may depend on a store without the mark.
+//! sled overwrites old pages before their new copies are on the disk, so a power cut can leave anything in its file. A store therefore gets
+//! a *mark*, an empty file in its directory, once it is closed and synced. Opening it removes the mark. Nothing may depend on a store
+//! without the mark.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -66,6 +67,7 @@ impl Store {
         Self::unmark(path)?;
         let db = open_sled(path, cache)?;
         let file = File::open(path.join("db")).map_err(StoreError::io("open the database file"))?;
+
         let closing = Closing {
             path: path.to_owned(),
             file,
@@ -77,7 +79,8 @@ impl Store {
         Ok(store)
     }
 
-    /// Sets whether the store gets its mark when it is closed. At first, it gets none.
+    /// Sets whether the store's content is consistent, so that it gets its mark when it is closed. A newly opened store does not count as
+    /// sound.
     pub(crate) fn set_sound(&self, is_sound: bool) {
         self.0.closing.is_sound.store(is_sound, Ordering::Relaxed);
     }
@@ -114,7 +117,7 @@ impl Store {
         Ok(true)
     }
 
-    /// The table with pointers.
+    /// The table with the store's own metadata, such as its format and the pointer to the current table of the state.
     pub(crate) fn meta(&self) -> Result<Table, StoreError> {
         self.table(META)
     }

@@ -1,4 +1,7 @@
 //! Tables: ordered maps of records with atomic changes and checked reads.
+//!
+//! A table is one sled tree. Each record is stored as one or more checksummed chunks (see `chunk`), so damage is reported as an error when
+//! the record is read.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -91,7 +94,7 @@ impl Table {
         self.commit(Staged(batch))
     }
 
-    /// Prepares changes, and updates `digest`.
+    /// Prepares changes for `commit`, and updates `digest` as if they were applied.
     pub(crate) fn stage(
         &self,
         changes: Vec<TableChange>,
@@ -201,6 +204,7 @@ impl Records<'_> {
         // sled evicts pages only after about 16,000 accesses, and a scan counts as one access for each page. Without
         // this lookup, a scan leaves hundreds of MiB in a cache of any capacity.
         drop(self.table.tree.get(&chunk_key));
+
         let mut value = Vec::new();
         let mut next = 0;
         loop {

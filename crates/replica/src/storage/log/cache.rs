@@ -1,7 +1,7 @@
-//! The part of the log that is in memory: the lengths of all entries, and the newest entries. Those that are not on the
-//! disk yet are always there.
+//! The part of the log that is in memory: the lengths of all entries, and the newest entries themselves.
 //!
-//! Raft reads each entry again to send it to each follower, and to apply it. These reads need no disk.
+//! Raft reads each entry again to send it to each follower, and to apply it. The cache serves these reads without the disk. Entries that
+//! are not on the disk yet are never evicted.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
@@ -26,9 +26,11 @@ struct CachedEntries {
     next: u64,
     /// The index after the last entry on the disk.
     unwritten: u64,
+    /// The length of every entry in the log, oldest first.
     lengths: VecDeque<u32>,
     /// The sum of the lengths.
     bytes: u64,
+    /// The newest entries. They correspond to the end of `lengths`.
     newest: VecDeque<Entry>,
     /// The sum of the lengths of the newest entries.
     newest_bytes: u64,
@@ -46,12 +48,15 @@ impl LogCache {
                 ..CachedEntries::default()
             };
         }
+
         cache.next = entry.log_id.index + 1;
         let bytes = u32::try_from(bytes + ENTRY_OVERHEAD).unwrap_or(u32::MAX);
         cache.lengths.push_back(bytes);
         cache.bytes += u64::from(bytes);
         cache.newest.push_back(entry);
         cache.newest_bytes += u64::from(bytes);
+
+        // Evict the oldest entries, but only those that are on the disk.
         while cache.newest_bytes > CACHE_BYTES
             && cache.next - (cache.newest.len() as u64) < cache.unwritten
         {
@@ -104,6 +109,7 @@ impl LogCache {
         let lengths = cache.lengths.len() - cache.newest.len();
         let lengths = cache.lengths.iter().skip(lengths + skipped);
         let entries = cache.newest.iter().skip(skipped).zip(lengths);
+
         let mut bytes = 0;
         let read: Vec<Entry> = entries
             .take_while(|(entry, length)| {
@@ -172,6 +178,7 @@ mod tests {
         }
         assert_eq!(cache.excess(10_000), None);
         add(&cache, 15, 1_000);
+
         // Of 11 entries with 1,000 bytes each, 6 are purged and 5 stay.
         assert_eq!(cache.excess(10_000), Some(10));
         cache.purge(10);

@@ -1,14 +1,13 @@
-//! The guard record: the minimum content of the log, in a separate file.
+//! The guard record: a separate file that states what the log must at least contain.
 //!
-//! A log that lost its newest entries looks like a shorter log, and a replica that votes with it may lose
-//! acknowledged writes. So this file contains the vote and the last entry that are durable. A log with less
-//! is damaged.
+//! A log that lost its newest entries looks like a shorter log, and a replica that votes with it may lose acknowledged writes. So this file
+//! contains *claims*: the vote and the last entry that are durable. A log with less is damaged.
 //!
-//! *Order of writes.* The guard never claims data that is not durable: a claim grows only after the sync that
-//! covers it, and is reduced durably before entries are removed. So a crash at any point is safe.
+//! *Order of writes.* The guard never claims data that is not durable: a claim grows only after the sync that covers it, and is reduced
+//! durably before entries are removed. So a crash at any point is safe.
 //!
-//! *Cost.* Only truncations wait for the file. Other claims are written every 100 ms, so that a commit and a vote need one
-//! sync instead of two. Data of that time are not guarded against a disk that loses them *in spite of* its sync.
+//! *Cost.* Only truncations wait for the file. Other claims are written every 100 ms, so that a commit and a vote need one sync instead of
+//! two. If a disk loses the last 100 ms in spite of a successful sync, the guard does not detect it.
 
 use std::io;
 use std::path::Path;
@@ -66,13 +65,14 @@ struct Shared {
 }
 
 impl Guard {
-    /// Opens the file at `path`, which soon has `claims`.
+    /// Opens the file at `path`, and starts the thread that writes `claims` and their later changes to it.
     pub(crate) fn open(path: &Path, claims: GuardClaims, hold: Hold) -> Result<Self, StoreError> {
         let shared = Arc::new(Shared {
             claims: Mutex::new(claims),
             file: Mutex::new((SlotFile::open(path)?, None)),
             has_failed: AtomicBool::new(false),
         });
+
         let (runs, mut ended) = mpsc::channel(1);
         let lazy = shared.clone();
         let write_lazily = async move {

@@ -1,7 +1,10 @@
-//! The Raft log and the vote.
+//! The Raft log and the vote, as openraft's `RaftLogStorage`.
 //!
-//! Acknowledged data is on the disk: an append reports its success after the sync; a vote and a truncation return after
-//! it. The [guard] is updated afterwards. Entries can be read, and so sent to followers, while they are written.
+//! Entries are stored in append-only `segments`, and the vote and the last purged entry in the file `head`. One thread, the `writer`, makes
+//! all changes, and `scan` checks the log at startup.
+//!
+//! Acknowledged data is on the disk: an append reports its success after the sync; a vote and a truncation return after it. The [guard] is
+//! updated afterwards. Entries can be read from the `cache`, and so sent to followers, while they are being written.
 
 pub(crate) mod cache;
 pub(crate) mod guard;
@@ -47,7 +50,7 @@ pub(crate) struct LogStore {
     /// The index up to which entries were known to be committed when the log was opened.
     pub(crate) committed: Option<u64>,
     guard: Guard,
-    /// The index up to which the checkpoint has the entries.
+    /// The index of the last entry that the checkpoint covers.
     checkpoint: Option<watch::Receiver<Option<u64>>>,
 }
 
@@ -80,6 +83,7 @@ impl LogStore {
         let head_file = SlotFile::open(&dir.join(HEAD))?;
         let repaired = segments.repair(head.purged.map(|id| id.index));
         repaired.map_err(StoreError::io("repair the log"))?;
+
         let claims = GuardClaims {
             format: guarded.format,
             vote: head.vote,
@@ -88,6 +92,7 @@ impl LogStore {
             committed: guarded.committed.min(last.map(|id| id.index)),
         };
         let guard = Guard::open(guard, claims, hold.clone())?;
+
         let (activity, metrics) = (DiskActivity::default(), Metrics::default());
         let writer = Writer {
             segments: segments.clone(),
@@ -98,6 +103,7 @@ impl LogStore {
             metrics: metrics.clone(),
             _hold: hold,
         };
+
         let head = Arc::new(Mutex::new(head));
         Ok(Self {
             reader: LogReader {
@@ -120,7 +126,7 @@ impl LogStore {
         *lock(&self.reader.head)
     }
 
-    /// Limits purges to entries that the checkpoint has, from now on. A crash would lose the others.
+    /// From now on, a purge waits until the checkpoint covers its entries. Otherwise, a crash would lose them.
     pub(crate) fn follow(&mut self, checkpoint: watch::Receiver<Option<u64>>) {
         self.checkpoint = Some(checkpoint);
     }
@@ -143,7 +149,7 @@ impl LogReader {
         *committed = id.max(*committed);
     }
 
-    /// Whether no log can contain both the entry `id` and the committed entries of this one.
+    /// Whether the entry `id` conflicts with this replica's committed entries, that is, whether no log can contain both.
     pub(crate) fn rules_out(&self, id: LogId) -> bool {
         let Some(committed) = self.committed() else {
             return false;
@@ -238,7 +244,9 @@ impl RaftLogReader<TypeConfig> for LogReader {
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         let mut entries = self.read(start, end, READ_BYTES_MAX)?;
-        // A purge has overtaken a replication stream, which would send these entries in place of the purged ones.
+
+        // A purge has removed entries that a replication stream still wanted. Return nothing, or the stream would send later entries in
+        // their place.
         if has_gap(start.checked_sub(1), &entries) {
             entries.clear();
         }
@@ -282,10 +290,12 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         if has_gap(self.reader.last().map(|id| id.index), &entries) {
             return Err(io::Error::other("the entries do not continue the log"));
         }
+
         for entry in &entries {
             *lock(&self.reader.last) = Some(entry.log_id.into());
             self.reader.cache.add(entry.clone());
         }
+
         let mut waiting = Some(callback);
         if let Some(callback) = waiting.take_if(|_| has_defect(Defect::AckBeforeFlush)) {
             callback.io_completed(Ok(()));
@@ -319,14 +329,16 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         Ok(())
     }
 
-    /// Does not wait for the disk: Raft would send no heartbeats meanwhile. After a failure, all later changes fail.
+    /// Purges without waiting for the disk, because Raft would send no heartbeats meanwhile. If the purge fails, all later changes fail.
     async fn purge(&mut self, up_to: LogId) -> io::Result<()> {
         if let Some(checkpoint) = &mut self.checkpoint {
             let has = checkpoint.wait_for(|index| *index >= Some(up_to.index));
             has.await.map(drop).map_err(io::Error::other)?;
         }
+
         let up_to = StoredLogId::from(up_to);
         lock(&self.reader.head).purged = Some(up_to);
+
         // A snapshot may replace the whole log.
         let last = self.reader.last().max(Some(up_to));
         *lock(&self.reader.last) = last;

@@ -1,4 +1,7 @@
-//! Creates the directory of a log, and reads and checks it as a whole.
+//! Creates the directory of a log, and reads and checks a whole log at startup.
+//!
+//! The directory has the segments with the entries, and the file `head` with the vote and the last purged entry. The check compares them
+//! with the claims of the guard record, to detect that synced data was lost.
 
 use std::path::Path;
 
@@ -18,7 +21,7 @@ pub(crate) const HEAD: &str = "head";
 /// Maximum number of entries in one write of a new log.
 const WRITE_ENTRIES: usize = 1_000;
 
-/// The part of a log that is not an entry.
+/// The metadata of a log, which is stored beside its entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Head {
     /// The data directory that the log belongs to.
@@ -76,7 +79,9 @@ pub(crate) fn scan(
         if Some(id.index) <= purged {
             return Ok(());
         }
+
         let next = last.map_or(0, |last| last.index + 1);
+
         // The first log of a cluster begins at 0 or 1.
         let begins = last.is_none() && id.index <= 1;
         if id.index != next && !begins {
@@ -95,6 +100,7 @@ pub(crate) fn scan(
         found(entry);
         Ok(())
     })?;
+
     check_guard(guarded, &head, last)?;
     Ok(Scanned {
         head,
@@ -103,6 +109,7 @@ pub(crate) fn scan(
     })
 }
 
+/// Checks that the log has at least the vote, the purge and the last entry that the guard record claims.
 fn check_guard(
     guarded: &GuardClaims,
     head: &Head,

@@ -20,11 +20,11 @@ use crate::raft::stored::{StoredLogId, entry, payload_bytes};
 use crate::storage::durable::{Damage, StoreError, frame, sync_log_file};
 use crate::storage::probe::is_full;
 
-/// A segment of this length gets no more entries. A purge copies at most one.
+/// A segment of this length gets no more entries. This bounds the cost of a purge, which copies at most one segment.
 const SEGMENT_BYTES: u64 = 4 * 1024 * 1024;
 
-/// A segment grows in steps of this many zeros: a sync of blocks that the file has already needs no commit of the file
-/// system's journal.
+/// A segment is preallocated with zeros in steps of this size. Syncing blocks that the file already has is faster, because it needs no
+/// commit of the file system's journal.
 const GROWTH_BYTES: u64 = 256 * 1024;
 
 /// The segments of one log. Clones share them; only one may write.
@@ -93,6 +93,9 @@ impl Segments {
                 ends: Vec::new(),
                 len: 0,
             };
+
+            // A segment that ends before the first unpurged entry was left by an interrupted purge. It is not read, and `repair` removes
+            // it.
             let is_replaced = firsts
                 .get(n + 1)
                 .is_some_and(|next| Some(next - 1) <= purged);
@@ -100,6 +103,7 @@ impl Segments {
                 true => Vec::new(),
                 false => fs::read(&path).map_err(failed())?,
             };
+
             let mut rest = &bytes[..];
             while let Some(body) = frame::read(&mut rest).map_err(failed())? {
                 found(parse(segment.next(), body)?)?;
@@ -119,6 +123,7 @@ impl Segments {
             fs::remove_file(self.path(segment.first))?;
         }
         self.sync_dir()?;
+
         // Frames after the incomplete one may be intact. They must not reappear behind later entries.
         self.truncate(u64::MAX)?;
         purged.map_or(Ok(()), |index| self.purge(index))
@@ -140,12 +145,14 @@ impl Segments {
         else {
             return Ok(Vec::new());
         };
+
         let start = start.max(segment.first);
         let limit = segment.offset(start).saturating_add(bytes_max as u64);
         let fitting = segment.first + segment.ends.partition_point(|end| *end <= limit) as u64;
         let end = end.min(fitting.max(start + 1));
         let bytes = segment.bytes(start, end).map_err(failed())?;
         drop(list);
+
         let mut rest = &bytes[..];
         let entries = (start..end).map(|index| {
             let body = frame::read(&mut rest).map_err(failed())?;
@@ -169,6 +176,7 @@ impl Segments {
             Some(end) => end,
             None => (self.create(first)?, 0, 0),
         };
+
         let (mut bytes, mut ends) = (Vec::new(), Vec::new());
         for entry in entries {
             let id = StoredLogId::from(entry.log_id);
@@ -176,12 +184,14 @@ impl Segments {
             frame::append(&mut bytes, &[id.as_flattened(), &payload_bytes(entry)]);
             ends.push(start + bytes.len() as u64);
         }
+
         let end = start + bytes.len() as u64;
         let len = reserve(&file, len, end)?;
         file.write_all_at(&bytes, start)?;
         check(Point::BeforeSync, "")?;
         sync_log_file(&file)?;
         reach(Point::AfterSync, "");
+
         if let Some(segment) = lock(&self.list).last_mut() {
             segment.ends.extend(ends);
             segment.len = len;
@@ -231,6 +241,8 @@ impl Segments {
     /// durably, so that a start completes the work.
     pub(super) fn purge(&self, index: u64) -> io::Result<()> {
         let first = index + 1;
+
+        // If the purge ends inside a segment, copy the rest of that segment to a new file.
         let is_split = |segment: &&Segment| segment.first < first && first < segment.next();
         let kept = lock(&self.list).iter().find(is_split).map(|segment| {
             let ends = &segment.ends[segment.count_before(first)..];
@@ -253,6 +265,8 @@ impl Segments {
                 len,
             });
         }
+
+        // Replace the purged segments by the copy, and delete their files.
         let gone: Vec<Segment> = {
             let mut list = lock(&self.list);
             let count = list.partition_point(|segment| segment.first < first);
@@ -305,9 +319,9 @@ fn firsts(dir: &Path) -> io::Result<Vec<u64>> {
     Ok(firsts)
 }
 
-/// Every entry in `dir` with a valid checksum, by index, also those behind damage. Blocks.
+/// Every entry in `dir` with a valid checksum, by index, including those after a damaged part. Blocks.
 pub(crate) fn intact_entries(dir: &Path) -> Result<BTreeMap<u64, Entry>, StoreError> {
-    /// The place of the index in a frame.
+    /// The offset of the entry's index in a frame: after the length, the checksum, the term and the leader.
     const INDEX_AT: usize = 24;
     let mut entries = BTreeMap::new();
     for first in firsts(dir).unwrap_or_default() {
@@ -315,7 +329,9 @@ pub(crate) fn intact_entries(dir: &Path) -> Result<BTreeMap<u64, Entry>, StoreEr
         let (mut rest, mut next) = (&bytes[..], first);
         while let Some(index) = rest.get(INDEX_AT..).and_then(<[u8]>::first_chunk) {
             let (index, mut after) = (u64::from_be_bytes(*index), rest);
-            // A checksum at every offset would take minutes.
+
+            // After damage, the next frame is searched byte by byte. Check the index first, because a checksum at every offset would take
+            // minutes.
             let is_plausible = index >= next && index - first < bytes.len() as u64;
             let body = is_plausible.then(|| frame::read(&mut after).ok().flatten());
             match body.flatten().map(|body| parse(index, body)) {

@@ -53,7 +53,7 @@ impl Checkpoint {
         }
     }
 
-    /// The index up to which it has the entries.
+    /// Watches the index of the last log entry that the checkpoint covers.
     pub(crate) fn covered(&self) -> watch::Receiver<Option<u64>> {
         self.covered.subscribe()
     }
@@ -63,7 +63,7 @@ impl Checkpoint {
     /// # Errors
     /// [`Damage`], also if it lacks entries up to `purged`.
     pub(crate) fn check(&self, purged: Option<u64>) -> Result<SnapshotMeta, StoreError> {
-        // An interrupted write.
+        // Remove the temporary file of an interrupted write.
         remove(&self.path.with_extension("new"))?;
         let meta = self.each_record(|_, _| Ok(()))?;
         let index = meta.last_log_id.map(|id| id.index);
@@ -76,7 +76,7 @@ impl Checkpoint {
         Ok(meta)
     }
 
-    /// Reads the state; without a file, that before the first entry. Blocks.
+    /// Reads the state. Without a checkpoint file, that is the empty state. Blocks.
     pub(crate) fn read(&self) -> Result<(SnapshotMeta, State), StoreError> {
         let mut state = State::default();
         let meta = self.each_record(|key, value| state.load(&Key::from_bytes(key)?, value))?;
@@ -96,10 +96,12 @@ impl Checkpoint {
             let body = frame::read(&mut file).map_err(failed())?;
             body.ok_or_else(|| damage("checksum mismatch or missing part"))
         };
+
         let header: Header = decode(&next()?).map_err(|e| damage(e.to_string()))?;
         if header.installation != self.installation {
             return Err(damage("belongs to another installation"));
         }
+
         loop {
             let key = next()?;
             if key.is_empty() {
@@ -115,13 +117,14 @@ impl Checkpoint {
         }
     }
 
-    /// Replaces the checkpoint durably, unless it has all entries of `meta`. Blocks.
+    /// Replaces the checkpoint durably, unless it already covers the last entry of `meta`. Blocks.
     pub(crate) fn write(&self, meta: &SnapshotMeta, state: &State) -> Result<(), StoreError> {
         let _alone = lock(&self.writing);
         let index = meta.last_log_id.map(|id| id.index);
         if *self.covered.borrow() >= index {
             return Ok(());
         }
+
         let new = self.path.with_extension("new");
         let replaced = self.write_to(&new, meta, state).and_then(|()| {
             reach(Point::BeforeSwitch, "");
@@ -132,6 +135,7 @@ impl Checkpoint {
             remove(&new)?;
             return Err(StoreError::io(format!("write {}", new.display()))(error));
         }
+
         sync_dir(self.path.parent().unwrap_or(Path::new(".")))?;
         self.covered.send_replace(index);
         Ok(())

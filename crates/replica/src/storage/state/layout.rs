@@ -1,6 +1,6 @@
-//! Maps the records of the state to the rows of its table.
+//! Maps the records of the state to the rows of its table in sled.
 //!
-//! Most commands add an audit record and an answer, and remove an old one of each. sled's CPU time depends on the
+//! Most commands add an audit record and an *answer* (their stored outcome), and remove an old one of each. sled's CPU time depends on the
 //! number of changed rows, so consecutive audit records share a row, and so do consecutive answers. Records from before
 //! [`Meta::grouped_since`](evermint_core::state::Meta::grouped_since) keep their own rows until they are removed.
 //!
@@ -21,7 +21,8 @@ pub(crate) const SINGLE: u8 = b'r';
 const AUDIT: u8 = b's';
 const ANSWERS: u8 = b't';
 
-/// Audit numbers or positions in one group: audit records fill about one chunk. Part of the stored format.
+/// The number of consecutive audit numbers or positions in one group. That many audit records fill about one chunk. This is part of the
+/// stored format.
 const GROUP_LEN: u64 = 16;
 
 /// Identifies a row. A group is named by its first audit number or position.

@@ -1,10 +1,10 @@
-//! Writes the records of the state machine into the store.
+//! Copies the changed records of the state into the *store*, the sled database, on a background thread.
 //!
-//! Nothing waits for these writes: after a crash, the log is applied again from the checkpoint.
-//! So the changes of many entries are written together, each record once.
+//! Nothing waits for these writes: after a crash, the log is applied again from the checkpoint. So the changes of many entries are written
+//! together, each record once. After each write, the digest of the store is published, so that replicas can compare their states.
 //!
-//! For the same reason, a failure of the store does not stop the replica. The store is deleted, which leaves the space on a
-//! full disk to the log, and it is written again from memory when there is room.
+//! A failure of the store does not stop the replica either. The store is deleted, which leaves the space on a full disk to the log, and it
+//! is written again from memory when there is room.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
@@ -35,8 +35,8 @@ const REBUILD_DELAY: Duration = Duration::from_secs(5);
 /// synced at this interval, so that its dirty pages do not pile up in front of a sync of the log.
 const WRITE_EVERY: Duration = Duration::from_secs(1);
 
-/// Interval between checks whether the next write has to be early. A thread that waited for changes would be woken for
-/// each entry.
+/// Interval at which the writer checks whether a pending write has to start early. A thread that waited for changes instead would be woken
+/// for each entry.
 const NAP: Duration = Duration::from_millis(20);
 
 /// The records are also written when the index of the newest entry is a multiple of this: replicas can compare only
@@ -57,7 +57,7 @@ type PendingWrite = Arc<Mutex<Option<RecordChanges>>>;
 /// Interval at which an idle writer checks for a [`Rewrite`].
 const IDLE_POLL: Duration = Duration::from_millis(250);
 
-/// A request to rewrite the store once it has the entry at `index`.
+/// A request to rebuild the store in new files, which erases deleted secrets, once the writer has the entry at `index`.
 pub(crate) struct Rewrite {
     pub(crate) index: u64,
     pub(crate) done: oneshot::Sender<()>,
@@ -77,7 +77,7 @@ pub(crate) struct StoreHome {
 /// The handle of the thread that writes the store. The thread exits when this is dropped, after all changes are written.
 pub(crate) struct Recorder {
     queue: mpsc::UnboundedSender<PendingWrite>,
-    /// The last write in the queue, unless it is complete.
+    /// The last write in the queue, while newer changes may still be added to it.
     open: Option<PendingWrite>,
 }
 
@@ -111,7 +111,7 @@ impl Recorder {
         Ok(Self { queue, open: None })
     }
 
-    /// Writes changes soon.
+    /// Queues changes for the writer, and merges them into the last queued write if that is still open.
     pub(crate) fn write(&mut self, changes: RecordChanges) {
         let pending = self.open.take().unwrap_or_default();
         if !changes.are_compared() {
@@ -125,6 +125,7 @@ impl Recorder {
         }
         *content = Some(changes);
         drop(content);
+
         // The thread runs for as long as this handle exists.
         drop(self.queue.send(pending));
     }
@@ -170,6 +171,7 @@ impl Writer {
                 Ok(None) => return,
                 Err(_) => continue,
             };
+
             // As long as the recorder has a reference too, it adds newer changes to this write.
             while Arc::strong_count(&pending) > 1 && Instant::now() < next_write {
                 sleep(NAP).await;
@@ -235,7 +237,9 @@ impl Writer {
             self.close();
             return Ok(());
         };
-        // After an error, the store is dropped without its mark.
+
+        // The store counts as unsound during the write. After an error, it is dropped without the mark of a clean close, so it is never
+        // trusted again.
         let Some(mut stored) = self.stored.take() else {
             return Ok(());
         };
@@ -274,6 +278,7 @@ impl Writer {
 }
 
 impl RecordChanges {
+    /// Whether all replicas write the state at this index, so that their digests can be compared.
     fn are_compared(&self) -> bool {
         self.meta
             .last_log_id

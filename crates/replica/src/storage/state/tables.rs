@@ -1,8 +1,8 @@
-//! The records of the state in sled.
+//! Reads and writes the records of the state in sled.
 //!
-//! They are in a table of one *generation*, and a pointer names that table once it is complete.
-//! The table has a summary with the position in the log, the membership and a [`Digest`]
-//! of all records, so that missing and outdated ones are noticed when the table is read.
+//! All records are in one table. Writing the whole state creates a new table with the next *generation* number, and a pointer is switched
+//! to that table once it is complete. The table has a summary with the position in the log, the membership and a [`Digest`] of all records,
+//! so that missing and outdated ones are noticed when the table is read.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -106,13 +106,15 @@ impl StoredState {
     ) -> Result<Self, StoreError> {
         store.set_sound(false);
         let old = generation(&store)?;
-        // What an interrupted write has left.
+
+        // Remove what an interrupted write may have left.
         store.drop_table(&table_name(old + 1))?;
         let table = store.table(&table_name(old + 1))?;
         let mut digest = Digest::default();
         if meta.last_log_id.is_some() {
             write_rows(&store, &table, layout::rows(&state), &meta, &mut digest)?;
         }
+
         let pointer = (old + 1).to_be_bytes().to_vec();
         store
             .meta()?
@@ -204,6 +206,7 @@ fn read_rows(table: &Table) -> Result<(State, TableSummary), StoreError> {
         Some(bytes) => decode(&bytes)
             .map_err(|e| Damage::new(format!("{}/!seal", table.name()), e.to_string()))?,
     };
+
     let start = [layout::SINGLE];
     let mut records = table.range(Bound::Included(&start), Bound::Unbounded);
     let mut state = State::default();
@@ -214,6 +217,7 @@ fn read_rows(table: &Table) -> Result<(State, TableSummary), StoreError> {
             BadRecord::Damaged(problem) => StoreError::from(damage(problem)),
         })?;
     }
+
     let found = records.digest();
     if found.chunks != summary.digest.chunks {
         let problem = format!(
