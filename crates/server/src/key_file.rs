@@ -1,4 +1,4 @@
-//! Creates key files.
+//! Creates a file with a new key-encryption key (KEK), readable only by its owner.
 
 use std::fs::OpenOptions;
 use std::io::{ErrorKind, Write};
@@ -27,6 +27,7 @@ pub fn create(path: &Path) -> Result<Kek> {
             ),
             _ => anyhow::Error::new(error).context(format!("cannot create {}", path.display())),
         })?;
+
     let text = kek.to_base64();
     file.write_all(text.expose())
         .and_then(|()| file.write_all(b"\n"))

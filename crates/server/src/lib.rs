@@ -1,4 +1,6 @@
 //! `evermint serve`: the settings of a replica, and the code that connects its crates.
+//!
+//! Start reading at `serve`, which runs the process, and at `wire`, which starts and stops the parts of a replica.
 
 mod backups;
 pub mod key_file;

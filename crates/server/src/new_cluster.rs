@@ -1,4 +1,7 @@
 //! Creates a new cluster: empty, from a backup, or from the data directory of one remaining replica.
+//!
+//! These functions run offline, for `evermint cluster init`, `restore` and `recover`. They read the settings and the keys, prepare the mint
+//! journal, and let the `replica` crate write the data directory.
 
 use std::fs::{self, File};
 use std::io::BufReader;
@@ -38,7 +41,7 @@ pub async fn read_backup(path: &Path, keyring: &Arc<Keyring>) -> Result<State> {
     let reading = tokio::task::spawn_blocking(move || -> Result<State> {
         let state = evermint_replica::read_backup(BufReader::new(file), &keyring)?;
 
-        // While the key-encryption key is being replaced, the secrets can need another one than the file.
+        // While the key-encryption key is being replaced, the secrets can need a different one than the file itself.
         keyring.follow(&state)?;
         Ok(state)
     });

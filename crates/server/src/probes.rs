@@ -1,6 +1,10 @@
 //! The admin listener: probes for orchestrators and load balancers, metrics, and the console for people.
 //!
-//! It has no TLS, and its answers contain no secrets. Probes and metrics need no login.
+//! - `/livez` succeeds as long as the process runs.
+//! - `/readyz` succeeds if the replica should get requests for tokens.
+//! - `/healthz` also requires that the cluster accepts writes.
+//!
+//! The listener has no TLS. Probes and metrics need no authentication, and contain no secrets.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
@@ -42,7 +46,7 @@ pub(crate) struct Observed {
 /// The replica, as soon as it has started.
 type ObservedSlot = Arc<OnceLock<Observed>>;
 
-/// The running listener. When it is dropped, it closes all connections, which use the replica.
+/// The running listener. Dropping it closes all its connections, which would otherwise keep the replica's parts alive.
 pub(crate) struct Admin {
     address: SocketAddr,
     replica: ObservedSlot,
@@ -118,7 +122,7 @@ impl Admin {
         }
     }
 
-    /// Shows the replica, which has started.
+    /// Gives the probes, the metrics and the console access to the replica, once it has started.
     pub(crate) fn observe(&self, replica: Observed, console: evermint_console::Replica) {
         let is_first = self.replica.set(replica).is_ok() && self.console.set(console).is_ok();
         debug_assert!(is_first, "a replica starts once");
@@ -135,7 +139,7 @@ async fn healthy(State(replica): ObservedReplica) -> Response {
     answer(replica.get().map(|r| r.serves().and_then(|()| r.writes())))
 }
 
-/// The result is `None` while the replica starts.
+/// The response to a probe. `result` is `None` while the replica starts.
 fn answer(result: Option<Result<(), String>>) -> Response {
     match result.unwrap_or_else(|| Err("starting".to_owned())) {
         Ok(()) => "ok\n".into_response(),
@@ -144,7 +148,7 @@ fn answer(result: Option<Result<(), String>>) -> Response {
 }
 
 async fn metrics(State(replica): ObservedReplica) -> Response {
-    // Reads all credentials.
+    // Rendering scans all credentials, so it runs on a thread that may block.
     let text = tokio::task::spawn_blocking(move || replica.get().map(Observed::metrics));
     match text.await {
         Ok(Some(text)) => (
@@ -171,6 +175,7 @@ impl Observed {
         {
             return Err(format!("this replica makes no progress: {problem}"));
         }
+
         let is_expired = |(name, left)| name == "api" && left < 0;
         if self
             .monitor
@@ -181,6 +186,7 @@ impl Observed {
         {
             return Err("the certificate of the API has expired".to_owned());
         }
+
         match self.node.staleness() {
             None => Err("no contact with a leader yet".to_owned()),
             Some(staleness) if staleness > self.max_staleness => Err(format!(

@@ -31,7 +31,7 @@ pub(super) struct Directory {
     /// The start of the cluster's id, in hexadecimal.
     cluster: String,
     keyring: Arc<Keyring>,
-    /// The writers of the files that had to be read, by file name.
+    /// Caches the writers of the files whose content had to be read, by file name.
     known_writers: Mutex<HashMap<String, Writer>>,
 }
 
@@ -80,8 +80,7 @@ impl Directory {
         &self.path
     }
 
-    /// This replica's backups; the oldest is first. One from the future was made while the clock was wrong, and
-    /// counts as the oldest.
+    /// This replica's backups, the oldest first. A backup with a future date was made while the clock was wrong, and counts as the oldest.
     pub(super) fn own(&self, state: &State, now: CalendarMs) -> Result<Vec<Backup>> {
         let mut backups = self.written_by(Writer::ThisReplica, state)?;
         backups.sort_by_key(|backup| (backup.date <= now, backup.date));
@@ -150,8 +149,8 @@ impl Directory {
         Ok(backups)
     }
 
-    /// The writer of a file whose name has this replica's id and no cluster. Within one cluster, an id always belongs
-    /// to the same installation.
+    /// Finds the writer of a file whose name has this replica's id and no cluster, by reading it. Within one cluster, a replica id always
+    /// belongs to the same data directory, so the installation id in the backup decides.
     fn writer_by_content(&self, name: &str, state: &State) -> Writer {
         let Some(mine) = self.installation_in(state) else {
             return Writer::Other;
@@ -295,6 +294,7 @@ mod tests {
         for other in others {
             fs::write(dir.path().join(other), "x").unwrap();
         }
+
         // Made while the clock was wrong.
         let future = backups.file(CalendarMs(1_000 * 365 * DAY / 10));
         fs::write(future, "x").unwrap();
@@ -346,6 +346,7 @@ mod tests {
         let backups = directory(dir.path(), 1);
         backups.write(&state(1), CalendarMs(DAY)).unwrap();
         let before = names(dir.path());
+
         // Not even the superuser can replace a directory by a file.
         fs::create_dir(backups.file(CalendarMs(2 * DAY))).unwrap();
         let error = backups.write(&state(1), CalendarMs(2 * DAY)).unwrap_err();

@@ -1,4 +1,6 @@
-//! Scheduled backups: each replica with a directory for them writes its own.
+//! Scheduled backups. Each replica that has a backup directory in its settings writes its own.
+//!
+//! A second task looks for the backups of another cluster in that directory, which suggest that this cluster started empty by accident.
 
 mod directory;
 
@@ -21,7 +23,7 @@ use crate::settings::Settings;
 /// Time between a failed backup and the next attempt.
 const RETRY_AFTER: Duration = Duration::from_secs(60);
 
-/// How long a backup waits until this replica has everything that was acknowledged before.
+/// How long a backup waits for this replica to apply all writes that were acknowledged before it.
 const CATCH_UP: Duration = Duration::from_secs(10);
 
 /// Time between two searches for the backups of other clusters.
@@ -59,7 +61,7 @@ impl BackupSchedule {
             let schedule = self.clone();
             let found = tokio::task::spawn_blocking(move || schedule.describe_foreign()).await;
 
-            // The backups themselves report a directory that cannot be read.
+            // Errors are ignored here, because the task that writes backups reports a directory that cannot be read.
             if let Ok(Ok(found)) = found {
                 let before = finding.send_replace(found.clone());
                 if let (None, Some(found)) = (before, found) {
@@ -70,7 +72,7 @@ impl BackupSchedule {
         }
     }
 
-    /// Blocks.
+    /// Describes the other cluster's backups, if there are any and this cluster was not restored. Blocks.
     fn describe_foreign(&self) -> Result<Option<String>> {
         let state = self.node.state();
 
@@ -126,6 +128,7 @@ impl BackupSchedule {
             }
             newest => newest.unwrap_or_default(),
         };
+
         match self.write(now).await {
             Ok(()) => {
                 self.report(Some(now), String::new());
@@ -144,6 +147,7 @@ impl BackupSchedule {
             self.node.reached(position, CATCH_UP).await,
             "this replica is behind the leader"
         );
+
         let state = self.node.state();
         let directory = Arc::clone(&self.directory);
         let path = tokio::task::spawn_blocking(move || directory.write(&state, now));

@@ -1,4 +1,4 @@
-//! The expiry of the certificates that a replica uses.
+//! Checks the expiry of the TLS certificates that a replica uses, for the monitor, the metrics and the readiness probe.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -13,7 +13,7 @@ use evermint_proto::v1::ClusterCheck;
 use super::{critical, warning};
 use crate::settings::Settings;
 
-/// A certificate is reported this many seconds before its end, or in the last quarter of a shorter life.
+/// A certificate is reported this many seconds before its expiry, or in the last quarter of its lifetime if that is shorter.
 const NOTICE_SECONDS: i64 = 14 * 86_400;
 
 /// The validity of each certificate in Unix seconds, by its use.
@@ -24,7 +24,7 @@ pub(crate) struct Certificates {
 }
 
 impl Certificates {
-    /// Those that can be used now. Blocks.
+    /// Reads the configured certificates, and skips those that cannot be read. Blocks.
     pub(super) fn read(settings: &Settings, state: &State) -> Self {
         let own = |certificate: &Option<PathBuf>, key: &Option<PathBuf>| {
             let files = TlsFiles {
@@ -34,7 +34,8 @@ impl Certificates {
             };
             validity(files.read().ok()?.identity.cert.first()?)
         };
-        // While an authority is replaced, its file also has the old one.
+
+        // While a CA is being replaced, its file also has the old one, so the latest expiry counts.
         let authority = |path: &Option<PathBuf>| {
             let all = evermint_process::input::certificates(path.as_ref()?).ok()?;
             all.iter()
@@ -42,6 +43,7 @@ impl Certificates {
                 .max_by_key(|valid| valid.end)
         };
         let built_in = || validity(&state.cluster_ca.as_ref()?.certificate);
+
         let found = [
             ("api", own(&settings.api_tls_cert, &settings.api_tls_key)),
             (
@@ -55,6 +57,7 @@ impl Certificates {
             ),
             ("client-ca", authority(&settings.api_client_ca)),
         ];
+
         let by_use = found
             .into_iter()
             .filter_map(|(name, valid)| Some((name, valid?)))
@@ -65,7 +68,8 @@ impl Certificates {
         }
     }
 
-    /// As the listeners do, keeps the former certificate while its files cannot be used.
+    /// Takes over the certificates in `read`, and logs a new finding. Like the listeners, it keeps the former certificate while its files
+    /// cannot be used.
     pub(super) fn update(&mut self, read: Self, now: CalendarMs) {
         self.by_use.extend(read.by_use);
         let ClusterCheck {
@@ -77,7 +81,7 @@ impl Certificates {
         self.logged = finding;
     }
 
-    /// The seconds until each one expires; negative if it has.
+    /// The seconds until each certificate expires; negative if it has expired.
     pub(crate) fn remaining(&self, now: CalendarMs) -> impl Iterator<Item = (&'static str, i64)> {
         let now = (now.0 / 1_000).cast_signed();
         self.by_use

@@ -1,5 +1,10 @@
-//! Compares the identities of the replicas' hosts. Any replica may own a credential, so all need the same.
-//! A host is asked only for what a provider uses.
+//! Checks that the hosts of all replicas have the same cloud identity.
+//!
+//! A keyless provider can mint with the identity of the VM or pod on which the replica runs. Any replica may own that credential, so all of
+//! them need the same identity. For each *use*, a request for the host's identity that some provider makes, this replica asks its own host
+//! for the *principal*, such as the name of a service account, and compares it with those of the other replicas.
+//!
+//! `waiting_key` is a separate check, for the cluster's own identity.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -17,16 +22,17 @@ use evermint_seal::{Context, Keyring};
 
 use super::warning;
 
-/// Asks another replica for its [`Principals`]. No protobuf message begins with a zero.
+/// The message that asks another replica for its [`Principals`]. It shares a channel with the gateway's protobuf messages, none of which
+/// begins with a zero byte.
 const QUESTION: &[u8] = b"\0host-identities";
 
 const COMPARE_EVERY: Duration = Duration::from_secs(3);
 const ASK_HOST_EVERY: Duration = Duration::from_secs(60);
 
-/// Most uses that are compared.
+/// Maximum number of uses that are compared.
 const USES_MAX: usize = 64;
 
-/// For each use of the host's identity, whose token the host gives, or why it gives none.
+/// For each use of the host's identity: the principal, or why the host gives no token.
 type Principals = BTreeMap<String, Result<String, String>>;
 
 /// What this replica knows about the hosts.
@@ -40,6 +46,7 @@ struct Known {
 }
 
 impl Hosts {
+    /// Compares the hosts regularly, and stores the first difference for `check`. Never returns.
     pub(crate) async fn run(
         self: Arc<Self>,
         node: Node,
@@ -50,6 +57,8 @@ impl Hosts {
         loop {
             tokio::time::sleep(COMPARE_EVERY).await;
             let uses = uses(&node.state(), &minter, &keyring);
+
+            // The host's responses are cached, so that its metadata service is asked only once a minute.
             if asked_at.elapsed() > ASK_HOST_EVERY {
                 (own, asked_at) = (Principals::new(), Instant::now());
             }
@@ -61,6 +70,7 @@ impl Hosts {
                 }
             }
             self.known().own.clone_from(&own);
+
             let mut all = BTreeMap::from([(node.identity().0, own.clone())]);
             if !own.is_empty() {
                 let answers = node.share(QUESTION.to_vec()).await.into_iter();
@@ -106,7 +116,7 @@ pub(super) fn waiting_key(state: &State) -> ClusterCheck {
     )
 }
 
-/// One refresh for each workspace and request.
+/// The distinct uses of the host's identity by their description, each with the configuration of one refresh that has it.
 fn uses(
     state: &State,
     minter: &HttpMinter,
@@ -132,6 +142,7 @@ fn uses(
     uses.collect()
 }
 
+/// Describes the use `name` if the replicas have different principals for it, or if one of them has none.
 fn difference(name: &str, all: &BTreeMap<ReplicaId, Principals>) -> Option<String> {
     let known = Vec::from_iter(
         all.iter()

@@ -1,5 +1,8 @@
-//! Checks what runs in the background or can expire. Each check is a series of `evermint_check_status`, a finding of
-//! `evermint doctor`, and a row in docs/guides/alerts.md.
+//! Health checks for background work and for things that can expire.
+//!
+//! Each check is a series of the metric `evermint_check_status`, a finding of `evermint doctor`, and a row in `docs/guides/alerts.md`. A
+//! *finding* is the text that describes a problem; a check without one has passed. Checks that need the disk or a history use the samples
+//! that `Monitor::run` collects. The others are computed when they are requested.
 
 mod certificates;
 mod identities;
@@ -26,10 +29,10 @@ const SAMPLE_EVERY: Duration = Duration::from_secs(2);
 /// Samples of the API's counters that are kept: five minutes.
 const SAMPLES_KEPT: usize = 150;
 
-/// Fewer failed calls in that time are an election or a restart.
+/// Minimum number of failed calls in that time for a warning. Fewer can result from a normal election or restart.
 const FAILURES_MIN: f64 = 10.0;
 
-/// The part of all calls that may fail.
+/// The share of all calls that may fail without a warning.
 const FAILURE_RATIO_MAX: f64 = 0.05;
 
 /// A disk should have this many bytes free, besides the room for a second copy of the store.
@@ -38,7 +41,7 @@ const SPARE_BYTES: u64 = 128 << 20;
 /// How much later than planned a backup may be.
 const BACKUP_DELAY_MAX: Duration = Duration::from_secs(600);
 
-/// The longest batch of deletions, and time to erase it.
+/// The time within which deleted secrets should be erased: the longest batching delay, plus time for the erasure itself.
 const ERASURE_MAX: Duration = Duration::from_secs(90 * 60);
 
 /// The checks of one replica.
@@ -49,11 +52,11 @@ pub(crate) struct Monitor {
     export: Option<Exported>,
     samples: Mutex<Samples>,
     pub(crate) hosts: Arc<identities::Hosts>,
-    /// Takes the finding of the check `foreign-backups`.
+    /// The finding of the check `foreign-backups`, which the backup task sets.
     pub(crate) foreign_backups: watch::Sender<Option<String>>,
 }
 
-/// What needs the disk, or the past.
+/// The measurements that need disk access, or a history.
 #[derive(Default)]
 pub(crate) struct Samples {
     pub(crate) certificates: Certificates,
@@ -83,7 +86,7 @@ impl Monitor {
         }
     }
 
-    /// Takes samples for ever.
+    /// Takes samples forever.
     pub(crate) async fn run(self: Arc<Self>) {
         loop {
             let monitor = Arc::clone(&self);
@@ -98,7 +101,7 @@ impl Monitor {
         self.samples.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Blocks.
+    /// Takes one sample. Blocks.
     fn sample(&self) {
         let state = self.node.state();
         let certificates = Certificates::read(&self.settings, &state);
@@ -107,9 +110,11 @@ impl Monitor {
             self.node.disk_bytes(),
         );
         let (calls, dropped) = (&self.api.requests, &self.api.dropped_connections);
+
         let mut samples = self.samples();
         samples.certificates.update(certificates, self.node.wall());
         (samples.space, samples.store_bytes) = disk;
+
         samples.counters.push_back([
             total(calls, "ok"),
             total(calls, "failed") + total(calls, "limited"),
@@ -118,13 +123,14 @@ impl Monitor {
         if samples.counters.len() > SAMPLES_KEPT {
             samples.counters.pop_front();
         }
+
         let oldest = samples
             .deleted
             .or(Some((state.meta.destroyed, Instant::now())));
         samples.deleted = oldest.filter(|(position, _)| *position > self.node.erased());
     }
 
-    /// All checks. Reads each credential.
+    /// Runs all checks. This scans all credentials.
     pub(crate) fn checks(&self) -> Vec<ClusterCheck> {
         let export = self.export.as_ref().and_then(Exported::problem);
         let mut checks = self.sampled();
@@ -150,18 +156,21 @@ impl Monitor {
         checks
     }
 
+    /// The checks that are based on the samples.
     fn sampled(&self) -> Vec<ClusterCheck> {
         let samples = self.samples();
         let [first, last] = [samples.counters.front(), samples.counters.back()]
             .map(|c| c.copied().unwrap_or_default());
         let [good, bad, dropped] = std::array::from_fn(|n| last[n] - first[n]);
         let is_failing = bad >= FAILURES_MIN && bad > FAILURE_RATIO_MAX * (good + bad);
+
         let low = samples
             .space
             .filter(|space| space.free < samples.store_bytes + SPARE_BYTES);
         let late = samples
             .deleted
             .filter(|(_, since)| since.elapsed() > ERASURE_MAX);
+
         vec![
             samples.certificates.check(self.node.wall()),
             warning(

@@ -1,4 +1,6 @@
-//! The checks of the replicated state. Readers of any workspace see the findings, so these count objects and name none.
+//! The health checks that need only the replicated state.
+//!
+//! Readers of any workspace see the findings, so these only count objects and never name them.
 
 use std::time::Duration;
 
@@ -16,14 +18,15 @@ use super::warning;
 /// Background work that is this late is stuck.
 const LATE: Duration = Duration::from_secs(300);
 
-/// A mint for which a task waits is late after this time.
+/// A narrowed credential without a token is reported once its mint is overdue by this time, because a task is waiting for it.
 const MINT_LATE: Duration = Duration::from_secs(2);
 
-/// How long a revocation that has failed for good is reported.
+/// How long a revocation is reported after it was given up.
 const FAILURE_SHOWN: Duration = Duration::from_secs(3_600);
 
 pub(super) fn checks(state: &State, now: UnixMs) -> [ClusterCheck; 8] {
     let some = |count: usize, what: &str| (count > 0).then(|| format!("{count} {what}"));
+
     let waiting = state.derived_credentials().filter(|credential| {
         let has_token = credential
             .value
@@ -35,18 +38,21 @@ pub(super) fn checks(state: &State, now: UnixMs) -> [ClusterCheck; 8] {
                 .iter()
                 .any(|r| r.failures > 0 || now.since(r.due_at) > MINT_LATE)
     });
+
     let connectors = Summary::of_all(state).into_values().filter(|summary| {
         summary
             .problems
             .iter()
             .any(|problem| summary.is_serious(problem))
     });
+
     let webhooks = state.webhooks.all.values().filter(|webhook| {
         let oldest = state.webhooks.waiting(webhook.id).next();
         let is_stuck =
             oldest.is_some_and(|(_, event)| event.failures > 0 || now.since(event.at) > LATE);
         webhook.deliveries.is_gone || is_stuck
     });
+
     let revocations = state
         .revocations
         .values()
@@ -56,21 +62,24 @@ pub(super) fn checks(state: &State, now: UnixMs) -> [ClusterCheck; 8] {
                 matches!(ended.end, End::NotRevoked(_)) && now.since(ended.at) < FAILURE_SHOWN
             }
         });
+
     let ending = state
         .credentials
         .values()
         .filter(|c| !c.is_connection() && expires_soon(c, now, state.clock_ahead()));
-    // A client that was made for a few days is meant to end.
+    // A client that was created with a lifetime of at most two weeks is meant to expire, and is not reported.
     let clients = state.clients.values().filter(|client| {
         client.is_expired(now + URGENT)
             && !client.is_expired(now)
             && !client.is_expired(client.created_at + URGENT * 2)
     });
+
     let sandboxes = state
         .sandboxes
         .values()
         .filter_map(|sandbox| state.deletable_from(sandbox))
         .filter(|deletable_from| now.since(*deletable_from) > LATE);
+
     let stale = if state.data_keys.len() > 1 {
         rotation::stale(state).count()
     } else {

@@ -1,8 +1,8 @@
-//! The export of the audit trail: each replica with a target writes all records there, as JSON lines, in the format of
+//! Exports the audit trail: each replica with a target (a file or a socket) writes all records there, as JSON lines in the format of
 //! `evermint audit export`.
 //!
-//! The replicated trail is the source. So no record is lost while the target is away, as long as the cluster keeps it.
-//! After a crash, some records are written twice; their numbers show it.
+//! The replicated trail is the source. So no record is lost while the target is unavailable, as long as the cluster keeps it. After a
+//! crash, some records are written twice, which a receiver can tell by their numbers.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -30,7 +30,7 @@ const WRITTEN: &str = "audit-export";
 /// Time between a failed attempt and the next one.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
-/// Time for one batch, and for a call that waits for its record.
+/// Time limit for writing one batch, and for an API call that waits until its record is written.
 const BOUND: Duration = Duration::from_secs(5);
 
 /// Maximum number of records in one batch.
@@ -46,7 +46,7 @@ struct ExportProgress {
     failures: u64,
 }
 
-/// The progress of an export, for calls that depend on it.
+/// The progress of an export. With `audit.required`, API calls wait for it.
 #[derive(Clone)]
 pub(crate) struct Exported(watch::Receiver<ExportProgress>);
 
@@ -62,7 +62,8 @@ impl AuditExport for Exported {
     async fn written(&self, position: Position) -> Result<(), String> {
         let mut progress = self.0.clone();
         let failures = progress.borrow().failures;
-        // The attempt after the call began decides.
+
+        // Earlier failures do not count: wait for success, or for an attempt that fails after this call began.
         let tried = progress.wait_for(|p| p.position >= position || p.failures > failures);
         let tried = tokio::time::timeout(BOUND, tried).await.ok();
         match tried.and_then(Result::ok) {
@@ -95,7 +96,8 @@ impl Exporter {
         let written = data_dir.join(WRITTEN);
         let text = std::fs::read_to_string(&written).ok();
         let last: Option<u64> = text.and_then(|text| text.trim().parse().ok());
-        // A damaged number must not hide the records up to it.
+
+        // Cap the number at the newest record, so that a damaged file cannot make the export skip future records.
         let newest = view.state().audit.get_max().map(|(number, _)| *number);
         Self {
             target,
@@ -125,6 +127,7 @@ impl Exporter {
             let Some(step) = stop.run_until_cancelled(step).await else {
                 return;
             };
+
             let next = async {
                 match &step {
                     Ok(true) => {}
@@ -163,14 +166,17 @@ impl Exporter {
             serde_json::to_writer(&mut text, &ExportedRecord::from(&***record))?;
             text.push(b'\n');
         }
+
         self.write(&text)
             .await
             .with_context(|| self.target.to_string())?;
+
         if let Some((number, _)) = next.last() {
             self.last = **number;
             let written = tokio::fs::write(&self.written, self.last.to_string()).await;
             written.with_context(|| format!("cannot write {}", self.written.display()))?;
         }
+
         let has_more = next.len() == BATCH_MAX;
         self.progress.send_modify(|progress| {
             if !has_more {
@@ -181,7 +187,7 @@ impl Exporter {
         Ok(has_more)
     }
 
-    /// Without any text, only checks that the receiver is there.
+    /// Writes `text` to the target. With empty text, it only checks that a socket's receiver is there.
     async fn write(&mut self, text: &[u8]) -> Result<()> {
         if let ExportTarget::File(path) = &self.target {
             if text.is_empty() {
@@ -193,6 +199,7 @@ impl Exporter {
             file.write_all(text).await?;
             return Ok(file.sync_data().await?);
         }
+
         if self.connection.as_ref().is_some_and(Connection::is_closed) {
             self.connection = None;
         }
@@ -203,6 +210,7 @@ impl Exporter {
                 ExportTarget::File(_) => return Ok(()),
             });
         }
+
         match &mut self.connection {
             Some(Connection::Unix(stream)) => stream.write_all(text).await?,
             Some(Connection::Tcp(stream)) => stream.write_all(text).await?,
@@ -213,7 +221,7 @@ impl Exporter {
 }
 
 impl Connection {
-    /// Whether the receiver has closed it. It sends nothing otherwise.
+    /// Whether the receiver has closed the connection. A receiver is not expected to send anything.
     fn is_closed(&self) -> bool {
         let mut byte = [0];
         let read = match self {

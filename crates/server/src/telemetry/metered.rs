@@ -1,4 +1,4 @@
-//! Measures and traces mints and tickets.
+//! Wraps the minter and the proposer that the actors use, to record metrics and traces of mints without changing the actors.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -30,7 +30,7 @@ evermint_metrics::metrics! {
     }
 }
 
-/// Measures and traces the calls of a port of the actors.
+/// A `Minter` or a `Proposer` whose calls are measured and traced.
 pub(crate) struct Metered<T> {
     port: Arc<T>,
     metrics: Metrics,
@@ -48,7 +48,7 @@ impl<T> Metered<T> {
         }
     }
 
-    /// The name of the issuer, as in the metric of its circuit breaker.
+    /// The metric label for an issuer, as in the metric of its circuit breaker. The number of distinct labels is limited.
     fn issuer(&self, token_url: &str) -> String {
         let url = reqwest::Url::parse(token_url).ok();
         let host = url
@@ -89,11 +89,13 @@ impl<T: Minter> Minter for Metered<T> {
             .with_label_values(&[&issuer])
             .start_timer();
         let step = MintStep::new("mint", &order.credential, order.ticket);
+
         let minted = self.port.mint(order).await;
         if let Some(traces) = &self.traces {
             let problem = minted.as_ref().err().map(|failure| failure.cause.clone());
             traces.add(step, problem);
         }
+
         timer.observe_duration();
         let outcome = minted
             .as_ref()

@@ -1,4 +1,7 @@
-//! The metrics of a replica and its cluster.
+//! Renders the Prometheus metrics of a replica and its cluster.
+//!
+//! The gauges of `Snapshot` are computed from the current state at each scrape. They are served together with the counters that the mints,
+//! the gateway and the store keep. The doc comments of the metrics are their help texts.
 
 use std::collections::BTreeMap;
 
@@ -110,7 +113,7 @@ fn all(
 }
 
 impl Observed {
-    /// All metrics in the text format. Takes longer with more credentials.
+    /// All metrics in Prometheus's text format. This scans all credentials.
     pub(crate) fn metrics(&self) -> String {
         let snapshot = Snapshot::default();
         let version = snapshot
@@ -123,11 +126,13 @@ impl Observed {
             None => f64::INFINITY,
         });
         snapshot.store_size.set(count(self.node.disk_bytes()));
+
         let raft = self.raft.borrow().clone();
         snapshot.raft(&raft);
         snapshot.credentials(&self.node.state(), self.node.now());
         snapshot.background(self);
         snapshot.material(&self.node.state(), self.node.now());
+
         let mut breakers = self.minter.breakers();
         breakers.sort_by(|(a, a_open), (b, b_open)| b_open.cmp(a_open).then(a.cmp(b)));
         for (issuer, is_open) in breakers.iter().take(ISSUERS_MAX) {
@@ -136,6 +141,7 @@ impl Observed {
                 .with_label_values(&[issuer])
                 .set((*is_open).into());
         }
+
         evermint_metrics::render(all(
             &snapshot,
             &self.mints,
@@ -182,7 +188,8 @@ impl Snapshot {
             })
             .collect();
         ends.sort_by_key(|(end, _)| *end);
-        // The first end of a provider is set last.
+
+        // Go in reverse, so that a provider's earliest expiry is set last and remains.
         for (end, provider) in ends.into_iter().take(PROVIDERS_MAX).rev() {
             let labels = [provider.workspace.as_str(), provider.name.as_str()];
             self.material_remaining
@@ -208,7 +215,7 @@ impl Snapshot {
                 self.lag.with_label_values(&[&id]).set(count(lag));
             }
             if let Some(ahead) = peer.clock_ahead_ms {
-                // Clocks differ by less than a double can hold.
+                // The conversion loses nothing for any realistic difference.
                 self.clock_ahead
                     .with_label_values(&[&id])
                     .set(ahead as f64 / 1_000.0);
@@ -219,6 +226,8 @@ impl Snapshot {
     fn credentials(&self, state: &State, now: UnixMs) {
         self.tickets.set(count(state.ticketed().count()));
         let verdicts = VERDICTS.map(|v| (v, self.credentials.with_label_values(&[v.as_str()])));
+
+        // For each provider: the earliest expiry of its tokens, and the number of late ones.
         let mut providers: BTreeMap<ProviderId, (UnixMs, u32)> = BTreeMap::new();
         let mut connections: BTreeMap<(ProviderId, &str), usize> = BTreeMap::new();
         for credential in state.credentials.values() {
@@ -245,6 +254,7 @@ impl Snapshot {
                 first.1 += u32::from(is_late(credential, now));
             }
         }
+
         for ((id, verdict), number) in connections.into_iter().take(PROVIDERS_MAX) {
             if let Some(connector) = state.providers.get(&id) {
                 let labels = [
@@ -257,6 +267,7 @@ impl Snapshot {
                     .set(count(number));
             }
         }
+
         let mut by_expiry: Vec<_> = providers.into_iter().collect();
         by_expiry.sort_by_key(|(_, (end, _))| *end);
         for (id, (end, late)) in by_expiry.into_iter().take(PROVIDERS_MAX) {

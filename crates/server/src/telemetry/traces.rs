@@ -73,6 +73,7 @@ impl Traces {
 
     /// Ends a step now.
     pub(crate) fn add(&self, step: MintStep, problem: Option<String>) {
+        // The ids of the trace and of its root span come from the ticket, so every replica derives the same ones.
         let ticket = step.ticket.0.to_be_bytes();
         let trace = TraceId::from_bytes(ticket);
         let [.., a, b, c, d, e, f, g, h] = ticket;
@@ -84,6 +85,7 @@ impl Traces {
                 (SpanId::from_bytes(random.to_be_bytes()), root)
             }
         };
+
         let flags = TraceFlags::SAMPLED;
         let span = SpanData {
             span_context: SpanContext::new(trace, id, flags, false, TraceState::NONE),
@@ -100,7 +102,8 @@ impl Traces {
             status: problem.map_or(Status::Unset, Status::error),
             instrumentation_scope: InstrumentationScope::builder("evermint").build(),
         };
-        // Without room, the trace is incomplete.
+
+        // Drops the span if the export queue is full.
         let _ = self.0.try_send(span);
     }
 

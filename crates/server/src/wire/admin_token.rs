@@ -18,7 +18,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 pub(super) struct AdminTokenFile {
     path: PathBuf,
-    /// The part of the content that is used.
+    /// The token's text, to notice when it changes.
     text: Secret,
     token: AdminToken,
 }
@@ -30,7 +30,8 @@ impl AdminTokenFile {
     /// If there is no token in it, or if others can write to it.
     pub(super) fn open(path: &Path) -> Result<Self> {
         let text = read(path)?;
-        // Kubernetes lets the group read mounted secrets.
+
+        // Warn only if everybody can read the file. Kubernetes makes mounted secrets readable by the group.
         if std::fs::metadata(path).is_ok_and(|file| file.mode() & 0o004 != 0) {
             tracing::warn!(file = %path.display(), "all users can read the admin token: use `chmod 600`");
         }
@@ -82,6 +83,7 @@ fn read(path: &Path) -> Result<Secret> {
             advice,
         )
     };
+
     let mode = std::fs::metadata(path).map_err(cannot)?.mode();
     if mode & 0o022 != 0 {
         return Err(advised(
@@ -89,6 +91,7 @@ fn read(path: &Path) -> Result<Secret> {
             format!("`chmod 600 {name}`"),
         ));
     }
+
     let token = evermint_files::read_token(path).map_err(cannot)?;
     if token.len() < TOKEN_MIN {
         return Err(usage(format!(

@@ -1,4 +1,4 @@
-//! Gives the minter the key of the cluster's identity.
+//! Gives the minter the key with which the cluster signs assertions as an OpenID issuer, for keyless providers.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use evermint_core::port::StateView;
 use evermint_minter::{ClusterKey, ClusterKeyError, ClusterKeys};
 use evermint_seal::{Context, Keyring};
 
-/// The keys in the replicated state.
+/// Reads the current signing key from the replicated state, and decrypts it with the keyring.
 pub(super) struct StoredKeys(pub(super) Arc<dyn StateView>, pub(super) Arc<Keyring>);
 
 impl ClusterKeys for StoredKeys {

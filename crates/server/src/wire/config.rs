@@ -35,6 +35,7 @@ const CONNECTIONS_PER_PEER_MIN: usize = 1_024;
 /// The id of a cluster's first data key.
 const FIRST_DATA_KEY: DataKeyId = DataKeyId(1);
 
+/// The configuration of outgoing HTTP requests: the minter's, which webhooks and logins share.
 pub(crate) fn issuers(
     settings: &Settings,
     host_variables: evermint_minter::HostVariables,
@@ -66,6 +67,7 @@ pub(crate) fn issuers(
     })
 }
 
+/// The configuration of the `replica` crate. `api_addr` is the address on which the API listens.
 pub(crate) fn node(
     settings: &Settings,
     keyring: &Arc<Keyring>,
@@ -82,6 +84,7 @@ pub(crate) fn node(
         (None, Some(_)) => format!("https://{api_addr}"),
         (None, None) => format!("http://{api_addr}"),
     };
+
     config.peers.clone_from(&settings.peers);
     config.bootstrap = Some(evermint_replica::BootstrapConfig {
         expect: settings.bootstrap_expect.or(settings.former.expect()),
@@ -89,6 +92,7 @@ pub(crate) fn node(
         data_key: FIRST_DATA_KEY,
         wrapped: keyring.first_data_key()?,
     });
+
     config.tls = match settings.peer_tls() {
         PeerTls::Off => None,
         PeerTls::BuiltIn => Some(Tls::BuiltIn(BuiltInTls {
@@ -97,6 +101,7 @@ pub(crate) fn node(
         })),
         PeerTls::Files => files(settings).map(Tls::Files),
     };
+
     config.timing = settings.former.timing(timing(settings));
     config.log_bytes = settings.store_log_kib.saturating_mul(1 << 10);
     Ok(config)
@@ -109,6 +114,7 @@ pub(super) fn kubernetes(settings: &Settings) -> Result<Option<KubernetesApi>> {
     };
     let account = &settings.issuers_kubernetes_account;
     let api = KubernetesApi::new(server, account).map_err(|error| usage(error.to_string()))?;
+
     let token = account.join("token").canonicalize()?;
     let contains_token = |dir: &Path| dir.canonicalize().is_ok_and(|dir| token.starts_with(dir));
     let mut dirs = settings.issuers_token_file_dirs.iter();
@@ -118,11 +124,13 @@ pub(super) fn kubernetes(settings: &Settings) -> Result<Option<KubernetesApi>> {
              token to an issuer; mount a token with the issuer's audience in another directory",
         ));
     }
+
     let issuer = api.issuer().map_err(|error| usage(error.to_string()))?;
     tracing::info!(issuer, "the issuer of this Kubernetes cluster");
     Ok(Some(api))
 }
 
+/// Derives all of Raft's intervals from the few that are settings.
 fn timing(settings: &Settings) -> RaftTiming {
     let election = settings.raft_election.get();
     let lost_after = settings.raft_lost_after.get();
@@ -134,7 +142,7 @@ fn timing(settings: &Settings) -> RaftTiming {
         status_interval: heartbeat * 2,
         lost_after,
         stable_after: settings.raft_stable_after.get(),
-        // A write outlasts the loss of a replica, and two elections.
+        // A write keeps retrying for long enough to outlast the loss of a replica, and two elections.
         propose: (lost_after * 10 / 3).max(election * 4).max(PROPOSE_MIN),
         ..RaftTiming::default()
     }

@@ -1,9 +1,10 @@
-//! The keys of a replica: its key-encryption keys, the data keys in the state, and on the leader the rotation
-//! of both.
+//! The keys of a replica: its key-encryption keys (KEKs), the data keys in the state, and on the leader the rotation of both.
 //!
-//! Each replica that believes to be the leader rotates keys. This is safe: a command names the state that it
-//! is based on, and has no effect on a newer one. So a rotation continues after a crash of the leader, and
-//! two leaders do no harm.
+//! A KEK encrypts (*wraps*) the data keys, and a data key encrypts (*seals*) the secrets. After an operator has given all replicas a new
+//! KEK, the leader *rewraps* the data keys. After a new data key was added, it *reseals* the secrets.
+//!
+//! Each replica that believes itself to be the leader rotates keys. This is safe: a command names the state that it is based on, and has no
+//! effect on a newer one. So a rotation continues after a crash of the leader, and two leaders do no harm.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -30,13 +31,13 @@ use crate::settings::Settings;
 /// How often the leader checks whether keys have to be rotated.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How often it looks for secrets under older data keys after it found none. With many credentials this takes long.
+/// How often the leader looks for secrets under older data keys after it found none. With many credentials, the search is slow.
 const RESEAL_EVERY: Duration = Duration::from_secs(10);
 
 /// Longest runtime of a command that prints a key.
 const COMMAND_TIME: Duration = Duration::from_secs(30);
 
-/// Delay between two batches, because others write too.
+/// Delay between two batches of resealed secrets, so that other writes are not held up.
 const BATCH_EVERY: Duration = Duration::from_millis(20);
 
 /// Maximum size of the cipher text in a batch, in bytes.
@@ -64,6 +65,7 @@ fn read(settings: &Settings) -> Result<Keyring> {
         None if std::env::var_os(variable).is_some() => Ok(Some(Kek::from_env(variable)?)),
         None => Ok(None),
     };
+
     let variable = settings.former.kek_variable();
     let kek = from(&settings.kek_file, &settings.kek_command, variable)?;
     let former = from(
@@ -71,6 +73,7 @@ fn read(settings: &Settings) -> Result<Keyring> {
         &settings.kek_former_command,
         settings.former.former_kek_variable(),
     )?;
+
     let kek = kek.ok_or_else(|| anyhow!("no key-encryption key is given"))?;
     let keyring = Keyring::new(kek);
     Ok(match former {
@@ -101,7 +104,8 @@ pub(crate) async fn follow_data_keys(
     stop: CancellationToken,
 ) -> Result<()> {
     let mut changes = view.changes();
-    // Changes between the first load and the subscription.
+
+    // Load the keys that were added between the first load and the subscription.
     keyring.follow(&view.state())?;
     loop {
         loaded.send_if_modified(|ready| {
@@ -143,12 +147,13 @@ fn log_if_locked_out(keyring: &Keyring, state: &State) {
     }
 }
 
+/// The leader's task that rewraps data keys and reseals secrets.
 pub(crate) struct KeyRotator {
     pub(crate) proposer: Arc<dyn Proposer>,
     pub(crate) view: Arc<dyn StateView>,
     pub(crate) keyring: Arc<Keyring>,
     pub(crate) raft: watch::Receiver<RaftStatus>,
-    /// The newest data key when no secret was under an older one, and the time of that check.
+    /// The last check that found no secret under an older data key: the newest data key then, and its time.
     pub(crate) resealed: Option<(DataKeyId, Instant)>,
 }
 
@@ -187,6 +192,7 @@ impl KeyRotator {
         if !is_wanted || state.data_keys.values().all(|key| key.kek == kek) {
             return Ok(());
         }
+
         let keys = rotation::rewrap(&self.keyring, &state)?;
         let count = keys.len();
         let joined = state.meta.next_replica;
@@ -213,6 +219,7 @@ impl KeyRotator {
         if state.data_keys.len() < 2 || self.resealed.is_some_and(is_done) {
             return Ok(());
         }
+
         self.keyring.follow(&state)?;
         let (mut batch, mut bytes, mut done) = (Vec::new(), 0, 0);
         for stale in rotation::stale(&state) {
@@ -232,6 +239,7 @@ impl KeyRotator {
             }
         }
         done += self.propose(batch).await?;
+
         match done {
             0 => self.resealed = newest.map(|key| (key, Instant::now())),
             _ => tracing::info!(

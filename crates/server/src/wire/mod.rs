@@ -75,8 +75,10 @@ impl RunningReplica {
     /// this process.
     pub async fn start_on(settings: Settings, host: HostVariables) -> Result<Self> {
         settings.check()?;
-        // Before anything is written into the directory.
+
+        // Check the format before anything is written into the directory.
         evermint_replica::check_format(&settings.data_dir).map_err(|e| explain(e, &settings))?;
+
         let probes = listeners::admin(&settings).await?;
         let keyring = keys::keyring(&settings).await?;
         let admin = settings
@@ -106,6 +108,7 @@ impl RunningReplica {
             .map_err(|error| explain(error, &settings))?;
         keyring.follow(&node.state())?;
 
+        // Start everything that runs on top of the node.
         let mut parts = Parts::default();
         let (tell, raft) = watch::channel(raft_status(node.status().await));
         let consensus = poll_status(node.clone(), tell, parts.stop.clone());
@@ -122,6 +125,7 @@ impl RunningReplica {
             local: Default::default(),
         };
         services.start(&mut parts, &probes, listener, admin)?;
+
         Ok(Self {
             api_addr,
             admin_addr: probes.address(),
@@ -151,9 +155,10 @@ impl RunningReplica {
         self.probes.announce_stop();
     }
 
-    /// Stops in good order: refuses new calls, assigns shards to others, waits for running mints within the
-    /// grace period, then stops consensus. Leaves the cluster before that if the settings say so.
-    /// Returns whether all mints ended.
+    /// Stops gracefully, and returns whether all running mints have finished.
+    ///
+    /// It refuses new calls, assigns its shards to others, waits for running mints within the grace period, and then stops Raft. If the
+    /// settings say so, it leaves the cluster before that last step.
     pub async fn shutdown(mut self) -> bool {
         self.parts.stop.cancel();
         self.node.drain().await;
@@ -179,6 +184,7 @@ impl RunningReplica {
         self.parts.kill.cancel();
         self.parts.stop.cancel();
         self.parts.ended().await;
+
         // Dropping its last clone stops the node like a crash.
     }
 }

@@ -1,4 +1,5 @@
-//! The tasks of a replica. The end of any of them ends the replica.
+//! Supervises the *parts* of a replica: its long-running tasks, such as the API and the actors. If one ends unexpectedly, the whole replica
+//! stops.
 
 use anyhow::{Result, anyhow};
 use futures::FutureExt as _;
@@ -8,10 +9,11 @@ use tokio_util::sync::CancellationToken;
 
 #[derive(Default)]
 pub(super) struct Parts {
+    /// Asks all parts to stop. Some finish their running work first.
     pub(super) stop: CancellationToken,
-    /// Ends the parts that may finish their work after `stop`.
+    /// Also interrupts the work that parts would finish after `stop`.
     pub(super) kill: CancellationToken,
-    /// The name of each, and whether it completed all work.
+    /// Each task returns its name, and whether it completed all its work.
     tasks: JoinSet<(&'static str, Result<bool>)>,
 }
 

@@ -1,4 +1,6 @@
-//! The gateway's traits, implemented by the minter and by consensus.
+//! Adapters that implement the gateway's traits with the minter, the actors and the node.
+//!
+//! The gateway depends on none of those crates, so it declares what it needs as traits, and this module connects them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -69,7 +71,8 @@ impl RefreshPolicy for Policy {
     }
 }
 
-/// HTTP requests of the gateway, with the minter's rules.
+/// Makes the gateway's outgoing HTTP requests, under the minter's rules for destinations. Its fields are the general client, the API of the
+/// replica's own Kubernetes cluster, and the client for webhooks.
 pub(super) struct MinterWeb(
     pub(super) Arc<evermint_minter::WebClient>,
     pub(super) Option<evermint_minter::KubernetesApi>,
@@ -95,7 +98,7 @@ impl evermint_gateway::Web for MinterWeb {
     }
 }
 
-/// The responses that the actors have stored.
+/// Gives the gateway the unreadable issuer responses that the actors have saved.
 pub(super) struct ActorResponses(pub(super) Arc<Responses>);
 
 impl StoredResponses for ActorResponses {

@@ -1,4 +1,4 @@
-//! Remedies for the errors of a start.
+//! Turns the errors of a starting replica into messages that tell the operator what to do, with the names of flags and settings.
 
 use evermint_process::exit::{advised, usage};
 

@@ -1,4 +1,6 @@
-//! Starts what runs on a node: keys, mints, background work and the API.
+//! Starts everything that runs on top of the Raft node: the key tasks, the actors that mint, background work and the API.
+//!
+//! Each of them is spawned as a part of the replica (see `parts`).
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
@@ -90,9 +92,11 @@ impl Services<'_> {
             .minter
             .sign_with(Box::new(StoredKeys(self.port(), Arc::clone(self.keyring))));
         self.mints(parts, has_key)?;
+
         let export = self.background(parts);
         let monitor = self.observe(parts, probes, export.clone());
         self.backups(parts, &monitor);
+
         let config = config::gateway(
             self.settings,
             admin.as_ref().map(AdminTokenFile::token),
@@ -104,12 +108,12 @@ impl Services<'_> {
         serve_api(parts, listener, self.ports(monitor, export), config)
     }
 
-    /// The node, as a port.
+    /// A shared handle to the node, for use as a `Proposer` or a `StateView`.
     fn port(&self) -> Arc<Node> {
         Arc::new(self.node.clone())
     }
 
-    /// Loads and rotates data keys. Returns whether there is one.
+    /// Starts the tasks that load and rotate data keys. The returned value is true once a data key is loaded.
     fn keys(&self, parts: &mut Parts) -> watch::Receiver<bool> {
         let (loaded, has_key) = watch::channel(self.keyring.active().is_some());
         let keys = keys::follow_data_keys(
@@ -119,6 +123,7 @@ impl Services<'_> {
             parts.stop.clone(),
         );
         parts.spawn("the keyring", async { keys.await.map(|()| true) });
+
         let rotation = KeyRotator {
             proposer: self.port(),
             view: self.port(),
@@ -138,6 +143,7 @@ impl Services<'_> {
         if let Some(traces) = traces.clone() {
             parts.until_stop("the traces", traces.follow(self.port()));
         }
+
         let metrics = &self.mint_metrics;
         let config = evermint_actors::Config {
             proposer: Arc::new(Metered::new(self.port(), metrics, &traces)),
@@ -169,7 +175,7 @@ impl Services<'_> {
         parts.until_stop("the scheduled backups", schedule.run(parts.stop.clone()));
     }
 
-    /// Webhooks, and the export of audit records, whose progress it returns.
+    /// Starts the delivery of webhooks and the export of audit records. Returns the progress of the export, if one is configured.
     fn background(&self, parts: &mut Parts) -> Option<Exported> {
         let courier = Courier {
             proposer: self.port(),
@@ -178,6 +184,7 @@ impl Services<'_> {
             client: Arc::clone(&self.outbound.receivers),
         };
         parts.until_stop("the webhooks", courier.run(self.raft.clone()));
+
         let export = Exporter::new(
             self.settings.audit_export.clone()?,
             self.port(),
@@ -191,7 +198,7 @@ impl Services<'_> {
         Some(progress)
     }
 
-    /// Shows the replica to probes, Prometheus and the console.
+    /// Starts the monitor, and connects the replica to the probes, the metrics and the console.
     fn observe(&self, parts: &mut Parts, probes: &Admin, export: Option<Exported>) -> Arc<Monitor> {
         let monitor = Arc::new(Monitor::new(
             self.node.clone(),
@@ -200,12 +207,14 @@ impl Services<'_> {
             export,
         ));
         parts.until_stop("the monitor", Arc::clone(&monitor).run());
+
         let hosts = Arc::clone(&monitor.hosts).run(
             self.node.clone(),
             Arc::clone(&self.outbound.minter),
             Arc::clone(self.keyring),
         );
         parts.until_stop("the check of the hosts' identities", hosts);
+
         let observed = Observed {
             node: self.node.clone(),
             raft: self.raft.clone(),
