@@ -1,4 +1,4 @@
-//! Notifies an open page that it is outdated. The page then reloads.
+//! A stream of server-sent events that tells an open page when it is outdated. The page then reloads.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -22,10 +22,11 @@ const UPDATE_MAX: Duration = Duration::from_secs(10);
 
 pub(crate) async fn stream(State(site): State<Site>, request: Parts) -> Result<Response, Refusal> {
     let changes = match Visit::new(&request, &site).await {
-        // Only pages can log in.
+        // An event stream cannot follow a redirect to the login page, so it gets a plain 401.
         Err(Refusal::Login(_)) => return Ok(StatusCode::UNAUTHORIZED.into_response()),
         visit => visit?.view.changes(),
     };
+
     let closed = site.closed.clone().cancelled_owned();
     let logged_out = async move {
         while Visit::new(&request, &site).await.is_ok() {
@@ -43,6 +44,7 @@ fn updates(
     futures::stream::unfold(changes, async |mut changes| {
         tokio::time::sleep(UPDATE_MIN).await;
         let _ = tokio::time::timeout(UPDATE_MAX, changes.next()).await;
+
         // One update is enough for all changes so far.
         while let Some(Some(_)) = changes.next().now_or_never() {}
         Some((Ok(Event::default().data("changed")), changes))

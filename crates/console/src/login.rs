@@ -1,4 +1,6 @@
-//! The pages that sign a user in and out.
+//! The pages that sign a user in and out, either with a pasted token or through the OpenID provider.
+//!
+//! Both ways end in `enter`, which checks the credentials with an API call and then starts a session.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -87,6 +89,7 @@ async fn enter(
     if let Err(refused) = call(api.connect(client.clone())?, status).await {
         return Ok(page(console, to, Some(refused.message())));
     }
+
     let user = api.identify(&client).await?.to_string();
     let cookie = console.sessions.begin(headers, user, login);
     let page = console.scheme.here(headers, &to)?;
@@ -117,7 +120,7 @@ async fn log_out(State(console): State<Site>, headers: HeaderMap) -> Response {
     Redirect::to("/login").into_response()
 }
 
-/// The cookie of a login, which shows that the same browser has begun it.
+/// The name of the cookie that ties a login at the OpenID provider to the browser that started it.
 fn cookie_name(state: &str) -> String {
     format!("evermint-login-{state}")
 }
@@ -141,6 +144,7 @@ async fn start(
             return Ok(page(&console, to, Some(&problem)));
         }
     };
+
     let state = begun.login.state().to_owned();
     let cookie = scheme.set_cookie(&cookie_name(&state), "1", Some(LOGIN_TIME));
     let network = evermint_tls::network(address.ip()).to_string();
@@ -161,13 +165,15 @@ async fn finish(
     let state = state.map(|(_, state)| state.into_owned());
     let state = state.unwrap_or_default();
     let cookie_name = cookie_name(&state);
-    // Each login ends once.
+
+    // Only the browser with the cookie can finish the login, and removing it makes it single-use.
     let begun = scheme.cookie(&headers, &cookie_name);
     let begun = begun.and_then(|_| console.logins.remove(&state));
     let (Some(provider), Some(begun)) = (&replica.openid, begun) else {
         let problem = "this sign-in has expired, or was started in another browser; sign in again";
         return Ok(page(&console, String::new(), Some(problem)));
     };
+
     let login = provider.finish(&replica.minter, &replica.api, &begun, &redirected);
     let mut response = match login.await {
         Ok(login) => enter(&console, address, &headers, login, begun.to).await?,
@@ -176,6 +182,7 @@ async fn finish(
             page(&console, begun.to, Some(&problem))
         }
     };
+
     let ended = scheme.set_cookie(&cookie_name, "", Some(Duration::ZERO));
     if let Ok(ended) = HeaderValue::try_from(ended) {
         response.headers_mut().append(header::SET_COOKIE, ended);

@@ -1,4 +1,7 @@
-//! One request of a user who is signed in.
+//! `Visit`: one request of a signed-in user, which handlers take as an axum extractor.
+//!
+//! It identifies the user, parses the query, and calls this replica's API in the user's name. If that fails, a `Refusal` redirects to the
+//! login or shows an error page.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -72,6 +75,7 @@ impl Visit {
             }
             Err(status) => return Err(status.into()),
         };
+
         let query = request.uri.query().unwrap_or_default().as_bytes();
         let query: BTreeMap<_, _> = url::form_urlencoded::parse(query).into_owned().collect();
         let workspace = match query.get("workspace").map_or("", |name| name.trim()) {
@@ -80,6 +84,7 @@ impl Visit {
                 .parse()
                 .map_err(|error| Status::invalid_argument(format!("workspace: {error}")))?,
         };
+
         Ok(Self {
             site: Arc::clone(site),
             view: Arc::clone(&replica.view),
@@ -140,7 +145,7 @@ impl Visit {
         clock(self.view.state().date(self.view.now()).0)
     }
 
-    /// The frame of a page that stays as it is.
+    /// The frame of a page that does not reload by itself.
     pub(crate) fn frame(&self, title: impl Into<String>) -> Frame {
         let sections = Section::ALL.into_iter();
         let sections = sections.filter(|s| s.path != "/audit" || self.may_audit());
@@ -156,7 +161,7 @@ impl Visit {
         }
     }
 
-    /// The frame of a page that follows changes.
+    /// The frame of a page that reloads when the cluster's state changes.
     pub(crate) fn live_frame(&self, title: impl Into<String>) -> Frame {
         Frame {
             is_live: true,
@@ -164,7 +169,7 @@ impl Visit {
         }
     }
 
-    /// Renders a page whose time grows with the state, on a thread that may block.
+    /// Renders a page that scans the state, on a thread that may block.
     pub(crate) async fn scan(
         self,
         page: impl FnOnce(&Self) -> Response + Send + 'static,
@@ -186,7 +191,7 @@ pub(crate) async fn call<M: Method>(api: LocalChannel, request: M) -> Result<M::
     Ok(response.into_inner())
 }
 
-/// A request that gets no page of its own.
+/// Why a request does not get the page that it asked for.
 pub(crate) enum Refusal {
     /// The user has to log in at the first path, and then returns to the second.
     Login((&'static str, String)),
@@ -212,7 +217,7 @@ impl IntoResponse for Refusal {
             return Redirect::to("/login").into_response();
         }
         let frame = Frame {
-            // Such a page shows its contents as soon as the replica answers.
+            // While the replica is unavailable, the page keeps reloading, so that it shows its contents once the replica responds.
             is_live: status.code() == Code::Unavailable,
             ..Frame::bare("Problem")
         };

@@ -1,4 +1,4 @@
-//! Creates a client.
+//! The form that creates an OAuth client: `form` describes it, and `create` sends its values to the API.
 
 use evermint_proto::v1;
 use evermint_proto::v1::create_client_request::Login;
@@ -44,6 +44,7 @@ pub(super) async fn form(visit: Visit) -> Result<Form, Status> {
              users' tokens.",
         ),
     };
+
     form.fields.extend([
         Field::text("networks", "Networks")
             .hint("Such as 10.0.0.0/8. Leave empty to allow any network."),
@@ -80,6 +81,7 @@ pub(super) async fn create(visit: Visit, typed: Typed) -> Result<Done, Rejected>
          certificate or identity tokens";
         return Err(Status::invalid_argument(problem).into());
     };
+
     let request = v1::CreateClientRequest {
         workspace: visit.workspace.to_string(),
         name: typed.text("name"),
@@ -94,6 +96,7 @@ pub(super) async fn create(visit: Visit, typed: Typed) -> Result<Done, Rejected>
         agent: typed.is_on("agent"),
         expires_at_ms: None,
     };
+
     let created = visit.call(request).await?;
     let client = created.client.unwrap_or_default();
     Ok(match created.secret.is_empty() {

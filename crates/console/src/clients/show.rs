@@ -15,7 +15,7 @@ use crate::objects::list::{self, Listed};
 use crate::objects::{identity, pairs_line};
 use crate::visit::{Refusal, Visit};
 
-/// The client of the page.
+/// Fetches the client that the URL names.
 pub(super) async fn get(visit: &Visit) -> Result<v1::Client, Status> {
     let request = v1::GetClientRequest {
         workspace: visit.workspace.to_string(),
@@ -30,6 +30,7 @@ pub(super) fn page(visit: &Visit, name: &str) -> String {
     visit.link("/client", &[("client", name)])
 }
 
+/// The result of a form that shows a client's new secret once.
 pub(super) fn new_secret(visit: &Visit, client: v1::Client, secret: String) -> Done {
     let path = match (client.connector.as_str(), client.credentials.first()) {
         ("", first) => first.map_or("PROVIDER", String::as_str).to_owned(),
@@ -73,6 +74,7 @@ pub(super) async fn list(visit: Visit) -> Result<Response, Refusal> {
             ];
             Row::new(c.name.as_str(), link, cells).detail(reads.join(", "))
         };
+
         let table = list::table::<v1::ListClientsRequest, OAuthClient>(
             visit,
             state.clients.values().map(|c| &**c),
@@ -84,6 +86,7 @@ pub(super) async fn list(visit: Visit) -> Result<Response, Refusal> {
             },
             row,
         );
+
         let mut page = Sheet::new(visit.live_frame("Clients"));
         if let Some(workspace) = visit.workspace_for::<v1::CreateClientRequest>() {
             let new = link_in(&workspace, "/client/new", &[]);
@@ -104,6 +107,7 @@ pub(super) async fn one(visit: Visit) -> Result<Response, Refusal> {
     let name = client.name.as_str();
     let link = |path| visit.link(path, &[("client", name)]);
     let mut page = Sheet::new(visit.live_frame(name)).back("/clients", "All clients");
+
     let edit = Button::new("Change", link("/client/edit"));
     page.offer(visit.may::<v1::UpdateClientRequest>(), edit);
     let has_secret = matches!(client.login, Some(Login::Secret(_)));
@@ -114,6 +118,7 @@ pub(super) async fn one(visit: Visit) -> Result<Response, Refusal> {
     );
     let delete = Button::danger("Delete …", link("/client/delete"));
     page.offer(visit.may::<v1::DeleteClientRequest>(), delete);
+
     let login = match &client.login {
         None => String::new(),
         Some(Login::Secret(v1::SecretLogin { secrets: 1 })) => "a secret".to_owned(),
@@ -122,6 +127,7 @@ pub(super) async fn one(visit: Visit) -> Result<Response, Refusal> {
         Some(Login::Certificate(login)) => format!("certificate {}", login.name),
         Some(Login::Identity(login)) => identity::text(login),
     };
+
     let dates = visit.calendar();
     page.field("client id", client.id.as_str());
     page.field("workspace", client.workspace.as_str());

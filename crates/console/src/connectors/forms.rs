@@ -1,4 +1,6 @@
-//! Creates, changes and deletes a connector.
+//! The forms that create, change and delete a connector: an OAuth app through which many users connect their accounts.
+//!
+//! Each form has two functions: `ask_*` describes it, and the next one sends its values to the API (see `crate::form`).
 
 use std::collections::BTreeMap;
 
@@ -17,15 +19,17 @@ use crate::html::sheet::Sheet;
 use crate::objects::{new_name, profiles};
 use crate::visit::{Refusal, Visit};
 
-/// Most calls of one deletion. Each takes up to 10 seconds, and the browser waits for all.
+/// Maximum number of API calls for one deletion, which removes the connections in batches. Each call takes up to 10 seconds, and the
+/// browser waits for all of them.
 const DELETIONS_MAX: usize = 5;
 
+/// The profile's first way of minting for which a user can log in.
 fn login_of(profile: &Profile) -> Option<&RefreshSpec> {
     let mut specs = profile.credentials.iter().flat_map(|c| &c.refresh);
     specs.find(|spec| profiles::has_login(spec))
 }
 
-/// The fields of the settings. A connector can leave the tenant to its users.
+/// The fields for a connector's settings. A setting that selects a tenant is optional, because each user's link can supply it.
 fn settings(profile: Option<&Profile>, stored: &BTreeMap<String, String>) -> Vec<Field> {
     let tenancy = profile
         .and_then(|p| Some(p.tenancy(login_of(p)?, stored, &BTreeMap::new())))
@@ -84,6 +88,7 @@ pub(super) async fn ask_create(visit: Visit) -> Result<Form, Status> {
     let profile = found.profile();
     let no_login = || Status::failed_precondition("users cannot authorize this type through OAuth");
     let spec = login_of(profile).ok_or_else(no_login)?;
+
     let title = format!("New connector: {}", profiles::title(profile));
     let back = visit.link("/connector/catalogue", &[]);
     let mut form = Form::new::<v1::CreateConnectorRequest>(&visit, title, "Create connector", back)
@@ -95,6 +100,7 @@ pub(super) async fn ask_create(visit: Visit) -> Result<Form, Status> {
     form.fields.extend(settings);
     let app = app_fields(&v1::Connector::default(), "return_to");
     form.fields.extend(app);
+
     let issuer = Field::text("config.authorization_issuer", "Issuer");
     let issuer = issuer.hint("The expected iss parameter in the issuer's redirect (RFC 9207).");
     let variable = Field::text("credential_key", "Variable");
@@ -133,6 +139,7 @@ pub(super) async fn ask_save(visit: Visit) -> Result<Form, Status> {
     let (mut form, connector) = about::<v1::UpdateConnectorRequest>(&visit, title, "Save").await?;
     let found = profiles::find(&visit, &connector.r#type).ok();
     let profile = found.as_ref().map(CatalogEntry::profile);
+
     let declared = profile.and_then(login_of).map_or(&[][..], |s| &s.material);
     for m in declared
         .iter()
@@ -144,15 +151,18 @@ pub(super) async fn ask_save(visit: Visit) -> Result<Form, Status> {
         let is_stored = connector.secret_material.contains(&m.name);
         form.fields.push(field.rare(!is_stored));
     }
+
     let scopes = Field::text("scopes", "Scopes").value(connector.scopes.join(" "));
     let scopes = scopes.hint("They apply to the next login of each user.");
     form.fields
         .push(scopes.required(!connector.scopes.is_empty()));
     form.fields.extend(app_fields(&connector, "add_return_to"));
+
     let public = connector.public_material.iter();
     let public = public.map(|(k, v)| profiles::stored_value(format!("material.{k}"), k, v));
     let mut config = connector.config.clone();
-    // The field `scopes` has them.
+
+    // This setting is already shown as the field `scopes`.
     config.remove("authorization_scopes");
     let rest = public.chain(settings(profile, &config));
     form.fields.extend(rest.map(|field| field.rare(true)));
@@ -213,12 +223,14 @@ pub(super) async fn delete(visit: Visit, typed: Typed) -> Result<Done, Rejected>
     if typed.is_on("name") && typed.get("name") != name {
         return Err(Rejected::field("name", format!("has to be {name}")));
     }
+
     let request = v1::DeleteConnectorRequest {
         keep_grants: typed.is_on("keep_grants"),
         workspace: visit.workspace.to_string(),
         name: name.to_owned(),
         delete_connections: typed.is_on("name"),
     };
+
     let mut remaining = 0;
     for _ in 0..DELETIONS_MAX {
         remaining = visit.call(request.clone()).await?.remaining;

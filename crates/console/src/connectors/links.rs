@@ -1,4 +1,7 @@
-//! Creates the link with which a user logs in, and confirms a login that no app receives.
+//! The forms that create a user's login link for a connector, and that confirm a login.
+//!
+//! Normally, the operator's app confirms that the browser belongs to the user. If the connector has no return address, the user sends the
+//! confirmation code to the operator instead, who enters it here.
 
 use evermint_core::secret::Secret;
 use evermint_proto::v1;
@@ -32,12 +35,14 @@ pub(super) async fn ask_link(visit: Visit) -> Result<Form, Status> {
                 .rare(!open.required),
         );
     }
+
     let scopes = Field::text("scopes", "More scopes")
         .hint("Requested in addition to the connector's scopes.");
     let form = form.field(scopes.rare(true)).field(Field::check(
         "show_page",
         "Always begin with a page that names the app and the scopes",
     ));
+
     let form = match connector.return_to.is_empty() {
         true => form.about(
             "The connector has no return address. After the login, the user gets a confirmation \

@@ -1,4 +1,4 @@
-//! The problems of connectors and webhooks, for the first page.
+//! Collects the problems of connectors and webhooks, for the console's start page.
 
 use std::collections::BTreeSet;
 
@@ -11,13 +11,13 @@ use super::show;
 use crate::html::link_in;
 use crate::visit::Visit;
 
-/// One cause, with the page of the users who have it.
+/// One problem, with a link to the list of the affected users if it is that of a connector.
 pub(crate) struct Notice {
     pub(crate) text: Cell,
     pub(crate) link: Option<String>,
 }
 
-/// Those that the user may read, the serious ones first.
+/// The problems in the workspaces that the user may read, the serious ones first.
 pub(crate) async fn all(visit: &Visit) -> Result<Vec<Notice>, Status> {
     let (state, mut found) = (visit.view.state(), Vec::new());
     if state.connection_count() > 0 && visit.workspace_for::<v1::ListConnectorsRequest>().is_some()
@@ -36,6 +36,8 @@ pub(crate) async fn all(visit: &Visit) -> Result<Vec<Notice>, Status> {
             );
         }
     }
+
+    // Ask the API only about workspaces in which a webhook is disabled or has waiting events.
     let behind = state
         .webhooks
         .all
@@ -60,6 +62,7 @@ pub(crate) async fn all(visit: &Visit) -> Result<Vec<Notice>, Status> {
                 .map(|finding| (finding, None)),
         );
     }
+
     found.sort_by_key(|(finding, _)| !finding.is_serious);
     Ok(found
         .into_iter()

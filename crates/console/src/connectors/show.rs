@@ -18,12 +18,12 @@ use crate::visit::{Refusal, Visit};
 
 /// Users on one page.
 const USERS: u32 = 50;
-/// Most calls for one page of users with problems. The API examines a limited number of connections in each.
+/// Maximum number of API calls for one page of users with problems. Each call examines only a limited number of connections.
 const CALLS_MAX: usize = 50;
-/// Most connectors of one call.
+/// The page size when connectors are listed through the API.
 const CONNECTORS: u32 = 1_000;
 
-/// The connector of the page.
+/// Fetches the connector that the URL names.
 pub(super) async fn get(visit: &Visit) -> Result<v1::Connector, Status> {
     let request = v1::GetConnectorRequest {
         workspace: visit.workspace.to_string(),
@@ -38,7 +38,7 @@ pub(super) fn page(visit: &Visit, name: &str) -> String {
     visit.link("/connector", &[("connector", name)])
 }
 
-/// A form about the connector of the page. `title` gets its name.
+/// An empty form about the connector that the URL names, and that connector. `title` builds the title from its name.
 pub(super) async fn about<M: Method>(
     visit: &Visit,
     title: impl FnOnce(&str) -> String,
@@ -92,6 +92,7 @@ pub(super) async fn list(visit: Visit) -> Result<Response, Refusal> {
         let row = Row::new(c.name.as_str(), link, cells);
         Some(row.in_workspace(&workspace).detail(c.r#type.as_str()))
     });
+
     let mut page = Sheet::new(visit.live_frame("Connectors"));
     if let Some(workspace) = visit.workspace_for::<v1::CreateConnectorRequest>() {
         let new = link_in(&workspace, "/connector/catalogue", &[]);
@@ -112,6 +113,7 @@ pub(super) async fn one(visit: Visit) -> Result<Response, Refusal> {
     let name = connector.name.as_str();
     let link = |path| visit.link(path, &[("connector", name)]);
     let mut page = Sheet::new(visit.live_frame(name)).back("/connectors", "All connectors");
+
     let may_link = visit.may::<v1::CreateLinkRequest>();
     page.offer(may_link, Button::main("New link", link("/connector/link")));
     let confirm = Button::new("Confirm a login", link("/connector/confirm"));
@@ -122,12 +124,14 @@ pub(super) async fn one(visit: Visit) -> Result<Response, Refusal> {
     page.offer(visit.may::<v1::UpdateConnectorRequest>(), edit);
     let delete = Button::danger("Delete …", link("/connector/delete"));
     page.offer(visit.may::<v1::DeleteConnectorRequest>(), delete);
+
     if connector.redirect_uri.is_empty() {
         page.notices
             .push(Cell::new(redirect_advice(""), Tone::Warn));
     }
     page.notices
         .extend(of_connector(&connector).iter().map(Finding::cell));
+
     page.field("workspace", connector.workspace.as_str());
     page.field("type", connector.r#type.as_str());
     let client_id = connector.public_material.get("client_id");
@@ -154,6 +158,7 @@ async fn users(visit: &Visit, connector: &v1::Connector) -> Result<Table, Status
         user_prefix: visit.param("q").trim_start().to_owned(),
         problems: !show.is_empty(),
     };
+
     let (dates, mut rows) = (visit.calendar(), Vec::new());
     let base = visit.link("/connection", &[("connector", &connector.name)]);
     for _ in 0..CALLS_MAX {
@@ -171,6 +176,7 @@ async fn users(visit: &Visit, connector: &v1::Connector) -> Result<Table, Status
             break;
         }
     }
+
     let problems = connector.needs_reauthorization + connector.failing;
     let group = |name: &str, value: &str, count: u64, tone| Group {
         name: name.to_owned(),
@@ -182,6 +188,7 @@ async fn users(visit: &Visit, connector: &v1::Connector) -> Result<Table, Status
     let to = |name, token: &str| (name, visit.with(&[("after", token)]));
     let first = (!after.is_empty()).then(|| to("First", ""));
     let next = (!request.page_token.is_empty()).then(|| to("Next", &request.page_token));
+
     Ok(Table {
         title: "Users",
         filters: vec![

@@ -1,4 +1,4 @@
-//! The connection of one user.
+//! The page of one user's connection to a connector, and the forms that mint its token and delete it.
 
 use axum::response::Response;
 use evermint_proto::v1;
@@ -39,6 +39,7 @@ pub(super) async fn one(visit: Visit) -> Result<Response, Refusal> {
     let mut sheet = Sheet::new(visit.live_frame(connection.user.as_str()))
         .back(show::page(&visit, &connection.connector), back);
     let state = state(&connection);
+
     let new_link = match connection.verdict() {
         v1::Verdict::NeedsReauthorization => Button::main,
         _ => Button::new,
@@ -51,11 +52,13 @@ pub(super) async fn one(visit: Visit) -> Result<Response, Refusal> {
     sheet.offer(visit.may_audit(), audit);
     let delete = Button::danger("Delete …", page(&visit, "/connection/delete"));
     sheet.offer(visit.may::<v1::DeleteConnectionRequest>(), delete);
+
     if !connection.cause.is_empty() {
         let cause = Cell::new(connection.cause.as_str(), state.tone());
         sheet.notices.push(cause);
     }
     sheet.state = Some(state);
+
     let dates = visit.calendar();
     let when = |at: Option<u64>| at.map(|at| dates.when(at)).unwrap_or_default();
     sheet.field("remedy", connection.remedy.as_str());
@@ -104,7 +107,8 @@ pub(super) async fn ask_delete(visit: Visit) -> Result<Form, Status> {
     let back = page(&visit, "/connection");
     let about = "This destroys the user's grant, and revokes it at the issuer if that is possible.";
     let form = Form::new::<v1::DeleteConnectionRequest>(&visit, title, "Delete connection", back);
-    // A login since the question is another grant.
+
+    // Include the time of the login, so that the form is refused if the user has logged in again since it was shown.
     let grant = format!("{} {}", connection.id, connection.connected_at_ms);
     let keep = Field::check("keep_grant", "Leave the grant valid at the issuer");
     Ok(form

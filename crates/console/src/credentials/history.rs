@@ -1,4 +1,4 @@
-//! The history of one credential.
+//! The page of one credential: its state, its recent mints, its next steps, and who uses it.
 
 use axum::response::Response;
 use evermint_core::id::{CredentialId, CredentialKey, Name};
@@ -25,7 +25,7 @@ const ROUTES_OF: &str = "/evermint.v1.Inference/ListRoutes";
 const CLIENTS_OF: &str = "/evermint.v1.Clients/ListClients";
 
 pub(super) async fn show(visit: Visit) -> Result<Response, Refusal> {
-    // Checks the role of the user, too.
+    // This API call also checks the user's role, so it comes before the state is read directly.
     let refresh = status(&visit).await?;
     let (name, key) = (visit.param("provider"), visit.param("key"));
     let state = visit.view.state();
@@ -39,6 +39,7 @@ pub(super) async fn show(visit: Visit) -> Result<Response, Refusal> {
     });
     let missing = || Status::not_found("this credential does not exist");
     let (provider, credential) = found.ok_or_else(missing)?;
+
     let (now, times) = (visit.view.now(), visit.calendar());
     let link = |path| visit.link(path, &[("provider", name), ("key", key)]);
     let mut page = CredentialPage {
@@ -56,6 +57,7 @@ pub(super) async fn show(visit: Visit) -> Result<Response, Refusal> {
     };
     let of_provider = visit.link("/provider", &[("provider", name)]);
     page.buttons.push(Button::new("Provider", of_provider));
+
     match refresh {
         Some(refresh) => {
             let may_rotate = visit.may::<v1::RotateCredentialRequest>();
@@ -78,6 +80,7 @@ pub(super) async fn show(visit: Visit) -> Result<Response, Refusal> {
             }
         }
     }
+
     let may_list = |method: &str| visit.caller.may(method, Some(&visit.workspace));
     if let Some(users) = users(&state, &credential.id, may_list) {
         page.fields.push(("used by", users));
@@ -85,6 +88,7 @@ pub(super) async fn show(visit: Visit) -> Result<Response, Refusal> {
     Ok(html(&page))
 }
 
+/// Fills the page of a minted credential with the explanation that `evermint explain` shows too.
 async fn explain(
     visit: &Visit,
     refresh: v1::RefreshStatus,
@@ -101,7 +105,8 @@ async fn explain(
         limit: MINTS,
         ..Default::default()
     };
-    // A page that follows changes would fill the audit trail with refused calls.
+
+    // Check the role first. This page reloads on every change, and would otherwise fill the audit trail with refused calls.
     let mints = match visit.may_audit() {
         true => visit.call(request).await.map(|list| list.records),
         false => Err(Status::permission_denied(
@@ -111,6 +116,7 @@ async fn explain(
     let mints = mints.map_err(|status| anyhow::anyhow!(status.message().to_owned()));
     let explanation = Explanation::new(refresh, mints, &cluster);
     let refresh = &explanation.refresh;
+
     let problem = evermint_report::changes::problem(refresh);
     if !problem.is_empty() {
         page.problems.push(problem.to_owned());
@@ -124,11 +130,13 @@ async fn explain(
         page.problems
             .push(format!("Next step: {}", explanation.remedy()));
     }
+
     page.fields = explanation.fields(times);
     page.fields.push(("strategy", refresh.strategy.clone()));
     if !refresh.token_url.is_empty() {
         page.fields.push(("issuer", refresh.token_url.clone()));
     }
+
     let next = explanation.next().into_iter().rev();
     page.next = next.map(|(at, text)| step(times, at, text)).collect();
     let mints = explanation.mints().map(|(record, mint)| EventRow {
@@ -161,12 +169,14 @@ fn users(
     let is_bound = |provider, key: &Option<CredentialKey>| {
         credential.provider == provider && key.as_ref().is_none_or(|key| *key == credential.key)
     };
+
     let sandboxes = state.sandboxes.values();
     let derived = Some(&credential.key).filter(|key| key.is_derived());
     let sandboxes = sandboxes.filter(|s| {
         let narrowed = s.attachment(credential.provider).narrowed;
         s.providers.contains(&credential.provider) && narrowed.as_ref().map(|n| &n.key) == derived
     });
+
     let routes = state.routes.values();
     let routes = routes.filter(|r| is_bound(r.provider, &r.credential));
     let clients = state.clients.values();
@@ -178,6 +188,7 @@ fn users(
         let is_selected = provider.is_some_and(|p| client.selects(p.id, &p.labels));
         client.may_read(credential) || (is_selected && !credential.key.is_derived())
     });
+
     let kinds: [(&str, &str, Vec<&Name>); 3] = [
         (
             "sandbox",
@@ -192,6 +203,7 @@ fn users(
         visible.push(*kind);
         users.extend(names.iter().map(|name| format!("{kind} {name}")));
     }
+
     match users.len() {
         0 if visible.is_empty() => None,
         0 => Some(format!("no {}", visible.join(", no "))),

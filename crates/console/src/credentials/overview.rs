@@ -1,4 +1,4 @@
-//! The first page: the cluster, its credentials and the newest events.
+//! The console's start page: the cluster, its credentials and the newest events.
 
 use std::collections::BTreeSet;
 
@@ -37,6 +37,7 @@ pub(super) async fn show(Query(filter): Query<Filter>, visit: Visit) -> Result<R
         false => None,
     };
     let notices = problems::all(&visit).await?;
+
     let page = move |visit: &Visit| {
         let state = visit.view.state();
         let found = filter.find(&state, visit.view.now(), &visit.caller);
@@ -67,7 +68,7 @@ pub(super) async fn show(Query(filter): Query<Filter>, visit: Visit) -> Result<R
     visit.scan(page).await
 }
 
-/// The newest records first. The newest failed mint of a credential stands for all of them.
+/// The rows for the newest audit records, newest first. Of the failed mints of one credential, only the newest is shown.
 fn events(
     records: Vec<v1::AuditRecord>,
     state: &ClusterState,
@@ -124,7 +125,7 @@ fn replica(replica: &v1::Replica, cluster: &v1::GetClusterStatusResponse) -> pag
             false => "standby",
         },
         health: match name(replica.health()).as_str() {
-            // Before the first message of a leader.
+            // The health is unknown until a leader has reported it.
             "unspecified" => Cell::default(),
             "stable" => Cell::new("stable", Tone::Good),
             health => Cell::new(health, Tone::Warn),
@@ -145,9 +146,10 @@ fn event(record: &v1::AuditRecord, state: &ClusterState, times: &Page) -> pages:
     let (object, event, link) = match known {
         Some((name, link)) => (name, event, Some(link)),
         None if matches!(record.event, Some(Event::Mint(_))) => (object, event, None),
-        // "create-sandbox default/demo"
+        // Without a credential, the event takes the object's column, so that the row reads "create-sandbox default/demo".
         None => (event, object, None),
     };
+
     let text = match (&record.event, &record.by) {
         (Some(Event::Change(_)), Some(by)) => {
             format!("{event} by {}", audit::caller(&by.who, &by.name))

@@ -1,4 +1,4 @@
-//! The contents of the pages about credentials.
+//! The data for the templates of the start page and of a credential's page.
 
 use askama::Template;
 use evermint_report::page::Cell;
@@ -41,7 +41,7 @@ pub(super) struct ReplicaRow {
     pub(super) details: String,
 }
 
-/// A choice of credentials.
+/// A link that filters the credentials by the kind of their state.
 pub(super) struct CredentialGroup {
     pub(super) name: &'static str,
     pub(super) link: String,
@@ -54,7 +54,7 @@ pub(super) struct CredentialGroup {
 pub(super) struct CredentialRow {
     pub(super) id: String,
     pub(super) link: String,
-    /// Empty if the caller sees only one.
+    /// Empty for the default workspace.
     pub(super) workspace: String,
     pub(super) provider: String,
     pub(super) key: String,
@@ -107,10 +107,10 @@ pub(super) struct CredentialPage {
     /// The URL that starts a mint, if the caller may.
     pub(super) rotate: Option<String>,
     pub(super) fields: Vec<(&'static str, String)>,
-    /// The latest is the first.
+    /// The upcoming events, the furthest in the future first.
     pub(super) next: Vec<EventRow>,
-    /// The newest is the first.
+    /// The recent mints, the newest first.
     pub(super) mints: Vec<EventRow>,
-    /// The reason why there are none; empty if there can be.
+    /// Why the mints cannot be shown; empty if they can.
     pub(super) mints_problem: String,
 }

@@ -1,4 +1,4 @@
-//! The forms of a minted credential: its refresh settings, and a mint at once.
+//! The forms of a minted credential: one changes its refresh settings, and the other mints a token immediately.
 
 use evermint_proto::v1;
 use evermint_proto::v1::replay_policy::Kind as Replay;
@@ -51,10 +51,11 @@ pub(super) async fn form(visit: Visit) -> Result<Form, Status> {
         status.provider, status.credential_key
     );
     let time = |name: &str, label: &str, ms: Option<u64>, hint: &str| {
-        // The API has no way to remove a time that is set.
+        // The API cannot unset a duration, so a field that has a value must keep one.
         let field = Field::text(name, label).required(ms.is_some());
         field.value(duration_text(ms)).hint(hint)
     };
+
     let has_scopes = !status.scopes.is_empty();
     let mut form = Form::new::<v1::ConfigureRefreshRequest>(&visit, title, "Save", history(&visit))
         .for_object(&status.provider_created_at_ms.to_string())
@@ -87,6 +88,7 @@ pub(super) async fn form(visit: Visit) -> Result<Form, Status> {
                      grant need a new login.",
                 ),
         );
+
     let strategy = status.strategy.parse::<evermint_core::strategy::Strategy>();
     if strategy.is_ok_and(|strategy| strategy.consumes_material()) {
         let replay = status.replay.unwrap_or_default();
@@ -136,9 +138,11 @@ pub(super) async fn save(visit: Visit, typed: Typed) -> Result<Done, Rejected> {
             grace_ms: grace.filter(|_| *kind == Replay::Grace).unwrap_or(0),
         });
     }
+
     if request == v1::ConfigureRefreshRequest::default() {
         return Ok(Done::Page(history(&visit), "Nothing has changed.".into()));
     }
+
     request.workspace = visit.workspace.to_string();
     request.provider = visit.param("provider").to_owned();
     request.credential_key = visit.param("key").to_owned();

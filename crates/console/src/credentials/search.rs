@@ -1,4 +1,6 @@
-//! Finds credentials, the most urgent first.
+//! Filters, sorts and pages the credentials on the console's start page, the most urgent first.
+//!
+//! It reads the replica's state directly, so it checks the user's role for each workspace itself.
 
 use std::collections::BTreeMap;
 
@@ -29,7 +31,7 @@ pub(super) struct Filter {
     pub(super) q: String,
     /// The name of a group; empty for all.
     pub(super) show: String,
-    /// Credentials before this page.
+    /// The number of matching credentials before this page.
     from: usize,
 }
 
@@ -82,7 +84,7 @@ impl StateKind {
     }
 }
 
-/// A part of the matching credentials.
+/// One page of the matching credentials.
 pub(super) struct SearchResult {
     pub(super) rows: Vec<CredentialRow>,
     pub(super) groups: Vec<CredentialGroup>,
@@ -117,6 +119,7 @@ impl Filter {
             let Some(provider) = provider.filter(|provider| may_read && provider.is_plain()) else {
                 continue;
             };
+
             let shown = state_of(credential, now);
             let verdict = shown.text();
             let kind = StateKind::from_verdict(verdict);
@@ -129,6 +132,7 @@ impl Filter {
                     continue;
                 }
             }
+
             *counts.entry(kind).or_insert(0) += 1;
             if self.show.is_empty() || self.show == kind.name() {
                 matches.push(Match {
@@ -139,6 +143,7 @@ impl Filter {
                 });
             }
         }
+
         matches.sort_by_key(|found| {
             let end = found.end.map_or(u64::MAX, |end| end.0);
             (
@@ -148,6 +153,7 @@ impl Filter {
                 &found.credential.id.key,
             )
         });
+
         let times = clock(now.0);
         let page = matches.iter().skip(self.from).take(PAGE);
         let rows: Vec<CredentialRow> = page

@@ -1,7 +1,11 @@
-//! Shows a form, and runs it once however often it is sent.
+//! Shows a form, and runs its action only once, however often the browser sends it.
 //!
-//! A form that fails returns with its values, but without its secrets. One that succeeds redirects to a page, so that a
-//! reload repeats nothing.
+//! A route for a form is built with `action` from two functions: one describes the `Form`, and the other sends its submitted values, a
+//! `Typed`, to the API.
+//!
+//! A form that fails is shown again with its values, but without its secrets. One that succeeds redirects to a page, so that a reload
+//! repeats nothing. If the session has expired, the values are kept as a *draft* while the user signs in again. A form about an existing
+//! object carries a *basis*, a digest of what the user saw, and is refused if the object has changed since.
 
 mod page;
 mod typed;
@@ -44,7 +48,7 @@ pub(crate) enum Done {
     Page(String, String),
     /// Shows a secret once.
     Secret(NewSecret),
-    /// Goes to this URL of another site.
+    /// Sends the browser to this URL of another site.
     Leave(String),
 }
 
@@ -102,16 +106,19 @@ async fn show(action: Arc<Action>, visit: Visit) -> Result<Response, Refusal> {
 async fn submit(action: Arc<Action>, site: Site, request: Request) -> Result<Response, Refusal> {
     let (request, body) = request.into_parts();
     let visit = match Visit::new(&request, &site).await {
-        // Nobody without a session makes the replica read or keep anything.
+        // The body is read only if the browser has a session, even one whose token has expired. Anonymous requests cannot make the replica
+        // store anything.
         Err(Refusal::Login(login)) if site.sessions.login(&request.headers).is_some() => Err(login),
         visit => Ok(visit?),
     };
+
     let body = tokio::time::timeout(BODY_TIMEOUT, axum::body::to_bytes(body, BODY_MAX)).await;
     let Ok(Ok(body)) = body else {
         let problem = "the form is larger than 256 KiB, or did not arrive in time";
         return Err(Status::invalid_argument(problem).into());
     };
     let typed = Typed::parse(&body);
+
     let visit = match visit {
         Ok(visit) => visit,
         Err((login, form)) => {
@@ -121,7 +128,8 @@ async fn submit(action: Arc<Action>, site: Site, request: Request) -> Result<Res
             return Ok(onward(&link(login, &[("to", &form)])));
         }
     };
-    // Without the id of a page, each request is a new one.
+
+    // The hidden field `form` identifies one rendering of the form. Without it, the request is never treated as a repetition.
     let body = match typed.is_on("form") {
         true => body,
         false => new_id().into(),
@@ -133,7 +141,8 @@ async fn submit(action: Arc<Action>, site: Site, request: Request) -> Result<Res
     once(visit, &body, work.boxed()).await
 }
 
-/// Runs `work` to its end, unless it has succeeded for the same user, URL and body. The error of `work` is a page.
+/// Runs `work` to completion, unless it has already succeeded for the same user, URL and body. Then the earlier result is returned. The
+/// error of `work` is the page to show.
 pub(crate) async fn once(
     visit: Visit,
     body: &[u8],
@@ -143,7 +152,9 @@ pub(crate) async fn once(
     let key = digest(&[user.as_bytes(), target.as_bytes(), body]);
     let outcomes = &visit.site.forms.outcomes;
     let outcome = outcomes.get_or_insert(key, user, Arc::default());
-    // After a double click, the browser cancels the first request and waits for the second.
+
+    // After a double click, the browser cancels the first request and waits for the second. A separate task lets the work finish anyway,
+    // and the lock makes the second request wait for its result.
     let task = tokio::spawn(async move {
         let mut outcome = outcome.lock().await;
         let next = match outcome.clone() {
@@ -167,6 +178,7 @@ async fn run(action: &Action, visit: &Visit, typed: &Typed) -> Result<Done, Resp
     let form = (action.form)(visit.clone()).await;
     let form = form.map_err(|status| Refusal::from(status).into_response());
     let mut form = form?.with_basis();
+
     let values = typed.restricted_to(&form.fields);
     let mut required = form.fields.iter().filter(|field| field.is_required);
     let result = if let Some(field) = required.find(|field| !values.is_on(&field.name)) {
@@ -179,6 +191,7 @@ async fn run(action: &Action, visit: &Visit, typed: &Typed) -> Result<Done, Resp
         // The API checks the role, and records its refusal.
         (action.run)(visit.clone(), values).await
     };
+
     result.map_err(|rejected| {
         let code = http_status(rejected.code);
         form.fill(&typed.without_secrets());
@@ -187,6 +200,7 @@ async fn run(action: &Action, visit: &Visit, typed: &Typed) -> Result<Done, Resp
     })
 }
 
+/// Stores the note or the secret for the next page, and returns where the browser goes.
 fn remember(visit: &Visit, done: Done) -> Outcome {
     let (memory, user) = (&visit.site.forms, visit.caller.to_string());
     match done {

@@ -1,4 +1,4 @@
-//! The page of a form.
+//! `Form`: the description of a form, which is also the data for its template.
 
 use std::collections::BTreeMap;
 
@@ -19,11 +19,11 @@ pub(crate) struct Form {
     frame: Frame,
     /// The URL to which it is sent.
     action: String,
-    /// The page of "Cancel".
+    /// The page to which "Cancel" leads.
     back: String,
     /// Paragraphs before the fields.
     about: Vec<String>,
-    /// The parameters of the page, if the user can select the workspace.
+    /// The fields of the workspace selector; empty if the form has none.
     switch: Vec<Field>,
     /// Links to other forms for the same purpose.
     pub(crate) groups: Vec<Group>,
@@ -35,7 +35,7 @@ pub(crate) struct Form {
     pub(super) is_allowed: bool,
     /// The id of the object that it changes.
     object: Option<String>,
-    /// See [`basis`](Self::basis).
+    /// A digest of the object's id and of the fields' initial values, to detect a concurrent change. Empty without an object.
     pub(super) basis: String,
 }
 
@@ -79,7 +79,8 @@ impl Form {
         self
     }
 
-    /// Refuses the form if, since it was shown, another object has got the name or the values of its fields have changed.
+    /// Ties the form to the object `id`. The form is then refused if, since it was shown, another object has taken the name or the stored
+    /// values of its fields have changed.
     pub(crate) fn for_object(mut self, id: &str) -> Self {
         self.object = Some(id.to_owned());
         self
@@ -94,7 +95,7 @@ impl Form {
         self
     }
 
-    /// Sets the digest of what the user sees of the object; empty without one.
+    /// Computes `basis` from the object and the current values of the fields.
     pub(super) fn with_basis(mut self) -> Self {
         if let Some(id) = &self.object {
             let values: Vec<&str> = self.fields.iter().map(|f| f.value.as_str()).collect();

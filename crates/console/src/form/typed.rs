@@ -1,4 +1,4 @@
-//! The values of a form that was sent.
+//! Parses the values that a user has typed into a form, and compares them with the values that the form started with.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -39,10 +39,11 @@ impl Rejected {
     }
 }
 
-/// It is not `Debug`, because it contains secrets.
+/// The values of a submitted form. It is not `Debug`, because it contains secrets.
 #[derive(Clone, Default)]
 pub(crate) struct Typed {
-    /// Without the white space at their ends, which comes with pasted text.
+    /// The values by field name, trimmed because pasted text often has white space at its ends. Several values of one field are separate
+    /// lines.
     values: BTreeMap<String, String>,
     /// The values with which the form began.
     initial: BTreeMap<String, String>,
@@ -62,7 +63,7 @@ impl Typed {
         Self { values, initial }
     }
 
-    /// Only the values of these fields.
+    /// Keeps only the values of these fields, and takes the fields' own values as the initial ones.
     pub(super) fn restricted_to(&self, fields: &[Field]) -> Self {
         let typed = |f: &Field| (f.name.clone(), self.get(&f.name).to_owned());
         let initial = |f: &Field| (f.name.clone(), f.value.trim().to_owned());
@@ -127,7 +128,7 @@ impl Typed {
     pub(crate) fn pairs(&self, name: &str) -> Result<BTreeMap<String, String>, Rejected> {
         let mut pairs = BTreeMap::new();
         for (n, line) in (1..).zip(self.lines(name)) {
-            // The line itself may be a secret.
+            // Report only the number of the line, because its text may be a secret.
             let wrong = |problem| Rejected::field(name, format!("has {problem} in line {n}"));
             let (key, value) = line.split_once('=').ok_or_else(|| wrong("no NAME=VALUE"))?;
             if pairs

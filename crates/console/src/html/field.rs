@@ -1,11 +1,11 @@
-//! An input of a form.
+//! `Field`: one input of a form, with its label, value and hint.
 
-/// The names of secret fields begin with this. Their values never return in a page.
+/// The prefix of the names of secret fields. Their values are never sent back to the browser.
 pub(crate) const SECRET: &str = "secret.";
 
 #[derive(Clone, Default)]
 pub(crate) struct Field {
-    /// As in the API's request, so that its errors find the field; `config.NAME` for an entry of a map.
+    /// The name of the field in the API's request, so that the API's errors can be shown at it; `config.NAME` for an entry of a map.
     pub(crate) name: String,
     pub(crate) label: String,
     pub(crate) kind: Kind,
@@ -29,7 +29,7 @@ pub(crate) enum Kind {
     Password,
     /// One of these values, each with its label.
     Choice(Vec<(String, String)>),
-    /// Any of these values.
+    /// Checkboxes for any number of these values.
     Boxes(Vec<String>),
     Check,
     /// A date with a time.

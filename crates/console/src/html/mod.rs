@@ -1,4 +1,4 @@
-//! The contents of pages. Their templates are in `templates/`, and escape each value.
+//! The building blocks of pages, and helpers for links. The templates are in `templates/`, and escape each value.
 
 pub(crate) mod field;
 pub(crate) mod sheet;
@@ -11,18 +11,18 @@ use evermint_report::page::{Cell, Page, Style, Tone};
 
 use crate::site::expiring::new_id;
 
-/// The parts of each page.
+/// The parts that every page has: its title, the menu and the user.
 pub(crate) struct Frame {
     pub(crate) title: String,
     /// The caller of the API; `None` if the replica has no authentication, or before the login.
     pub(crate) user: Option<String>,
     /// The menu, and whether the page belongs to each entry.
     pub(crate) sections: Vec<(Section, bool)>,
-    /// Whether the page follows changes.
+    /// Whether the page reloads when the cluster's state changes.
     pub(crate) is_live: bool,
     /// What the last form has done.
     pub(crate) note: Option<String>,
-    /// Tells a form that is sent twice from one that is filled in twice.
+    /// A random id of this rendering. It distinguishes a form that is sent twice from one that is filled in twice.
     pub(crate) form_id: String,
 }
 
@@ -103,8 +103,8 @@ struct Onward<'a> {
     url: &'a str,
 }
 
-/// Answers a form with a page that goes on to `url` by itself. After a form, the content security policy stops a
-/// redirect that ends at another site.
+/// Responds to a form with a page that forwards the browser to `url`. A redirect would not work: after a form, the content security policy
+/// blocks a redirect that ends at another site.
 pub(crate) fn onward(url: &str) -> Response {
     let refresh = [(HeaderName::from_static("refresh"), format!("0; url={url}"))];
     let frame = Frame::bare("Sign in");

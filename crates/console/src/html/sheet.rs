@@ -1,4 +1,4 @@
-//! The usual page: a title with buttons, tables, and properties.
+//! `Sheet`: the layout of most pages, with a title, buttons, notices, properties and tables.
 
 use askama::Template;
 use evermint_core::id::Workspace;
@@ -15,7 +15,7 @@ pub(crate) struct Sheet {
     pub(crate) back: Option<(String, String)>,
     pub(crate) state: Option<Cell>,
     pub(crate) buttons: Vec<Button>,
-    /// With commands in backticks.
+    /// Warnings and hints. They may contain commands in backticks.
     pub(crate) notices: Vec<Cell>,
     pub(crate) fields: Vec<(String, String)>,
     pub(crate) tables: Vec<Table>,
@@ -52,7 +52,7 @@ impl Sheet {
     }
 }
 
-/// Leads to a form, or sends one without fields.
+/// A button that leads to a form, or that submits one directly if `is_post` is set.
 pub(crate) struct Button {
     pub(crate) label: &'static str,
     pub(crate) link: String,
@@ -85,7 +85,7 @@ impl Button {
         }
     }
 
-    /// Acts with one click.
+    /// Makes the button submit its form directly, without showing it first.
     pub(crate) fn at_once(self) -> Self {
         Self {
             is_post: true,
@@ -101,10 +101,10 @@ pub(crate) struct Table {
     /// The parameters of the page that select its rows.
     pub(crate) filters: Vec<Field>,
     pub(crate) groups: Vec<Group>,
-    /// The first one is that of the name. Cells under "State" are badges.
+    /// The titles of the columns. The first column has the row's name. Cells under "State" are shown as badges.
     pub(crate) columns: &'static [&'static str],
     pub(crate) rows: Vec<Row>,
-    /// The text in place of no rows.
+    /// The text that is shown if there are no rows.
     pub(crate) empty: &'static str,
     pub(crate) pages: Pages,
 }
@@ -121,7 +121,7 @@ impl Table {
     }
 }
 
-/// A choice of rows.
+/// A link that selects a subset of a table's rows, or another variant of a form.
 pub(crate) struct Group {
     pub(crate) name: String,
     pub(crate) link: String,

@@ -1,4 +1,4 @@
-//! The identity tokens of a platform, with which a sandbox or a client logs in.
+//! The form fields for the identity tokens of a platform, such as Kubernetes, with which a sandbox or a client can authenticate.
 
 use evermint_proto::v1;
 
@@ -17,7 +17,7 @@ pub(crate) fn fields() -> [Field; 3] {
     .map(|field| field.rare(true))
 }
 
-/// `None` if all fields are empty.
+/// Reads the submitted fields; `None` if all of them are empty.
 pub(crate) fn read(typed: &Typed) -> Result<Option<v1::IdentityLogin>, Rejected> {
     let login = v1::IdentityLogin {
         issuer: typed.text("identity.issuer"),

@@ -14,7 +14,7 @@ use crate::visit::Visit;
 /// Rows on one page.
 pub(crate) const PAGE: usize = 100;
 
-/// What the search and the order know of an object.
+/// The properties of an object by which a list is searched and sorted.
 pub(crate) struct Listed<'a> {
     pub(crate) workspace: &'a Workspace,
     pub(crate) name: &'a Name,
@@ -32,7 +32,7 @@ impl Words {
         Self(words.map(str::to_lowercase).collect())
     }
 
-    /// Whether a text has all of them, in any case.
+    /// Whether `text` contains all of the words, ignoring case.
     pub(crate) fn are_in(&self, text: impl FnOnce() -> String) -> bool {
         self.0.is_empty() || {
             let text = text().to_lowercase();
@@ -56,16 +56,19 @@ pub(crate) fn table<'a, M: Method, T: 'a>(
         *readable.entry(o.workspace).or_insert_with(may)
             && words.are_in(|| format!("{}/{} {}", o.workspace, o.name, o.more))
     });
+
     found.sort_by_cached_key(|object| {
         let object = listed(*object);
         (Reverse(object.created_at), object.name)
     });
+
     let last = found.len().saturating_sub(1) / PAGE * PAGE;
     let from = visit.param("from").parse().unwrap_or(0).min(last);
     let page = found.iter().skip(from).take(PAGE).copied();
     let rows: Vec<Row> = page
         .map(|o| row(o).in_workspace(listed(o).workspace))
         .collect();
+
     let end = from + rows.len();
     let link = |name, from: usize| (name, visit.with(&[("from", &from.to_string())]));
     let previous = (from > 0).then(|| link("Previous", from.saturating_sub(PAGE)));

@@ -1,4 +1,4 @@
-//! Links, states and fields that the pages of several nouns share.
+//! Links, states and form fields that the pages of several kinds of objects share.
 
 pub(crate) mod identity;
 pub(crate) mod list;
@@ -22,7 +22,7 @@ use crate::visit::Visit;
 
 /// The state of a credential that is not minted.
 pub(crate) const STATIC: &str = "static";
-/// With more names than this, the user types them.
+/// Maximum number of names that are offered as checkboxes or options. With more, the user types them.
 const BOXES_MAX: usize = 30;
 
 /// The state of a credential in one word.
@@ -68,7 +68,8 @@ pub(crate) fn add_provider_button(visit: &Visit) -> Option<Button> {
     Some(Button::main("Add a provider", catalogue))
 }
 
-/// The button for a new login, if the credential comes from one and the caller may. It stands out if the grant has ended.
+/// The button for a new login, if the credential comes from one and the caller may start it. It is highlighted if the issuer refuses the
+/// grant.
 pub(crate) fn login_button(
     caller: &Caller,
     provider: &Provider,

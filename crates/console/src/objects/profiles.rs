@@ -1,4 +1,6 @@
-//! The catalogue, and the fields that a profile asks for.
+//! The catalogue of provider types, and the form fields for a type's settings and material.
+//!
+//! A *profile* describes a type of provider. The forms for providers and connectors are generated from it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -57,6 +59,7 @@ pub(crate) fn catalogue(
         seen.insert(p.id.clone()) && wanted(p) && words.are_in(text)
     });
     profiles.sort_by_key(|p| title(p).to_lowercase());
+
     let chosen = visit.param("show");
     let is_in = |p: &Profile, group: &str| group.is_empty() || p.category.as_str() == group;
     let names = Category::ALL.into_iter().skip(1).chain([Category::Other]);
@@ -68,10 +71,12 @@ pub(crate) fn catalogue(
         is_chosen: chosen == name,
         count: Some(profiles.iter().filter(|p| is_in(p, name)).count()),
     });
+
     let rows = profiles.iter().filter(|p| is_in(p, chosen)).map(|p| {
         let link = visit.link(form, &[("type", p.id.as_str())]);
         Row::new(title(p), link, vec![p.id.as_str().into()]).detail(p.description.as_str())
     });
+
     Ok(Table {
         filters: vec![
             Field::search(visit.param("q"), "Search the catalogue"),
@@ -98,6 +103,7 @@ pub(crate) fn has_login(spec: &RefreshSpec) -> bool {
         && (!spec.authorization_endpoint.is_empty() || spec.token_url == TokenUrl::FromOperator)
 }
 
+/// The field for a value of this format: a choice if the format lists its values, and otherwise a line of text.
 fn formatted(name: String, label: &str, format: &Format, default: Option<&str>) -> Field {
     let default = default.unwrap_or_default();
     let Format::OneOf(values) = format else {
@@ -133,7 +139,7 @@ pub(crate) fn settings(profile: Option<&Profile>, stored: &BTreeMap<String, Stri
     declared.chain(others).collect()
 }
 
-/// A field with a stored value. One for a line of text would drop its line breaks.
+/// A field with a stored value. A value with line breaks needs a multi-line field, because a single-line one would drop them.
 pub(crate) fn stored_value(name: String, label: &str, value: &str) -> Field {
     match value.contains('\n') {
         true => Field::lines(name, label).value(value),
@@ -141,8 +147,8 @@ pub(crate) fn stored_value(name: String, label: &str, value: &str) -> Field {
     }
 }
 
-/// The fields `material.NAME` and `secret.NAME` for the material of a new refresh, and for its endpoints. With
-/// `is_login`, a login brings the refresh token.
+/// The fields for a new refresh: `material.NAME` and `secret.NAME`, its endpoints and its scopes. With `is_login`, a login supplies the
+/// refresh token, so there is no field for it.
 pub(crate) fn material(profile: &Profile, spec: &RefreshSpec, is_login: bool) -> Vec<Field> {
     let has_key = spec.material.iter().any(|m| m.name == "client_private_key");
     let first_secret = spec.material.iter().position(|m| m.secret);
@@ -150,6 +156,7 @@ pub(crate) fn material(profile: &Profile, spec: &RefreshSpec, is_login: bool) ->
         let mut names = std::iter::once(&m.name).chain(&m.aliases);
         !m.secret && names.any(|name| profile.config.iter().any(|key| key.is_called(name)))
     };
+
     let mut fields = Vec::new();
     if spec.token_url == TokenUrl::FromOperator {
         let hint = "The replicas have to allow it in issuers.allow_endpoints.";
@@ -160,6 +167,7 @@ pub(crate) fn material(profile: &Profile, spec: &RefreshSpec, is_login: bool) ->
         let page = Field::text(format!("config.{LOGIN_PAGE}"), "Authorization endpoint");
         fields.push(page.required(true).hint("The page where a user logs in."));
     }
+
     let needs_none = spec.material.iter().all(|m| !m.required && !m.secret);
     for (n, m) in spec.material.iter().enumerate() {
         if is_setting(m) || (is_login && [REFRESH_TOKEN, "login_scope"].contains(&m.name.as_str()))
@@ -173,23 +181,27 @@ pub(crate) fn material(profile: &Profile, spec: &RefreshSpec, is_login: bool) ->
                 formatted(name, &m.name, &m.format, m.default.as_deref())
             }
         };
-        // A key can replace the secret of a client.
+
+        // A client can authenticate with a private key instead of its secret.
         let is_required =
             m.required && !profile.has_default(m) && !(has_key && m.name == "client_secret");
         let is_usual = m.required || needs_none || first_secret == Some(n);
         let field = field.hint(m.description.as_str()).required(is_required);
         fields.push(field.rare(!is_usual));
     }
+
     let usual = match is_login && !spec.authorization_scopes.is_empty() {
         true => &spec.authorization_scopes,
         false => &spec.scopes,
     };
-    // A refresh token has the scopes of its login.
+
+    // Scopes matter for a login and for strategies without a grant. An existing refresh token already has the scopes of its login.
     let asks = is_login || !spec.strategy.has_lasting_grant();
     let is_required = asks && spec.scopes_required && usual.is_empty();
     let scopes = Field::text("scopes", "Scopes").placeholder(usual.join(" "));
     let scopes = scopes.hint("Separated by spaces.").required(is_required);
     fields.push(scopes.rare(!is_login && !is_required));
+
     if spec.revoke_url.is_empty() && spec.token_url == TokenUrl::FromOperator {
         let hint = "Allows Evermint to revoke the grant at the issuer (RFC 7009).";
         let endpoint = Field::text("revoke_url", "Revocation endpoint");

@@ -1,4 +1,6 @@
-//! Changes and deletes a provider.
+//! The forms that change and delete a provider.
+//!
+//! Each form has two functions: one describes it, and the next one sends its values to the API (see `crate::form`).
 
 use evermint_core::change::ChangeState;
 use evermint_core::identity::Identity;
@@ -35,6 +37,8 @@ pub(super) async fn form(visit: Visit) -> Result<Form, Status> {
             "Leave a secret empty to keep its value. Changing settings or labels requires the \
              editor role.",
         );
+
+    // One field for each static credential, and one for each secret of a refresh.
     for credential in provider.credentials.iter().filter(|c| !c.refreshed) {
         let label = format!("New value of {}", credential.key);
         form.fields.push(Field::secret(&credential.key, label));
@@ -54,6 +58,8 @@ pub(super) async fn form(visit: Visit) -> Result<Form, Status> {
     }
     form.fields
         .extend(profiles::settings(profile, &provider.config));
+
+    // Offer the identities with which this type of provider can mint without a stored key.
     let fits = |identity: &Identity| {
         profile.is_some_and(|p| p.minted_with(*identity, None, &[]).is_some())
     };
@@ -72,6 +78,7 @@ pub(super) async fn form(visit: Visit) -> Result<Form, Status> {
                 .rare(true),
         );
     }
+
     let labels = Field::lines("labels", "Labels").value(pairs_text(&provider.labels));
     let labels = labels.hint("One NAME=VALUE per line. Clients can select providers by label.");
     let name = Field::text("new_name", "New name")
@@ -97,6 +104,7 @@ pub(super) async fn save(visit: Visit, typed: Typed) -> Result<Done, Rejected> {
         new_name: typed.text("new_name"),
         ..Default::default()
     };
+
     let saved = visit.call(request).await?;
     let name = saved
         .provider

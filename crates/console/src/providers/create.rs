@@ -1,4 +1,7 @@
-//! Adds a provider from the catalogue.
+//! The form that adds a provider of a type from the catalogue.
+//!
+//! A type usually offers several `Way`s to get a token, such as a login, a key file or a static key. The URL's parameter `way` selects one,
+//! and the form shows only the fields for it.
 
 use axum::response::Response;
 use evermint_core::identity::{IDENTITY, Identity, REPLACED};

@@ -29,7 +29,7 @@ async fn begin(
     Ok(Done::Leave(visit.call(request).await?.url))
 }
 
-/// Begins the login of a new provider. The same request for a name that is taken would replace a grant.
+/// Begins the login of a new provider. It checks the name first, because the same request for an existing provider would replace its grant.
 pub(super) async fn first(
     visit: &Visit,
     request: v1::CreateProviderLinkRequest,
@@ -46,7 +46,7 @@ pub(super) async fn first(
     }
 }
 
-/// Users see it only if the click was not enough.
+/// The form for a new login. Its button on other pages submits it directly, so users normally see it only if that has failed.
 pub(super) async fn form(visit: Visit) -> Result<Form, Status> {
     let provider = show::get(&visit).await?;
     let redirect_uri = profiles::redirect_uri(&visit).await?;
@@ -63,6 +63,7 @@ pub(super) async fn form(visit: Visit) -> Result<Form, Status> {
              the new one has produced a token."
         ),
     });
+
     let found = profiles::find(&visit, &provider.r#type)?;
     let specs = found.profile().credentials.iter().flat_map(|c| &c.refresh);
     let mut specs = specs.filter(|spec| profiles::has_login(spec));
@@ -101,7 +102,7 @@ pub(super) async fn finish(visit: Visit) -> Result<Response, Refusal> {
 async fn confirm(visit: Visit) -> Result<Done, Status> {
     let (name, confirmation) = (visit.param("provider"), visit.param("confirmation"));
     if confirmation.is_empty() {
-        // Anybody can write this URL, so the page shows no sentence from it.
+        // Anybody can craft this URL, so the page shows only a short error code from it, and never free text.
         let is_code = |c: char| c.is_ascii_lowercase() || c == '_' || c == '-';
         let error = Some(visit.param("error"));
         let error = error.filter(|e| (1..=ERROR_MAX).contains(&e.len()) && e.chars().all(is_code));
@@ -110,6 +111,7 @@ async fn confirm(visit: Visit) -> Result<Done, Status> {
             error.unwrap_or("no reason")
         )));
     }
+
     let request = v1::ConfirmProviderLinkRequest {
         workspace: visit.workspace.to_string(),
         provider: name.to_owned(),

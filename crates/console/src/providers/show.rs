@@ -14,7 +14,7 @@ use crate::objects::list::{self, Listed};
 use crate::objects::{add_provider_button, history_link, login_button, pairs_line, state_of};
 use crate::visit::{Refusal, Visit};
 
-/// The provider of the page.
+/// Fetches the provider that the URL names.
 pub(super) async fn get(visit: &Visit) -> Result<v1::Provider, Status> {
     let request = v1::GetProviderRequest {
         workspace: visit.workspace.to_string(),
@@ -46,6 +46,7 @@ pub(super) async fn list(visit: Visit) -> Result<Response, Refusal> {
             let cells = vec![worst.unwrap_or_default(), p.kind.as_str().into(), created];
             Row::new(p.name.as_str(), link, cells)
         };
+
         let table = list::table::<v1::ListProvidersRequest, Provider>(
             visit,
             state.plain_providers().map(|p| &**p),
@@ -57,6 +58,7 @@ pub(super) async fn list(visit: Visit) -> Result<Response, Refusal> {
             },
             row,
         );
+
         let mut page = Sheet::new(visit.live_frame("Providers"));
         page.buttons.extend(add_provider_button(visit));
         page.tables.push(Table {
@@ -78,6 +80,7 @@ pub(super) async fn one(visit: Visit) -> Result<Response, Refusal> {
     page.offer(visit.may::<v1::UpdateProviderRequest>(), edit);
     let delete = Button::danger("Delete …", link("/provider/delete"));
     page.offer(visit.may::<v1::DeleteProviderRequest>(), delete);
+
     page.field("workspace", provider.workspace.as_str());
     page.field("type", provider.r#type.as_str());
     page.field("created", visit.calendar().when(provider.created_at_ms));
@@ -85,6 +88,7 @@ pub(super) async fn one(visit: Visit) -> Result<Response, Refusal> {
     for (name, value) in &provider.config {
         page.field(name, value.as_str());
     }
+
     let (state, now, dates) = (visit.view.state(), visit.view.now(), visit.calendar());
     let row = |stored: &Provider, credential: &Credential| {
         let key = credential.id.key.as_str();
@@ -107,6 +111,7 @@ pub(super) async fn one(visit: Visit) -> Result<Response, Refusal> {
             .extend(login_button(&visit.caller, stored, credential, now));
         row.detail(cause.unwrap_or_default())
     };
+
     let stored = provider.id.parse().ok();
     let stored = stored.and_then(|id: evermint_core::id::ProviderId| state.providers.get(&id));
     for refresh in stored
@@ -127,6 +132,7 @@ pub(super) async fn one(visit: Visit) -> Result<Response, Refusal> {
                 .push(changes::notice(credential.id.key.as_str(), untested));
         }
     }
+
     let rows = stored.map(|p| state.credentials_of(p).map(|c| row(p, c)).collect());
     page.tables.push(Table {
         title: "Credentials",

@@ -1,4 +1,4 @@
-//! Attaches a provider to a sandbox, changes the terms, and detaches it.
+//! The forms that attach a provider to a sandbox, change the attachment's restrictions (its *terms*), and detach it.
 
 use evermint_proto::v1;
 use tonic::Status;
@@ -21,7 +21,7 @@ const ACCESS: [(&str, &str); 5] = [
     ("full", "full"),
 ];
 
-/// With the parameter `provider`, it changes the terms of that provider.
+/// The form that attaches a provider. With the URL parameter `provider`, it changes the terms of that attached provider instead.
 pub(super) async fn form(visit: Visit) -> Result<Form, Status> {
     let provider = visit.param("provider");
     let title = |name: &str| match provider {
@@ -41,6 +41,7 @@ pub(super) async fn form(visit: Visit) -> Result<Form, Status> {
     } else if !sandbox.providers.iter().any(|name| name == provider) {
         return Err(Status::not_found("this provider is not attached"));
     }
+
     let mut terms = sandbox.attachments.into_iter();
     let terms = terms.find(|a| a.provider == provider).unwrap_or_default();
     Ok(form
@@ -75,13 +76,14 @@ pub(super) async fn form(visit: Visit) -> Result<Form, Status> {
 pub(super) async fn attach(visit: Visit, typed: Typed) -> Result<Done, Rejected> {
     let sandbox = show::get(&visit).await?;
     let provider = match visit.param("provider") {
-        // The request would replace terms that the user has not seen.
+        // For a provider that is already attached, the request would replace terms that the user has not seen.
         "" if sandbox.providers.contains(&typed.text("provider")) => {
             return Err(Rejected::field("provider", "is attached already"));
         }
         "" => typed.get("provider"),
         provider => provider,
     };
+
     let attachment = v1::Attachment {
         provider: provider.to_owned(),
         narrow: typed.pairs("attachment.narrow")?,
@@ -98,6 +100,7 @@ pub(super) async fn attach(visit: Visit, typed: Typed) -> Result<Done, Rejected>
         expected_version: Some(sandbox.version),
         wait_ms: MINT_WAIT_MS,
     };
+
     let set = visit.call(request).await?;
     let note = match set.attached {
         true => format!("Attached {provider}."),

@@ -1,4 +1,4 @@
-//! The calls that the agents of a sandbox have reported.
+//! The page with the API calls of a sandbox's program, as its Evermint agents have reported them.
 
 use askama::Template;
 use axum::response::Response;

@@ -14,7 +14,7 @@ use crate::objects::list::{self, Listed};
 use crate::objects::{identity, pairs_line};
 use crate::visit::{Refusal, Visit};
 
-/// The sandbox of the page.
+/// Fetches the sandbox that the URL names.
 pub(super) async fn get(visit: &Visit) -> Result<v1::Sandbox, Status> {
     let request = v1::GetSandboxRequest {
         workspace: visit.workspace.to_string(),
@@ -49,6 +49,7 @@ pub(super) async fn list(visit: Visit) -> Result<Response, Refusal> {
             Row::new(s.name.as_str(), link, cells.map(Cell::from).into())
                 .detail(providers.join(", "))
         };
+
         let table = list::table::<v1::ListSandboxesRequest, Sandbox>(
             visit,
             state.sandboxes.values().map(|s| &**s),
@@ -61,7 +62,8 @@ pub(super) async fn list(visit: Visit) -> Result<Response, Refusal> {
             row,
         );
         let mut page = Sheet::new(visit.live_frame("Sandboxes"));
-        // The calls of a sandbox outlast it.
+
+        // The calls of a deleted sandbox are kept, so a search for its name offers them.
         let asked = visit.param("q").trim();
         let (workspace, name) = asked.split_once('/').unwrap_or(("default", asked));
         if let (true, Ok(workspace), Ok(_)) = (
@@ -103,6 +105,7 @@ pub(super) async fn one(visit: Visit) -> Result<Response, Refusal> {
     page.offer(visit.may::<v1::RevokeSandboxTokensRequest>(), revoke);
     let delete = Button::danger("Delete …", link("/sandbox/delete"));
     page.offer(visit.may::<v1::DeleteSandboxRequest>(), delete);
+
     let dates = visit.calendar();
     page.field("workspace", sandbox.workspace.as_str());
     page.field("user", sandbox.user.as_str());
@@ -111,6 +114,7 @@ pub(super) async fn one(visit: Visit) -> Result<Response, Refusal> {
     page.field("expires", dates.end(sandbox.expires_at_ms).text());
     let login = sandbox.identity.as_ref().map(identity::text);
     page.field("authentication", login.unwrap_or_default());
+
     let state = visit.view.state();
     let rows = sandbox.providers.iter().map(|provider| {
         let terms = sandbox.attachments.iter().find(|a| a.provider == *provider);

@@ -1,4 +1,4 @@
-//! A bounded map whose entries expire.
+//! A bounded in-memory map whose entries expire. It holds the console's sessions, pending logins and results of forms.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use uuid::Uuid;
 
-/// Maximum number of entries. Then the owner with the most entries loses its oldest one, so that nobody displaces those
-/// of others.
+/// Maximum number of entries. When it is reached, the owner with the most entries loses its oldest one, so that one owner cannot displace
+/// the entries of others.
 const ENTRIES_MAX: usize = 1_000;
 
 /// An id that cannot be guessed.

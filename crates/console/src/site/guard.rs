@@ -1,4 +1,4 @@
-//! Checks each request, and adds the headers that protect pages.
+//! Middleware that protects the console in the browser: it refuses cross-site changes and DNS rebinding, and adds security headers.
 
 use std::net::SocketAddr;
 
@@ -23,7 +23,7 @@ pub(crate) async fn guard(
     mut request: Request,
     next: Next,
 ) -> Response {
-    // HTTP/2 has no header for the host.
+    // HTTP/2 sends the host as a pseudo-header. Copy it to `Host`, so that all code finds it there.
     let authority = request.uri().authority();
     if let Some(Ok(host)) = authority.map(|host| HeaderValue::try_from(host.as_str())) {
         request.headers_mut().insert(header::HOST, host);
@@ -31,6 +31,7 @@ pub(crate) async fn guard(
     if let Err(problem) = check(scheme, client, &request) {
         return (StatusCode::FORBIDDEN, problem).into_response();
     }
+
     // HSTS applies to all ports of a host, so on `localhost` it would lock out other servers.
     let is_tls_only = scheme == Scheme::Https && !is_local(request.headers());
     let mut response = next.run(request).await;
@@ -57,10 +58,12 @@ fn is_local(headers: &HeaderMap) -> bool {
     name.is_ok_and(|name| is_loopback(name.host()))
 }
 
-/// Refuses other hosts without TLS, and changes that do not come from a page of the console (CSRF).
+/// Without TLS, refuses every request that is not from and for this host. Also refuses changes that do not come from a page of the console
+/// (CSRF).
 fn check(scheme: Scheme, client: SocketAddr, request: &Request) -> Result<(), &'static str> {
     let headers = request.headers();
-    // The name prevents DNS rebinding: another website can point its own name to this address.
+
+    // Checking the host name prevents DNS rebinding, in which another website points its own name to this address.
     let is_here = client.ip().to_canonical().is_loopback() && is_local(headers);
     if scheme == Scheme::Http && !is_here {
         return Err(
@@ -68,6 +71,7 @@ fn check(scheme: Scheme, client: SocketAddr, request: &Request) -> Result<(), &'
              tunnel, such as `ssh -L` or `kubectl port-forward`\n",
         );
     }
+
     let origin = headers.get(header::ORIGIN);
     let is_ours = origin.is_some_and(|origin| *origin == scheme.origin(headers));
     match request.method().is_safe() || is_ours {

@@ -1,4 +1,4 @@
-//! The listener with TLS.
+//! The console's TLS listener, for browsers on other hosts.
 
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -21,9 +21,10 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::server::{Connected as _, TcpIncoming};
 
-/// Time between two pings. Their answers keep the connection of an open page within [`SILENCE_MAX`].
+/// Time between two HTTP/2 pings. Their responses keep the connection of an open page from reaching [`SILENCE_MAX`].
 const PING_EVERY: Duration = Duration::from_secs(20);
-/// Longest silence of a browser, which also waits this long for the result of a form.
+/// A connection is closed after this time without data from the browser. It also bounds how long a browser can wait for the result of a
+/// form.
 const SILENCE_MAX: Duration = Duration::from_secs(90);
 /// Maximum number of simultaneous requests on a connection.
 const STREAMS_MAX: u32 = 64;
@@ -72,6 +73,7 @@ async fn accept(
         .keep_alive_interval(PING_EVERY)
         .max_header_list_size(HEADERS_MAX.into())
         .max_concurrent_streams(STREAMS_MAX);
+
     let limits = ConnectionLimits {
         silence: SILENCE_MAX,
         ..ConnectionLimits::default()
@@ -79,6 +81,7 @@ async fn accept(
     let tcp = TcpIncoming::from(listener).with_nodelay(Some(true));
     let tcp = ConnectionLimiter::new(tcp, limits);
     let mut incoming = pin!(evermint_tls::incoming(tcp, configs));
+
     while let Some(accepted) = incoming.next().await {
         let Ok(stream) = accepted else { continue };
         let Some(browser) = stream.get_ref().0.connect_info().remote_addr else {

@@ -1,4 +1,4 @@
-//! What forms leave for the next request.
+//! What the console keeps in memory between a submitted form and the next request: its outcome, its note, a new secret, or a draft.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,11 +14,11 @@ const OUTCOME_KEPT: Duration = Duration::from_secs(3_600);
 const NOTE_KEPT: Duration = Duration::from_secs(600);
 /// Time for the browser to fetch a new secret.
 const SECRET_KEPT: Duration = Duration::from_secs(60);
-/// Time for the login that interrupted a form.
+/// Time for which the values of a form are kept while the user signs in again.
 const DRAFT_KEPT: Duration = Duration::from_secs(900);
 
 pub(crate) struct FormMemory {
-    /// By the digest of the request. The lock is held while the form runs.
+    /// The outcome of each form, by the digest of its request. The lock is held while the form runs.
     pub(crate) outcomes: Expiring<Arc<tokio::sync::Mutex<Option<Outcome>>>>,
     pub(crate) notes: Expiring<String>,
     pub(crate) secrets: Expiring<NewSecret>,
@@ -46,7 +46,7 @@ pub(crate) enum Outcome {
     Leave(String),
 }
 
-/// A secret that the cluster has just made, and does not tell again.
+/// A secret that the cluster has just created, and never reveals again.
 pub(crate) struct NewSecret {
     pub(crate) title: String,
     /// How to use it, with commands in backticks.

@@ -36,7 +36,7 @@ pub struct OpenId {
     pub web: Arc<WebClient>,
 }
 
-/// The logins that have begun, by their states.
+/// The logins that have begun, by their OAuth `state` parameter.
 pub(crate) type Logins = Expiring<PendingLogin>;
 
 pub(crate) struct PendingLogin {
@@ -93,6 +93,8 @@ impl OpenId {
     ) -> Result<LocalLogin, String> {
         let code = begun.login.material(redirected);
         let code = code.map_err(|error| error.to_string())?;
+
+        // The minter exchanges the code, so describe the console's client as a refresh configuration.
         let mut config = RefreshConfig::new(Strategy::OAuth2RefreshToken, &begun.token_endpoint);
         let mut public = vec![("client_id", self.client_id.as_str())];
         let mut secrets = BTreeMap::new();
@@ -100,11 +102,13 @@ impl OpenId {
             let secret = evermint_client::TokenFile::new(path).token().await;
             let secret = secret.map_err(|error| format!("cannot read {error}"))?;
             secrets.insert("client_secret".to_owned(), secret);
-            // Each provider has to support it (RFC 6749 §2.3.1).
+
+            // Every OpenID provider has to support this method (RFC 6749 §2.3.1).
             public.push(("client_auth", "client_secret_basic"));
         }
         let public = public.into_iter();
         config.material = public.map(|(k, v)| (k.to_owned(), v.to_owned())).collect();
+
         let id_token = minter.id_token(&config, &secrets, &code).await;
         let (id_token, _) = id_token.map_err(|error| error.to_string())?;
         let login = api.log_in(&id_token, &self.client_id, &begun.nonce);

@@ -1,5 +1,7 @@
-//! Logins of browsers. Their tokens stay in the memory of the replica, because browsers send a cookie to the servers on
-//! all ports of its host.
+//! The sessions of signed-in browsers.
+//!
+//! The cookie holds only a random id, and the user's token stays in the replica's memory. Browsers send a cookie to the servers on all
+//! ports of its host, so a token in it could leak to one of them.
 
 use std::time::Duration;
 
@@ -13,7 +15,7 @@ use super::scheme::{Scheme, host};
 /// Time until a browser has to log in again.
 const LIFETIME: Duration = Duration::from_secs(12 * 3_600);
 
-/// The name of the cookie, different for each port: people look at several clusters through tunnels.
+/// The name of the cookie. It includes the port, because people reach several clusters through tunnels on the same host.
 fn cookie_name(headers: &HeaderMap) -> String {
     let host = host(headers).parse::<Authority>().ok();
     let port = host.and_then(|host| host.port_u16()).unwrap_or(80);

@@ -39,7 +39,7 @@ fn moment(visit: &Visit, name: &str) -> Result<Option<u64>, Status> {
 }
 
 pub(crate) async fn search(visit: Visit) -> Result<Response, Refusal> {
-    // The API checks the role, and records its refusal.
+    // This call lets the API check the user's role, and record a refusal. The search itself then reads the state directly.
     let first = v1::ListAuditRequest {
         limit: 1,
         ..Default::default()
@@ -47,6 +47,7 @@ pub(crate) async fn search(visit: Visit) -> Result<Response, Refusal> {
     visit.call(first).await?;
     let since = moment(&visit, "since")?.unwrap_or(0);
     let until = moment(&visit, "until")?.unwrap_or(u64::MAX);
+
     let page = move |visit: &Visit| {
         let (state, words) = (visit.view.state(), Words::from_query(visit));
         let kind = visit.param("kind").parse::<EventKind>().ok();
@@ -59,9 +60,11 @@ pub(crate) async fn search(visit: Visit) -> Result<Response, Refusal> {
         });
         let records: Vec<_> = found.by_ref().take(PAGE).collect();
         let last = records.last().filter(|_| found.next().is_some());
+
         let to = |name, number: &str| (name, visit.with(&[("before", number)]));
         let newest = (before < u64::MAX).then(|| to("Newest", ""));
         let older = last.map(|record| to("Older", &record.number.to_string()));
+
         let time = |name, label| Field::new(Kind::Moment, name, label).value(visit.param(name));
         let mut page = Sheet::new(visit.frame("Audit trail"));
         page.tables.push(Table {
@@ -85,10 +88,11 @@ pub(crate) async fn search(visit: Visit) -> Result<Response, Refusal> {
     visit.scan(page).await
 }
 
-/// All that the search finds: the fields of a record, and the names that the page shows.
+/// The text that a search is matched against: the fields of a record, and the names that the page shows.
 fn text(state: &State, record: &AuditRecord) -> String {
     let (shown, mut fields) = (row(state, record), record.fields());
-    // Their digits would match each search for a number.
+
+    // Leave out times and counters, whose digits would match almost any search for a number.
     fields.retain(|name, _| {
         !name.ends_with("_ms") && !["number", "position", "ticket"].contains(name)
     });
@@ -163,6 +167,7 @@ fn row(state: &State, record: &AuditRecord) -> Row {
             )
         }
     };
+
     let caller = record.by.as_ref().map(|by| {
         format!(
             "{} {}",

@@ -15,7 +15,7 @@ pub(super) struct Chart {
     pub(super) levels: Vec<(String, u64)>,
     /// The labels of the horizontal axis: position, alignment and text.
     pub(super) ticks: Vec<(String, &'static str, String)>,
-    /// The width of the left part, about which nothing is known.
+    /// The width of the left part of the chart, for which there is no data.
     pub(super) unknown: Option<String>,
 }
 

@@ -30,7 +30,7 @@ const PERIODS: [(&str, u64, u64); 5] = [
 ];
 const DEFAULT_PERIOD: usize = 1;
 
-/// The classes of remaining lifetimes: their ends in milliseconds, and their labels.
+/// The buckets for remaining lifetimes: the upper bound of each in milliseconds, and its label.
 const CLASSES: [(u64, &str); 7] = [
     (0, "expired"),
     (5 * MINUTE, "5m"),
@@ -100,13 +100,15 @@ fn mints(state: &State, now: UnixMs, (period, length, step): (&str, u64, u64)) -
             *failed += u64::from(*unrecorded);
         }
     }
-    // The trail keeps a limited number of records.
+
+    // The trail keeps a limited number of records. If older ones were removed, the start of the period has no data.
     let is_cut = state.meta.anchor(Trail::Routine).number > 0;
     let known = oldest.filter(|age| is_cut && *age < length);
     let ago = |ms: u64| match ms {
         0 => "now".to_owned(),
         ms => format!("{} ago", Time::millis(ms)),
     };
+
     let charts = [
         ("mints", "Mints", "good"),
         ("failures", "Failed mints", "bad"),
@@ -157,12 +159,14 @@ fn expiry(visit: &Visit, state: &State, now: UnixMs) -> Chart {
             continue;
         };
         let left = end.0.saturating_sub(now.0);
+
         // The token of an idle connection expires on purpose.
         let provider = || state.providers.get(&credential.id.provider);
         if left > 0 || provider().is_some_and(|provider| provider.is_plain()) {
             counts[CLASSES.partition_point(|(end, _)| *end < left)] += 1;
         }
     }
+
     let values = CLASSES
         .iter()
         .zip(counts)
