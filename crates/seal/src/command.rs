@@ -59,6 +59,7 @@ pub(crate) fn run(
         .process_group(0)
         .spawn()
         .map_err(CommandError::Start)?;
+
     let ended = wait_for_exit(&mut child, deadline);
     let (status, output, error_output) = ended.inspect_err(|_| kill(&mut child))?;
     if !status.success() {
@@ -78,6 +79,7 @@ fn wait_for_exit(
 ) -> Result<(ExitStatus, Printed, Printed), CommandError> {
     let (output, error_output) = (reader(child.stdout.take()), reader(child.stderr.take()));
     let left = || deadline.saturating_duration_since(Instant::now());
+
     let output = output
         .recv_timeout(left())
         .map_err(|_| CommandError::Timeout)?;
@@ -85,10 +87,12 @@ fn wait_for_exit(
     if output.len() > OUTPUT_MAX {
         return Err(CommandError::OutputTooLong);
     }
+
     let error_output = error_output
         .recv_timeout(left())
         .map_err(|_| CommandError::Timeout)?;
     let error_output = error_output.map_err(CommandError::Read)?;
+
     loop {
         // A program may close its output before it exits.
         match child.try_wait() {
@@ -108,6 +112,7 @@ fn reader(source: Option<impl Read + Send + 'static>) -> OutputReader {
         let read = source.map_or(Ok(0), |source| {
             source.take(OUTPUT_MAX as u64 + 1).read_to_end(&mut kept)
         });
+
         // The receiver may have timed out.
         let _ = sender.send(read.map(|_| kept));
     });

@@ -1,4 +1,4 @@
-//! Binds a sealed value to its place in the state.
+//! Binds a sealed (encrypted) value to its place in the state, by using that place as the cipher's associated data.
 
 use derive_more::Display;
 use evermint_core::id::{
@@ -6,8 +6,8 @@ use evermint_core::id::{
 };
 use evermint_core::keys::Place;
 
-/// The place for which a value is sealed. It cannot be opened for another place, so write access to
-/// the store does not allow to exchange secrets between objects.
+/// The place for which a value is sealed. It cannot be opened for another place, so an attacker who can write to the store cannot move a
+/// secret to another object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Display)]
 pub enum Context<'a> {
     /// One output of a credential.
@@ -125,7 +125,7 @@ impl<'a> From<&'a Place> for Context<'a> {
             Place::SigningKey(id) | Place::IssuerKey(id) => Self::signing_key(*id),
             Place::WebhookKey(id) | Place::FormerWebhookKey(id) => Self::Webhook { id: *id },
             Place::ClusterCa | Place::NextClusterCa => Self::ClusterCa,
-            // Revoked values were moved without resealing.
+            // A revocation takes over the values of its credential without sealing them again, so they keep their original context.
             Place::RevokedMaterial { revocation, name }
             | Place::RevokedPendingMaterial { revocation, name } => {
                 Self::material(&revocation.credential, name)

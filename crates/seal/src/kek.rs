@@ -51,6 +51,7 @@ impl Kek {
             source,
         };
         let file = File::open(path).map_err(unreadable)?;
+
         // Check the opened file, not the path: the path may be replaced in the meantime.
         let mode = file.metadata().map_err(unreadable)?.permissions().mode() & 0o7777;
         if access == FileAccess::OwnerOnly && mode & 0o077 != 0 {
@@ -129,6 +130,7 @@ impl Kek {
         hmac::sign(&key, format!("evermint/kek/1/{purpose}").as_bytes())
     }
 
+    /// Parses a key that is either 32 raw bytes or text. It refuses 32 printable characters, which are probably a password and not random.
     fn parse(bytes: &[u8]) -> Result<Self, &'static str> {
         let Ok(raw) = <&[u8; KEY_LEN]>::try_from(bytes) else {
             return Self::from_text(bytes);
@@ -143,6 +145,7 @@ impl Kek {
         let text = decode(bytes).map_err(|_| {
             "it is neither text nor exactly 32 raw bytes; an editor may have added a line break"
         })?;
+
         // Tools wrap long lines, group digits, and print JSON strings with their quotes.
         let digits = trim(&text).trim_matches(['"', '\'']).split_whitespace();
         let digits = Zeroizing::new(digits.collect::<String>());
@@ -150,6 +153,7 @@ impl Kek {
         if text.is_empty() {
             return Err("it is empty");
         }
+
         let hex = Zeroizing::new(hex::decode(text).unwrap_or_default());
         let decoded = if hex.is_empty() {
             [STANDARD, STANDARD_NO_PAD, URL_SAFE, URL_SAFE_NO_PAD]
@@ -160,6 +164,7 @@ impl Kek {
         } else {
             hex
         };
+
         let key = <[u8; KEY_LEN]>::try_from(decoded.as_slice())
             .map_err(|_| "it does not decode to 32 bytes")?;
         Ok(Self(Zeroizing::new(key)))

@@ -1,4 +1,8 @@
-//! The unwrapped data keys of a cluster.
+//! The keyring: a replica's key-encryption keys (KEKs), and the cluster's data keys in plaintext.
+//!
+//! The replicated state stores each data key *wrapped*, that is, encrypted with a KEK. The keyring unwraps them, and uses them to *seal*
+//! (encrypt) and *open* (decrypt) secrets. It also computes the keyed hashes that must be equal on all replicas, and the proofs by which
+//! replicas show each other that they have the KEK.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -74,7 +78,7 @@ impl Keyring {
         }
     }
 
-    /// A keyring with the same KEKs and no data keys, for a cluster of its own.
+    /// A keyring with the same KEKs and no data keys, for data that has its own data key, such as a backup.
     #[must_use]
     pub fn without_data_keys(&self) -> Self {
         Self {
@@ -94,15 +98,13 @@ impl Keyring {
         self.keks().map(Kek::name).collect()
     }
 
-    /// HMAC-SHA-256 of `message` under a key derived from each key-encryption key of this keyring:
-    /// proves to other holders of one of these that this process holds it.
+    /// Proves to other replicas that this process has a KEK. Returns one HMAC-SHA-256 of `message` for each KEK of this keyring.
     pub fn prove(&self, message: &[u8]) -> Vec<Vec<u8>> {
         let proof = |kek: &Kek| hmac::sign(&kek.proof_key(), message).as_ref().to_vec();
         self.keks().map(proof).collect()
     }
 
-    /// Whether one of `proofs` is [of `message`](Self::prove) under a key-encryption key of this
-    /// keyring.
+    /// Whether one of `proofs` is a valid [proof](Self::prove) for `message` under one of this keyring's KEKs.
     pub fn is_proven(&self, message: &[u8], proofs: &[impl AsRef<[u8]>]) -> bool {
         self.keks().any(|kek| {
             let key = kek.proof_key();
@@ -115,7 +117,7 @@ impl Keyring {
         std::iter::once(&self.kek).chain(&self.former)
     }
 
-    /// Loads new data keys of `state`, if there are any. Checks only the newest key.
+    /// Loads the data keys of `state` that are not loaded yet. This is cheap if the newest one is already loaded.
     ///
     /// # Errors
     /// See [`load`](Self::load).

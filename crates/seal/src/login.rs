@@ -1,8 +1,8 @@
 //! The keys of a [hosted login](evermint_core::connector::login).
 //!
-//! Each step has a secret that only the browser gets: that of the link, the state, and the confirmation. The stored
-//! login is encrypted for the secret of its next step, so that decrypting it authenticates the request, and the disk
-//! with the key-encryption key reveals neither a link nor a code.
+//! Each step has a secret that only the browser gets: the secret in the link, the OAuth `state` parameter, and the confirmation. The stored
+//! login is encrypted with a key from the secret of its next step. Decrypting it therefore authenticates the request, and even the disk
+//! together with the key-encryption key reveals neither a link nor an authorization code.
 
 use evermint_core::connector::login::{LoginId, LoginStage};
 use evermint_core::secret::Secret;

@@ -1,4 +1,6 @@
 //! Finds the refresh token in the secret material of a refresh.
+//!
+//! The token is either an item of its own, or a field in the credentials file of gcloud.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +21,8 @@ struct UserFile {
     source_credentials: Option<Box<UserFile>>,
 }
 
-/// The refresh token that a mint with this material sends. One from a response is newer than the one in a file.
+/// The refresh token that a mint with this material sends. A separate token takes precedence over the one in a file, because it comes from
+/// a later response of the issuer.
 pub fn from_material(secrets: &BTreeMap<String, Secret>) -> Option<Secret> {
     if let Some(token) = secrets.get(REFRESH_TOKEN) {
         return Some(token.clone());

@@ -19,6 +19,8 @@ pub struct ReportedSandbox<'a> {
     pub created_at: u64,
 }
 
+/// Creates the report key of a sandbox: `workspace/name/id/created_at/tag`.
+///
 /// # Errors
 /// [`Error::NoDataKey`] if none is loaded.
 pub fn derive(keyring: &Keyring, sandbox: &Sandbox) -> Result<String, Error> {
@@ -35,7 +37,7 @@ pub fn derive(keyring: &Keyring, sandbox: &Sandbox) -> Result<String, Error> {
     )
 }
 
-/// Returns `None` if the key is not from this cluster.
+/// Checks a report key, and returns its sandbox. `None` if the key is not from this cluster.
 pub fn verify<'a>(keyring: &Keyring, key: &'a str) -> Option<ReportedSandbox<'a>> {
     let (subject, _) = key.rsplit_once('/')?;
     let expected = sign(keyring, subject).ok()?;

@@ -1,5 +1,7 @@
-//! The secret that the programs of a sandbox show to an agent. It is an HMAC of the sandbox's id and token epoch, so it is
-//! stored nowhere, and stays the same through rotations of keys and a restore.
+//! The secret with which the programs of a sandbox authenticate to a shared agent.
+//!
+//! It contains the sandbox's id and token epoch, with an HMAC of both. So it need not be stored, and stays the same through key rotations
+//! and a restore. Revoking the sandbox's tokens increments the epoch, which changes the secret too.
 
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use evermint_core::audit::AuditDigest;
@@ -10,7 +12,7 @@ use evermint_core::secret::Secret;
 use crate::error::Error;
 use crate::keyring::Keyring;
 
-/// The secret of a sandbox while it has this token epoch, and the cluster this salt.
+/// The secret of a sandbox for this token epoch. `salt` is the cluster's `Meta::secret_salt`.
 ///
 /// # Errors
 /// [`Error::NoDataKey`] if none is loaded.
