@@ -1,4 +1,4 @@
-//! Audit records in a few words.
+//! Summarizes audit records for tables, in the command line and the console.
 
 use evermint_proto::v1;
 use evermint_proto::v1::audit_record::Event;
@@ -7,7 +7,7 @@ use evermint_proto::v1::mint_event::End;
 use crate::page::{Cell, Tone};
 use crate::words::{name, text_or};
 
-/// The name of a credential. The provider's name is empty if the provider was deleted.
+/// The name of a credential. If its provider was deleted, `provider` is empty, and the id is shown instead.
 fn credential(provider: &str, provider_id: &str, key: &str) -> String {
     format!("{}/{key}", text_or(provider, provider_id))
 }

@@ -1,10 +1,10 @@
-//! The calls of a sandbox, for the command line and the console.
+//! Table rows for the API calls that a sandbox's program has made, as its Evermint agent has reported them.
 
 use evermint_proto::v1;
 
 use crate::page::{Cell, Page, Row, Tone};
 
-/// One call.
+/// The row for one call.
 pub fn row(call: &v1::Call, page: &Page) -> Row {
     let tone = match call.status {
         403 if !call.reason.is_empty() => Tone::Bad,
@@ -16,6 +16,7 @@ pub fn row(call: &v1::Call, page: &Page) -> Row {
         .into_iter()
         .find(|text| !text.is_empty());
     let status = (call.status > 0).then(|| Cell::new(call.status.to_string(), tone));
+
     let tokens = match (&call.usage, call.usage_incomplete) {
         (Some(usage), is_partial) => {
             let prefix = if is_partial { "at least " } else { "" };
@@ -27,6 +28,7 @@ pub fn row(call: &v1::Call, page: &Page) -> Row {
         (None, true) => Some("unknown".to_owned()),
         (None, false) => None,
     };
+
     vec![
         ("TIME", page.when(call.time_ms).into()),
         (
@@ -75,7 +77,7 @@ pub fn totals_row(totals: &v1::CallTotals, _: &Page) -> Row {
     ]
 }
 
-/// What the reader has to know about a list.
+/// Warnings to show with a list of calls: that the sandbox is gone, or that the list is incomplete.
 pub fn notes(answer: &v1::ListCallsResponse) -> Vec<String> {
     let deleted = answer
         .deleted

@@ -1,5 +1,7 @@
 //! The exported audit trail, which can be checked without the cluster: one JSON object per line, with the
 //! fields of a record, the digest of the record before it, and its own digest.
+//!
+//! The records form hash chains, so a changed or missing record breaks a digest. `Chains::add` verifies an export line by line.
 
 use std::collections::BTreeMap;
 
@@ -67,7 +69,7 @@ pub enum BrokenChain {
     UnknownTrail(String),
 }
 
-/// Consecutive records.
+/// The result of verifying consecutive records of one hash chain.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct RecordChain {
     /// Number of records.
@@ -95,6 +97,7 @@ impl RecordChain {
         if digest(&before, &line.fields) != own {
             return Err(BrokenChain::Changed(number));
         }
+
         if self.records == 0 {
             self.first = number;
             self.anchor.clone_from(&line.previous);
@@ -104,6 +107,7 @@ impl RecordChain {
                 last: self.last,
             });
         }
+
         self.records += 1;
         self.last = number;
         self.head.clone_from(&line.digest);

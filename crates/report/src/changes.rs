@@ -1,4 +1,4 @@
-//! Changes that wait for a mint, for the command line, `doctor` and the console.
+//! Describes changes of a refresh that apply only once a mint has tested them, for the command line, `doctor` and the console.
 
 use evermint_core::change::ChangeState;
 use evermint_proto::v1;

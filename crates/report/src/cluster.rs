@@ -1,4 +1,4 @@
-//! The problems of a cluster.
+//! Turns the status of a cluster into warnings for operators.
 
 use evermint_proto::v1;
 
@@ -20,6 +20,7 @@ pub fn warnings(status: &v1::GetClusterStatusResponse) -> Vec<Cell> {
             warnings.push(Cell::new(warning, Tone::Bad));
         }
     }
+
     if status.unowned_shards > 0 {
         let warning = format!(
             "shards without an owner: {}; their credentials are not minted",
@@ -27,6 +28,7 @@ pub fn warnings(status: &v1::GetClusterStatusResponse) -> Vec<Cell> {
         );
         warnings.push(Cell::new(warning, Tone::Warn));
     }
+
     for replica in &status.replicas {
         let ahead = replica.clock_ahead_ms.unwrap_or(0);
         if ahead.unsigned_abs() > CLOCK_DIFFERENCE_MS {
@@ -38,6 +40,7 @@ pub fn warnings(status: &v1::GetClusterStatusResponse) -> Vec<Cell> {
             warnings.push(Cell::new(warning, Tone::Warn));
         }
     }
+
     if !status.chosen_voters.is_empty() {
         let warning = format!(
             "an operator chose the voters: {}; no standby replaces a lost one until you run \
@@ -46,6 +49,7 @@ pub fn warnings(status: &v1::GetClusterStatusResponse) -> Vec<Cell> {
         );
         warnings.push(Cell::new(warning, Tone::Warn));
     }
+
     for replica in status.replicas.iter().filter(|r| !r.voter) {
         let (id, reason) = (replica.id, &replica.standby_reason);
         warnings.push(format!("replica {id} is a standby: {reason}").into());

@@ -74,7 +74,7 @@ pub fn of_connector(connector: &v1::Connector) -> Vec<Finding> {
     findings.chain(pending).collect()
 }
 
-/// `None` if its events arrive.
+/// The problem of a webhook; `None` if its events are being delivered.
 pub fn of_webhook(webhook: &v1::Webhook) -> Option<Finding> {
     let state = match webhook.waiting {
         _ if webhook.disabled => "is disabled, so the app gets no events".to_owned(),
@@ -97,6 +97,7 @@ pub fn of_webhook(webhook: &v1::Webhook) -> Option<Finding> {
     })
 }
 
+/// The name with its workspace, unless that is the default one.
 fn placed(workspace: &str, name: &str) -> String {
     match workspace {
         "default" => name.to_owned(),
@@ -113,7 +114,7 @@ pub fn state(connection: &v1::Connection) -> Cell {
     }
 }
 
-/// The name and the id of its account; empty if they are not known.
+/// The name and the id of a connection's account at the issuer; empty if they are not known.
 pub fn account(connection: &v1::Connection) -> String {
     match connection.account_name.as_str() {
         "" => connection.account.clone(),
@@ -121,7 +122,7 @@ pub fn account(connection: &v1::Connection) -> String {
     }
 }
 
-/// Its cause, or else the scopes that it lacks.
+/// The cause of a connection's problem, or else the scopes that its user has not granted.
 pub fn remark(connection: &v1::Connection) -> String {
     match (
         connection.cause.as_str(),

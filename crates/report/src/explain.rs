@@ -1,4 +1,4 @@
-//! The explanation of a credential: its state, its history and its next steps.
+//! The explanation of a credential, for `evermint explain` and the console: its state, its recent mints, and what it is waiting for.
 
 use evermint_proto::v1;
 use evermint_proto::v1::audit_record::Event;
@@ -74,7 +74,7 @@ fn ownership_reason(owner: &v1::Owner, failover: Option<&v1::Failover>) -> Strin
 }
 
 impl Explanation {
-    /// `mints` are the newest audit records, oldest first. Readers of a single workspace get none.
+    /// Builds the explanation. `mints` are the newest audit records of mints, oldest first, or the reason why the caller cannot read them.
     pub fn new(
         refresh: v1::RefreshStatus,
         mints: anyhow::Result<Vec<v1::AuditRecord>>,
@@ -88,6 +88,8 @@ impl Explanation {
         let is_impaired = owners.any(|r| {
             !r.problem.is_empty() && matches!(r.health(), v1::Health::Silent | v1::Health::Lost)
         });
+
+        // The first condition that holds decides.
         let waits_for = match () {
             () if is_impaired && due.is_some() => WaitsFor::Owner,
             () if refresh.ticket.is_some() => WaitsFor::Issuer,
@@ -100,6 +102,7 @@ impl Explanation {
             () if due <= Some(cluster.server_time_ms) => WaitsFor::Ticket,
             () => WaitsFor::DueTime,
         };
+
         let owner = match &refresh.owner {
             Some(owner) => {
                 let replica = cluster.replicas.iter().find(|r| r.id == owner.replica);
@@ -113,6 +116,7 @@ impl Explanation {
             }
             None => "none yet: the leader will assign the shard to a reachable replica".to_owned(),
         };
+
         let (mints, mints_problem) = match mints {
             Ok(mints) => (mints, String::new()),
             Err(error) => (Vec::new(), error.to_string()),
@@ -194,7 +198,7 @@ impl Explanation {
         next
     }
 
-    /// Everything that a person can do.
+    /// What an operator can do: the remedy in the status, or else one for what the credential is waiting for.
     pub fn remedy(&self) -> &str {
         match (self.refresh.remedy.as_str(), self.waits_for) {
             ("", WaitsFor::Quorum) => {

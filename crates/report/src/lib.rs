@@ -1,4 +1,6 @@
-//! The state of a cluster in words, for the command line and the console, and the exported audit trail.
+//! Describes the state of a cluster in text and tables, so that the command line and the console use the same words.
+//!
+//! Most functions take messages of the API, and return the cells and rows of `page`. `chain` verifies an exported audit trail.
 
 pub mod audit;
 pub mod calls;

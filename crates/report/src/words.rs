@@ -1,4 +1,4 @@
-//! The words and colours of values.
+//! Small helpers for wording: the names of enum values, the colours of verdicts, and plurals.
 
 use serde::Serialize;
 
