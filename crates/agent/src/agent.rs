@@ -1,4 +1,8 @@
-//! Starts and stops the agent.
+//! `Agent`: starts and stops the proxy for a single *sandbox*, a program's identity in the cluster.
+//!
+//! The agent gets the sandbox's *bundle*, its current tokens and model routes, from an `evermint_client::Client`, and adds those
+//! tokens to the program's requests. It has two listeners: one for those requests, and one on loopback for health, metrics and the
+//! credential endpoints of cloud SDKs. `shared.rs` has the variant for many sandboxes.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -25,10 +29,11 @@ use crate::{local, system};
 pub struct Agent {
     pub(crate) server: AgentServer,
     pub(crate) state: Arc<AgentState>,
-    /// What callers have to show.
+    /// The random secret that callers have to send, if the agent does not identify them in another way.
     pub(crate) secret: Option<Arc<Secret>>,
     address: SocketAddr,
     local_address: SocketAddr,
+    /// The task that reports calls to the cluster; `None` if calls are not recorded.
     recording: Option<Recording>,
 }
 
@@ -48,6 +53,9 @@ impl Agent {
             Inner::Machine,
         )?);
         let (state, recording) = common.sandbox(client, None);
+
+        // Where possible, callers are identified by the user who owns their socket, because some programs cannot send a proxy
+        // password. Otherwise they need a secret.
         let knows_users = config.callers != Callers::Anyone && system::names_owners(address);
         let needs_secret = match config.callers {
             Callers::Anyone => false,
@@ -102,7 +110,7 @@ impl Agent {
         self.state.ca.files.certificate_file()
     }
 
-    /// All trusted CA certificates, in PEM.
+    /// The file with all trusted CA certificates, in PEM. It is unrelated to the sandbox's bundle.
     pub fn bundle_file(&self) -> PathBuf {
         self.state.ca.files.bundle_file()
     }
@@ -135,7 +143,7 @@ impl Agent {
         })
     }
 
-    /// The attached connectors at which the sandbox's user has to log in.
+    /// The logins that the sandbox's user has to complete before the attached connectors, which are OAuth apps, can supply tokens.
     pub fn logins_required(&self) -> Vec<LoginRequired> {
         let snapshot = self.state.client.snapshot();
         snapshot.logins_required().to_vec()

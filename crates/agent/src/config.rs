@@ -1,4 +1,8 @@
-//! Settings of the agent.
+//! Settings of the agent, the proxy that adds a sandbox's tokens to a program's requests.
+//!
+//! The program holds only *placeholders*, which the agent replaces with *live* tokens. Each credential is *bound* to the API
+//! endpoints that may receive it, and any other destination is *unbound*. An *upstream* is an API to which the agent forwards a
+//! request, and an *inference call* is a request to a model's API that the agent routes itself.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -26,7 +30,8 @@ pub struct Config {
     pub state_dir: PathBuf,
     /// The file with certificate and key of the CA, if that is not in `state_dir`.
     pub ca_file: Option<PathBuf>,
-    /// The instances of a shared agent, as `HOST:PORT`. A host name may have several addresses, including this instance.
+    /// For an agent that serves many sandboxes: all of its instances, as `HOST:PORT`. A host name may have several addresses,
+    /// including this instance.
     pub peers: Vec<String>,
     /// Who may use the agent of one sandbox.
     pub callers: Callers,
@@ -47,7 +52,7 @@ pub struct Config {
     pub metrics: bool,
     /// The HTTP proxies on the way to upstreams and to other destinations of programs.
     pub proxies: Proxies,
-    /// Those for `http://` URLs without a credential.
+    /// The HTTP proxies for `http://` URLs without a credential.
     pub plain_proxies: Proxies,
     /// Additional CA certificates for upstreams, in PEM.
     pub authorities: Vec<u8>,
@@ -55,11 +60,11 @@ pub struct Config {
     pub authorities_file: Option<PathBuf>,
     /// Limits of calls.
     pub limits: UpstreamLimits,
-    /// Takes one span for each call, and drops spans while it is full. Without it, calls are not traced.
+    /// Receives one tracing span for each call. Spans are dropped while it is full. Without it, calls are not traced.
     pub spans: Option<mpsc::Sender<SpanData>>,
     /// Records calls, and reports them to the cluster.
     pub record_calls: bool,
-    /// Also takes these records, and misses some while it is full.
+    /// Receives a copy of these records. Records are dropped while it is full.
     pub call_log: Option<mpsc::Sender<Vec<Call>>>,
 }
 
@@ -124,7 +129,7 @@ pub enum Callers {
     WithSecret,
 }
 
-/// A metadata endpoint for cloud SDKs.
+/// A metadata endpoint: it imitates the local service from which a cloud's SDKs fetch credentials, and gives them live tokens.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Metadata {
     /// The cloud whose protocol it implements.

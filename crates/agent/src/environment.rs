@@ -1,4 +1,13 @@
-//! The variables and files of a program under this agent. The crate `evermint-environment` has the rules.
+//! Computes the environment variables of a command that runs under this agent, and writes the files that they point to.
+//!
+//! The command must use the agent without being configured for it, and must not get real tokens in its environment. So its
+//! variables name the agent as its HTTP proxy, make it trust the agent's CA, and hold *placeholders*: texts that the agent replaces
+//! with tokens in the command's requests.
+//!
+//! The crate `evermint-environment` computes most of them from a snapshot of the sandbox's credentials. This file supplies the
+//! details of the running agent, and adds the variables for its *metadata endpoints*. These optional endpoints imitate the local
+//! services from which the SDKs of Google, AWS and Azure fetch credentials in the cloud. They are an alternative to placeholders,
+//! and do return real tokens.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -15,7 +24,8 @@ use crate::metadata::{aws, azure, provider};
 use crate::proxy::ca::Ca;
 
 impl Agent {
-    /// The variables to set for a command under the agent, which inherits the others from this process.
+    /// The variables to set for a command that inherits the rest of its environment from this process. Also writes the files that
+    /// they point to, such as Java's trust store, into the agent's state directory.
     ///
     /// # Errors
     /// [`Error::State`] if a file that a variable names cannot be written.
@@ -23,8 +33,8 @@ impl Agent {
         self.variables_over(process_variables(), &self.state.ca.files)
     }
 
-    /// The variables to set on top of `inherited`, for a command that cannot see the agent's state directory. All files that
-    /// they name are written to `files`.
+    /// Like `environment`, for an isolated command, which cannot see the agent's state directory. It inherits only `inherited`, and
+    /// all files that its variables point to are written to `files`.
     ///
     /// # Errors
     /// [`Error::State`] if one of these files cannot be written.
@@ -33,28 +43,34 @@ impl Agent {
         inherited: BTreeMap<String, String>,
         files: &PublicFiles,
     ) -> Result<BTreeMap<String, String>, Error> {
+        // Copy both PEM files: the CAs that the agent adds, and those together with the system's CAs.
         for name in [CERTIFICATES, BUNDLE] {
             files.write(name, &self.state.ca.files.read(name)?)?;
         }
         self.variables_over(inherited, files)
     }
 
-    /// The git hosting services for which the sandbox has a credential.
+    /// The git hosts, such as `github.com`, for which the sandbox has a credential.
     pub fn git_hosts(&self) -> Vec<String> {
         git_hosts(&self.state.client.snapshot())
     }
 
-    /// The variables that a command must not inherit, because they would win over a provider.
+    /// The variables to remove from the environment that a command inherits. They may hold the user's own credentials, which tools
+    /// would prefer to the sandbox's. For example, `gh` prefers `GH_TOKEN` to the placeholder in `GITHUB_TOKEN`.
     pub fn replaced_variables(&self) -> BTreeSet<String> {
         &self.served_by_metadata() | &rival_variables(&self.state.client.snapshot())
     }
 
+    /// Computes the variables to set on top of `inherited`. `files` already has the CA certificates, and receives the other files.
     fn variables_over(
         &self,
         inherited: BTreeMap<String, String>,
         files: &PublicFiles,
     ) -> Result<BTreeMap<String, String>, Error> {
         let snapshot = self.state.client.snapshot();
+
+        // With Google's metadata endpoint, its SDKs also need the provider's non-secret settings, such as the project and the
+        // region.
         let google = self.server.local.serves(Cloud::Google);
         let google = google.and_then(|metadata| provider(&snapshot, metadata).ok());
         let agent = LocalAgent {
@@ -69,12 +85,13 @@ impl Agent {
         Ok(variables)
     }
 
-    /// The variables of providers that have a metadata endpoint. A command must have none of them: an SDK would use
-    /// their values as a credential and never ask the endpoint.
+    /// The names of the credential variables, such as `AWS_ACCESS_KEY_ID`, of each provider that a metadata endpoint serves. A
+    /// command must not have them, not even as placeholders: an SDK would use their values and never ask the endpoint.
     fn served_by_metadata(&self) -> BTreeSet<String> {
         let snapshot = self.state.client.snapshot();
         let mut replaced = BTreeSet::new();
         for cloud in [Cloud::Google, Cloud::Aws, Cloud::Azure] {
+            // Nothing is added if the endpoint is disabled, or if it has no provider that it may serve.
             let metadata = self.server.local.serves(cloud);
             let given = metadata.and_then(|metadata| provider(&snapshot, metadata).ok());
             let credentials = given.into_iter().flat_map(|provider| provider.credentials);
@@ -84,7 +101,10 @@ impl Agent {
         replaced
     }
 
-    /// The variables that lead SDKs to the enabled metadata endpoints.
+    /// Adds the variables through which each cloud's SDKs find its metadata endpoint, if that is enabled.
+    ///
+    /// The endpoints of AWS and Azure require a random key, which the SDK sends back with each request. The key for AWS is written
+    /// to `files`. Google's protocol has no key.
     fn metadata_environment(
         &self,
         variables: &mut BTreeMap<String, String>,
@@ -94,6 +114,7 @@ impl Agent {
         let address = self.local_address();
         let local = &self.server.local;
         if local.serves(Cloud::Google).is_some() {
+            // Google's libraries differ in which of these names they read.
             for name in ["GCE_METADATA_HOST", "GCE_METADATA_IP", "GCE_METADATA_ROOT"] {
                 set(name, address.to_string());
             }
@@ -117,8 +138,10 @@ impl Agent {
     }
 }
 
-/// Creates the CA unless it exists, and writes the files for programs to the directory `public` of the state directory.
-/// Returns the paths of both.
+/// Prepares the files of an agent without starting it, for `evermint agent init`. Creates the agent's CA unless it exists, and
+/// writes the files that programs need in order to trust it into the subdirectory `public` of the state directory.
+///
+/// Returns the path of the CA's file, which contains its private key, and the path of `public`, which contains no secret.
 ///
 /// # Errors
 /// [`Error::State`] or [`Error::Setting`].

@@ -32,7 +32,7 @@ pub enum Error {
         /// The cause, as text for the operator.
         problem: String,
     },
-    /// No gateway has sent a bundle.
+    /// The cluster has not sent the sandbox's tokens and routes in time.
     #[error("not ready within {waited:?}: {cause}")]
     NotReady {
         /// The time waited.

@@ -1,4 +1,7 @@
-//! Errors that the agent itself returns, in the format of the caller's SDK and without secrets.
+//! Errors that the agent itself returns to a program, as opposed to those that it passes on from an API.
+//!
+//! An SDK shows a message or retries only if it can parse the error. So the body is written in the caller's `Dialect`: the format
+//! of OpenAI, Anthropic or Google. It never contains a secret.
 
 use std::time::Duration;
 
@@ -33,7 +36,8 @@ pub(crate) struct ErrorResponse {
     pub(crate) message: String,
     /// The value of `Retry-After`.
     pub(crate) retry_after: Option<Duration>,
-    /// The login without which the call fails.
+    /// Set if the sandbox's user first has to log in at an OAuth app, with the details that an application needs to start that
+    /// login.
     login: Option<Box<LoginRequired>>,
     /// Whether the call fails until somebody authorizes the provider again.
     needs_reauthorization: bool,
@@ -101,7 +105,7 @@ impl ErrorResponse {
         }
     }
 
-    /// The names are those in the refusal of the cluster's HTTP API.
+    /// The fields of a required login, under the same names as in the errors of the cluster's HTTP API.
     fn details(&self) -> impl Iterator<Item = (&'static str, &str)> {
         self.login.iter().flat_map(|login| {
             let page = login.connect_url.as_deref();

@@ -1,4 +1,7 @@
-//! The loopback listener: health, readiness, metrics and metadata endpoints.
+//! Serves the agent's second listener, which is always on loopback: health, readiness, metrics and metadata endpoints.
+//!
+//! A *metadata endpoint* imitates the local service from which a cloud's SDKs fetch credentials. It returns real tokens, which is
+//! why it does not share the port of the proxy.
 
 use evermint_client::Snapshot;
 use http::{Method, Request, Response, StatusCode};
@@ -13,7 +16,9 @@ use crate::upstream::body::Body;
 use crate::upstream::first_token::{self, is_expected};
 
 pub(crate) struct LocalEndpoints {
+    /// The enabled metadata endpoints.
     metadata: Vec<Metadata>,
+    /// Whether `/metrics` is served.
     metrics: bool,
     /// The secret that a caller of the AWS endpoint must send.
     pub(crate) aws_key: String,
@@ -36,6 +41,7 @@ impl LocalEndpoints {
         self.metadata.iter().find(|m| m.cloud == cloud)
     }
 
+    /// Answers one request. An agent for many sandboxes has no metadata endpoints.
     pub(crate) async fn serve<B>(
         &self,
         common: &Common,
@@ -85,7 +91,8 @@ impl LocalEndpoints {
             query: request.uri().query(),
             headers: request.headers(),
         };
-        // SDKs give up soon on the requests by which they detect Google's endpoint.
+        // Wait for a token that is about to arrive. At Google's endpoint only the request for the token waits, because SDKs give up
+        // soon on the requests by which they detect the endpoint.
         if cloud != Cloud::Google || path.ends_with("/token") {
             let lacks_token = |snapshot: &Snapshot| {
                 let found = provider(snapshot, metadata);

@@ -1,4 +1,8 @@
-//! Lets an agent serve a program in another network namespace, through listeners that were opened there.
+//! Lets an agent serve a program in another network namespace, as `agent run --isolate` needs.
+//!
+//! Such a program has only a loopback interface of its own, and cannot reach the agent's listeners. So the crate `isolation` opens
+//! listeners with the same addresses inside the namespace, and passes their sockets to the agent. It does the same for the services
+//! on the host's loopback interface that the program may use.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};

@@ -34,7 +34,9 @@ const SIGNALLED: i32 = 128;
 
 /// Receives signals for a command, from before it starts.
 pub struct Signals {
+    /// Each signal of `PASSED_ON` that arrives, with its flag.
     received: mpsc::Receiver<(Signal, bool)>,
+    /// SIGCHLD.
     child: unix::Signal,
     /// Whether this process got SIGINT, and whether that ended the command.
     got_interrupt: bool,
@@ -81,7 +83,10 @@ impl Signals {
         std::future::pending().await
     }
 
-    /// Forwards signals to `program` until `child` ends, and returns the exit status. Reaps all other children too.
+    /// Forwards signals to `program` until `child` exits, and returns the exit status. Reaps all other children too.
+    ///
+    /// Both are the same process, unless the command is isolated: `child` is then bubblewrap, and `program` is the command inside
+    /// it.
     pub async fn supervise(&mut self, child: Pid, program: Pid) -> i32 {
         loop {
             // One signal may stand for several ended children.
@@ -113,13 +118,14 @@ impl Signals {
         }
     }
 
-    /// If Ctrl-C has ended the command, ends this process by SIGINT too. A shell goes on with its script after any exit status.
+    /// If Ctrl-C has ended the command, ends this process by SIGINT too. A calling shell aborts its script only then, and not after
+    /// an exit status of 130.
     pub fn pass_on_interrupt(mut self) {
         let mut unread = std::iter::from_fn(|| self.received.try_recv().ok());
         if self.ended_by_interrupt
             && (self.got_interrupt || unread.any(|(signal, _)| signal == Signal::INT))
         {
-            // A handler cannot be removed, but the next program has none. If this fails, the exit status has to do.
+            // tokio's signal handler cannot be removed, but `exec` resets it. If this fails, the exit status has to do.
             let _ = Command::new("/bin/sh")
                 .args(["-c", "kill -INT $$; exit 130"])
                 .env_clear()

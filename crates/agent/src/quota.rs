@@ -1,4 +1,4 @@
-//! The share of an agent that one of many sandboxes can use.
+//! Limits the connections, calls and memory of each sandbox at an agent that serves many, so that one cannot starve the others.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -7,11 +7,12 @@ use http::StatusCode;
 
 use crate::error_response::ErrorResponse;
 
-/// Connections, tunnels and running calls of a sandbox together.
+/// Maximum number of connections, tunnels and running calls of a sandbox together.
 const SLOTS_MAX: usize = 512;
-/// Bytes of request bodies that the agent keeps for the running calls of a sandbox.
+/// Maximum size of the request bodies that the agent buffers for the running calls of a sandbox.
 const BYTES_MAX: usize = 128 << 20;
 
+/// The current usage of one sandbox. Clones share the counters.
 #[derive(Clone, Default)]
 pub(crate) struct Quota(Arc<Usage>);
 
@@ -24,10 +25,12 @@ struct Usage {
 /// One connection, tunnel or call, until it is dropped.
 pub(crate) struct Slot {
     quota: Quota,
+    /// The bytes that this slot has reserved. They are released with it.
     bytes: AtomicUsize,
 }
 
 impl Quota {
+    /// Counts one more connection, tunnel or call. Fails with status 429 at the limit.
     pub(crate) fn take(&self) -> Result<Slot, ErrorResponse> {
         add(&self.0.slots, 1, SLOTS_MAX).ok_or_else(|| {
             let text = format!(
@@ -66,6 +69,7 @@ impl Drop for Slot {
     }
 }
 
+/// Adds `more` to a counter, unless the sum would exceed `max`.
 fn add(counter: &AtomicUsize, more: usize, max: usize) -> Option<()> {
     if counter.fetch_add(more, Ordering::Relaxed) + more > max {
         counter.fetch_sub(more, Ordering::Relaxed);

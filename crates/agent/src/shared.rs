@@ -1,4 +1,7 @@
-//! The agent outside of its sandboxes.
+//! `SharedAgent`: one agent for many sandboxes, which runs outside of them, for example as a service beside their containers.
+//!
+//! A *sandbox* is a program's identity in the cluster, with the providers that it may use. The program sends the sandbox's secret
+//! with each request. The agent presents that secret to the cluster, together with its own login, to get the sandbox's tokens.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -24,6 +27,7 @@ const CONNECTIONS_MAX: u64 = 1 << 17;
 pub struct SharedAgent {
     server: AgentServer,
     sandboxes: Arc<Sandboxes>,
+    /// The address for calls, and that of health and metrics.
     addresses: [SocketAddr; 2],
 }
 

@@ -1,4 +1,7 @@
-//! The state of one sandbox at the agent, and what all sandboxes share.
+//! What the agent keeps for each *sandbox*, the identity of a program that it serves (`AgentState`), and what all sandboxes share
+//! (`Common`).
+//!
+//! `AgentState` dereferences to `Common`, so request handlers reach both through one value.
 
 use std::net::SocketAddr;
 use std::ops::Deref;
@@ -24,16 +27,19 @@ use crate::upstream::{Connectors, UpstreamClient, UpstreamLimits};
 
 /// What is the same for all sandboxes.
 pub(crate) struct Common {
+    /// Opens the TCP and TLS connections to APIs.
     connectors: Connectors,
+    /// Signs the certificates with which the agent terminates TLS.
     pub(crate) ca: Arc<Ca>,
     pub(crate) limits: UpstreamLimits,
     pub(crate) echoed_tokens: EchoedTokens,
+    /// Decides which other hosts programs may reach.
     pub(crate) destinations: Destinations,
     pub(crate) all_tasks: Tasks,
     pub(crate) metrics: Metrics,
     /// Takes the spans of calls.
     pub(crate) spans: Option<mpsc::Sender<SpanData>>,
-    /// The own connection of a shared agent to the cluster.
+    /// An agent for many sandboxes has this connection to the cluster in its own name.
     pub(crate) connection: Option<AgentConnection>,
     record_calls: bool,
     call_log: Option<mpsc::Sender<Vec<Call>>>,
@@ -42,13 +48,19 @@ pub(crate) struct Common {
 /// The state of one sandbox.
 pub(crate) struct AgentState {
     common: Arc<Common>,
+    /// Keeps the sandbox's tokens and routes current.
     pub(crate) client: Client,
-    /// Connections of its own, so that its streams take no room from another sandbox.
+    /// The connection pools to APIs. Each sandbox has its own, so that its streams take no room from another.
     pub(crate) upstream: UpstreamClient,
+    /// The tokens that APIs have refused and that were reported to the cluster.
     pub(crate) rejected_tokens: RejectedTokens,
+    /// The changes and fallback URLs with which calls to models have succeeded.
     pub(crate) working_attempts: WorkingAttempts,
+    /// The warnings that were logged and the hosts that were blocked.
     pub(crate) hints: Hints,
+    /// The account that each installation of a GitHub App belongs to.
     pub(crate) github_owners: Owners,
+    /// The sandbox's tunnels and other tasks, which can be aborted together.
     pub(crate) tasks: Tasks,
     /// Its share of an agent that serves others too.
     pub(crate) quota: Option<Quota>,
@@ -82,7 +94,7 @@ impl Common {
         })
     }
 
-    /// Begins to serve the sandbox of `client`.
+    /// Creates the state for the sandbox of `client`, and starts the task that reports its calls if they are recorded.
     pub(crate) fn sandbox(
         self: &Arc<Self>,
         client: Client,

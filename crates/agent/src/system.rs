@@ -1,4 +1,7 @@
-//! What only Linux offers. Other systems have none of its files in `/proc`.
+//! Uses Linux's `/proc` to find out which user has opened a loopback connection, so that the agent does not give tokens to other
+//! users of the machine. On other systems the files are missing, and the agent asks for a secret instead.
+//!
+//! This file also makes the agent the reaper of its command's orphans, another feature that only Linux has.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -7,7 +10,7 @@ use std::net::{IpAddr, SocketAddr};
 
 /// The TCP sockets of this network namespace.
 const SOCKETS: [&str; 2] = ["/proc/net/tcp", "/proc/net/tcp6"];
-/// A read of these tables can miss a socket while others are closed.
+/// How often these tables are read, because a read can miss a socket while others are being closed.
 const READS_MAX: usize = 4;
 
 /// Makes this process the parent of the processes that its children leave behind. If that fails, init reaps them.
@@ -35,6 +38,7 @@ fn owner(is_wanted: impl Fn(SocketAddr, SocketAddr) -> bool) -> Option<u32> {
         .filter_map(|path| File::open(path).ok());
     let mut lines = tables.flat_map(|table| BufReader::new(table).lines().map_while(Result::ok));
     lines.find_map(|line| {
+        // The columns are: number, local address, remote address, state, queues, timer, retransmits, user, timeout, inode.
         let mut fields = line.split_ascii_whitespace();
         is_wanted(address(fields.nth(1)?)?, address(fields.next()?)?).then_some(())?;
         let (user, inode) = (fields.nth(4)?, fields.nth(1)?);

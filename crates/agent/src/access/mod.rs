@@ -1,5 +1,12 @@
-//! Decides whether a token may be sent with a request: by the rules of its attachment, those of its profile, and the
-//! models of its routes.
+//! Decides whether the agent may add a token to a request. A token often allows more than a program should do with it, so the agent
+//! enforces rules on HTTP methods and paths (`docs/reference/rules.md`).
+//!
+//! A token's `AccessPolicy` has up to three parts, and a request has to pass all of them:
+//! - The rules of the *attachment*, which an operator set when giving this sandbox the provider.
+//! - The models that are allowed, if a *route* (a model together with the provider that serves it) limits the token to them.
+//! - The rules that the *profile*, the description of the provider's type, has for each API endpoint.
+//!
+//! Servers can interpret the same request differently, so the rules are checked against every interpretation that `request` finds.
 
 mod glob;
 pub(crate) mod models;
@@ -14,12 +21,13 @@ use request::{Ambiguity, NormalPath, Reading};
 
 use crate::model_api::json_object::JsonObject;
 
-/// A request as the upstream would get it.
+/// A request as the API would get it.
 pub(crate) struct AccessRequest<'a> {
     pub(crate) method: &'a Method,
     /// An absolute URL.
     pub(crate) uri: &'a Uri,
     pub(crate) headers: &'a HeaderMap,
+    /// Whether it opens a WebSocket, or switches to another protocol.
     pub(crate) is_upgrade: bool,
     pub(crate) content: Content<'a>,
 }
@@ -27,7 +35,7 @@ pub(crate) struct AccessRequest<'a> {
 /// What is known of the body of a request.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Content<'a> {
-    /// `None` unless it is a JSON object that the agent has read.
+    /// The body; `None` unless it is a JSON object that the agent has read.
     pub(crate) members: Option<&'a JsonObject>,
     /// Whether the agent has replaced the model by that of a route.
     pub(crate) is_routed: bool,
@@ -38,11 +46,11 @@ pub(crate) struct Content<'a> {
 pub(crate) struct Violation {
     /// Where the rule is from, and what it says. It contains nothing of the request.
     pub(crate) rule: String,
-    /// The request is sent anyway.
+    /// Whether the rule only records violations, so that the request is sent anyway.
     pub(crate) is_audit: bool,
 }
 
-/// Whether a policy refuses any request, so that its token must not reach the program.
+/// Whether a policy can refuse a request. The program must then never see the token, or it could call the API without the agent.
 pub(crate) fn is_enforced(policy: &AccessPolicy) -> bool {
     policy.attachment.is_some()
         || !policy.models.is_empty()
@@ -52,11 +60,12 @@ pub(crate) fn is_enforced(policy: &AccessPolicy) -> bool {
             .any(|set| !set.audit && restricts(set))
 }
 
+/// Whether a rule set allows less than everything.
 fn restricts(set: &RuleSet) -> bool {
     set.access != AccessLevel::Full.as_str() || !set.deny_rules.is_empty()
 }
 
-/// Returns the violated rule; an enforced one if there are several.
+/// Returns the rule that a request violates, if any. An enforced rule takes precedence over one that only audits.
 pub(crate) fn check(policy: &AccessPolicy, request: &AccessRequest<'_>) -> Option<Violation> {
     let endpoints: Vec<&RuleSet> = policy
         .endpoints
@@ -96,6 +105,7 @@ pub(crate) fn check(policy: &AccessPolicy, request: &AccessRequest<'_>) -> Optio
         .map(|found| named("profile", found))
 }
 
+/// Whether a profile's rule set applies to the host and the port of `uri`.
 fn is_for(set: &RuleSet, uri: &Uri) -> bool {
     let default_port = if uri.scheme_str() == Some("http") {
         80
@@ -117,6 +127,7 @@ fn is_for(set: &RuleSet, uri: &Uri) -> bool {
 struct Meanings<'a> {
     request: &'a AccessRequest<'a>,
     query: &'a str,
+    /// The methods that override headers and parameters name, besides the request's own.
     other_methods: Result<Vec<String>, Ambiguity>,
     path: Result<NormalPath<'a>, Ambiguity>,
 }
@@ -132,7 +143,8 @@ struct Meaning<'a> {
 }
 
 impl Meanings<'_> {
-    /// Checks the sets for the host of the request.
+    /// Checks each combination of a method and a reading of the path. An ambiguous request is a violation, unless only its path is
+    /// ambiguous and no rule depends on the path.
     fn check(&self, sets: &[&RuleSet]) -> Option<Violation> {
         if !sets.iter().any(|set| restricts(set)) {
             return None;
@@ -172,11 +184,14 @@ impl Meanings<'_> {
         audited
     }
 
+    /// Whether a request is allowed for a token that is limited to `models`: it only reads, or it calls one of them.
     fn has_model_of(&self, models: &[String]) -> bool {
         let request = self.request;
         let Ok(others) = &self.other_methods else {
             return false;
         };
+
+        // The agent has set the model itself, so only a list of fallback models could reach another one.
         if request.content.is_routed {
             return !request.content.members.is_some_and(models::has_fallbacks);
         }
@@ -190,6 +205,7 @@ impl Meanings<'_> {
         };
         let path = path.get(Reading::Exact);
         if request.is_upgrade {
+            // `other_methods` adds one pseudo-method for the upgrade itself. Any further one is an override.
             return others.len() == 1
                 && models::allows_upgrade(models, path, request::parameters(self.query));
         }
@@ -220,7 +236,8 @@ impl Meaning<'_> {
             }
         };
         let longest = matching.clone().map(|set| length(set)).max()?;
-        // An endpoint without rules does not lift those of an equal one.
+        // A set without restrictions does not lift those of an equally specific one. Enforced sets take precedence over auditing
+        // ones.
         let deciding = matching.filter(|set| length(set) == longest && restricts(set));
         let is_audit = deciding.clone().all(|set| set.audit);
         let mut deciding = deciding.filter(|set| set.audit == is_audit);
@@ -233,6 +250,8 @@ impl Meaning<'_> {
         Some(Violation { rule, is_audit })
     }
 
+    /// Whether the set's access level or one of its allow rules permits the request. A query parameter that a rule names must be
+    /// present, and all of its values must match.
     fn is_allowed_by(self, set: &RuleSet) -> bool {
         let has_only = |wanted: &QueryPattern| {
             let given = request::parameters(self.query).filter(|(name, _)| *name == wanted.name);
@@ -241,13 +260,15 @@ impl Meaning<'_> {
                 .collect();
             !fits.is_empty() && !fits.contains(&false)
         };
-        // A preset that this version does not know allows nothing.
+        // An access level that this version does not know allows nothing.
         set.access.parse().is_ok_and(|level| match level {
             AccessLevel::ReadCode => read_code::allows(self.request, self.method),
             level => level.allows(self.method),
         }) || (set.rules.iter()).any(|rule| self.is(rule) && rule.query.iter().all(has_only))
     }
 
+    /// Whether a deny rule applies. To fail closed, one matching value of a repeated query parameter is enough, and case is
+    /// ignored.
     fn is_denied_by(self, rule: &RequestPattern) -> bool {
         let has_any = |wanted: &QueryPattern| {
             request::parameters(self.query).any(|(name, value)| {
@@ -261,6 +282,7 @@ impl Meaning<'_> {
         self.is(rule) && rule.query.iter().all(has_any)
     }
 
+    /// Whether the method and the path match a rule. A rule for GET includes HEAD.
     fn is(self, rule: &RequestPattern) -> bool {
         let method = rule.method.as_str();
         (method == "*" || method == self.method || (method, self.method) == ("GET", "HEAD"))

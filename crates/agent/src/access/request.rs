@@ -63,7 +63,7 @@ pub(super) enum Ambiguity {
     TargetHeader,
 }
 
-/// How a server compares paths.
+/// How a server compares paths. Rules are checked against both ways.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Reading {
     /// After one decoding of escapes.
@@ -168,6 +168,7 @@ impl Reading {
     }
 }
 
+/// Whether the text after a `%` begins with two hexadecimal digits.
 fn is_escape(after_percent: &str) -> bool {
     matches!(after_percent.as_bytes(), [a, b, ..] if a.is_ascii_hexdigit() && b.is_ascii_hexdigit())
 }
@@ -179,6 +180,7 @@ fn is_unclear(c: char) -> bool {
         || matches!(c, '\u{2024}'..='\u{2026}' | '\u{2044}' | '\u{2215}' | '\u{FE52}' | '\u{FF01}'..='\u{FF5E}')
 }
 
+/// A path segment without surrounding white space and trailing dots, which some servers ignore.
 fn trimmed(segment: &str) -> &str {
     segment
         .trim_end_matches(|c: char| c == '.' || c.is_whitespace())
@@ -226,13 +228,15 @@ pub(super) fn other_methods(
             add(&value);
         }
     }
+
+    // Rules treat a WebSocket as a method of its own, which has to be allowed in addition to GET.
     if is_upgrade {
         add(WEBSOCKET);
     }
     Ok(methods)
 }
 
-/// Compares as CGI and PHP do, for which `-`, `.` and `_` are the same.
+/// Compares the name of a header or parameter as CGI and PHP do: without case, and with `-`, `.` and `_` as the same character.
 fn is_named(name: &str, known: &str) -> bool {
     let plain = |b: u8| match b {
         b'-' | b'.' => b'_',

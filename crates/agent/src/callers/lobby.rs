@@ -1,5 +1,8 @@
-//! Bounds the connections of a shared agent that have shown no valid secret. The oldest one makes room for a new one, so
-//! that nobody can keep others out. Addresses do not count: behind a load balancer, all callers have the same.
+//! Limits the unauthenticated connections of a *shared agent*, which serves many sandboxes over the network.
+//!
+//! A connection waits in the *lobby* until one of its requests carries the valid secret of a sandbox. When the lobby is full, the
+//! oldest connection is closed to make room, so that nobody can keep others out by holding connections open. There is no limit per
+//! address, because behind a load balancer all callers have the same one.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,12 +14,14 @@ use crate::error_response::ErrorResponse;
 use crate::quota::{Quota, Slot};
 
 pub(crate) struct Lobby {
+    /// The connections by order of arrival, each with the token that closes it.
     waiting: Mutex<BTreeMap<u64, CancellationToken>>,
+    /// The number of the next connection.
     arrivals: AtomicU64,
     max: usize,
 }
 
-/// A connection, which counts for the lobby or for its first sandbox.
+/// One connection. It counts against the lobby, and after `admit` against the quota of the first sandbox that used it.
 pub(crate) struct Visitor {
     lobby: Arc<Lobby>,
     number: u64,
@@ -34,6 +39,7 @@ impl Lobby {
         }
     }
 
+    /// Adds a new connection, and closes the oldest one if there is no room.
     pub(crate) fn enter(self: &Arc<Self>) -> Visitor {
         let (number, displaced) = (
             self.arrivals.fetch_add(1, Ordering::Relaxed),
@@ -60,6 +66,7 @@ impl Lobby {
 }
 
 impl Visitor {
+    /// Moves the connection from the lobby to a sandbox's quota, unless it has moved already. Fails if that quota is used up.
     pub(crate) fn admit(&self, quota: &Quota) -> Result<(), ErrorResponse> {
         if self.slot.get().is_none() && self.slot.set(quota.take()?).is_ok() {
             self.lobby.waiting().remove(&self.number);

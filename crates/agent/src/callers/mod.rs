@@ -1,4 +1,7 @@
-//! Decides for which sandbox a request is made, if for any.
+//! Identifies the *sandbox* that a request comes from, which decides whose tokens it gets.
+//!
+//! An agent serves either one sandbox or, as a *shared agent*, many. A shared agent tells them apart by the secret in each request.
+//! The submodules other than `secret` exist only for that case.
 
 pub(crate) mod lobby;
 pub(crate) mod readiness;
@@ -16,9 +19,11 @@ use crate::state::AgentState;
 /// The sandboxes that the requests of a connection can be for.
 #[derive(Clone)]
 pub(crate) enum Served {
+    /// One, without a secret.
     One(Arc<AgentState>),
     /// One, for requests with this secret.
     Guarded(Arc<AgentState>, Arc<Secret>),
+    /// Any sandbox whose secret the cluster accepts.
     Many(Arc<sandboxes::Sandboxes>),
 }
 
@@ -27,7 +32,8 @@ impl Served {
         !matches!(self, Self::One(_))
     }
 
-    /// The sandbox of a request that has shown this secret.
+    /// The state of the sandbox that a request with the secret `shown` belongs to. Fails if a secret is needed, and it is missing
+    /// or wrong.
     pub(crate) async fn sandbox(
         &self,
         shown: Option<Secret>,

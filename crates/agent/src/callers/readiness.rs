@@ -1,8 +1,10 @@
-//! Tells a load balancer whether to send tasks to this instance of a shared agent.
+//! Tells a load balancer whether to send requests to this instance of a *shared agent*, one that serves many sandboxes.
 //!
-//! An instance without the cluster cannot admit new sandboxes, but it still serves those that it knows (guarantee G8).
-//! It should get no traffic while another instance is better off, and keep its traffic if the whole cluster is down. Some
-//! load balancers can do that with `/readyz` alone. For the others, `/servingz` asks the other instances.
+//! An instance that cannot reach the cluster cannot check the secrets of new sandboxes, but it still serves those that it knows. It
+//! should get no traffic while another instance can reach the cluster, and keep its traffic if the whole cluster is down.
+//!
+//! `/readyz` fails whenever this instance is cut off, which suits load balancers that use all instances if none is ready. For the
+//! others, `/servingz` fails in an outage only if another instance, a *peer*, is ready.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,6 +21,7 @@ use crate::telemetry::names;
 use crate::upstream::{PlainConnection, body, call_over};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Time limit for asking all peers.
 const PEERS_TIMEOUT: Duration = Duration::from_secs(3);
 /// In an outage of the cluster, the instances notice it at slightly different times. A peer counts only if it has stayed
 /// ready for this many checks after this instance was cut off.
@@ -26,8 +29,10 @@ const PEER_CHECKS_MIN: u32 = 8;
 
 pub(crate) struct Readiness {
     connection: AgentConnection,
+    /// Whether the cluster has accepted the agent's credentials at least once.
     is_authenticated: AtomicBool,
     is_stopping: AtomicBool,
+    /// Whether this instance is cut off while a peer has stayed ready.
     has_ready_peer: AtomicBool,
 }
 
@@ -41,6 +46,7 @@ impl Readiness {
         }
     }
 
+    /// Waits until the cluster has accepted the agent's credentials.
     pub(crate) async fn authenticate(&self) -> Result<(), Error> {
         self.connection.authenticated().await?;
         self.is_authenticated.store(true, Ordering::Relaxed);
@@ -104,6 +110,7 @@ impl Readiness {
     }
 }
 
+/// Asks `/readyz` at every address of every peer.
 async fn is_any_ready(peers: &[String]) -> bool {
     let mut probes = JoinSet::new();
     for peer in peers {

@@ -1,4 +1,8 @@
-//! The sandboxes of a shared agent. It follows each from the first request with its secret until it ends or is idle.
+//! The sandboxes that a *shared agent*, one proxy for many sandboxes, currently serves.
+//!
+//! The agent learns of a sandbox from the first request with its secret. It then starts a task that *follows* the sandbox: it
+//! presents the secret to the cluster, and keeps receiving the sandbox's current tokens. The task stops when the sandbox loses its
+//! access or becomes idle.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -21,28 +25,31 @@ use crate::state::{AgentState, Common};
 use crate::telemetry::names;
 use crate::upstream::lease::{self, Lease};
 
-/// Secrets that the cluster is asked about at a time. Others wait in line.
+/// Maximum number of secrets that the cluster is asked about at a time. Others wait.
 const CHECKS_MAX: usize = 128;
 /// How long a request waits for the cluster's answer about its secret.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(15);
 /// A sandbox is dropped after one such period without a request or a connection.
 const IDLE_PERIOD: Duration = Duration::from_secs(900);
-/// How long the last calls of a sandbox are kept for a cluster that does not answer.
+/// How long the agent keeps trying to report the last calls of a sandbox that it no longer follows.
 const LAST_REPORT_TIMEOUT: Duration = Duration::from_secs(300);
-/// The same when the agent stops. That is enough to leave a replica that hangs.
+/// The same when the agent stops. That is enough to switch away from a replica that hangs.
 const SHUTDOWN_REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The digest of a secret, so that the time of a lookup reveals nothing.
 type Key = [u8; 32];
-/// `None` until the cluster has answered.
+/// The result of checking a secret; `None` until the cluster has answered.
 type Outcome = Option<Result<Arc<AgentState>, ErrorResponse>>;
 
 pub(crate) struct Sandboxes {
     common: Arc<Common>,
+    /// Creates the client that follows a sandbox.
     clients: SharedClients,
     /// The name or id of the only sandbox that is served.
     only: Option<String>,
+    /// The secrets that are accepted or being checked. A refused secret is not remembered.
     known: Mutex<HashMap<Key, Entry>>,
+    /// Enforces `CHECKS_MAX`.
     checks: Arc<Semaphore>,
     pub(crate) readiness: Readiness,
     followers: TaskTracker,
@@ -51,7 +58,7 @@ pub(crate) struct Sandboxes {
 
 struct Entry {
     outcome: watch::Receiver<Outcome>,
-    /// Whether it had a request in this period.
+    /// Whether it had a request in the current `IDLE_PERIOD`.
     is_used: bool,
 }
 
@@ -106,7 +113,7 @@ impl Sandboxes {
             .set(longest.as_secs().try_into().unwrap_or(i64::MAX));
     }
 
-    /// The sandbox of a secret.
+    /// The state of the sandbox with this secret. Waits for the cluster's check if the secret is new.
     pub(crate) async fn get(
         self: &Arc<Self>,
         secret: Secret,
@@ -128,13 +135,14 @@ impl Sandboxes {
         outcome.unwrap_or_else(|| Err(unchecked("the agent is stopping")))
     }
 
-    /// Reports the last calls of all sandboxes.
+    /// Stops following all sandboxes, and waits until their last calls are reported.
     pub(crate) async fn finish(&self) {
         self.stop.cancel();
         self.followers.close();
         self.followers.wait().await;
     }
 
+    /// Starts the task for a new secret, unless a concurrent request has done so.
     async fn add(self: &Arc<Self>, key: Key, secret: Secret) -> watch::Receiver<Outcome> {
         let turn = Arc::clone(&self.checks)
             .acquire_owned()
@@ -156,6 +164,8 @@ impl Sandboxes {
             .clone()
     }
 
+    /// The task of one sandbox: checks its secret, publishes the result in `outcome`, waits until the sandbox is no longer served,
+    /// and reports its last calls. `turn` is its permit for the check.
     async fn follow(
         self: Arc<Self>,
         key: Key,
@@ -183,6 +193,8 @@ impl Sandboxes {
         );
         let (state, recording) = self.common.sandbox(client.clone(), Some(quota.clone()));
         outcome.send_replace(Some(Ok(Arc::clone(&state))));
+
+        // A lease without providers ends only when the whole sandbox loses its access. Its open tunnels are then closed.
         let lease = Lease::new(&client, []);
         tokio::select! {
             ended = lease::ended(Some(&lease)) => {
@@ -206,6 +218,7 @@ impl Sandboxes {
         }
     }
 
+    /// Presents a secret to the cluster, and waits for the sandbox's first tokens.
     async fn check(&self, secret: Secret) -> Result<Client, ErrorResponse> {
         let client = self.clients.follow(secret).map_err(unchecked)?;
         let snapshot = match timeout(CHECK_TIMEOUT, client.wait_ready()).await {
@@ -246,7 +259,7 @@ impl Sandboxes {
     }
 }
 
-/// Logs a failure that is the operator's to correct.
+/// The temporary error for a secret that could not be checked. It is also logged, because only an operator can correct the cause.
 fn unchecked(cause: impl std::fmt::Display) -> ErrorResponse {
     let text = format!("the agent cannot check the sandbox's secret: {cause}");
     tracing::warn!("{text}");

@@ -1,7 +1,7 @@
-//! Compares the audience that an SDK requests with the one for which a token was minted.
+//! Compares the audience that an SDK requests from the agent with the one for which a token was issued.
 //!
-//! A token for another audience is not handed out: the API would refuse it, and could then misuse it at the API for
-//! which it is valid.
+//! A token for another audience is not handed out. The API that the SDK calls would refuse it, and could then misuse it at the API
+//! for which it is valid.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;

@@ -35,6 +35,7 @@ pub(crate) fn serve(
     json_response(problem.status(), &body)
 }
 
+/// The response body. Each value is found by the end of its variable's name.
 fn session(provider: &ProviderCredentials<'_>) -> Result<Value, MetadataProblem> {
     let value = |end: &str| provider.value(|name| name.ends_with(end));
     let (id, token) = value("ACCESS_KEY_ID")?;

@@ -1,5 +1,5 @@
-//! The credential endpoints of Google's metadata server
-//! ([reference](https://cloud.google.com/compute/docs/metadata/predefined-metadata-keys)).
+//! Imitates the credential endpoints of the metadata server of a Google Cloud virtual machine, so that Google's SDKs fetch a
+//! provider's token from the agent ([reference](https://cloud.google.com/compute/docs/metadata/predefined-metadata-keys)).
 
 use http::header::CONTENT_TYPE;
 use http::{HeaderName, HeaderValue, Response, StatusCode};
@@ -27,6 +27,7 @@ pub(crate) fn is_path(path: &str) -> bool {
     matches!(path, "/" | "/computeMetadata" | ROOT) || path.starts_with("/computeMetadata/v1/")
 }
 
+/// Answers a request. `provider` may be an error, because the requests by which SDKs detect the server succeed without one.
 pub(crate) fn serve(
     provider: Result<ProviderCredentials<'_>, MetadataProblem>,
     request: &MetadataRequest<'_>,
@@ -135,6 +136,7 @@ impl MetadataServer<'_> {
         Ok(Some(plain(value)))
     }
 
+    /// The address of the service account. One is made up if the provider has no such setting.
     fn email(&self) -> String {
         let email = self.setting("EMAIL").map(str::to_owned);
         email.unwrap_or_else(|| format!("{}@evermint.local", self.provider.name))
@@ -145,7 +147,7 @@ impl MetadataServer<'_> {
             .or_else(|| self.setting("PROJECT"))
     }
 
-    /// A plain variable of the provider, by the end of its name.
+    /// A non-secret variable of the provider, by the end of its name.
     fn setting(&self, end: &str) -> Option<&str> {
         let mut plain = self.provider.plain.iter();
         Some(&plain.find(|variable| variable.key.ends_with(end))?.value)

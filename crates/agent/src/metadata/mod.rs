@@ -1,8 +1,9 @@
-//! Metadata endpoints: live credentials in the protocols of cloud SDKs.
+//! Metadata endpoints: imitations of the local services from which the SDKs of Google, AWS and Azure fetch credentials in the
+//! cloud. Unlike the proxy, they give the program real tokens.
 //!
-//! Each endpoint serves the credentials of one attached provider: the configured one, or the only one
-//! with variables of that cloud. Expiry times are on the sandbox's clock, because SDKs compare them with
-//! it.
+//! Each endpoint serves the credentials of one of the sandbox's providers: the configured one, or the only one with variables of
+//! that cloud. This file selects that provider, and the submodules implement the protocols. Expiry times are on this machine's
+//! clock, because SDKs compare them with it.
 
 mod audience;
 pub(crate) mod aws;
@@ -72,7 +73,7 @@ pub(crate) struct ProviderCredentials<'a> {
     pub(crate) credentials: Vec<Credential<'a>>,
 }
 
-/// Selects the provider of an endpoint.
+/// Selects the provider of an endpoint. Fails unless exactly one matches, and for a provider with access rules.
 pub(crate) fn provider<'a>(
     snapshot: &'a Snapshot,
     metadata: &Metadata,
@@ -118,7 +119,7 @@ impl<'a> ProviderCredentials<'a> {
         policies.any(access::is_enforced)
     }
 
-    /// Whether the names of the provider's variables contain a word of the cloud.
+    /// Whether one of the provider's variable names contains a word that is typical of the cloud, such as `AWS`.
     fn fits(&self, cloud: Cloud) -> bool {
         let words: &[&str] = match cloud {
             Cloud::Google => &["GOOGLE", "GCP", "VERTEX", "GEMINI"],

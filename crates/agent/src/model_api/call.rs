@@ -1,4 +1,9 @@
-//! Recognizes inference calls by method and path.
+//! Recognizes a program's request to a model API, an *inference call*, by its method and path.
+//!
+//! The agent forwards such a call along a *route*: a model, together with the provider and the base URL that serve it (the
+//! *upstream*). It does not translate between APIs, so each call needs a route with its *protocol*, such as
+//! `openai_chat_completions`. The kind of call also says where the model's name is, so that the agent can replace it with the
+//! route's.
 
 pub(crate) use evermint_core::profile::pasted_url::is_version;
 use http::{HeaderMap, Method};
@@ -48,7 +53,8 @@ const OPENAI: [(&str, &str); 7] = [
     ("moderations", "openai_moderations"),
 ];
 
-/// OpenAI's paths that are passed on without a version, too. Programs also ask for `/`, `/api/hello` and the like.
+/// The first segments of OpenAI's paths that are forwarded even without a version such as `/v1`. Other paths without one are not,
+/// because programs also probe `/`, `/api/hello` and the like.
 const UNVERSIONED: [&str; 8] = [
     "audio",
     "batches",
@@ -60,7 +66,7 @@ const UNVERSIONED: [&str; 8] = [
     "responses",
 ];
 
-/// Google's actions of a model.
+/// The actions in Google's paths of the form `models/MODEL:ACTION`.
 const ACTIONS: [&str; 11] = [
     "generateContent",
     "streamGenerateContent",
@@ -127,7 +133,8 @@ impl RoutableCall {
         })
     }
 
-    /// The name of the protocol in a route; for other calls, the beginning of the names of their API.
+    /// The protocol that a route needs for this call. For most `Other` calls it is only a prefix, such as `openai_`, so that any
+    /// protocol of that vendor will do.
     pub(crate) fn protocol(&self) -> &'static str {
         match self {
             Self::OpenAi(tail) => OPENAI
@@ -160,7 +167,7 @@ impl RoutableCall {
         }
     }
 
-    /// Whether the call cannot go to the one path that some routes have for their protocol.
+    /// Whether the call has to keep its own path. It then cannot use a route that sends all calls to one fixed path.
     pub(crate) fn needs_own_path(&self) -> bool {
         match self {
             Self::OpenAi(tail) => tail.starts_with("responses/"),
@@ -223,7 +230,7 @@ pub(crate) fn model_in_path(path: &str) -> Option<String> {
     })
 }
 
-/// Encodes one path segment. Model names may contain a slash (`vendor/model`) and a colon.
+/// Percent-encodes one path segment. Model names may contain a slash (`vendor/model`) and a colon.
 pub(crate) fn segment(text: &str) -> String {
     const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
         .remove(b'-')
@@ -247,7 +254,8 @@ fn versioned(path: &str) -> (&str, &str) {
     }
 }
 
-/// `models/MODEL:ACTION`, also below `projects/…/publishers/…`.
+/// Recognizes `models/MODEL:ACTION`, also below `projects/…/publishers/…`. Anthropic's models on Vertex AI use such paths for the
+/// Messages API.
 fn google(version: &str, rest: &str) -> Option<RoutableCall> {
     let (before, named) = rest.rsplit_once("models/")?;
     let (model, action) = named.rsplit_once(':')?;

@@ -1,7 +1,7 @@
-//! A JSON object that keeps its members exactly as they were written, except for those that are set.
+//! A JSON object in which the agent can change single members, such as the model of a request, without changing the others.
 //!
-//! Numbers keep their digits, strings their escapes, and members their order. Only white space between
-//! members is lost.
+//! A round trip through `serde_json::Value` could alter what the program sent. Here, numbers keep their digits, strings their
+//! escapes, and members their order. Only white space between members is lost.
 
 use std::fmt;
 
@@ -33,6 +33,7 @@ impl JsonObject {
         self.0.iter().any(|(n, _)| n == name)
     }
 
+    /// The value of a member, if it is a string.
     pub(crate) fn text(&self, name: &str) -> Option<String> {
         serde_json::from_str(self.get(name)?.get()).ok()
     }
@@ -45,7 +46,7 @@ impl JsonObject {
         Self::parse(self.get(name)?.get().as_bytes()).ok()
     }
 
-    /// Whether a value contains this text as it was written.
+    /// Whether the raw JSON of any value contains `text`, at any depth.
     pub(crate) fn mentions(&self, text: &str) -> bool {
         self.0.iter().any(|(_, value)| value.get().contains(text))
     }

@@ -5,7 +5,7 @@ const CHAT_WORDS: [&str; 7] = [
     "gpt", "claude", "gemini", "llama", "mistral", "instruct", "chat",
 ];
 
-/// How closely a requested name matches a route's model; the best match is the smallest.
+/// How closely a requested name matches a model that an operator has configured. The best match compares as the smallest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Likeness {
     Equal,
@@ -15,7 +15,7 @@ pub(crate) enum Likeness {
     WithoutDate,
 }
 
-/// `None` if the names are those of different models.
+/// Compares the model that a program `requested` with a configured one, `own`. `None` if they are different models.
 pub(crate) fn likeness(requested: &str, own: &str) -> Option<Likeness> {
     if requested == own {
         return Some(Likeness::Equal);
@@ -44,7 +44,7 @@ pub(crate) fn published(model: &str) -> (Option<&str>, &str) {
     }
 }
 
-/// The name without the publishers whose own APIs do not need it.
+/// The name without its publisher, if that is Google or Anthropic, whose own APIs do not name one.
 fn bare(model: &str) -> &str {
     match published(model) {
         (None | Some("google" | "anthropic"), name) => name,
@@ -85,6 +85,7 @@ pub(crate) fn is_chat(model: &str) -> bool {
     !is_embedding(model) && has(model, &CHAT_WORDS)
 }
 
+/// Whether the name contains one of `words`, ignoring its case.
 pub(crate) fn has(model: &str, words: &[&str]) -> bool {
     let model = model.to_ascii_lowercase();
     words.iter().any(|word| model.contains(word))

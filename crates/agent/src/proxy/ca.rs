@@ -1,6 +1,8 @@
-//! The local certificate authority (CA). It is created at the first start, and only programs beside
-//! the agent trust it. With it, the agent terminates TLS for itself and for the endpoints whose
-//! placeholders it resolves.
+//! The agent's own certificate authority (CA).
+//!
+//! To put a token into an HTTPS request, the agent has to terminate the program's TLS connection, with a certificate for the API's
+//! host. It signs these certificates, and the one for its own names, with this CA. The CA is created at the first start, and only
+//! the agent's programs trust it.
 //!
 //! | file in the state directory | content |
 //! | --- | --- |
@@ -47,16 +49,20 @@ const HOSTS_MAX: usize = 1024;
 pub(crate) struct Ca {
     issuer: Issuer<'static, KeyPair>,
     certificate: CertificateDer<'static>,
+    /// The certificate of each host, and when it was issued.
     leaves: Mutex<HashMap<String, (SystemTime, Arc<CertifiedKey>)>>,
     /// The certificates that the system does not trust, in PEM.
     pub(crate) added: String,
+    /// The file with the CA's certificate and private key.
     pub(crate) key_file: PathBuf,
+    /// The state directory, which has the files that programs read.
     pub(crate) files: PublicFiles,
 }
 
 impl Ca {
-    /// Loads the CA from `given` or a state directory, or creates it there. Programs also trust `upstreams`, because some
-    /// of their connections pass through the agent unchanged.
+    /// Loads the CA from the file `given` or from the state directory `dir`, or creates it there. Also writes the two files of
+    /// certificates for programs. They include `upstreams`, the additional CAs of APIs, because some connections pass through the
+    /// agent unchanged.
     ///
     /// # Errors
     /// [`Error::State`] if the directory or a file in it cannot be used.
@@ -179,6 +185,7 @@ impl ResolvesServerCert for HostCertificate {
     }
 }
 
+/// The parameters of the CA's own certificate. It cannot sign further CAs.
 fn authority(now: SystemTime) -> CertificateParams {
     let mut params = CertificateParams::default();
     validity(&mut params, now, CA_VALIDITY);
@@ -214,7 +221,7 @@ fn create(path: &Path, content: String) -> io::Result<()> {
     }
 }
 
-/// The host without brackets and in lower case, as in certificates and bindings.
+/// Normalizes a host for comparisons: in lower case, and without brackets or a trailing dot.
 pub(crate) fn host_of(authority: &http::uri::Authority) -> String {
     let host = authority.host();
     let bare = host.trim_start_matches('[').trim_end_matches(']');

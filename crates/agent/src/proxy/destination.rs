@@ -1,6 +1,12 @@
-//! Decides which addresses programs may reach through the proxy. The proxy runs beside services that trust their
-//! network position: metadata services of clouds, services on loopback, and the agent's own listeners, which
-//! serve tokens. It connects to such an address only if the configuration names the host.
+//! Decides which addresses programs may reach through the proxy, and connects to them.
+//!
+//! This protects against server-side request forgery (SSRF). The proxy runs beside services that trust their network position:
+//! metadata services of clouds, services on loopback, and the agent's own listeners, which serve tokens. It never connects to its
+//! own listeners, and to the others only if the configuration allows them. The addresses are checked after the DNS lookup, so a
+//! host name cannot hide them.
+//!
+//! The checks apply to *unbound* destinations: those for which the sandbox has no credential. A list of allowed hosts can restrict
+//! them further.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -21,11 +27,12 @@ use crate::proxy::target::ProxyTarget;
 use crate::upstream::PlainConnection;
 use crate::upstream::connector::{through, unused_proxy_hint};
 
-/// What counts as local, besides link-local addresses and metadata services.
+/// Which addresses are protected as local, besides link-local addresses and metadata services.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Inner {
+    /// Those of this machine. This is for an agent that runs beside its one program.
     Machine,
-    /// Also all private addresses.
+    /// Also all private addresses. This is for an agent that serves many sandboxes.
     Network,
 }
 
@@ -38,13 +45,17 @@ struct HostRule {
 /// Decides where the proxy connects to.
 pub(crate) struct Destinations {
     inner: Inner,
+    /// The hosts that `allow_local` exempts from the protection.
     local_hosts: Vec<HostRule>,
+    /// The networks that it exempts.
     local_networks: Vec<IpNetwork>,
     /// The hosts without a credential that programs may reach. `None` allows all of them.
     unbound: Option<Vec<HostRule>>,
     /// Ports of the agent's listeners on this machine.
     own: Vec<u16>,
+    /// The outbound HTTP proxies for tunnels.
     proxies: Proxies,
+    /// Those for `http://` URLs.
     plain_proxies: Proxies,
 }
 
@@ -132,6 +143,7 @@ impl Destinations {
         self.is_listed(endpoint) || (has_list && !self.local_networks.is_empty())
     }
 
+    /// Whether the list of allowed hosts has the endpoint, or there is no such list.
     fn is_listed(&self, endpoint: &ProxyTarget) -> bool {
         self.unbound
             .as_ref()
@@ -258,6 +270,7 @@ impl Destinations {
         }
     }
 
+    /// Checks one address to which the endpoint's host has resolved.
     fn check(&self, endpoint: &ProxyTarget, address: SocketAddr) -> Result<(), NoConnection> {
         let ip = address.ip().to_canonical();
         let is_here = || ip.is_loopback() || ip.is_unspecified() || is_own_address(ip);

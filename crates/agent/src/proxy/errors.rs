@@ -12,9 +12,12 @@ use crate::proxy::target::ProxyTarget;
 use crate::state::AgentState;
 use crate::upstream::body::{self, Body};
 
+/// The status and the reason code for a host that cannot be reached.
 pub(super) const UNREACHABLE: (StatusCode, &str) =
     (StatusCode::BAD_GATEWAY, "upstream-unreachable");
 
+/// The error for a connection that failed or is forbidden. A forbidden host is also remembered, so that the user can be told how to
+/// allow it.
 pub(super) fn connection_error(
     state: &AgentState,
     endpoint: &ProxyTarget,
@@ -38,6 +41,7 @@ pub(super) fn connection_error(
     ErrorResponse::new(status, reason, format!("{endpoint}: {error}{hint}"))
 }
 
+/// The error for a host that is not on the agent's list of allowed hosts. The host is remembered in the same way.
 pub(super) fn host_not_allowed(state: &AgentState, endpoint: &ProxyTarget) -> ErrorResponse {
     state.hints.record_blocked(endpoint, BlockedBy::AgentHosts);
 

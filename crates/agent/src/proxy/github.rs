@@ -1,6 +1,8 @@
 //! Chooses among several installations of GitHub Apps by the owner in a request's path.
 //!
-//! git and gh use one token per host, but an installation token is valid for only one user or organization.
+//! git and gh use one token per host, but an installation token is valid for only one *owner*, a user or an organization. So if a
+//! sandbox has several, the program may send the wrong *placeholder*, the text that the agent later replaces with a token. This
+//! module then substitutes the placeholder of the right installation. It learns each installation's owner by asking GitHub.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -20,11 +22,13 @@ use crate::upstream::body;
 
 const INSTALLATION_TOKEN_PREFIX: &[u8] = b"ghs_";
 
+/// Limits on the request that asks GitHub for an installation's owner.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 const LOOKUP_BYTES_MAX: usize = 1 << 20;
 
-/// An account can be renamed, and a provider can be given another installation.
+/// How long an owner is cached. An account can be renamed, and a provider can be given another installation.
 const OWNER_LIFETIME: Duration = Duration::from_secs(600);
+/// How long a failed lookup is cached.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
 
 /// The owner of each provider's installation, if GitHub has named one, and when to ask again.
@@ -47,6 +51,7 @@ enum Fit {
     No,
 }
 
+/// The sandbox's installation tokens that may be sent to `endpoint`.
 fn installations<'a>(
     snapshot: &'a Snapshot,
     endpoint: &'a ProxyTarget,
@@ -65,7 +70,8 @@ pub(super) fn has_several_installations(snapshot: &Snapshot, endpoint: &ProxyTar
 
 /// Replaces the placeholder of an installation that belongs to another owner with that of the right one.
 ///
-/// The request is resolved afterwards as usual, so the rules of the chosen installation apply.
+/// The request is resolved afterwards as usual, so the rules of the chosen installation apply. Returns `None` if it leaves the
+/// request alone.
 pub(super) async fn choose_installation(
     state: &AgentState,
     endpoint: &ProxyTarget,
@@ -116,6 +122,7 @@ pub(super) async fn choose_installation(
     Some(())
 }
 
+/// The owner in the path of a REST call, or of a repository's own URL.
 fn owner_in<'a>(host: &str, path: &'a str) -> Option<&'a str> {
     let is_api_host = host.starts_with("api.") || host.starts_with("uploads.");
     match path.split('/').collect::<Vec<_>>().as_slice() {
@@ -126,6 +133,8 @@ fn owner_in<'a>(host: &str, path: &'a str) -> Option<&'a str> {
     }
 }
 
+/// Whether an installation belongs to `owner`. If its owner is unknown, it stays a candidate unless its access rules forbid the
+/// URL.
 async fn fit(state: &AgentState, installation: Credential<'_>, uri: &Uri, owner: &str) -> Fit {
     match owner_of(state, installation).await {
         Some(known) if known.eq_ignore_ascii_case(owner) => Fit::Yes,
@@ -134,6 +143,7 @@ async fn fit(state: &AgentState, installation: Credential<'_>, uri: &Uri, owner:
     }
 }
 
+/// Whether the credential's access rules allow a GET of `uri`.
 fn may_get(credential: Credential<'_>, uri: &Uri) -> bool {
     let request = AccessRequest {
         method: &Method::GET,
@@ -219,7 +229,8 @@ async fn look_up_owner(state: &AgentState, installation: Credential<'_>) -> Opti
         .map(str::to_owned)
 }
 
-/// The profile binds the token of an Enterprise Server to github.com too, but the agent must not send it there by itself.
+/// The host and port of the installation's GitHub Enterprise Server, if it has one. Such a token is allowed at github.com too, but
+/// the agent must not send it there by itself.
 fn enterprise_server(installation: Credential<'_>) -> Option<String> {
     let server = installation
         .endpoints()

@@ -1,4 +1,8 @@
-//! Tells the user where a placeholder works, and which hosts were blocked.
+//! Helps the user understand why a program's request failed or got no token.
+//!
+//! A program holds *placeholders*, which the agent replaces with tokens only at the endpoints of their provider. This module warns
+//! if the program connects to a similar host, where that does not happen. It also remembers the hosts that were blocked, so that
+//! the command line can suggest the options that would allow them.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
@@ -36,6 +40,7 @@ pub(crate) struct Hints {
 }
 
 impl Hints {
+    /// Remembers a blocked host, in the form in which an option would have to name it.
     pub(crate) fn record_blocked(&self, endpoint: &ProxyTarget, cause: BlockedBy) {
         // Listing a loopback address with --allow-host would not be enough.
         let cause = match cause {
@@ -87,7 +92,7 @@ impl Hints {
     }
 }
 
-/// Explains why a vendor's host does not get a credential of the vendor's type.
+/// Explains why a vendor's host does not get a key, if the reason is that the key is used with a third party's model gateway.
 pub(crate) fn withheld(snapshot: &Snapshot, endpoint: &ProxyTarget) -> Option<String> {
     let credential = snapshot
         .credentials()
@@ -113,6 +118,7 @@ fn related(snapshot: &Snapshot, host: &str) -> Option<String> {
     ))
 }
 
+/// Lists the endpoints that get a credential, for a message.
 pub(crate) fn endpoints(credential: Credential<'_>) -> String {
     format!(
         "provider {} has the endpoints [{}]; add others to its profile",
@@ -121,6 +127,8 @@ pub(crate) fn endpoints(credential: Credential<'_>) -> String {
     )
 }
 
+/// Whether two hosts seem to belong to one service: the second-level label of `host` begins with that of `bound`, as
+/// `githubusercontent` begins with `github`.
 fn is_related(bound: &str, host: &str) -> bool {
     // Shorter labels are parts of addresses, or of suffixes such as co.uk.
     let [bound, host] =

@@ -1,4 +1,8 @@
-//! The forward proxy. It inspects only requests to endpoints that a credential is bound to.
+//! The forward proxy, which puts tokens into a program's requests.
+//!
+//! The program sends *placeholders* in place of tokens. Each credential is *bound* to the API endpoints that may receive it, and
+//! only in requests to those does the proxy *resolve* its placeholder, that is, replace it with the token. It does not inspect any
+//! other tunnel. `inference.local` is the agent's own host name for calls to models, which `router` handles.
 //!
 //! | request | destination | handling |
 //! | --- | --- | --- |
@@ -55,6 +59,7 @@ use crate::upstream::{PlainConnection, Protocol, UpstreamFailure, body, lease};
 /// How long a tunnel stays open after its binding is removed, so that running calls get their errors.
 const UNBOUND_GRACE: Duration = Duration::from_millis(500);
 
+/// Whether a credential is bound to the endpoint, so that the agent has to see the requests to it.
 fn is_bound(state: &AgentState, endpoint: &ProxyTarget) -> bool {
     let snapshot = state.client.snapshot();
     // An endpoint stays bound after the sandbox loses its access, so that the program gets an error
@@ -144,6 +149,8 @@ fn begin_record(state: &AgentState, method: &Method, endpoint: &ProxyTarget) -> 
 /// Copies bytes in both directions until both sides are done.
 async fn relay(request: Request<RequestBody>, mut upstream: TcpStream) {
     let _ = upstream.set_nodelay(true);
+
+    // The tunnel counts against the sandbox's quota for as long as it is open.
     let _slot = request.extensions().get::<Arc<Slot>>().cloned();
     if let Ok(upgraded) = hyper::upgrade::on(request).await {
         // Either side may close the connection.
@@ -246,7 +253,8 @@ pub(crate) async fn bound(
     forward(state, endpoint, scheme.clone(), None, request).await
 }
 
-/// Forwards a request over `connection`, or over a pooled connection to a bound `endpoint`.
+/// Forwards a request and records the call. `connection` is given for an endpoint without a credential. Without it, the endpoint is
+/// bound, and the request uses a pooled connection.
 async fn forward(
     state: &Arc<AgentState>,
     endpoint: &ProxyTarget,
@@ -325,6 +333,7 @@ async fn exchange(
     let reading = OriginalRequest::read(state, endpoint, outgoing, body);
     let original = exchange.in_time(reading).await??;
 
+    // If the request needs a token that the cluster is about to get, wait for it instead of failing.
     let lacks_token = |snapshot: &Snapshot| {
         let mut bound = snapshot.credentials();
         let is_bound = |c: Credential<'_>| c.endpoint(&endpoint.host, endpoint.port).is_some();

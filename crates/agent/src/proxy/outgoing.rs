@@ -1,4 +1,4 @@
-//! Prepares the head of a program's request for the upstream.
+//! Turns the head of a program's proxy request into the head that is sent to the API.
 
 use std::sync::Arc;
 
@@ -13,7 +13,8 @@ use crate::proxy::target::{ProxyTarget, default_port};
 use crate::quota::Slot;
 use crate::upstream::strip;
 
-/// The head of the request to an endpoint, still with its placeholders.
+/// The head for `endpoint`: with an absolute URL, and without hop-by-hop headers and those meant for the agent. No token is
+/// inserted yet.
 pub(super) fn outgoing_head(
     endpoint: &ProxyTarget,
     scheme: Scheme,

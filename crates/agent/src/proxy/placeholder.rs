@@ -1,5 +1,8 @@
-//! Resolves the placeholders in requests that go through the proxy. `evermint-client` decides which
-//! placeholder resolves at which endpoint.
+//! Puts real tokens into a request that goes through the proxy.
+//!
+//! The program writes a *placeholder* wherever it would write a token: in a header, in the URL, or for some APIs in the body. To
+//! *resolve* a placeholder is to replace it with the current token. The `Resolver` of `evermint-client` decides which placeholder
+//! may be resolved at which endpoint and in which place. This file applies it to the parts of an HTTP request.
 
 use bytes::Bytes;
 use evermint_client::placeholder::{BodyFormat, ResolveError, Resolver};
@@ -22,10 +25,11 @@ use crate::upstream::echo::SentSecret;
 use crate::upstream::exchange::SentToken;
 use crate::upstream::request_body::RequestBody;
 
-/// A request with its placeholders, which are resolved each time that it is sent.
+/// A request with its placeholders. They are resolved each time that it is sent, so that a retry gets a newer token.
 pub(crate) struct OriginalRequest {
     /// With an absolute URL, and without `signature`.
     head: Request<()>,
+    /// The AWS signature that the program made with placeholders. It is made again with the real keys.
     signature: Option<Signature>,
     body: OutgoingBody,
     /// All data of `body`, if the agent needs it.
@@ -37,7 +41,9 @@ pub(crate) struct OriginalRequest {
 
 /// Where a body may have placeholders.
 enum BodyRewrite {
+    /// In the whole body, if the provider's profile asks for that.
     Anywhere(BodyFormat),
+    /// Only in the named fields in which the API takes its token.
     TokenFields(FieldFormat),
 }
 
@@ -48,11 +54,13 @@ pub(crate) struct ResolvedRequest<'a> {
     pub(crate) any: bool,
     /// The tokens that replaced them.
     pub(crate) tokens: Vec<SentToken<'a>>,
+    /// Their values, so that the response can be searched for them.
     pub(crate) secrets: Vec<SentSecret>,
 }
 
 impl OriginalRequest {
-    /// Reads the body of a request to `endpoint` as far as that is necessary.
+    /// Prepares a request to `endpoint`: takes out an AWS signature, and buffers the body if it has to be rewritten, signed, or
+    /// checked by an access rule.
     ///
     /// # Errors
     /// The error response if the request must not be forwarded.
@@ -116,6 +124,7 @@ impl OriginalRequest {
         })
     }
 
+    /// What the access rules get to see of the body.
     pub(crate) fn content(&self) -> Content<'_> {
         Content {
             members: self.members.as_ref(),
@@ -127,7 +136,8 @@ impl OriginalRequest {
         self.body.streamed()
     }
 
-    /// Whether the request may have a placeholder of this credential. Basic authentication hides the name of a variable.
+    /// Whether the request may have a placeholder of this credential. A placeholder contains the name of its variable, but Basic
+    /// authentication hides that, so such a request always counts.
     pub(crate) fn names(&self, credential: Credential<'_>) -> bool {
         let headers = self.head.headers().values().map(HeaderValue::as_bytes);
         let mut parts = headers
@@ -291,7 +301,8 @@ fn resolve_headers(
     Ok(any)
 }
 
-/// Adds what the program can do about an error: log in, repair the credential, or use another host.
+/// The response for a placeholder that cannot be resolved. It says what the user can do: log in, repair the credential, or use
+/// another host.
 pub(super) fn refusal(snapshot: &Snapshot, error: ResolveError) -> ErrorResponse {
     let (ResolveError::Unresolved { key } | ResolveError::WrongEndpoint { key }) = &error else {
         return error.into();

@@ -29,6 +29,7 @@ impl ProxyTarget {
         Self::from_authority(authority, Some(default_port(scheme))).as_ref() == Some(self)
     }
 
+    /// Whether it is `inference.local`, the agent's own name for calls to models.
     pub(super) fn is_inference(&self) -> bool {
         self.host == OWN_HOSTS[0]
     }

@@ -1,5 +1,7 @@
-//! Replaces placeholders in the fields of a body in which an API takes its token. The rest of the body stays as it is:
-//! a placeholder in the text of a message must not become the token.
+//! Puts real tokens into the body of a request, for APIs that take their token in a form field or a JSON member.
+//!
+//! The program sends a *placeholder* for the token. Only the fields that the provider's profile names are changed: a placeholder in
+//! the text of a message must not become the token, because the API could show or store it.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -64,7 +66,7 @@ impl FieldFormat {
         Ok((copied > 0).then(|| [&out, &body[copied..]].concat()))
     }
 
-    /// The names of the fields, and their values as parts of `body`.
+    /// The names of the fields, and their still encoded values as slices of `body`.
     fn fields<'b>(&self, body: &'b [u8]) -> Vec<(String, &'b [u8])> {
         match self {
             Self::Form => {

@@ -1,5 +1,8 @@
-//! Decides whether a call that an upstream refused is sent again: to the route's other base URL, to another route, or
-//! with a [`Repair`]. All these refusals (400, 403, 404, no connection) mean that the upstream did nothing.
+//! Decides whether a call to a model is sent again, and how, after the API did not accept it.
+//!
+//! A call goes along a *route*: a model, together with the provider and the API (the *upstream*) that serve it. Another *attempt*
+//! can go to the route's second base URL, go to the route of another provider, or change the request by a [`Repair`]. This happens
+//! only after status 400, 403 or 404, or without a connection. The upstream then did nothing, so a retry cannot repeat an action.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -25,11 +28,12 @@ use crate::vendor::vertex::Location;
 /// The response header that says how a call was changed after a refusal.
 const CHANGED: HeaderName = HeaderName::from_static("x-evermint-changed");
 
-/// Most repairs of one call. An upstream may refuse the betas of a call one at a time.
+/// Maximum number of repairs of one call. An upstream may refuse the *betas* of a call, Anthropic's opt-in features, one at a time.
 const REPAIRS_MAX: usize = 24;
-/// Most other routes that are asked for a stored object.
+/// Maximum number of other routes that are asked for a stored object, such as an earlier response that any of them may have
+/// created.
 const OTHER_ROUTES_MAX: usize = 4;
-/// Largest answer that is read, in bytes.
+/// Maximum size in bytes of a response that is read for its error message.
 const ANSWER_MAX: usize = 1 << 20;
 /// How long an attempt that worked is used first.
 const REMEMBERED_FOR: Duration = Duration::from_secs(3600);
@@ -38,7 +42,8 @@ const REMEMBERED_MAX: usize = 256;
 
 pub(crate) type Outcome = Result<Response<Body>, ErrorResponse>;
 
-/// One way to send a call. It contains no URL: that has to come from the same bundle as the token.
+/// One way to send a call. It contains no URL: that is looked up together with the token, so that both come from the same version
+/// of the route.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Attempt {
     /// The name of the route.
@@ -80,13 +85,13 @@ pub(crate) struct Attempts<'a> {
     /// The first attempt.
     first: Attempt,
     pub(crate) current: Attempt,
-    /// The attempts for a call that is not found.
+    /// The remaining places to try if the model or object is not found.
     elsewhere: VecDeque<Attempt>,
     /// Whether they are also used if the upstream cannot be reached.
     leaves_in_outage: bool,
     /// The outcome at the first place, which counts if no place has what the call asks for.
     not_found: Option<Outcome>,
-    /// The project, on Vertex AI.
+    /// The Google Cloud project, if the route leads to Vertex AI.
     project: Option<String>,
     /// The caller's betas, in a call to Claude on Vertex AI.
     betas: Option<Vec<String>>,
@@ -95,6 +100,7 @@ pub(crate) struct Attempts<'a> {
 }
 
 impl<'a> Attempts<'a> {
+    /// Plans the attempts of a call on `route`. It starts with the attempt that last worked for such a call.
     pub(crate) fn new(
         working: &'a WorkingAttempts,
         snapshot: &Snapshot,
@@ -158,8 +164,8 @@ impl<'a> Attempts<'a> {
         self.project.is_some() || self.betas.is_some() || self.is_for_other_model
     }
 
-    /// Takes the outcome of the current attempt. Returns the outcome of the call, or `None` if the call has to be sent
-    /// again, with the new current attempt.
+    /// Takes the outcome of the current attempt. Returns the outcome of the call, or `None` if the call has to be sent again, with
+    /// the new current attempt. `can_repeat` is false if the body can no longer be sent again.
     pub(crate) async fn judge(&mut self, outcome: Outcome, can_repeat: bool) -> Option<Outcome> {
         let status = outcome.as_ref().ok().map(Response::status);
         let is_refused = matches!(status.map(|s| s.as_u16()), Some(400 | 403));
@@ -214,6 +220,7 @@ impl<'a> Attempts<'a> {
         response
     }
 
+    /// The change that an upstream's error message calls for, if there is one.
     fn repair(&self, message: &str) -> Option<Repair> {
         let for_vertex = || Repair::for_vertex(message, self.betas.as_deref()?);
         let for_model = || Repair::for_model(message).filter(|_| self.is_for_other_model);

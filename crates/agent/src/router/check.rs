@@ -1,4 +1,8 @@
-//! Checks a route by the smallest real call that its model takes. The call is built as that of a program is.
+//! Tests a *route*, a model together with the provider and the URL that serve it, by making the smallest real call that the model
+//! accepts.
+//!
+//! The command line uses this to show a wrong model, URL or key immediately. The request is built and retried by the same code as a
+//! program's call, so that the result says what a program would get.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,9 +35,10 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const CHECK_TIMEOUT: Duration = Duration::from_secs(20);
 /// Longest text of an answer that is reported, in characters.
 const TEXT_MAX: usize = 600;
-/// The smallest limit that OpenAI's Responses API takes. Reasoning models refuse a call that leaves them no room.
+/// The limit on the model's output. It is the smallest that OpenAI's Responses API takes, and reasoning models refuse a call that
+/// leaves them no room.
 const OUTPUT_TOKENS: u32 = 16;
-/// Words in the names of models that take no small call with text.
+/// Words in the names of models that cannot be tested with a short text, such as those for audio, images and video.
 const UNCHECKED: [&str; 9] = [
     "realtime",
     "-live",
@@ -113,11 +118,11 @@ pub async fn check_route(
     answer.map_err(|error| CheckError::Failed(printable(&error.message, route)))
 }
 
-/// The host of an answer.
+/// The host that was called, as an extension of its response.
 #[derive(Clone)]
 struct Host(String);
 
-/// Returns the result, and the whole body of the response.
+/// Sends one kind of call, with the usual further attempts. Returns the result, and the whole body of the response.
 async fn send(
     snapshot: &Snapshot,
     route: Route<'_>,
@@ -188,7 +193,8 @@ async fn send(
     Ok((result, whole))
 }
 
-/// The call and its body; `None` if the route takes none of those that are known here.
+/// Guesses from the model's name and from `given_url` which kind of call to make, and returns it with its body. `None` if the route
+/// takes none that fits.
 fn smallest_call(route: Route<'_>, given_url: &str) -> Option<(RoutableCall, Value)> {
     let model = route.model();
     let messages = json!([{"role": "user", "content": "Say OK."}]);
@@ -292,7 +298,8 @@ fn model_text(answer: &str) -> String {
     text.unwrap_or_default().to_owned()
 }
 
-/// Makes an upstream's text fit for a terminal. Some APIs quote the token that they refuse.
+/// Shortens an API's text to one line for a terminal, and removes the route's secrets, because some APIs quote a token that they
+/// refuse.
 fn printable(text: &str, route: Route<'_>) -> String {
     let token = route.token().value().and_then(|value| value.expose_str());
     let mut text = text.to_owned();

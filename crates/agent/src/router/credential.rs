@@ -1,4 +1,7 @@
-//! Adds a route's live token to the request for its upstream.
+//! Authenticates a call to a model: adds the provider's current token to the request, in the place that the API expects.
+//!
+//! A *route* pairs a model with the provider that serves it, and says how the token is sent. The program's own credentials have
+//! been removed before.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -43,7 +46,7 @@ fn authorize(route: Route<'_>, uri: Uri, headers: &mut HeaderMap) -> Result<Uri,
     let value = token.value().and_then(|secret| secret.expose_str());
     let value = value.ok_or_else(|| unusable(route, "its credential has no single text value"))?;
 
-    // Bedrock takes an API key, which is derived from the AWS credentials.
+    // Bedrock takes an API key, which the agent derives from the AWS key pair.
     let made = bedrock::needs_key(route)
         .then(|| {
             bedrock::key(route)

@@ -1,4 +1,8 @@
-//! What a route adds to its calls for a model gateway: secret headers and a fixed query.
+//! Adds secret headers and a fixed query to calls that go to a *model gateway*: a third party's proxy in front of model APIs, such
+//! as LiteLLM. It is unrelated to the gateway of an Evermint replica.
+//!
+//! An operator configures both on the *route*, which names the model, its provider and its URL. A secret header takes its value
+//! from another credential of that provider.
 
 use evermint_client::{CredentialHeader, Route, Unusable};
 use evermint_core::secret::Secret;
@@ -53,7 +57,8 @@ pub(super) fn add_credential_headers(
     Ok(())
 }
 
-/// Explains a refusal if the program has sent a credential of its own besides its SDK's key, since the agent removes those.
+/// After a 401 or 403, logs each header in `callers` that looks like a credential of the program's own. The agent removes those,
+/// which may be why the API refused the call.
 pub(crate) fn warn_of_removed_headers(route: Route<'_>, callers: &HeaderMap) {
     for name in callers.keys().map(HeaderName::as_str) {
         let is_credential = CREDENTIAL_HEADERS.iter().any(|word| name.contains(word));
@@ -73,7 +78,7 @@ pub(crate) fn warn_of_removed_headers(route: Route<'_>, callers: &HeaderMap) {
     }
 }
 
-/// The secrets in these headers.
+/// The secrets that the route sends in its headers, so that they can be kept out of responses and messages.
 pub(crate) fn header_secrets(route: Route<'_>) -> impl Iterator<Item = SentSecret> {
     let headers = route.credential_headers().iter();
     headers.filter_map(move |header| {

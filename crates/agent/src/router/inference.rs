@@ -1,5 +1,8 @@
-//! Serves inference calls: replaces the caller's credentials by the token of the route and forwards
-//! the call to the route's upstream.
+//! Serves a program's calls to model APIs (*inference calls*), from the request to the response.
+//!
+//! The program sends them to the agent without a real key. The agent selects one of the sandbox's *routes*, each of which pairs a
+//! model with a provider. It replaces the program's credentials with that provider's token, and forwards the call to the provider's
+//! API, the *upstream*. Only requests for the list of models and for its entries are answered by the agent itself.
 
 use std::sync::Arc;
 
@@ -29,7 +32,7 @@ use crate::upstream::request_body::RequestBody;
 use crate::upstream::time_limits::TimeLimits;
 use crate::vendor::azure::AzureCall;
 
-/// Forwards a call to the upstream of its route.
+/// Answers one request, and records the call. Errors are written in the format of the caller's SDK.
 pub(crate) async fn serve(
     state: &Arc<AgentState>,
     request: Request<RequestBody>,
@@ -37,6 +40,7 @@ pub(crate) async fn serve(
     let (head, body) = request.into_parts();
     let mut record = CallRecord::begin(state.recorder.as_ref(), &head.method);
 
+    // Reduce the path to that of the plain API, without a prefix that names a route and without Azure's additions.
     let (prefixed, path) = route::prefix(head.uri.path());
     let path = AzureCall::parse(path, head.uri.query()).map_or(path, |call| call.path);
     // A program can name the route in a header or in the path. The header takes precedence.
@@ -103,6 +107,7 @@ enum Resolved {
     Answer(Outcome),
     /// The upstream of a route.
     Routed(RoutableCall),
+    /// Nobody: the request is not a call that may be forwarded.
     Unknown,
 }
 
@@ -215,7 +220,7 @@ async fn send(
 
     loop {
         let snapshot = state.client.snapshot();
-        // Each request takes its URL and its token from the newest bundle.
+        // Look the route up again for each request, so that its URL and its token are both current.
         let route = route::by_name(&snapshot, &attempt.route, call.call)?;
         let mut request = call.request(route, attempt, content)?;
         if encoding == ResponseEncoding::Uncompressed {

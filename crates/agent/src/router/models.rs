@@ -1,4 +1,7 @@
-//! Answers requests for the list of models, and for one of them, from the routes.
+//! Answers `GET /v1/models` and `GET /v1/models/NAME` without calling an API.
+//!
+//! A sandbox's models are those of its *routes*, each of which pairs a model with the provider that serves it. The responses have
+//! the fields of both OpenAI and Anthropic, and Google's for its SDKs.
 
 use evermint_client::{Route, Snapshot};
 use http::{Response, StatusCode};
@@ -26,7 +29,7 @@ pub(crate) fn list(snapshot: &Snapshot, dialect: Dialect) -> Response<Body> {
     json_response(StatusCode::OK, &list)
 }
 
-/// The model of a route; `None` if no route has it.
+/// Describes the model of the route that best matches `name`; `None` if no route has it.
 pub(crate) fn one(snapshot: &Snapshot, name: &str, dialect: Dialect) -> Option<Response<Body>> {
     let models = snapshot.routes().map(Route::model);
     let alike = models.filter_map(|model| Some((likeness(name, model)?, model)));

@@ -1,20 +1,24 @@
-//! Changes of a request after which an upstream accepts it. Each one follows from the upstream's own error message, so
-//! nothing is removed that the upstream would take.
+//! Changes to a model call that make the API (the *upstream*) accept it after it has refused it.
+//!
+//! A program writes its request for one vendor and model, but the agent may route it to another: for example to Claude on Vertex
+//! AI, which lacks some of Anthropic's *betas* (opt-in features) and JSON members. Each `Repair` follows from the upstream's own
+//! error message, so nothing is removed that the upstream would take. `attempts` sends the call again.
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 
 use crate::model_api::json_object::JsonObject;
 use crate::vendor::vertex;
 
+/// The header that names the Google Cloud project whose quota a call uses.
 const QUOTA_PROJECT: HeaderName = HeaderName::from_static("x-goog-user-project");
 
-/// How upstreams refuse a member, after its path.
+/// What follows the path of a JSON member in the error messages that refuse it.
 const REFUSALS: [&str; 2] = [": Extra inputs are not permitted", " is not allowed"];
 /// Longest path of a refused member, in segments.
 const PATH_MAX: usize = 12;
 
-/// Claude Code sends this beta. It takes a route for Anthropic's own API, and so adds members that it would leave out for
-/// Vertex AI.
+/// The prefix of a beta that identifies Claude Code. It assumes that the agent is Anthropic's own API, and so adds members that it
+/// would leave out for Vertex AI.
 const CLAUDE_CODE_BETA: &str = "claude-code-";
 
 /// Members that only tune a call. If another one is refused, the caller has to see that, unless it is Claude Code.
@@ -27,7 +31,7 @@ const TUNING: [&str; 7] = [
     "service_tier",
     "speed",
 ];
-/// Members without which a call means something else.
+/// Members without which a call means something else. They are never removed, not even for Claude Code.
 const ESSENTIAL: [&str; 9] = [
     "compaction",
     "container",
@@ -40,9 +44,10 @@ const ESSENTIAL: [&str; 9] = [
     "tools",
 ];
 
+/// One change. Its text completes "sending it …" in the log.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Repair {
-    /// The segments of the path are joined by dots; `*` stands for each item of a list.
+    /// Removes the JSON member at this path. Its segments are joined by dots, and `*` stands for each item of a list.
     #[error("without {0}")]
     Without(String),
     #[error("without the betas {}", .0.join(", "))]

@@ -1,4 +1,7 @@
-//! Computes the URL and the body of the request to the upstream.
+//! Adapts the URL and the body of a program's model call to the API that will get it, the *upstream*.
+//!
+//! The upstream and the model come from a *route*, and may differ from what the program assumed. Above all, APIs expect the model
+//! in different places: OpenAI and Anthropic in the JSON body, Google in the path.
 
 use http::{HeaderMap, Uri};
 
@@ -106,7 +109,8 @@ impl RouteTarget<'_> {
         }
     }
 
-    /// Sets the route's model where the upstream expects it. `headers` are those of the call.
+    /// Sets the route's model where the upstream expects it, and converts the members in which Anthropic's API and Claude on Vertex
+    /// AI differ. `headers` are those of the call.
     pub(crate) fn body(&self, call: &RoutableCall, headers: &HeaderMap, members: &mut JsonObject) {
         let model = self.model(call);
         if call.is_messages() && self.model_in_path && !members.has("anthropic_version") {

@@ -1,4 +1,5 @@
-//! Selects the route of a call:
+//! Selects the *route* of a call to a model. A route pairs a model with the provider and the URL that serve it, and has a list of
+//! *protocols*, such as `anthropic_messages`. A sandbox can have several routes, and a call takes:
 //!
 //! 1. The route named by the header `x-evermint-route: NAME` or by the path prefix `/route/NAME/`.
 //! 2. Otherwise the route whose model the call names.
@@ -18,9 +19,10 @@ use crate::model_api::model_name::{is_chat, is_embedding, is_realtime, likeness}
 use crate::vendor::vertex::Location;
 use crate::vendor::watsonx;
 
+/// The request header that names a route.
 pub(crate) const HEADER: HeaderName = HeaderName::from_static("x-evermint-route");
 
-/// The route that is preferred.
+/// The name of the default route.
 const FIRST: &str = "inference.local";
 /// The remedy for a missing route.
 const REMEDY: &str =
@@ -38,7 +40,7 @@ pub(crate) fn prefix(path: &str) -> (Option<&str>, &str) {
     }
 }
 
-/// Whether a route has a URL for a call.
+/// Whether a route can serve a call: it has the call's protocol, and is not tied to one path if the call needs its own.
 pub(crate) fn takes(route: Route<'_>, call: &RoutableCall) -> bool {
     let has_one_path = route.model_in_path()
         || route.request_path_override().is_some()
@@ -76,7 +78,8 @@ pub(crate) fn choose<'a>(
         routes.filter(|route| !is_asked_for || alike(route).is_some())
     };
 
-    // The lowest rank wins: first by model, then by protocol, then by name.
+    // The lowest rank wins. In order: the closest match of the model, a model of the right kind, a protocol that the route declares
+    // rather than one that is only assumed, and the default route.
     let rank = |route: &Route<'_>| {
         let is_further = !declares(*route, call.protocol());
         let is_unfit = is_unfit(route.model(), call);
@@ -88,7 +91,7 @@ pub(crate) fn choose<'a>(
             let text = format!("this sandbox has no route; {REMEDY}");
             return ErrorResponse::temporary("no-route", text);
         }
-        // SDKs repeat a call after 503, and agents show no text for 404.
+        // The status is 400, because SDKs repeat a call after 503, and coding agents show no text for 404.
         let text = unserved(call, candidates());
         ErrorResponse::new(StatusCode::BAD_REQUEST, "no-route", text)
     })
@@ -136,7 +139,7 @@ pub(crate) fn other_providers<'a>(
     others
 }
 
-/// The base URL for a call, and the one for a call that is not found there.
+/// The base URL for a call, and the one to try if the model is not found there.
 pub(crate) fn base_urls<'a>(
     route: Route<'a>,
     call: &RoutableCall,

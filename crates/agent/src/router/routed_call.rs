@@ -1,4 +1,7 @@
-//! Reads an inference call, and builds the request to the upstream of its route.
+//! Reads a program's call to a model, and builds the request that is sent in its place.
+//!
+//! That request follows a *route*, which names the model, the provider whose token is used, and the API (the *upstream*). A call
+//! may be sent more than once, so each request is built afresh from what the program sent.
 
 use evermint_client::{Auth, Route};
 use http::header::{CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, EXPECT, UPGRADE};
@@ -28,7 +31,7 @@ const ANTHROPIC_VERSION: (HeaderName, HeaderValue) = (
     HeaderValue::from_static("2023-06-01"),
 );
 
-/// An inference call without its body.
+/// A program's call, without its body.
 pub(crate) struct RoutedCall<'a> {
     pub(crate) call: &'a RoutableCall,
     pub(crate) head: &'a Parts,
@@ -38,14 +41,16 @@ pub(crate) struct RoutedCall<'a> {
     pub(crate) model: Option<String>,
 }
 
+/// The body of a call: parsed if the agent has to read or change it, and otherwise streamed.
 pub(crate) enum CallBody {
-    /// A JSON object that may contain the model.
+    /// A JSON object that may contain the model. `streamed` says whether it asks for a streamed response.
     JsonObject { members: JsonObject, streamed: bool },
     /// Any other body.
     Raw(OutgoingBody),
 }
 
 impl CallBody {
+    /// Whether the whole body is still available for another attempt.
     pub(crate) fn is_left(&self) -> bool {
         self.streamed().is_none_or(Recording::is_complete)
     }
@@ -57,6 +62,7 @@ impl CallBody {
         }
     }
 
+    /// The recording of a request body that is passed on as it arrives; `None` if the body is in memory.
     pub(crate) fn streamed(&self) -> Option<&Recording> {
         match self {
             Self::JsonObject { .. } => None,
@@ -171,7 +177,8 @@ impl<'a> RoutedCall<'a> {
         sends_nothing && is_free && rest.contains('/') && !self.head.headers.contains_key(UPGRADE)
     }
 
-    /// The request to the route's upstream, with the current token.
+    /// Builds the request for one attempt: replaces the program's credentials and model with the route's, adapts the body and the
+    /// URL to the vendor, and applies the attempt's repairs.
     pub(crate) fn request(
         &self,
         route: Route<'_>,
@@ -257,7 +264,8 @@ impl<'a> RoutedCall<'a> {
         Ok(request)
     }
 
-    /// The route's model for another call of OpenAI's or Anthropic's API, if the call means that model.
+    /// The route's spelling of the model, for a `RoutableCall::Other` of OpenAI or Anthropic that means the route's model. Such
+    /// calls otherwise keep the model that they name.
     fn model_of_other_call(&self, target: &RouteTarget<'_>) -> Option<String> {
         let RoutableCall::Other { dialect, rest, .. } = self.call else {
             return None;
@@ -312,6 +320,7 @@ fn add_route_headers(route: Route<'_>, headers: &mut HeaderMap) -> Result<(), Er
     Ok(())
 }
 
+/// The response for a body that could not be read.
 fn unread(unread: BodyError) -> ErrorResponse {
     let (status, reason) = match unread {
         BodyError::TooLarge(_) => (StatusCode::PAYLOAD_TOO_LARGE, "large-body"),

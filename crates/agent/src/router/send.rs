@@ -1,4 +1,7 @@
-//! Hands a request with the token of a route to the exchange, which checks the rules, sends it and records it.
+//! Sends one request to a model API, after the token of its *route* (the model and its provider) has been added.
+//!
+//! `Exchange` does the work that is shared with the proxy: it checks the access rules, sends the request and records it. This file
+//! tells it which secrets the request contains, and how to describe a failure.
 
 use evermint_client::Route;
 use http::header::SET_COOKIE;
@@ -26,7 +29,7 @@ pub(super) async fn send_to_route(
         .headers()
         .get(http::header::AUTHORIZATION)
         .and_then(|v| v.to_str().ok()?.strip_prefix("Bearer "));
-    // It can be a key that the agent has made from the token.
+    // For Bedrock, the secret in the request is a key that the agent has derived from the token.
     let sent = bearer
         .filter(|sent| sent.starts_with(bedrock::KEY_PREFIX))
         .map(Into::into)
@@ -60,7 +63,7 @@ pub(super) async fn send_to_route(
             gateway::warn_of_removed_headers(route, exchange.request_headers());
         }
 
-        // Cookies belong to the route's credential.
+        // A cookie may be a session for the provider's account, so the program does not get it.
         response.headers_mut().remove(SET_COOKIE);
         tracing::debug!(
             { names::ROUTE } = route.name(),

@@ -1,4 +1,8 @@
-//! Finds the sandbox of a request, and the part of the agent that answers it.
+//! Decides who may send a request to the agent, and which part of the agent answers it.
+//!
+//! It refuses other users of the machine and requests from web pages, identifies the *sandbox* whose tokens the request gets, and
+//! counts the request against that sandbox's quota. It then passes the request to `router` (calls to models), `proxy` (any other
+//! API) or `local` (health, metrics and the credential endpoints of cloud SDKs).
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -19,10 +23,11 @@ use crate::upstream::request_body::RequestBody;
 use crate::{local, proxy};
 use evermint_environment::files::CERTIFICATES;
 
-/// The host name of Google's metadata server.
+/// The host name of Google's metadata server, under which its SDKs may address the agent.
 const METADATA: &str = "metadata.google.internal";
 
 impl AgentServer {
+    /// Answers one request. Before a shutdown, it also asks the client to close the connection.
     pub(super) async fn answer(
         &self,
         kind: &ConnectionKind,
@@ -39,6 +44,7 @@ impl AgentServer {
                 .or_insert(HeaderValue::from_static("close"));
         }
 
+        // The agent has refused the request itself. Read the rest of the body, or a client that is still sending would not see why.
         if response.headers().contains_key(REASON)
             && response.status() != StatusCode::REQUEST_TIMEOUT
         {
@@ -64,8 +70,8 @@ impl AgentServer {
             );
         }
 
-        // A web page has no secret, so a listener that needs one can have any name. So can the local listener of a shared agent,
-        // which has no tokens to give.
+        // Only listeners that use tokens without asking for a secret have to refuse web pages. A web page has no secret, and the
+        // local listener of an agent for many sandboxes has no tokens to give.
         let is_open = match kind {
             ConnectionKind::Local => !matches!(self.served, Served::Many(_)),
             _ => is_front && !self.served.needs_secret(),
@@ -111,7 +117,8 @@ impl AgentServer {
             .and_then(|_| local::probe(&self.served, path))
     }
 
-    /// Each request shows its own secret: a load balancer may send those of several sandboxes over one connection.
+    /// Finds the sandbox of a request, and takes a slot of its quota. Each request needs its own secret, because a load balancer
+    /// may send those of several sandboxes over one connection.
     async fn admit(
         &self,
         request: &mut Request<RequestBody>,
@@ -133,6 +140,8 @@ impl AgentServer {
         Ok(state)
     }
 
+    /// Refuses a request because of its caller. If a secret is needed, the response has the challenge of a proxy (407) or of an API
+    /// (401).
     fn turn_away<B>(
         &self,
         mut why: ErrorResponse,

@@ -1,4 +1,11 @@
-//! Accepts connections, with or without TLS, for HTTP/1.1 and HTTP/2, and shuts them down.
+//! Accepts the connections of programs, with or without TLS, for HTTP/1.1 and HTTP/2, and shuts them down. `dispatch` answers the
+//! requests.
+//!
+//! One port serves both TLS and plain HTTP, which the first byte tells apart. The same code serves the requests inside a `CONNECT`
+//! tunnel that the agent intercepts in order to add tokens.
+//!
+//! A *shared agent* serves many sandboxes that do not trust each other. It has tighter limits, and a *lobby* for the connections
+//! that have not authenticated yet.
 
 mod dispatch;
 
@@ -31,9 +38,9 @@ use crate::state::{AgentState, Common};
 use crate::system;
 use crate::upstream::{CONNECTION_WINDOW, HEADER_LIST_MAX, HEADERS_MAX};
 
-/// Connections that wait in the kernel's queue.
+/// Maximum number of connections that wait in the kernel's queue.
 const BACKLOG: u32 = 1024;
-/// Connections of a shared agent that have shown no valid secret yet.
+/// Maximum number of connections of a shared agent that have not sent a valid secret yet.
 const LOBBY_MAX: usize = 2048;
 /// Bytes that an HTTP/2 connection of a shared agent can send ahead.
 const SHARED_WINDOW: u32 = 2 << 20;
@@ -67,20 +74,25 @@ pub(crate) enum ConnectionKind {
     Bound(ProxyTarget, Scheme),
 }
 
+/// The server. It is cloned for each listener and connection, and some fields then describe that connection.
 #[derive(Clone)]
 pub(crate) struct AgentServer {
     common: Arc<Common>,
+    /// The sandbox or sandboxes that requests can belong to.
     served: Served,
     pub(crate) local: Arc<LocalEndpoints>,
-    /// Set until the connection is known to be from one of the command's users.
+    /// Whether requests are refused as coming from another user. If the server checks users, this is true until the connection is
+    /// known to belong to one of the command's.
     is_stranger: bool,
-    /// Only a shared agent has one.
+    /// The unauthenticated connections. Only a shared agent has a lobby, so this also tells whether the agent is shared.
     lobby: Option<Arc<Lobby>>,
+    /// This connection's place in the lobby.
     visitor: Option<Arc<Visitor>>,
     /// Cancelled when no new requests are accepted.
     drain: CancellationToken,
     /// Cancelled when each response should close its connection.
     closing: CancellationToken,
+    /// Limits the number of open connections.
     connections: Arc<Semaphore>,
     /// Whether the program is on another machine. One on this machine gets no pings: it may be paused, or busy.
     is_remote: bool,
@@ -169,6 +181,7 @@ impl AgentServer {
         self.common.all_tasks.stop(grace).await
     }
 
+    /// Makes each further HTTP/1 response close its connection, so that programs reconnect, possibly to another instance.
     pub(crate) fn stop_keep_alive(&self) {
         self.closing.cancel();
     }
@@ -185,6 +198,7 @@ impl AgentServer {
         }
     }
 
+    /// Checks the user of a new connection, enters it in the lobby, and serves it until it closes or is displaced from there.
     async fn visit(mut self, stream: TcpStream, kind: ConnectionKind) {
         if self.is_stranger
             && let (Ok(peer), Ok(own)) = (stream.peer_addr(), stream.local_addr())
@@ -206,6 +220,7 @@ impl AgentServer {
             .await;
     }
 
+    /// Serves a connection with TLS or without, depending on its first byte. Closes it if its listener does not allow that.
     async fn connection(mut self, stream: TcpStream, kind: ConnectionKind) {
         self.is_remote = kind == ConnectionKind::ProxyOnNetwork;
         let mut first = [0];
@@ -218,6 +233,7 @@ impl AgentServer {
         let _ = stream.set_nodelay(true);
         match (first[0] == TLS, &kind) {
             (true, ConnectionKind::Proxy | ConnectionKind::ProxyOnNetwork) => {
+                // A client that names no host gets a certificate for the address at which it reached a shared agent.
                 let address = stream.local_addr().ok().filter(|_| self.lobby.is_some());
                 let host = address.map_or(OWN_HOSTS[0].to_owned(), |own| {
                     own.ip().to_canonical().to_string()

@@ -1,4 +1,9 @@
-//! The record of one call, from its request to the end of its response.
+//! Builds the record of one call that a program makes through the agent: its host, path and status, the provider whose token it
+//! got, and for a model, the usage that the response reports.
+//!
+//! The handlers fill the record in as they learn more. It then travels with the response body, and goes to the `Recorder` when that
+//! is dropped. "Token" has two meanings here: `set_token` is about the credential, while `uses_tokens` and the usage count a
+//! model's units of text.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -28,11 +33,12 @@ pub(crate) struct CallRecord(Option<Running>);
 struct Running {
     recorder: Arc<Recorder>,
     call: Call,
-    /// Released after the call is recorded.
+    /// Lets a shutdown wait until this call is recorded.
     _running: TaskTrackerToken,
     began: Instant,
     /// Whether the request makes a model use tokens.
     uses_tokens: bool,
+    /// Reads the usage from the response while it passes.
     scanner: Option<UsageScanner>,
     /// Whether the program has received the whole response.
     has_ended: bool,
@@ -69,7 +75,7 @@ impl CallRecord {
         (self.0.as_ref()).is_some_and(|running| !running.call.host.is_empty())
     }
 
-    /// Sets the path, without any of these secrets.
+    /// Sets the path. If it contains one of these secrets, the whole path is left out.
     pub(crate) fn set_path(&mut self, path: &str, secrets: &[SentSecret]) {
         let Some(running) = &mut self.0 else { return };
         let mut secrets = secrets.iter().filter_map(|(_, secret)| secret.expose_str());
@@ -89,6 +95,7 @@ impl CallRecord {
         }
     }
 
+    /// Records the access rule that the call has violated.
     pub(crate) fn set_rule(&mut self, rule: &str) {
         if let Some(running) = &mut self.0 {
             running.call.rule = cut(rule);
@@ -103,7 +110,7 @@ impl CallRecord {
         }
     }
 
-    /// Ends the record with the body of the program's response.
+    /// Records the status of the response, and attaches the record to its body, so that the call ends when the body does.
     pub(crate) fn end_with(self, response: Response<Body>) -> Response<Body> {
         let Some(mut running) = self.0 else {
             return response;
@@ -120,6 +127,7 @@ impl CallRecord {
     }
 }
 
+/// Shortens a text to `TEXT_MAX`, at a character boundary.
 fn cut(text: &str) -> String {
     let end = (0..=text.len().min(TEXT_MAX))
         .rev()

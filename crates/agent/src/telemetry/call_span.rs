@@ -35,7 +35,7 @@ struct Span {
     /// Host and port of the upstream; `None` before the call is passed on.
     server: Option<(String, u16)>,
     status: Option<StatusCode>,
-    /// Provider, credential key and generation.
+    /// The token that was sent: its provider, the key of its credential, and its generation, which is its version number.
     token: Option<(String, String, u64)>,
 }
 

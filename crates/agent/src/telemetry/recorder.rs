@@ -1,5 +1,8 @@
-//! Collects the records of calls, and passes them in batches to the call log and to the cluster. No call waits for
-//! either.
+//! Collects the records of a sandbox's calls, and passes them in batches to the local call log and to the cluster. No call waits
+//! for either.
+//!
+//! A report to the cluster has running totals and only the newest calls, so that memory stays bounded in an outage, and a repeated
+//! report does no harm.
 
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
@@ -23,10 +26,11 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(250);
 const RETRY_MAX: Duration = Duration::from_secs(10);
 /// Time for the last report when the agent stops.
 const LAST_REPORT_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long the calls that were cut at the end of a sandbox may take to be recorded.
+/// How long to wait for the records of calls that were aborted when the sandbox ended.
 const CUT_CALLS_TIMEOUT: Duration = Duration::from_secs(2);
-/// The limits of a report to the cluster.
+/// Maximum number of calls in a report. Older ones are only counted.
 const REPORTED_CALLS_MAX: usize = 200;
+/// Maximum number of providers with totals in a report.
 const REPORTED_TOTALS_MAX: usize = 64;
 
 /// Takes the records of ended calls.
@@ -45,6 +49,7 @@ pub(crate) struct Recording {
     outputs: Arc<Outputs>,
 }
 
+/// The two destinations of the records, and what has not reached the cluster yet.
 struct Outputs {
     /// The name in the call log.
     sandbox: String,
@@ -53,10 +58,12 @@ struct Outputs {
     recorder: Arc<Recorder>,
     client: Client,
     log: Option<mpsc::Sender<Vec<Call>>>,
+    /// The metrics for calls that are missing in the log and in the cluster.
     unlogged: IntCounter,
     unreported: IntCounter,
-    /// The own connection of a shared agent, which outlasts the sandbox's access.
+    /// The connection of an agent for many sandboxes. It works even after this sandbox has lost its access.
     connection: Option<AgentConnection>,
+    /// Signed by the cluster, it lets `connection` report calls in the name of this sandbox. Empty if the cluster sent none.
     report_key: String,
     /// Has only the calls that the cluster has not confirmed.
     report: Mutex<CallReport>,
@@ -87,6 +94,7 @@ impl Recording {
         connection: Option<AgentConnection>,
         metrics: &Metrics,
     ) -> Self {
+        // A random id, so that the cluster can keep the running totals of several agents of one sandbox apart.
         let mut agent = [0; 8];
         aws_lc_rs::rand::fill(&mut agent).expect("the system has random numbers");
         let outputs = Outputs {
@@ -152,6 +160,7 @@ impl Outputs {
         }
     }
 
+    /// Sends the last report, and retries it if that can help.
     async fn report_rest(&self) {
         // Without its own connection, the agent cannot report for a sandbox that is gone.
         let can_retry = self.connection.is_some() && !self.report_key.is_empty();
@@ -192,6 +201,7 @@ impl Outputs {
         }
     }
 
+    /// Moves the records of ended calls into the next report, and sends them to the call log.
     fn pass_on(&self) {
         let mut calls = std::mem::take(&mut *lock(&self.recorder.ended));
         if calls.is_empty() {
@@ -241,6 +251,7 @@ impl Outputs {
         }
     }
 
+    /// Sends the report. Then removes the calls that it contained, but not those that were added in the meantime.
     async fn report(&self) -> Result<(), Error> {
         let report = lock(&self.report).clone();
         let reported = report.count;
@@ -256,7 +267,7 @@ impl Outputs {
     }
 }
 
-/// Counts all calls, and keeps the newest.
+/// Adds calls to the totals of their providers, and keeps the newest of them.
 fn add(report: &mut CallReport, calls: &[Call]) {
     report.count += calls.len() as u64;
     for call in calls {

@@ -1,4 +1,8 @@
-//! Request bodies, streamed frame by frame with backpressure.
+//! Request bodies on their way from a program to an API.
+//!
+//! A body is streamed frame by frame, with backpressure. But the agent may have to send the request again, for example with a new
+//! token after a 401. So it *records* what it has streamed, up to a limit. Each attempt first *replays* the recorded part, and then
+//! continues with what the program is still sending.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -96,7 +100,7 @@ impl OutgoingBody {
         }))))
     }
 
-    /// Waits for all data before the first attempt. `None` if it is too much to record; it can still be sent.
+    /// Reads the whole body before the first attempt. `None` if it is too large to record, in which case it can still be sent once.
     ///
     /// # Errors
     /// [`BodyError::Broken`].
@@ -110,7 +114,7 @@ impl OutgoingBody {
         if !recorded.ended {
             return Ok(None);
         }
-        // Both would change the framing of a body in memory.
+        // A body with trailers, or an empty one, stays a stream, because sending it from memory would change its framing.
         if recorded.trailers.is_some() || recorded.data.as_ref().is_some_and(Vec::is_empty) {
             return Ok(recorded.data.clone().map(Bytes::from));
         }
@@ -160,7 +164,7 @@ impl Recording {
         lock(&self.0).data.is_some()
     }
 
-    /// Ends the running attempt if the body can be sent again. Returns whether it can.
+    /// Stops the running attempt from reading any further, provided that the body can be sent again. Returns whether it can.
     pub(crate) fn rewind(&self) -> bool {
         let mut recorded = lock(&self.0);
         if recorded.data.is_none() {
@@ -189,13 +193,14 @@ impl Recording {
 }
 
 impl Drop for Recording {
-    /// No attempt follows, and the last one may stream for hours.
+    /// Frees the recorded data: no attempt follows, and the last one may stream for hours.
     fn drop(&mut self) {
         lock(&self.0).data = None;
     }
 }
 
 impl Recorded {
+    /// Reads the next frame from the program, and records it.
     fn poll_source(
         &mut self,
         cx: &mut Context<'_>,
@@ -240,7 +245,9 @@ fn lock(recorded: &Mutex<Recorded>) -> MutexGuard<'_, Recorded> {
 /// The body of one attempt: the recorded part, then the rest as it arrives.
 struct Replay {
     recorded: Arc<Mutex<Recorded>>,
+    /// The value of `Recorded::reader` for which this attempt is the current one.
     number: u32,
+    /// The recorded frames that this attempt has not sent yet.
     ahead: VecDeque<Frame<Bytes>>,
 }
 

@@ -1,4 +1,4 @@
-//! Connects to upstreams, directly or through an HTTP proxy.
+//! Opens the agent's TCP connections to APIs, directly or through an outbound HTTP proxy.
 
 use std::future::Future;
 use std::pin::Pin;

@@ -36,9 +36,11 @@ pub(crate) type SentSecret = (String, Secret);
 pub(crate) struct EchoDetector {
     secrets: Vec<SentSecret>,
     host: String,
+    /// Whether an echo is only logged, or also ends the response.
     treatment: EchoedTokens,
     /// Whether secrets are overwritten with `*`, instead of being reported or blocked.
     masks: bool,
+    /// The metric of detected echoes.
     echoed: IntCounter,
     /// The last bytes of the response so far that may be the beginning of a secret.
     beginning: Secret,
@@ -53,7 +55,8 @@ pub(crate) struct EchoedToken {
 }
 
 impl EchoDetector {
-    /// Prepares a request that contains `secrets`. If their echo has to be blocked, the response must not be compressed.
+    /// Creates the detector for a request that contains `secrets`. If an echo has to be blocked, this also changes the request so
+    /// that the response is not compressed, because the detector sees only raw bytes.
     pub(crate) fn new(
         state: &AgentState,
         treatment: EchoedTokens,

@@ -1,5 +1,10 @@
-//! Sends a program's request to an upstream, and makes the upstream's answer the program's response. Inference calls and
-//! proxy requests share this part: rules, framing, upgrades, time limits, and one more attempt after a refused token.
+//! Sends a program's request, with real tokens in it, to an API (the *upstream*), and turns the API's answer into the program's
+//! response.
+//!
+//! Both of the agent's paths end here. A call to a model gets its token from a *route*, which pairs the model with a provider. A
+//! request to the proxy gets its tokens by replacing *placeholders*. For both, `Exchange::send` checks the access rules, applies
+//! the time limits, and keeps the tokens out of the response. If the API refuses a token, it asks the cluster for a new one, and
+//! has the caller send the request again.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,7 +41,7 @@ use crate::upstream::{
 };
 use crate::vendor::anthropic;
 
-/// The pause before a token that may have been too new is sent again.
+/// The pause before a *young* token is sent again: one that an API may have refused only because it does not know it yet.
 const YOUNG_TOKEN_PAUSE: Duration = Duration::from_secs(1);
 
 /// One request of a program, with its attempts.
@@ -48,7 +53,9 @@ pub(crate) struct Exchange<'a> {
     limits: TimeLimits,
     /// Moves into the response, so the call counts as running until that ends.
     running: Option<(Counted, CallSpan)>,
+    /// Whether a new token has been requested for this call already.
     was_refused: bool,
+    /// Whether a failed connection has been retried already.
     was_unreachable: bool,
 }
 
@@ -57,7 +64,9 @@ pub(crate) struct Attempt<'a> {
     pub(crate) request: Request<Body>,
     pub(crate) protocol: Protocol,
     pub(crate) tokens: &'a [SentToken<'a>],
+    /// The secret values in the request, which must not appear in the response.
     pub(crate) secrets: Vec<SentSecret>,
+    /// What the access rules get to see of the body.
     pub(crate) content: Content<'a>,
     /// The source of the request's body, unless that is in memory.
     pub(crate) streamed: Option<&'a Recording>,
@@ -74,6 +83,7 @@ pub(crate) enum SentToken<'a> {
 }
 
 impl<'a> SentToken<'a> {
+    /// The name of the provider, and the token.
     fn source(self) -> (&'a str, Token<'a>) {
         match self {
             Self::Route(route) => (route.provider(), route.token()),
@@ -88,6 +98,7 @@ impl<'a> SentToken<'a> {
         }
     }
 
+    /// The responses by which the token's API says that it refuses a token.
     fn signs(self, snapshot: &'a Snapshot) -> RefusalSigns<'a> {
         RefusalSigns {
             rules: snapshot.refusals(self.source().0),
@@ -139,7 +150,7 @@ impl<'a> Exchange<'a> {
         self.limits.read_body(reading).await
     }
 
-    /// Waits for a token that is being minted, within the time of the call.
+    /// Waits, within the time of the call, while `lacks_token` says that the cluster is about to supply a needed token.
     pub(crate) async fn wait_for_token(&self, lacks_token: impl Fn(&Snapshot) -> bool) {
         if lacks_token(&self.state.client.snapshot()) {
             let deadline = self.limits.deadline();
@@ -159,7 +170,7 @@ impl<'a> Exchange<'a> {
         self.describe(&attempt);
         self.check_rules(&attempt, upgrade.is_some())?;
         let mut request = self.framed(attempt.request, attempt.protocol, upgrade.as_ref());
-        // With its token, a program could make any request without the agent.
+        // A token with access rules must not be echoed to the program, which could then make any request without the agent.
         let treatment = match tokens
             .iter()
             .filter_map(|t| t.access())
@@ -169,7 +180,8 @@ impl<'a> Exchange<'a> {
             false => state.echoed_tokens,
         };
 
-        // A gateway's key does not expire, so it is overwritten wherever a response quotes it.
+        // A route's secret headers, such as the key of a model gateway, do not expire. They are overwritten wherever a response
+        // quotes them.
         let has_secret_headers =
             matches!(tokens, [SentToken::Route(route)] if !route.credential_headers().is_empty());
         let treatment = if has_secret_headers {
@@ -187,6 +199,8 @@ impl<'a> Exchange<'a> {
             span.add_to(request.headers_mut());
             span.sent(&uri, tokens.first().map(|token| token.source()));
         }
+
+        // The lease aborts the call, including an upload, if the sandbox loses access to one of these providers.
         let lease = (!tokens.is_empty())
             .then(|| Lease::new(&state.client, tokens.iter().map(|t| t.source().0)));
         if let Some(lease) = lease.as_ref().filter(|_| streamed.is_some()) {
@@ -258,7 +272,7 @@ impl<'a> Exchange<'a> {
             .map(Some)
     }
 
-    /// Completes the record of the call.
+    /// Notes the host, the path, the provider and the model of an attempt in the record of the call.
     fn describe(&mut self, attempt: &Attempt<'_>) {
         let Some(first) = attempt.tokens.first() else {
             return;
@@ -290,7 +304,7 @@ impl<'a> Exchange<'a> {
         }
     }
 
-    /// Checks the rules of each token in a request.
+    /// Checks the access rules of each token in a request. Any violation is recorded, and an enforced one refuses the request.
     fn check_rules(
         &mut self,
         attempt: &Attempt<'_>,
@@ -323,7 +337,8 @@ impl<'a> Exchange<'a> {
         Ok(())
     }
 
-    /// Gives a request the framing and the upgrade that the program chose.
+    /// Gives a request the framing and the upgrade that the program chose, and selects its HTTP version. Also adds the flag that
+    /// Anthropic's API needs with a bearer token.
     fn framed(
         &self,
         mut request: Request<Body>,
@@ -376,7 +391,8 @@ impl<'a> Exchange<'a> {
         refusals.collect()
     }
 
-    /// Asks for new tokens. Returns whether the request is repeated with them.
+    /// Reports refused tokens to the cluster, and waits for new ones. A young token is only given time instead. Returns whether to
+    /// send the request again, which requires that the API has not acted on it and that its body is still available.
     async fn renew(
         &mut self,
         refusals: &[(RejectedToken, Refusal)],
@@ -419,6 +435,8 @@ impl<'a> Exchange<'a> {
         again && is_replaced
     }
 
+    /// Turns the API's answer into the program's response, whose body stays under the echo check and the lease. After status 101,
+    /// it starts the task that relays the upgraded connection.
     fn respond(
         &mut self,
         mut answer: Response<ResponseBody>,
@@ -498,7 +516,8 @@ async fn text(answer: &mut Response<ResponseBody>) -> Option<Vec<u8>> {
     refusal::decoded(answer.headers(), &body)
 }
 
-/// Many APIs quote the token that they refuse, and it may still be valid.
+/// Overwrites the tokens in a refusal, after decompressing it if necessary. Many APIs quote the token that they refuse, and it may
+/// still be valid.
 async fn hide_tokens(answer: &mut Response<ResponseBody>, echoes: &mut EchoDetector) {
     echoes.mask();
     // Reading the body first also keeps it from the end of the attempt, which may close its connection.

@@ -1,4 +1,5 @@
-//! Lets a call wait for a token that is about to be minted, such as that of a user who was idle.
+//! Lets a call wait for a token that the cluster is about to get, instead of failing. For example, the token of a user who was idle
+//! is requested from the issuer only when a sandbox needs it.
 
 use evermint_client::{Snapshot, Token, Unusable};
 use evermint_core::credential::Verdict;
@@ -6,7 +7,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::state::AgentState;
 
-/// Whether the cluster has no token yet, and knows no reason why the mint would fail.
+/// Whether the cluster has no token yet, and knows no reason why getting one would fail.
 pub(crate) fn is_expected(token: Token<'_>) -> bool {
     match token.usable() {
         Err(Unusable::Unavailable(why)) => {
@@ -16,7 +17,7 @@ pub(crate) fn is_expected(token: Token<'_>) -> bool {
     }
 }
 
-/// Waits until `lacks_token` is false for the current bundle. Gives up after the time that the agent also waits for the
+/// Waits until `lacks_token` is false for the sandbox's current tokens. Gives up after the time that the agent also waits for the
 /// replacement of a rejected token, or at the call's deadline.
 pub(crate) async fn wait(
     state: &AgentState,

@@ -1,5 +1,8 @@
-//! Ends a running call with the access that it was made under (guarantee G21). A replaced token and an outage of the
-//! cluster end nothing.
+//! Aborts a running call when its sandbox loses the access that the call was made with (guarantee G21 in `docs/guarantees.md`).
+//!
+//! An API usually checks a token only at the start of a request, so a stream could otherwise continue for hours. Each call with a
+//! token therefore holds a `Lease`. It ends when the sandbox is deleted, expires or is revoked, when the provider is detached from
+//! it, or when its user disconnects the account. A replaced token and an outage of the cluster end nothing.
 
 use std::future::pending;
 use std::pin::Pin;
@@ -19,14 +22,14 @@ use crate::upstream::body::{Body, BoxError};
 /// Longest wait for the end of a sandbox's lifetime without a look at the clock: timers stop while the machine sleeps.
 const CLOCK_CHECK: Duration = Duration::from_secs(1);
 
-/// Completes with the reason why a stream has to end.
+/// A future that completes, with the reason, when a stream has to be aborted.
 pub(crate) type Cut = Pin<Box<dyn Future<Output = BoxError> + Send>>;
 
 /// The access of a sandbox to these providers.
 #[derive(Clone)]
 pub(crate) struct Lease {
     client: Client,
-    /// Name and id of each: a provider can be renamed, and earlier replicas send no id.
+    /// The name and the id of each provider. The id survives a rename, but replicas of earlier releases send none.
     providers: Vec<(String, Option<String>)>,
 }
 
@@ -43,7 +46,7 @@ fn refusal(cause: &str) -> ErrorResponse {
     )
 }
 
-/// Waits for the end of a lease; for ever without one.
+/// Waits until a lease ends, and returns the error for the program. Without a lease, it never completes.
 pub(crate) async fn ended(lease: Option<&Lease>) -> ErrorResponse {
     let Some(lease) = lease else {
         return pending().await;
@@ -88,6 +91,7 @@ impl Lease {
         }
     }
 
+    /// The time until the sandbox expires, if it does. Fails if the lease has ended.
     fn remaining(&self) -> Result<Option<Duration>, ErrorResponse> {
         let snapshot = self.client.snapshot();
         check(&snapshot)?;

@@ -1,4 +1,7 @@
-//! Keeps the logins in the answers of Git LFS from a program whose token has rules.
+//! Removes the credentials that a Git LFS server puts into its responses.
+//!
+//! The agent enforces access rules on the requests to which it adds a token. A program that received a credential of its own could
+//! bypass them.
 
 use std::time::Duration;
 
@@ -13,8 +16,8 @@ use crate::upstream::response_body::ResponseBody;
 const BATCH_MAX: usize = 4 << 20;
 const BATCH_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// GitLab answers a batch request with a `Basic` login for each object, which no rule would bind. Without it, the client
-/// asks git for its login at `host`, and so sends the placeholder.
+/// Removes the `Basic` credentials for `host` from the response to a batch request, in which GitLab sends them with each object.
+/// The LFS client then asks git for its credentials instead, so that its requests get their token from the agent.
 pub(super) async fn hide_logins(
     answer: &mut Response<ResponseBody>,
     host: &str,
@@ -47,6 +50,7 @@ pub(super) async fn hide_logins(
     Ok(())
 }
 
+/// Removes the `Authorization` header from one download or upload action, if it has `Basic` credentials for `host`.
 fn take_login(action: &mut Value, host: &str) -> Option<Value> {
     let url: Uri = action["href"].as_str()?.parse().ok()?;
     let is_login = url.host() == Some(host)

@@ -1,4 +1,6 @@
-//! HTTP client for upstreams, with a connection pool and timeouts.
+//! The HTTP client with which the agent calls *upstreams*: the APIs to which it forwards a program's requests.
+//!
+//! This file has the connection pools and their limits. Start with `exchange` for what happens to a request and its response.
 
 pub(crate) mod body;
 pub(crate) mod connector;
@@ -47,7 +49,7 @@ pub struct UpstreamLimits {
     pub idle: Duration,
     /// Time limit of a call if its route has none; zero for no limit.
     pub call: Duration,
-    /// Maximum size in bytes of a body that has to be read whole, because it contains the model or a placeholder, or is signed.
+    /// Maximum size in bytes of a body that has to be read whole, because the agent has to change, check or sign it.
     pub body_max: usize,
     /// Maximum size in bytes of other bodies that are recorded for a retry.
     pub replay_max: usize,
@@ -96,6 +98,7 @@ pub(crate) enum Protocol {
     Http2,
 }
 
+/// One connection pool for each `Protocol`.
 #[derive(Clone, Debug)]
 pub(crate) struct UpstreamClient {
     negotiated: Pool,
@@ -178,6 +181,8 @@ impl UpstreamClient {
         deadline: impl Into<Option<Instant>>,
     ) -> Result<Response<Incoming>, UpstreamFailure> {
         let deadline = deadline.into();
+
+        // An unencrypted call may only go to an address in the allowed networks.
         if let Some(networks) = request
             .extensions_mut()
             .remove::<plain_http::AllowedNetworks>()

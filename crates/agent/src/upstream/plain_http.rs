@@ -1,4 +1,8 @@
-//! Keeps the unencrypted calls of a route inside the networks that an administrator has allowed.
+//! Keeps calls to a model server with an `http://` URL inside the networks that an administrator has allowed, because they carry a
+//! token without encryption.
+//!
+//! The agent checks this when it connects. The replicas cannot, because a host name may resolve differently for them, or change
+//! later.
 
 use evermint_core::network::IpNetwork;
 use http::header::HOST;

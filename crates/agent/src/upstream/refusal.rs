@@ -1,4 +1,7 @@
-//! Recognizes the responses by which an API refuses a token.
+//! Recognizes the responses by which an API refuses a token, so that the agent can get a new one and retry.
+//!
+//! Status 401 is the standard way, but some APIs use another status, or an error code in the body. The *profile* that describes a
+//! type of provider lists such responses as rules.
 
 use std::io::Read;
 
@@ -28,6 +31,7 @@ pub(crate) enum Refusal {
 /// How one API refuses tokens, in addition to the standards.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RefusalSigns<'a> {
+    /// The profile's rules.
     pub(crate) rules: &'a [RefusalRule],
     /// Statuses of a [`Refusal::Possible`].
     pub(crate) statuses: &'a [u16],

@@ -1,4 +1,7 @@
-//! Tokens that an upstream rejected: reports each one to the cluster and waits for its replacement.
+//! Reports a token that an API has rejected to the cluster, which may then replace it early, and waits for the replacement.
+//!
+//! A token is identified by its provider, the key of its credential, and its *generation*, a version number that grows with each
+//! new token.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -11,13 +14,13 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::telemetry::names;
 
-/// A token is reported again if an upstream still rejects it after this time: the cluster may mint by then.
+/// A token is reported again if an API still rejects it after this time, because the cluster may be willing to replace it by then.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A token that an upstream rejected.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct RejectedToken {
-    /// `None` for a placeholder in a proxy request.
+    /// The model route from which the token came; `None` for a request to the proxy.
     route: Option<String>,
     provider: String,
     key: String,
@@ -72,6 +75,7 @@ pub(crate) struct RejectedTokens {
     bound: Duration,
     /// The last report for each credential.
     reported_tokens: Mutex<HashMap<(String, String), Reported>>,
+    /// The metric of reported tokens.
     reports: IntCounter,
 }
 
@@ -132,7 +136,7 @@ impl RejectedTokens {
             replacement_expected: true,
         };
 
-        // Generation 0 is a static value, which no mint will replace.
+        // Generation 0 is a static value, such as an API key, which the cluster cannot replace.
         if token.generation == 0 {
             return false;
         }

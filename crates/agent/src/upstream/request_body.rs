@@ -1,4 +1,7 @@
 //! The body of a program's request, as it arrives.
+//!
+//! It wraps hyper's body for two reasons: buffered bytes count against the sandbox's quota, and the part that nobody has read is
+//! handed back on drop, so that the server can drain it before it refuses the request.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -23,6 +26,7 @@ const DRAIN_PAUSE_MAX: Duration = Duration::from_millis(300);
 pub(crate) struct RequestBody {
     /// `None` only while it is dropped.
     source: Option<Incoming>,
+    /// Passes `source` to `Unread` on drop.
     rest: Option<oneshot::Sender<Incoming>>,
     /// The request's part of its sandbox's quota.
     pub(crate) slot: Option<Arc<Slot>>,
@@ -33,7 +37,7 @@ pub(crate) struct Unread(Option<oneshot::Receiver<Incoming>>);
 
 impl RequestBody {
     pub(crate) fn wrap(request: Request<Incoming>) -> (Request<Self>, Unread) {
-        // A read would ask a waiting program for its body.
+        // With `Expect: 100-continue`, the program is not sending yet, and a read would ask it to start.
         let is_coming = !request.body().is_end_stream() && !request.headers().contains_key(EXPECT);
         let (rest, unread) = is_coming.then(oneshot::channel).unzip();
         (

@@ -40,7 +40,7 @@ pub(crate) struct ResponseBody {
     limits: TimeLimits,
     /// Completes at the deadline of the call.
     end: Option<Timer>,
-    /// Completes when the call's lease ends.
+    /// Completes if the sandbox loses the access that the call was made with.
     cut: Option<Cut>,
     /// The idle timeout. It runs only while the program is waiting for data.
     silence: Option<Timer>,
@@ -68,7 +68,7 @@ impl ResponseBody {
         }
     }
 
-    /// Aborts the body when this lease ends.
+    /// Aborts the body when `lease` ends, that is, when the sandbox loses its access.
     pub(crate) fn end_with(&mut self, lease: Option<Lease>) {
         self.cut = lease.map(Lease::into_cut);
     }

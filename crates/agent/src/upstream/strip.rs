@@ -1,10 +1,13 @@
-//! Removes credentials of the caller and hop-by-hop headers from forwarded messages.
+//! Removes the headers and query parameters that must not be forwarded.
+//!
+//! Any proxy removes hop-by-hop headers. For a call to a model, the agent also removes the program's own credentials, because it
+//! adds the token of the provider that it has selected.
 
 use evermint_core::upstream::{CREDENTIAL_HEADERS, CREDENTIAL_PARAMETERS, parameter_name};
 use http::header::{CONNECTION, COOKIE, FORWARDED, HOST, HeaderName, SEC_WEBSOCKET_PROTOCOL, TE};
 use http::{HeaderMap, HeaderValue};
 
-/// Identify the owner of the caller's credential, and are wrong for the route's credential.
+/// Headers that name the organization or project of the program's own key. They would be wrong for the provider's token.
 const OWNER_HEADERS: [&str; 4] = [
     "openai-organization",
     "openai-project",

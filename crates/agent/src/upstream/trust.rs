@@ -1,4 +1,4 @@
-//! Which certificates of upstreams are trusted: those of the system's CAs, and those of `--upstream-ca`.
+//! Decides which TLS certificates of APIs the agent trusts: those signed by the system's CAs or by those of `--upstream-ca`.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -17,6 +17,8 @@ pub(crate) fn client_config(
 ) -> ClientConfig {
     let mut system = RootCertStore::empty();
     system.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+
+    // The empty root store only completes the builder. The verifier below replaces it.
     let mut tls = ClientConfig::builder_with_provider(Arc::new(default_provider()))
         .with_safe_default_protocol_versions()
         .expect("the provider speaks TLS 1.2 and 1.3")

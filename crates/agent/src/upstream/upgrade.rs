@@ -16,7 +16,7 @@ use crate::upstream::time_limits::{TimeLimits, log_cut};
 
 /// Size in bytes of the buffer of each direction.
 const BUFFER_SIZE: usize = 16 << 10;
-/// Protocols that carry further requests, in which the agent could not replace placeholders.
+/// Upgrades that are not passed on, because they carry further requests that the agent could neither check nor add tokens to.
 const CARRY_HTTP: [&str; 4] = ["h2c", "h2", "http", "tls"];
 
 /// A program's request to switch protocols.
@@ -47,7 +47,8 @@ impl Upgrade {
         announce(&self.protocols, headers);
     }
 
-    /// Copies bytes in both directions until both sides are done, or a limit is reached.
+    /// Copies bytes in both directions until both sides are done. Stops early at a time limit, when the sandbox loses its access
+    /// (`lease`), or if the API sends back a token that must not reach the program (`echoes`).
     pub(crate) async fn relay(
         self,
         upstream: OnUpgrade,

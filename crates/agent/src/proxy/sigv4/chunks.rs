@@ -1,7 +1,9 @@
-//! S3's bodies in which each chunk has a signature that depends on the one before
+//! Signs the chunks of a streamed upload to S3 again.
+//!
+//! Each chunk has a signature that depends on the one before, starting with that of the request's head
 //! ([chunks](https://docs.aws.amazon.com/AmazonS3/latest/API/sigv4-streaming.html),
-//! [trailers](https://docs.aws.amazon.com/AmazonS3/latest/API/sigv4-streaming-trailers.html)). A new signature is as long
-//! as the old one, so the length of the body stays.
+//! [trailers](https://docs.aws.amazon.com/AmazonS3/latest/API/sigv4-streaming-trailers.html)). The program signed without the real
+//! keys, so the agent has to replace all of them. A new signature is as long as the old one, so the length of the body stays.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -32,7 +34,7 @@ struct NotChunked;
 /// Makes the chain of signatures.
 pub(super) struct ChunkSigner {
     key: Secret,
-    /// The lines of time and scope.
+    /// The two lines with the time and the credential scope, which are part of every string to sign.
     context: String,
     previous: String,
 }
@@ -55,6 +57,8 @@ impl ChunkSigner {
         }
     }
 
+    /// Signs the next chunk or the trailer. `kind` completes the algorithm's name, and the hashes of `parts` end the string to
+    /// sign.
     fn next(&mut self, kind: &str, parts: &[&[u8]]) -> &[u8] {
         let mut text = format!("{ALGORITHM}-{kind}\n{}\n{}", self.context, self.previous);
         for part in parts {
@@ -87,7 +91,7 @@ impl SignedChunks {
         }
     }
 
-    /// The next chunk, once the buffer has all of it.
+    /// The next chunk with its new signature; `None` until the buffer has all of it.
     fn chunk(&mut self) -> Result<Option<Bytes>, NotChunked> {
         let line_end = if self.is_at_trailer {
             None
@@ -121,7 +125,7 @@ impl SignedChunks {
         Ok(Some(chunk.freeze()))
     }
 
-    /// The rest after the last chunk.
+    /// The rest of the body after the last chunk, with a new signature if it has one.
     fn trailer(&mut self) -> Result<Bytes, NotChunked> {
         if !self.is_at_trailer {
             return Err(NotChunked);

@@ -1,6 +1,8 @@
-//! Signs requests to AWS again. An SDK signs with the placeholders of its keys; the agent replaces that signature by one
-//! with the live keys, for the same time, region, service and headers
-//! ([Signature Version 4](https://docs.aws.amazon.com/IAM/latest/UserGuide/reference_sigv.html)).
+//! Signs requests to AWS again ([Signature Version 4](https://docs.aws.amazon.com/IAM/latest/UserGuide/reference_sigv.html)).
+//!
+//! A program under the agent has only *placeholders* for its keys. Replacing those is not enough for AWS, because the secret key is
+//! never sent, but only used to sign. So the agent removes the SDK's signature (`take`), finds the real keys (`keys`), and signs
+//! for the same time, region, service and headers (`renew`).
 
 mod chunks;
 
@@ -77,6 +79,7 @@ impl Signature {
         resolver: &Resolver<'_>,
         head: &mut Request<()>,
     ) -> Result<Option<Self>, ErrorResponse> {
+        // `verbatim` refuses any text that contains a placeholder.
         let is_placeholder = |text: &str| resolver.verbatim(text.as_bytes()).is_err();
         let header = |name: &str| head.headers().get(name)?.to_str().ok();
         let query = head.uri().query().unwrap_or_default();
@@ -171,7 +174,7 @@ impl Signature {
         !headers.contains_key(PAYLOAD) && !is_presigned_for_s3
     }
 
-    /// The keys that the placeholder stands for, if `resolver` releases it.
+    /// The real keys that the placeholder of the access key id stands for. Fails unless `resolver` allows it at this endpoint.
     pub(crate) fn keys<'a>(
         &self,
         snapshot: &'a Snapshot,

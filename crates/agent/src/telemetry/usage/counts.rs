@@ -1,5 +1,7 @@
-//! Translates a vendor's usage object into the counts of a record. Each list has JSON pointers to one count in the APIs of
-//! OpenAI, Anthropic, Google, Bedrock and compatible vendors.
+//! Translates the usage object in a model's response, which each vendor spells differently, into common counts of input and output
+//! tokens.
+//!
+//! Each constant lists the JSON pointers to one count in the APIs of OpenAI, Anthropic, Google, Bedrock and compatible vendors.
 
 use evermint_client::TokenUsage;
 use serde_json::Value;

@@ -1,4 +1,5 @@
-//! Undoes the `Content-Encoding` of a copy of a response. The program gets the original bytes.
+//! Undoes the `Content-Encoding` of a copy of a model's response, so that the agent can read the usage in it. The program gets the
+//! original bytes.
 
 use std::io::{self, Write};
 

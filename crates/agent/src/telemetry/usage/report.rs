@@ -1,4 +1,5 @@
-//! Where each vendor puts its counts in a response, and how it marks the end of a stream.
+//! Collects the usage of a call from a model's response: knows where each vendor puts its counts of input and output tokens, and
+//! how it marks the end of a stream. `members` feeds it the JSON members that it selects.
 //!
 //! Members count only near the top of a document. Deeper ones may be the arguments of a tool call, which the model writes.
 
@@ -26,6 +27,7 @@ const BEDROCK_HEADERS: [(&str, &str); 4] = [
 /// Most different members that are kept of the usage objects in one response.
 const USAGE_MEMBERS_MAX: usize = 64;
 
+/// The kinds of JSON members that matter.
 #[derive(Clone, Copy)]
 pub(super) enum Member {
     /// An object with counts, which grow during a stream.
