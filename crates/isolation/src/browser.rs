@@ -1,4 +1,4 @@
-//! Makes Chromium and Chrome trust the agent's certificate authority.
+//! Makes Chromium, Chrome and Edge in the sandbox trust the CA with which the Evermint agent intercepts their HTTPS requests.
 //!
 //! They read no environment variable for that, so the sandbox gets a file with the `CACertificates` policy.
 
@@ -21,6 +21,7 @@ const POLICY_DIRECTORIES: [&str; 4] = [
     "/etc/opt/edge/policies/managed",
 ];
 
+/// Writes the policy, and mounts it into the policy directories.
 pub(crate) fn trust_agent(files: &PublicFiles, mounts: &mut Mounts) -> Result<(), Error> {
     let pem = files.read(CERTIFICATES)?;
     let certificates: Vec<_> = CertificateDer::pem_slice_iter(&pem)
@@ -34,6 +35,8 @@ pub(crate) fn trust_agent(files: &PublicFiles, mounts: &mut Mounts) -> Result<()
         let Some(existing) = dir.ancestors().find(|dir| dir.is_dir()) else {
             continue;
         };
+
+        // Skip a browser that has no directory in `/etc`, and one whose directory is reached through a link.
         if existing == Path::new("/etc")
             || !existing.canonicalize().is_ok_and(|real| real == existing)
         {

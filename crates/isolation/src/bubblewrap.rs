@@ -1,4 +1,5 @@
-//! Starts bubblewrap, and explains why it fails.
+//! Builds the command line of bubblewrap (`bwrap`), which creates the namespaces and mounts for an isolated command, and explains
+//! why it fails on a machine.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
@@ -8,13 +9,16 @@ use std::process::{Command, Stdio};
 use crate::mounts::{Mount, Mounts};
 use crate::{home, kernel, tools};
 
-/// Starts bubblewrap with the filter in `$0`, and without this process's other open files. bubblewrap has to ignore signals:
-/// those sent to the process group are meant for the command, which would be killed if bubblewrap exited.
+/// A shell script that starts bubblewrap with the seccomp filter in the file `$0` as descriptor 3, and without this process's other
+/// open files.
+///
+/// It also makes bubblewrap ignore signals. Those sent to the process group are meant for the command, which would be killed if
+/// bubblewrap exited.
 const LAUNCH: &str = r#"trap '' HUP INT QUIT TERM USR1 USR2
 for f in /proc/$$/fd/*; do [ "${f##*/}" -le 2 ] || eval "exec ${f##*/}<&-"; done
 exec "$@" 3<"$0""#;
 
-/// Without `--cap-drop`, root could undo the mounts.
+/// The options for every sandbox. Without `--cap-drop`, root could undo the mounts.
 const NAMESPACES: &str =
     "--unshare-all --unshare-user --cap-drop ALL --die-with-parent --seccomp 3";
 
@@ -109,7 +113,8 @@ pub(crate) fn command(
         .map_err(|error| Unavailable::new(error, "use a container instead"))?;
     fs::write(&filter, program).map_err(|error| Unavailable::new(error, "check TMPDIR"))?;
 
-    // Only bash can close file descriptors above 9. It reads ~/.bashrc if its input is a socket, unless it is a nested shell.
+    // Only bash can close file descriptors above 9. `SHLVL` makes it act as a nested shell, because otherwise it reads `~/.bashrc`
+    // if its input is a socket.
     let mut command =
         Command::new(tools::find_trusted("bash", mounts).unwrap_or_else(|| "/bin/sh".into()));
     command
@@ -119,7 +124,7 @@ pub(crate) fn command(
         .arg(filter);
     command.arg(&bwrap).args(NAMESPACES.split(' '));
 
-    // A setuid bubblewrap refuses the option.
+    // `enter` needs this capability for its mounts. A setuid bubblewrap refuses the option.
     if first == FirstProgram::Enter && bwrap.metadata().is_ok_and(|file| file.mode() & 0o4000 == 0)
     {
         command.args(["--cap-add", "CAP_SYS_ADMIN"]);

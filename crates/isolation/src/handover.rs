@@ -1,6 +1,11 @@
-//! The exchange between the agent and the first process in the sandbox: instructions go in, and sockets come out.
+//! The exchange between the Evermint agent and the first process in an isolated command's sandbox.
 //!
-//! The command's variables travel in a file, so that none of them affects the shell and bubblewrap, which run outside.
+//! The sandbox has its own network namespace, so only a process inside can open the ports at which the command expects the agent.
+//! That process is this program, in `enter`. It reads its `Instructions`, opens the listeners, and passes them out over a Unix
+//! socket. When the agent sends one byte as permission, it executes the command.
+//!
+//! The command's variables travel in the file of instructions, so that none of them affects the shell and bubblewrap, which run
+//! outside.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -28,17 +33,19 @@ use crate::{Warn, failed, kernel};
 use evermint_agent::{Agent, Signals};
 use evermint_environment::files::PublicFiles;
 
+/// The name of that file.
 const INSTRUCTIONS: &str = "instructions";
 
 /// What the first process does before it becomes the command.
 #[derive(Default, Deserialize, Serialize)]
 pub(crate) struct Instructions {
     pub(crate) variables: BTreeMap<String, String>,
-    /// Files, and the symbolic links to mount over them.
+    /// git's configuration files, and the symbolic links to their private copies, which are mounted over them.
     pub(crate) redirects: Vec<(PathBuf, PathBuf)>,
     /// Files to create in the command's home, unless they exist.
     pub(crate) home_files: Vec<(PathBuf, String)>,
-    /// The command line of the process that connects to published ports; empty if there are none.
+    /// The command line of the *connector*, a helper in the sandbox that connects to published ports for the agent. Empty if no
+    /// port is published.
     pub(crate) connector: Vec<String>,
 }
 
@@ -55,18 +62,20 @@ fn socket_in(dir: &File) -> PathBuf {
     format!("/proc/self/fd/{}/socket", dir.as_raw_fd()).into()
 }
 
+/// Opens the agent's end of the Unix socket in `dir`.
 pub(crate) fn listen(dir: &Path) -> io::Result<UnixListener> {
     UnixListener::bind(socket_in(&File::open(dir)?))
 }
 
 /// A sandbox whose first process waits for permission to become the command.
 pub(crate) struct Waiting {
+    /// The id of that process, as seen from the host.
     pub(crate) program: Pid,
     stream: UnixStream,
 }
 
 impl Waiting {
-    /// Also returns the `count` listeners that the process has opened in the sandbox.
+    /// Waits for the first process to connect. Also returns the `count` listeners that it has opened in the sandbox.
     pub(crate) async fn accept(
         socket: UnixListener,
         count: usize,
@@ -87,7 +96,7 @@ impl Waiting {
         Ok((Self { program, stream }, listeners))
     }
 
-    /// Starts the command, and returns the channel to the connector.
+    /// Deletes the instructions and lets the command start. Returns the stream, whose other end the connector takes over.
     pub(crate) async fn start(mut self, dir: &Path) -> io::Result<UnixStream> {
         fs::remove_file(dir.join(INSTRUCTIONS))?;
         self.stream.write_u8(0).await?;
@@ -121,6 +130,7 @@ pub(crate) async fn receive_socket(stream: &UnixStream) -> io::Result<OwnedFd> {
     Ok(socket)
 }
 
+/// Passes a socket to the other process. `None` sends a message without one, which reports a failure.
 pub(crate) fn send_socket(
     stream: &BlockingStream,
     socket: Option<BorrowedFd<'_>>,
@@ -155,7 +165,8 @@ pub fn enter(dir: &Path, addresses: &[SocketAddr], command: &[String], warn: War
     }
 }
 
-/// Returns the command's variables. Mounts and capabilities belong to a thread, so the same thread has to execute the command.
+/// Carries out the instructions, drops all capabilities, hands over the listeners, and waits for permission to start. Returns the
+/// command's variables. Mounts and capabilities belong to a thread, so the same thread has to execute the command.
 fn prepare(
     dir: &Path,
     addresses: &[SocketAddr],

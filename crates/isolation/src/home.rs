@@ -1,4 +1,7 @@
 //! The home directory of an isolated command.
+//!
+//! The user's real home holds credentials, so the command gets another directory at the same path. That is temporary by default. A
+//! *kept* home is stored on the host, so that caches and logins last from one run to the next.
 
 use std::fs::{self, DirBuilder};
 use std::os::unix::fs::DirBuilderExt as _;
@@ -24,6 +27,7 @@ pub enum Home {
 }
 
 impl Home {
+    /// The directory on the host that holds the home; `None` for a temporary one.
     pub(crate) fn directory(&self, project: &Path, users_home: &Path) -> Option<PathBuf> {
         match self {
             Self::Temporary => None,
@@ -106,6 +110,7 @@ pub(crate) fn clear_mount_points(dir: &Path, mounts: &mut Mounts) -> Result<(), 
     Ok(())
 }
 
+/// Whether `mount` can use what is at `point` as its mount point: nothing, or a file or directory of the same kind.
 fn fits(point: &Path, mount: &Mount) -> bool {
     let Ok(existing) = fs::metadata(point) else {
         return true;

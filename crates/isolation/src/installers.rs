@@ -1,4 +1,7 @@
-//! Where common installers put their tools, what those need in order to run, and which files beside them hold secrets.
+//! A table of where common installers put their tools, what those need in order to run, and which files beside them hold secrets.
+//!
+//! An isolated command does not see the user's home, but needs the compilers and runtimes that are installed there. `tools.rs`
+//! mounts them by this table.
 //!
 //! Paths are relative to an installation's root. `*` stands for every entry of a directory, and `.` for the root itself.
 
@@ -119,6 +122,7 @@ pub(crate) const INSTALLERS: &[Installer] = &[
     marked("shims", &["installs", "libexec", "version", "versions"]),
 ];
 
+/// An installer with a known location.
 const fn home(
     default: &'static str,
     variable: &'static str,
@@ -132,6 +136,7 @@ const fn home(
     }
 }
 
+/// An installer whose root can be anywhere, and is recognized by the entry `marker`.
 const fn marked(marker: &'static str, needs: &'static [&'static str]) -> Installer {
     Installer {
         location: Location::Marked(marker),

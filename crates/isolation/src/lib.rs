@@ -1,4 +1,6 @@
-//! Runs a command in its own namespaces, with bubblewrap.
+//! Implements `evermint agent run --isolate`: runs an untrusted *command*, such as a coding agent, in Linux namespaces of its own,
+//! with bubblewrap. In this crate, *sandbox* means those namespaces, and *the agent* is Evermint's proxy, which stays outside and
+//! adds tokens to the command's requests.
 //!
 //! `plan` decides what the command sees, and `guard` protects the files that would run outside the sandbox later.
 //! `clone` gives the command a private clone instead of the user's checkout.
@@ -107,7 +109,7 @@ impl Isolation {
             published.push((port.listen().await?, port.sandbox));
         }
 
-        // The command sees only the subdirectory.
+        // This run's private directory. The command sees only the subdirectory `public`, and what is mounted from it explicitly.
         let scratch = tempfile::Builder::new()
             .prefix("evermint-files-")
             .permissions(Permissions::from_mode(0o700))
@@ -120,6 +122,8 @@ impl Isolation {
             clone,
         } = Plan::new(self, agent, &files, entry, command, warn)?;
 
+        // The first process in the sandbox opens a listener for each of these addresses: the agent's two, and the allowed services
+        // of the host.
         let services = agent
             .local_services()
             .map(|service| (service.address(), service));
@@ -142,6 +146,7 @@ impl Isolation {
             }
         };
 
+        // The standby checks the project even if the agent is killed, so it has to be in place before the command starts.
         let program = sandbox.program;
         let standby = Standby::start(
             &guard,
@@ -180,7 +185,7 @@ impl Isolation {
     }
 }
 
-/// Waits for the command, and returns its exit status.
+/// Waits for the command, and returns its exit status. Meanwhile, it keeps the command from pruning worktrees that the user adds.
 async fn supervise_guarded(child: Pid, program: Pid, signals: &mut Signals, guard: &Guard) -> i32 {
     let mut running = std::pin::pin!(signals.supervise(child, program));
     loop {

@@ -1,4 +1,7 @@
-//! The table of mounts that make up an isolated command's file system.
+//! The table of mounts that make up an isolated command's file system, from which bubblewrap's options are generated.
+//!
+//! The command sees nothing of the host unless it is in this table. Other modules add to it, and ask it what the command can see or
+//! change. A *real path* is one on the host without symbolic links. Most mounts show a real path at the same path in the sandbox.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -38,7 +41,9 @@ pub(crate) const UNREADABLE: &str = "/dev/null";
 pub(crate) enum Mount {
     /// A read-only view of this real path.
     Read(PathBuf),
+    /// A writable view of this real path.
     Write(PathBuf),
+    /// A symbolic link with this target.
     Link(PathBuf),
     /// An empty directory in the enclosing file system.
     Directory,
@@ -55,6 +60,7 @@ pub(crate) struct Mounts {
     pub(crate) home: PathBuf,
     /// The real paths of those [`CREDENTIALS`] that exist.
     credentials: Vec<PathBuf>,
+    /// The real paths of the user's home and of the system directories that no automatic mount may contain.
     never_in_a_project: Vec<PathBuf>,
     /// Directories that are not mounted writable, although a command may have written to them.
     untrusted: Vec<PathBuf>,
@@ -94,6 +100,7 @@ impl Mounts {
         mounts
     }
 
+    /// Hides the files in `SETTINGS` that this user can read, but others cannot.
     fn hide_private_settings(&mut self) {
         let mut dirs = Vec::from(SETTINGS.map(PathBuf::from));
         while let Some(dir) = dirs.pop() {
@@ -150,6 +157,8 @@ impl Mounts {
         Some(path.real)
     }
 
+    /// Resolves a path if it is safe to mount without being asked: the command cannot redirect it, and it exposes neither
+    /// credentials nor a whole home or system directory.
     fn vet(&self, path: &Path) -> Option<Resolved> {
         if !path.is_absolute() || !path.exists() {
             return None;
@@ -163,7 +172,8 @@ impl Mounts {
         (!is_unsafe).then_some(path)
     }
 
-    /// Any checkout may have been the project of an earlier command, so its links are trusted only within it.
+    /// The first link on the way to `path` that is in a git checkout which the path then leaves. Any checkout may have been the
+    /// project of an earlier command, so its links are trusted only within it.
     pub(crate) fn link_out_of_checkout<'a>(&self, path: &'a Resolved) -> Option<&'a PathBuf> {
         path.links.iter().map(|(link, _)| link).find(|link| {
             let checkout = link.parent().and_then(|dir| self.checkout_of(dir));
@@ -327,6 +337,7 @@ impl Mounts {
             let parent = at.parent().unwrap_or(at);
             let is_present = parent != at && self.shows(parent);
 
+            // The first two cases leave out what an enclosing mount already shows in the same way.
             match mount {
                 Mount::Link(_) | Mount::Directory if is_present => continue,
                 Mount::Read(source)

@@ -1,4 +1,8 @@
-//! Inspects paths that an isolated command may have tampered with.
+//! Reads and changes files in directories that an isolated command can write.
+//!
+//! This code runs outside the sandbox, with the user's full rights. The command may have planted symbolic links, FIFOs or huge
+//! files to redirect or block it. So `resolve` reports every link on the way to a path, `read_regular` reads only regular files of
+//! a limited size, and `Entry` makes changes only in a directory whose real path it has checked.
 
 use std::fs::{self, File, Metadata, Permissions};
 use std::hash::{BuildHasher as _, RandomState};
@@ -15,7 +19,7 @@ const LINKS_MAX: usize = 40;
 /// The largest configuration file that is read, in bytes.
 const FILE_MAX: u64 = 4 << 20;
 
-/// Part of the name of every quarantined file.
+/// Part of the name of every *quarantined* file: one that was renamed so that no tool uses it.
 pub(crate) const QUARANTINED: &str = ".quarantined-";
 
 /// Opens a directory even if its owner has no permission to list it.
@@ -187,6 +191,7 @@ fn grant_owner_access(dir: &OwnedFd) -> io::Result<()> {
     fs::set_permissions(path, Permissions::from_mode(mode | 0o700))
 }
 
+/// Opens a directory, and fails if it is not really at `dir`, for example because part of the path is a link.
 fn open_real_dir(dir: &Path) -> io::Result<OwnedFd> {
     let flags = HANDLE_ONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let opened = rustix::fs::open(dir, flags, Mode::empty())?;
@@ -199,6 +204,7 @@ fn open_real_dir(dir: &Path) -> io::Result<OwnedFd> {
     Ok(opened)
 }
 
+/// A path that leads to this open file, whatever happens to its name.
 fn path_of(file: &OwnedFd) -> PathBuf {
     format!("/proc/self/fd/{}", file.as_raw_fd()).into()
 }

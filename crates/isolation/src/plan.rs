@@ -1,4 +1,7 @@
-//! Decides which files and variables an isolated command gets.
+//! Decides which files and environment variables an isolated command gets, and puts the command line for its sandbox together.
+//!
+//! `Plan::new` is the sequence of all steps: it mounts the project and the installed tools, configures git, hides secrets, and
+//! protects the files that could later run outside the sandbox.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -35,12 +38,15 @@ const OWN_PROGRAM: &str = "/run/isolation/evermint";
 pub(crate) struct Plan {
     /// The command line that starts the sandbox, up to the addresses for `enter`.
     pub(crate) launch: Command,
+    /// Checks the project after the run.
     pub(crate) guard: Guard,
+    /// The clone in which the command works under `--clone`.
     pub(crate) clone: Option<PrivateClone>,
 }
 
 impl Plan {
-    /// The parent directory of `files` has to be private to this run.
+    /// Plans a run, and writes the files that it needs. `files` is the directory that the command can read, and its parent has to
+    /// be private to this run. `entry` are the arguments that make this program call `enter`.
     pub(crate) fn new(
         options: &Isolation,
         agent: &Agent,
@@ -138,6 +144,7 @@ impl Plan {
     }
 }
 
+/// The command's variables: the few that it inherits, those from the options, and those that lead it to the Evermint agent.
 fn environment(
     options: &Isolation,
     agent: &Agent,
@@ -170,6 +177,8 @@ fn git_settings(git: &Git, project: &Project, warn: Warn) -> Vec<ActiveSetting> 
     })
 }
 
+/// Gives the command's git the user's preferences, and makes it use HTTPS instead of SSH at the hosts for which the agent has a
+/// token.
 fn configure_git(
     settings: &[ActiveSetting],
     project: &Project,
@@ -213,7 +222,8 @@ fn claude_code_state(variables: &BTreeMap<String, String>, program: &str) -> Opt
     Some(state.to_string())
 }
 
-/// Tools fail if they cannot open or parse their settings, so those appear empty.
+/// Hides the settings of installed tools that may hold tokens, unless they are in a path that the user has chosen. Tools fail if
+/// they cannot open or parse their settings, so those appear empty.
 fn hide_tool_secrets(
     secrets: &BTreeSet<PathBuf>,
     project: &Project,

@@ -1,4 +1,8 @@
-//! Forwards TCP connections between the host's loopback interface and the sandbox's.
+//! Forwards TCP connections between the host's loopback interface and that of an isolated command, which has its own network
+//! namespace.
+//!
+//! Inwards, this serves the ports of `--publish`. A helper in the sandbox, the *connector*, opens each connection and passes its
+//! socket out. Outwards, it serves the host's services that `--allow-local` names.
 //!
 //! Sockets only ever travel out of the sandbox. A command that got hold of one of the host's sockets could reconnect it to any
 //! address.

@@ -1,4 +1,5 @@
-//! Finds the project around the working directory, and mounts it with the paths that the user has named.
+//! Finds the *project* of an isolated command, usually the git checkout around the working directory, and mounts it writable. Also
+//! mounts the paths that the user has named with `--read` and `--write`.
 //!
 //! An earlier command may have written any file in the project. A pointer in such a file, such as a `.git` file or a symbolic
 //! link, therefore never adds a mount unless something outside the project confirms it.
@@ -12,7 +13,7 @@ use crate::mounts::{Mount, Mounts};
 use crate::paths::{Resolved, entries, read_regular, resolve};
 use crate::{Isolation, Warn, failed, guard, home};
 
-/// All paths are real paths.
+/// What the command works on. All paths are real paths, without symbolic links.
 pub(crate) struct Project {
     pub(crate) working_dir: PathBuf,
     /// The top of the checkout, or the working directory if there is none.
@@ -28,6 +29,7 @@ pub(crate) struct Project {
 }
 
 impl Project {
+    /// Finds the project, checks the user's paths, and adds the mounts for both and for a home that is kept between runs.
     pub(crate) fn mount(options: &Isolation, mounts: &mut Mounts) -> Result<Self, Error> {
         let working_dir = std::env::current_dir()
             .map_err(|error| failed(format!("cannot find the working directory: {error}")))?;
@@ -60,6 +62,8 @@ impl Project {
             mounts.insert(mounts.home.clone(), Mount::Write(dir.clone()));
         }
         mounts.bind(&project.root, project.access());
+
+        // With `--read` for the checkout, or for a part of it above the working directory, only the working directory is writable.
         if project
             .read
             .iter()
@@ -100,6 +104,7 @@ impl Project {
         self.write.iter().chain(&self.kept_home).chain([&self.root])
     }
 
+    /// Refuses a working directory that would expose too much, unless the user has named it explicitly.
     fn check_working_dir(&self, mounts: &Mounts) -> Result<(), Error> {
         let dir = &self.working_dir;
         if self.read.contains(dir) || self.write.contains(dir) {
@@ -141,6 +146,7 @@ impl Project {
         Ok(())
     }
 
+    /// Warns if the chosen paths let the command write to the user's home, or read well-known credentials.
     pub(crate) fn warn_of_exposure(&self, mounts: &Mounts, warn: Warn) {
         for dir in self
             .write
@@ -170,7 +176,8 @@ impl Project {
         }
     }
 
-    /// Mounts the repository of a linked worktree or a submodule, which is outside the checkout.
+    /// Sets `repository`, and mounts it if it is outside the checkout, as for a linked worktree or a submodule. Warns if git will
+    /// not work, because it needs a path that cannot be trusted.
     pub(crate) fn mount_repository(&mut self, git: &Git, mounts: &mut Mounts, warn: Warn) {
         let Some(git_dir) = git::directory_of(&self.root) else {
             return;
@@ -225,6 +232,8 @@ impl Project {
         }
     }
 
+    /// Whether a git directory outside the project may be mounted: it points back to the project, and is not the repository of the
+    /// user's home.
     fn is_own_outer_repository(&self, git_dir: &Path, git: &Git, mounts: &Mounts) -> bool {
         let repository = git::common_directory(git_dir);
         let is_of_home = repository == mounts.home.join(".git") || mounts.is_too_broad(repository);
@@ -269,6 +278,7 @@ fn borrowed_objects_problem(borrowed: &Path) -> String {
     )
 }
 
+/// The top of the project: the enclosing checkout if that is safe to expose, and otherwise the working directory.
 fn root_of<'a>(working_dir: &'a Path, mounts: &Mounts) -> &'a Path {
     let Some(checkout) = mounts.checkout_of(working_dir) else {
         return working_dir;

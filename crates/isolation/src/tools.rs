@@ -1,4 +1,8 @@
-//! Makes the user's installed tools available, read-only and without the secrets beside them.
+//! Makes the user's installed tools available to an isolated command, read-only and without the secrets beside them.
+//!
+//! Many tools are installed in the user's home, which the command does not see. This module finds them at the locations in
+//! `installers.rs`, and from the programs in the `PATH`. A *prefix* is the root of an installation, such as the parent of its
+//! `bin`. Every path goes through `Mounts::offer`, which skips those that are not safe.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read as _;
@@ -112,6 +116,7 @@ fn interpreter_of(script: &Path) -> Option<PathBuf> {
     line.split_whitespace().next().map(PathBuf::from)
 }
 
+/// The location of `default`, a path relative to the home, if an XDG variable has moved its base directory.
 fn moved_by_xdg(default: &str) -> Option<PathBuf> {
     BASE_DIRECTORIES.iter().find_map(|(base, variable)| {
         let rest = default.strip_prefix(base)?;
@@ -127,6 +132,7 @@ struct Tools<'a> {
 }
 
 impl Tools<'_> {
+    /// Mounts what the installation at `root` needs, and notes its secrets.
     fn add_installation(&mut self, root: &Path, installer: &Installer) {
         let resolved = resolve(root);
         let is_visible = resolved.links.is_empty() && self.mounts.shows(root);
@@ -176,6 +182,7 @@ impl Tools<'_> {
         }
     }
 
+    /// Mounts a directory of the `PATH`, its installation, and the installations of the programs that are linked from it.
     fn add_search_directory(&mut self, dir: &Path) {
         let Some(real) = self.mounts.offer(dir) else {
             return;
@@ -200,6 +207,7 @@ impl Tools<'_> {
         }
     }
 
+    /// Mounts a program and the installation that it belongs to.
     fn add_program(&mut self, program: &Path) {
         if !is_program(program) {
             return;

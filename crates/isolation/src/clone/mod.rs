@@ -1,7 +1,8 @@
-//! Lets a command work in a private clone of the project, and fetches its commits when it has exited.
+//! Implements `--clone`: lets an isolated command work in a private git clone of the project, so that it cannot change the user's
+//! checkout, and fetches its commits when it has exited.
 //!
-//! The command can change everything in the clone, including its configuration. So after the start, git runs there only in
-//! a sandbox. The commits leave it as a bundle, which contains no configuration and no paths.
+//! The command can change everything in the clone, including configuration and hooks that make git run programs. So after the
+//! start, git runs there only in a sandbox. The commits leave it as a git bundle, which contains no configuration and no paths.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -17,6 +18,7 @@ use crate::mounts::Mounts;
 use crate::project::Project;
 use crate::{Warn, failed, home};
 
+/// Runs in the clone after the command: commits what is uncommitted, and writes a bundle of the new commits to standard output.
 const EXPORT_SCRIPT: &str = include_str!("export.sh");
 /// The exit status of the script if the clone has work that is in no branch.
 const HAS_OTHER_WORK: i32 = 3;
@@ -165,6 +167,7 @@ impl PrivateClone {
         }
     }
 
+    /// Fetches the branches in the bundle as `isolated/ID/…`, and returns their names.
     fn fetch(&self, bundle: &Path) -> io::Result<Vec<String>> {
         if bundle.metadata()?.len() == 0 {
             return Ok(Vec::new());
@@ -197,6 +200,7 @@ impl PrivateClone {
     }
 }
 
+/// Whether the bundle has all of the command's work. If not, the clone is kept.
 enum Exported {
     Everything,
     OnlyBranches,
@@ -209,6 +213,7 @@ pub(crate) fn warn_of_kept_clone(dir: &Path, reason: &str, warn: Warn) {
     ));
 }
 
+/// Refuses the options that contradict `--clone`.
 fn check_options(project: &Project) -> Result<(), Error> {
     let root = &project.root;
     let mut writable = project.write.iter().chain(&project.kept_home);
@@ -233,7 +238,7 @@ fn populate(
     git: &Git,
     settings: &[ActiveSetting],
 ) -> io::Result<String> {
-    // With hard links, the command could overwrite the user's objects.
+    // `--no-local` copies the objects. With hard links, the command could overwrite the user's.
     let git_dir = dir.join(".git");
     git::output(
         git.command(Path::new("/"))?

@@ -1,4 +1,8 @@
-//! Reads git's [repository layout](https://git-scm.com/docs/gitrepository-layout) and configuration.
+//! Reads git's [repository layout](https://git-scm.com/docs/gitrepository-layout) and configuration, so that the rest of the crate
+//! can decide what an isolated command may see, and what it has changed.
+//!
+//! A *checkout* is a working tree. Its *git directory* is its `.git`, or the directory that a `.git` file points to. An untrusted
+//! command may have written any of these files, in this run or in an earlier one.
 
 pub(crate) mod settings;
 pub(crate) mod user;
@@ -26,9 +30,11 @@ pub(crate) struct Git {
 
 /// A setting that applies in the working directory.
 pub(crate) struct ActiveSetting {
+    /// Whether it comes from the user's global configuration.
     pub(crate) is_global: bool,
     /// Whether it belongs to the repository.
     pub(crate) is_local: bool,
+    /// The configuration file that contains it.
     pub(crate) file: PathBuf,
     pub(crate) setting: Setting,
 }

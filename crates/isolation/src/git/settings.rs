@@ -1,7 +1,8 @@
-//! Classifies git settings.
+//! Classifies git settings by whether they can make git run a program. An isolated command could use such a setting in a repository
+//! to escape from its sandbox, the next time that the user runs git.
 //!
-//! git and its extensions keep adding settings that run commands. So a command's own changes are kept only if they are on an
-//! allowlist. A change that may be the user's is reverted only if it is known to run a command.
+//! git and its extensions keep adding such settings. So the command's own changes are kept only if they are on an allowlist
+//! (`is_harmless`). A change that may be the user's is reverted only if it is known to run a program (`can_run_command`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -97,6 +98,8 @@ impl Setting {
             })
     }
 
+    /// Whether the setting is one of `PREFERENCES`, an alias for a single git command without arguments, or the standard filter of
+    /// Git LFS.
     pub(super) fn is_preference(&self) -> bool {
         let is_plain_word =
             |word: &str| word.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
@@ -133,6 +136,7 @@ impl Setting {
         self.is_any(COMMANDS) && !is_switch && !is_git_alias
     }
 
+    /// Whether the value is the name or the address of another repository.
     pub(crate) fn names_remote(&self) -> bool {
         self.is_any(REMOTES)
     }

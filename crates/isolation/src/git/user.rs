@@ -45,6 +45,7 @@ pub(crate) fn preferences(active: &[ActiveSetting], mounts: &mut Mounts) -> Stri
     settings::format(&kept)
 }
 
+/// Whether the command gets one of the user's global settings.
 fn is_shared(setting: &Setting) -> bool {
     // Shell commands, `-c` options and URLs are the places where an alias can hold a token.
     let is_plain_alias = setting.is_any(&["alias.*"])

@@ -1,7 +1,11 @@
-//! Lets a command change a repository's configuration, but keeps only the harmless changes.
+//! Lets an isolated command change a git repository's configuration, but keeps only the harmless changes. A setting such as
+//! `core.fsmonitor` would make the user's git run a program outside the sandbox.
 //!
-//! Everyday commands such as `git push -u` and `git branch -m` write to `.git/config`, and fail if it is read-only. So the
-//! command works on its own copy, which is compared with the original when it exits.
+//! Everyday commands such as `git push -u` and `git branch -m` write to `.git/config`, and fail if it is read-only. So the command
+//! works on a private copy, which is compared with the original when it exits. In the sandbox, a symbolic link to that copy is
+//! mounted over the original.
+//!
+//! A repository that is nested or new has no such copy. Its configuration is *reviewed* in place instead.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -17,13 +21,15 @@ use crate::git::Git;
 use crate::mounts::{Mount, Mounts};
 use crate::paths::{Entry, read_regular};
 
+/// The configuration files in a git directory.
 pub(super) const CONFIG_FILES: [&str; 2] = ["config", "config.worktree"];
 
-/// The mount point of the copies in a git directory. Links to it are relative, so that a copy of the whole repository gets its
-/// own configuration. The empty directory stays, because removing it would detach the mounts of other runs.
+/// The subdirectory of a git directory at which the private copies are mounted. Links to it are relative, so that a copy of the
+/// whole repository gets its own configuration. The empty directory stays after the run, because removing it would detach the
+/// mounts of other runs.
 const COPIES: &str = "evermint-config";
 
-/// Where the sandbox's first process finds those links.
+/// Where the sandbox's first process finds the links that it mounts over the originals.
 const LINKS: &str = "/run/isolation/git";
 
 #[derive(Deserialize, Serialize)]
@@ -52,6 +58,7 @@ impl Configs {
         }
     }
 
+    /// Accepts the current configuration of a git directory as safe.
     pub(super) fn record(&mut self, git_dir: &Path) {
         for path in CONFIG_FILES.map(|name| git_dir.join(name)) {
             if let Ok(content) = read_regular(&path) {
@@ -60,6 +67,7 @@ impl Configs {
         }
     }
 
+    /// Creates the private copy of a recorded file, and the link to it. If that is not possible, the file stays read-only.
     pub(super) fn copy_for_command(
         &mut self,
         original: &Path,
@@ -107,6 +115,7 @@ impl Configs {
         Ok(())
     }
 
+    /// Each original, and the link to mount over it.
     pub(super) fn redirects(&self) -> Vec<(PathBuf, PathBuf)> {
         self.copies
             .iter()
@@ -126,6 +135,7 @@ impl Configs {
         }
     }
 
+    /// Writes the harmless changes of one copy into the original, and warns of those that it drops.
     fn merge(&self, copy: &PrivateCopy, scope: &mut Scope) -> io::Result<()> {
         let content = read_regular(&copy.copy)?;
         if content == copy.content_at_start {
@@ -200,6 +210,7 @@ impl Configs {
         self.accepted.insert(path.to_owned(), review.content);
     }
 
+    /// Compares a file with its `accepted` content, and computes a version without the new settings that run programs.
     fn compare(
         &self,
         entry: &Entry,

@@ -1,4 +1,5 @@
-//! Sorts the changes in a git configuration file by what they can cause.
+//! Sorts the changes that an isolated command may have made to a git configuration file by what they can cause when the user next
+//! runs git outside the sandbox. `config.rs` keeps, reports or reverts them accordingly.
 
 use std::path::Path;
 
@@ -92,6 +93,7 @@ fn is_safe_in_file(setting: &Setting, all: &[Setting], path: &Path, scope: &Scop
     is_local_remote || setting.is_harmless(all)
 }
 
+/// Whether setting `key` changes the address of an existing remote, or the default remote for pushes.
 fn redirects_push(key: &str, before: &[Setting]) -> bool {
     let remote = key
         .strip_suffix(".pushurl")

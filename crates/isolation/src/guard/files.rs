@@ -1,4 +1,8 @@
-//! Protects the project files that editors, shells, hook managers and coding agents execute automatically.
+//! Protects the project files that editors, shells, hook managers and coding agents execute automatically. An isolated command that
+//! wrote one could run code outside its sandbox.
+//!
+//! Existing files are mounted read-only. Missing ones are remembered, so that they can be reported if they appear during the run.
+//! The user can *lift* the protection of a path by naming it with `--write`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
@@ -15,8 +19,8 @@ use crate::git::user::expand_home;
 use crate::mounts::{Mount, Mounts};
 use crate::paths::{FileId, entries, file_id, read_regular, resolve};
 
-/// Names that are read-only if they exist. A missing one is reported if it appears. If it lists entries, only those are
-/// reported, and not the directory.
+/// The protected names, each of which is read-only if it exists. The list beside a directory has the entries in it that are
+/// executed: if the directory is missing, only those are reported when they appear, and not the directory itself.
 #[rustfmt::skip]
 const PROTECTED: &[(&str, &[&str])] = &[
     // Coding agents
@@ -42,7 +46,7 @@ const PROTECTED: &[(&str, &[&str])] = &[
     (".zshrc", &[]),
 ];
 
-/// Claude Code keeps whole checkouts here.
+/// Claude Code keeps whole checkouts here, so it stays writable inside the read-only `.claude`.
 const WORKTREES: &str = ".claude/worktrees";
 
 pub(super) fn is_listed(name: &OsStr) -> bool {
@@ -68,6 +72,7 @@ enum Expected {
 impl ProtectedFiles {
     /// Protects the well-known names in a directory that the user may open as a project.
     pub(super) fn protect_directory(&mut self, dir: &Path, scope: &Scope, mounts: &mut Mounts) {
+        // This directory has been handled already.
         if self.0.contains_key(&dir.join(PROTECTED[0].0)) {
             return;
         }
@@ -126,7 +131,8 @@ impl ProtectedFiles {
         }
     }
 
-    /// Protects a path and the links that lead to it, as far as the command could change them.
+    /// Protects a path and the links that lead to it, as far as the command could change them. For a directory, also protects the
+    /// targets of the links in it, and leaves writable what the user has named inside it.
     pub(super) fn protect(&mut self, path: &Path, scope: &Scope, mounts: &mut Mounts) {
         let resolved = resolve(path);
         if scope.is_lifted(path) || scope.working_dir.starts_with(&resolved.real) {

@@ -1,8 +1,10 @@
-//! Keeps an isolated command from leaving behind something that git, an editor or a coding agent would run automatically.
+//! Keeps an isolated command from leaving behind something that git, an editor or a coding agent would later run outside the
+//! sandbox, such as a hook or `.envrc`.
 //!
-//! Existing files are mounted read-only. A mount cannot stop a file from being created, so the guard checks the project once,
-//! after the command has exited. It cannot tell the command's changes from the user's. It therefore only reports files in the
-//! working tree (`files`), and disables only hooks and commands inside git directories (`repositories`, `config`).
+//! The `Guard` mounts such files read-only if they exist. A mount cannot stop a file from being created, so the guard also checks
+//! the project once, after the command has exited. It cannot tell the command's changes from the user's. It therefore only reports
+//! files in the working tree (`files`), and disables only hooks and commands inside git directories (`repositories`, `config`). The
+//! user can *lift* the protection of a path by naming it with `--write`.
 
 mod config;
 mod config_changes;
@@ -31,6 +33,7 @@ const OTHER_DIRECTORY_DEPTH: usize = 2;
 /// Most warnings that are kept for the end of a run.
 const WARNINGS_MAX: usize = 50;
 
+/// What the project looked like before the run. It is serializable so that `standby` can run the check if the agent is killed.
 #[derive(Deserialize, Serialize)]
 pub(crate) struct Guard {
     scope: Scope,
@@ -41,10 +44,12 @@ pub(crate) struct Guard {
 /// What the guard is responsible for, and what it has to report.
 #[derive(Deserialize, Serialize)]
 struct Scope {
+    /// A file with this ctime or a later one was changed during the run.
     started: ChangeTime,
     working_dir: PathBuf,
     /// Everything that the command can write. The guard changes nothing else.
     writable: Vec<PathBuf>,
+    /// The directory that holds the command's home, unless that is temporary.
     kept_home: Option<PathBuf>,
     /// The paths of `--write`.
     named: Vec<PathBuf>,
@@ -87,6 +92,8 @@ impl Guard {
             usize::MAX
         };
         guard.protect_tree(&project.root, depth, mounts, warn)?;
+
+        // Also protect the other writable directories, including the user's real home if the command gets that.
         let real_home = project
             .kept_home
             .as_ref()
@@ -111,6 +118,8 @@ impl Guard {
         Ok(guard)
     }
 
+    /// Protects the repositories and the well-known files in a writable tree, and schedules the tree for the check at the end. Also
+    /// keeps tools from deleting virtual environments whose Python is not visible.
     fn protect_tree(
         &mut self,
         root: &Path,
@@ -161,6 +170,7 @@ impl Guard {
         Ok(())
     }
 
+    /// Records a repository, and mounts its hooks and configuration read-only.
     fn protect_repository(&mut self, repository: &Path, mounts: &mut Mounts) -> io::Result<()> {
         self.repositories.record(repository, &self.scope, mounts);
         for link in self.repositories.seal(repository, &self.scope, mounts)? {
@@ -169,7 +179,7 @@ impl Guard {
         Ok(())
     }
 
-    /// Each configuration file, and a symbolic link to the command's own copy of it.
+    /// Each git configuration file, and the symbolic link to the command's private copy that is to be mounted over it.
     pub(crate) fn redirects(&self) -> Vec<(PathBuf, PathBuf)> {
         self.repositories.configs.redirects()
     }
@@ -217,6 +227,7 @@ impl Scope {
         })
     }
 
+    /// Whether the guard is responsible for a path: the command can write it, and the user has not lifted its protection.
     fn covers(&self, path: &Path) -> bool {
         self.is_writable(path) && !self.is_lifted(path)
     }
@@ -227,6 +238,7 @@ impl Scope {
         relative.to_string_lossy().escape_debug().to_string()
     }
 
+    /// Keeps a warning for the end of the run.
     fn warn(&mut self, warning: String) {
         if self.warnings.len() < WARNINGS_MAX {
             self.warnings.insert(warning);
@@ -238,7 +250,7 @@ impl Scope {
         }
     }
 
-    /// Renames one of git's own files, so that git ignores it.
+    /// Renames one of git's own files, so that git ignores it, and tells the user. Does nothing outside the guard's responsibility.
     fn quarantine(&mut self, path: &Path) {
         if !self.covers(path) {
             return;

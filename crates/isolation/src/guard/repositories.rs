@@ -1,4 +1,11 @@
-//! Protects the hooks, the configuration and the worktrees of the git repositories that a command can write.
+//! Protects the git repositories that an isolated command can write. Their hooks and configuration can make git run programs, which
+//! would then run outside the sandbox when the user next calls git.
+//!
+//! Before the run, `record` notes the state of each repository that was found, and `seal` mounts the hooks and the configuration of
+//! the most important ones read-only. Afterwards, `finish` searches for all repositories, including new ones, and *reviews* them.
+//! It reverts dangerous settings, and *quarantines* new hooks and links: it renames them so that git ignores them.
+//!
+//! This file also keeps the command's `git worktree prune` from deleting the user's other worktrees, which the sandbox hides.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -35,11 +42,13 @@ fn version(path: &Path) -> Option<Version> {
 #[derive(Deserialize, Serialize)]
 pub(super) struct Repositories {
     pub(super) configs: Configs,
+    /// The directories to search at the end.
     trees: Vec<Tree>,
     /// The git directories that existed at the start.
     known: BTreeSet<PathBuf>,
     /// The hooks and other sensitive files that existed at the start.
     trusted: BTreeSet<Version>,
+    /// The git directories that have read-only mounts.
     sealed: BTreeSet<PathBuf>,
     /// The hook directories that are mounted read-only. Only the user can have changed them.
     read_only_hooks: BTreeSet<FileId>,
@@ -51,8 +60,9 @@ pub(super) struct Repositories {
 #[derive(Deserialize, Serialize)]
 struct Tree {
     root: PathBuf,
+    /// How many levels below `root` are searched at the end.
     depth: usize,
-    /// A repository down to this depth is either known or new.
+    /// The search before the run was complete down to this depth, so a repository there is either known or new.
     surveyed_depth: usize,
 }
 
@@ -72,6 +82,7 @@ impl Repositories {
         }
     }
 
+    /// Adds a tree to those that `finish` searches.
     pub(super) fn search_later(&mut self, root: &Path, depth: usize, surveyed_depth: usize) {
         self.trees.push(Tree {
             root: root.to_owned(),
@@ -80,7 +91,8 @@ impl Repositories {
         });
     }
 
-    /// Accepts the current state of a git directory, and of its worktrees and submodules.
+    /// Accepts the current state of a git directory, and of its worktrees and submodules. Also gives each hidden worktree an empty
+    /// stand-in for its `.git` in the sandbox.
     pub(super) fn record(&mut self, dir: &Path, scope: &Scope, mounts: &mut Mounts) {
         if !scope.is_writable(dir) || self.known.contains(dir) {
             return;
@@ -121,8 +133,8 @@ impl Repositories {
         self.sealed.len() < SEALED_MAX
     }
 
-    /// Mounts the hooks and the configuration of a recorded repository read-only. Returns those that are symbolic links,
-    /// whose targets need protection instead.
+    /// Mounts the hooks and the configuration of a recorded repository read-only. Returns those that are symbolic links, whose
+    /// targets need protection instead. The command gets a private copy of the configuration.
     pub(super) fn seal(
         &mut self,
         repository: &Path,
@@ -181,6 +193,8 @@ impl Repositories {
         Ok(links)
     }
 
+    /// The check after the run: reviews all repositories, saves the harmless changes from the private copies of their
+    /// configuration, disables unfinished rebases that run commands, and removes this run's worktree locks.
     pub(super) fn finish(&mut self, scope: &mut Scope) {
         self.search(scope);
         self.review_known(scope);
@@ -206,6 +220,7 @@ impl Repositories {
         }
     }
 
+    /// Warns of worktrees that the command created in a place that existed only inside the sandbox.
     fn warn_of_lost_worktrees(&self, repository: &Path, scope: &mut Scope) {
         for dir in entries(&repository.join("worktrees")).map(|entry| entry.path()) {
             if !self.known.contains(&dir)
@@ -233,6 +248,7 @@ impl Repositories {
         }
     }
 
+    /// Reviews the recorded git directories and those at the top of each tree, whether or not the search has found them.
     fn review_known(&mut self, scope: &mut Scope) {
         let roots = self
             .trees
@@ -248,6 +264,7 @@ impl Repositories {
         }
     }
 
+    /// Searches the trees, and reviews the git directories, `.git` files and links that it finds.
     fn search(&mut self, scope: &mut Scope) {
         let found = self
             .trees
@@ -275,7 +292,7 @@ impl Repositories {
         }
     }
 
-    /// A new `.git` file has to point to a directory that is reviewed now and in later runs.
+    /// Quarantines a new `.git` file, unless it points to a git directory that is reviewed now and in later runs.
     fn review_pointer(&self, path: &Path, scope: &mut Scope) {
         // Some tools mark their caches with an empty `.git` file.
         if read_regular(path).is_ok_and(|content| content.is_empty()) {
@@ -302,7 +319,7 @@ impl Repositories {
         file_id(hooks).is_some_and(|id| self.read_only_hooks.contains(&id))
     }
 
-    /// Disarms whatever was added to a git directory during the run.
+    /// Disables what was added to a git directory during the run and could run a program: a `commondir` file, hooks and settings.
     fn review(&mut self, dir: &Path, scope: &mut Scope) {
         if !scope.covers(dir) || !resolve(dir).links.is_empty() {
             return;

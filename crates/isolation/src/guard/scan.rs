@@ -1,4 +1,8 @@
-//! Searches a directory tree for repositories and protected files.
+//! Searches a directory tree that an isolated command can write for git repositories, and for files that tools execute
+//! automatically.
+//!
+//! `survey` runs before the command, to find what has to be mounted read-only. It is bounded, because it delays the start. `search`
+//! runs afterwards, to find what the command may have planted, and has no bound on the number of entries.
 
 use std::collections::VecDeque;
 use std::os::unix::fs::MetadataExt as _;
@@ -21,6 +25,7 @@ const SUBPROJECT_FILES_MAX: usize = 32;
 pub(super) struct Survey {
     pub(super) checkouts: Vec<PathBuf>,
     pub(super) bare_repositories: Vec<PathBuf>,
+    /// Automatically executed files, such as `.envrc`, in the subdirectories near the top.
     pub(super) protected: Vec<PathBuf>,
     pub(super) virtual_environments: Vec<PathBuf>,
     /// Every repository down to this depth was found.
@@ -96,7 +101,8 @@ pub(super) enum Found {
     NewLink(PathBuf),
 }
 
-/// Searches a whole tree, without following links.
+/// Searches a tree down to `depth_max`, without following links. Whatever has a ctime from `started` on counts as new. Restores the
+/// owner's access to directories from which the command has removed it.
 pub(super) fn search(root: &Path, depth_max: usize, started: ChangeTime) -> Vec<Found> {
     let mut found = Vec::new();
     let mut stack = vec![(root.to_owned(), 0, root.iter().any(|name| name == ".git"))];
@@ -112,7 +118,8 @@ pub(super) fn search(root: &Path, depth_max: usize, started: ChangeTime) -> Vec<
             let _ = make_accessible(&dir);
         }
 
-        // Most files are in directories without subdirectories, whose link count is 2 on common file systems.
+        // Skip an unchanged directory without subdirectories, whose link count is 2 on common file systems. Most files are in
+        // those.
         if !is_changed
             && metadata.nlink() == 2
             && !dir.parent().is_some_and(|dir| dir.ends_with("worktrees"))

@@ -1,7 +1,13 @@
-//! Runs the guard's final check even if the agent is killed.
+//! Makes sure that a project is checked after an isolated command, even if the Evermint agent is killed first.
 //!
-//! The command shares the agent's process group, so it could kill the agent to skip the check. A shell in another process
-//! group waits for the agent, and starts this program again if the agent exits before it has finished the check.
+//! `evermint agent run --isolate` runs an untrusted *command* in a bubblewrap sandbox, from which it can write to the user's
+//! project. It could leave something there that later runs outside the sandbox, such as a git hook. So when the command has exited,
+//! the agent runs the *final check*, `Guard::finish`, which disables or reports such files.
+//!
+//! The command shares the agent's process group, so it could kill the agent to skip that check. The *standby* prevents this. It is
+//! a shell in a process group of its own, which waits on a pipe from the agent:
+//! - Normally the agent runs the check itself and then writes a line to the pipe. The shell exits.
+//! - If the agent is killed, the pipe closes without a line. The shell then executes the `evermint` binary, which calls `clean_up`.
 
 use std::fs;
 use std::io::{self, Write as _};
@@ -16,25 +22,39 @@ use super::Guard;
 use crate::Warn;
 use crate::clone::warn_of_kept_clone;
 
+/// The file in the run's temporary directory from which `clean_up` reads what it needs: the `Guard`, the path of the private clone,
+/// and the id of the sandbox's init process.
 const STATE: &str = "guard.json";
 
-/// The program is opened first, in case the command can replace it.
+/// The script of the standby shell. `$0` is the `evermint` binary, and `$@` are the arguments that make it call `clean_up`.
+///
+/// It ignores the signals of a terminal and SIGTERM. It opens the binary before it waits, and later executes that open file,
+/// because the command may be able to replace the file at the binary's path.
 const SCRIPT: &str =
     r#"trap '' HUP INT TERM TTOU; exec 3<"$0"; read -r done || exec /proc/self/fd/3 "$@""#;
 
-/// How long the kernel may take to kill the processes that remain in the sandbox.
+/// How long to wait for the last process in the sandbox to exit. After that, the check runs anyway.
 const TEARDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// After this time, the init process is killed: the command may have stopped it from exiting with its parent.
+/// How long the sandbox's init process gets to exit by itself before it is killed. It normally exits together with bubblewrap, but
+/// the command may have prevented that.
 const TEARDOWN_GRACE: Duration = Duration::from_millis(200);
 
+/// The waiting shell. Dropping this without `finish` closes the pipe, so that the shell runs the check.
 pub(crate) struct Standby {
+    /// Its standard input is the pipe from the agent.
     shell: Child,
+    /// The id, as seen from the host, of process 1 in the sandbox's PID namespace. It is text, because it is used in `/proc` paths.
     init: String,
 }
 
 impl Standby {
-    /// `program` is the command's process, which must still be waiting to start.
+    /// Saves the state for `clean_up`, and starts the shell.
+    /// - `guard` knows what the project looked like before the run.
+    /// - `clone` is the private clone in which the command works under `--clone`.
+    /// - `program` is the process in the sandbox that will execute the command. It must still be waiting for permission to do so.
+    /// - `dir` is the run's temporary directory. The command cannot write the saved state in it.
+    /// - `entry` are the arguments that select the hidden subcommand for isolation in the `evermint` binary.
     pub(crate) fn start(
         guard: &Guard,
         clone: Option<&Path>,
@@ -43,8 +63,11 @@ impl Standby {
         entry: &[&str],
         warn: Warn,
     ) -> io::Result<Self> {
+        // bubblewrap's init process is the parent of the process that it starts in the sandbox.
         let init = process_status(&program.as_raw_nonzero().to_string(), "PPid:")
             .ok_or(io::ErrorKind::NotFound)?;
+
+        // JSON cannot hold a path that is not UTF-8. The run then continues, and only the agent itself can check the project.
         match serde_json::to_vec(&(guard, clone, &init)) {
             Ok(state) => fs::write(dir.join(STATE), state)?,
             Err(error) => warn(&format!(
@@ -67,7 +90,7 @@ impl Standby {
         Ok(Self { shell, init })
     }
 
-    /// Runs the final check in this process, and dismisses the shell.
+    /// Waits until the sandbox is empty, runs the final check in this process, and then tells the shell to exit.
     pub(crate) fn finish(mut self, guard: Guard, warn: Warn) {
         wait_for_teardown(&self.init);
         guard.finish(warn);
@@ -80,7 +103,8 @@ impl Standby {
     }
 }
 
-/// Runs the final check for a killed agent, and removes its temporary directory `dir`.
+/// Takes over from an agent that was killed: waits until the sandbox is empty, runs the final check, and removes the run's
+/// temporary directory `dir`. The commits in a private clone are not fetched, so the user is told where the clone is.
 ///
 /// # Errors
 /// If `dir` does not hold the state of a run.
@@ -95,9 +119,15 @@ pub fn clean_up(dir: &Path, warn: Warn) -> io::Result<()> {
     fs::remove_dir_all(dir)
 }
 
-/// bubblewrap exits before the command's background processes do. The init process of a PID namespace exits last.
+/// Waits until no process is left in the sandbox, so that nothing can change the project after the check. Kills the init process if
+/// that takes too long, which makes the kernel kill all others.
+///
+/// Waiting for bubblewrap is not enough, because it exits before the command's background processes do. The init process of a PID
+/// namespace exits last.
 fn wait_for_teardown(init: &str) {
     let began = Instant::now();
+
+    // The state `Z` is a zombie: the process has exited, but has not been reaped yet.
     while process_status(init, "State:").is_some_and(|state| state != "Z")
         && began.elapsed() < TEARDOWN_TIMEOUT
     {
@@ -111,6 +141,7 @@ fn wait_for_teardown(init: &str) {
     }
 }
 
+/// The first word after `field` in `/proc/PID/status`. `None` if the process no longer exists.
 fn process_status(pid: &str, field: &str) -> Option<String> {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     let value = status.lines().find_map(|line| line.strip_prefix(field))?;
