@@ -1,9 +1,9 @@
-//! How a program reaches the agent.
+//! The URLs at which a program reaches the Evermint agent, the proxy that adds tokens to its requests.
 
 pub(crate) struct AgentAddress<'a> {
     /// Scheme, host and port.
     pub(crate) url: &'a str,
-    /// What the program has to show there.
+    /// The secret with which the program authenticates to the agent, if that requires one.
     pub(crate) secret: Option<&'a str>,
 }
 
@@ -18,7 +18,8 @@ impl AgentAddress<'_> {
         }
     }
 
-    /// The URL of the models for an SDK whose key is not the secret. The proxy's URL then has it.
+    /// The base URL of model APIs for an SDK that does not send the secret as its API key. If a secret is required, the SDK has to
+    /// go through the proxy, whose URL contains it, so this is then the agent's special host name.
     pub(crate) fn models(&self) -> &str {
         self.secret.map_or(self.url, |_| "https://inference.local")
     }

@@ -1,4 +1,5 @@
-//! The files that a program's variables name. Each user can read them, since the program may run as another one.
+//! Writes the files that a program's environment variables point to, such as the CA certificates with which it trusts the Evermint
+//! agent. By default every user can read them, since the program may run as another one.
 
 use std::fs::{self, Permissions};
 use std::io::{self, Write as _};
@@ -10,9 +11,9 @@ use base64::engine::general_purpose::STANDARD;
 use rustls::pki_types::CertificateDer;
 use tempfile::NamedTempFile;
 
-/// The CA certificates that the system does not trust.
+/// The name of the file with the CA certificates that the system does not trust: the agent's own, and any configured ones.
 pub const CERTIFICATES: &str = "ca-cert.pem";
-/// All trusted CA certificates.
+/// The name of the file with those and the system's CA certificates.
 pub const BUNDLE: &str = "ca-bundle.pem";
 
 /// A file or directory cannot be read or written.
@@ -41,7 +42,7 @@ pub struct PublicFiles {
 }
 
 impl PublicFiles {
-    /// A directory that exists keeps its mode.
+    /// Creates the directory with mode 0755. One that exists keeps its mode.
     pub fn create(dir: &Path) -> Result<Self, FileError> {
         let create = || {
             if !dir.is_dir() {

@@ -1,4 +1,7 @@
-//! Gives git the placeholders of the hosting services whose credentials the sandbox has.
+//! Makes git authenticate through the Evermint agent, at the hosting services for which the sandbox has a credential.
+//!
+//! git does not read tokens from variables, so it gets a credential helper for each host. The helper returns the credential's
+//! *placeholder* as the password, and the agent replaces that with the real token.
 
 use evermint_client::Snapshot;
 
@@ -51,7 +54,8 @@ pub(crate) fn configure(variables: &mut Variables, snapshot: &Snapshot, proxy: &
     }
 }
 
-/// The same for a file of variables, which cannot have quotes: the helper is in `file`, and reads the logins from a variable.
+/// Like `configure`, for variables that are written to an env file and so cannot contain quotes. The helper is in the git
+/// configuration `file`, and reads the logins from a variable.
 pub(crate) fn configure_by_file(variables: &mut Variables, snapshot: &Snapshot, file: String) {
     let logins = logins(variables, snapshot);
     let logins: Vec<_> = logins

@@ -1,4 +1,5 @@
-//! Proxy and trust store of the JVM, which reads neither proxy variables nor PEM files.
+//! Makes Java programs use the Evermint agent as their proxy, and trust its CA. The JVM reads neither proxy variables nor PEM
+//! files, so it gets system properties and a trust store.
 
 use std::net::SocketAddr;
 
@@ -16,7 +17,8 @@ const STORE_FILE: &str = "truststore.jks";
 /// The password of the JDK's own trust store. It protects no secret, and the JVM reads the store without it.
 const PASSWORD: &str = "changeit";
 
-/// Makes the JVM use `proxy` and trust the certificates of `bundle`, which is in PEM.
+/// Makes the JVM use `proxy` and trust the certificates of `bundle`, which is in PEM. If the user has named a trust store, it
+/// stays, and a warning is logged.
 pub(crate) fn configure(
     variables: &mut Variables,
     files: &PublicFiles,
@@ -86,6 +88,8 @@ fn trust_store(certificates: &[CertificateDer<'_>]) -> Vec<u8> {
     for unit in PASSWORD.encode_utf16() {
         checksum.update(&unit.to_be_bytes());
     }
+
+    // The format prescribes this phrase.
     checksum.update(b"Mighty Aphrodite");
     checksum.update(&store);
     store.extend_from_slice(checksum.finish().as_ref());

@@ -1,7 +1,11 @@
-//! The environment of a program under an agent: the proxy, CA certificates and placeholders, but no secrets.
+//! Computes the environment variables that make an unmodified program use the Evermint agent, the proxy that adds tokens to its
+//! requests.
 //!
-//! [`LocalAgent`] computes it for a program that the agent starts, and [`RemoteAgent`] for one that runs elsewhere. `runtimes`
-//! leads HTTP clients to the proxy, `models` leads model SDKs to the routes, and `git` gives placeholders to git.
+//! They name the agent as the HTTP proxy, make the program trust the agent's CA, and hold *placeholders*, which the agent replaces
+//! with real tokens. They never hold such a token.
+//!
+//! [`LocalAgent`] computes them for a program that the agent starts, and [`RemoteAgent`] for one that runs elsewhere. `runtimes`
+//! leads HTTP clients to the proxy, `models` leads the SDKs of model APIs to the agent, and `git` gives placeholders to git.
 
 mod address;
 pub mod files;

@@ -1,7 +1,11 @@
-//! Leads the SDKs of a model API to the agent, if a route of the sandbox serves that API.
+//! Points the SDKs of a model API at the Evermint agent, if one of the sandbox's *routes* serves that API. A route pairs a model
+//! with the provider whose token the agent adds.
 //!
-//! Without such a route, its variables are left alone: a program may have its key in a variable, in a `.env` file or
-//! in a stored login, and a base URL or key of the agent would take precedence over each of them.
+//! Without such a route, the API's variables are left alone: a program may have its key in a variable, in a `.env` file or in a
+//! stored login, and a base URL or key of the agent would take precedence over each of them.
+//!
+//! `set` replaces any value, `impose` replaces only the user's, and `offer` replaces none. `own` returns a value from the sandbox
+//! or the agent, such as a *placeholder*, which the agent replaces with a token.
 
 use evermint_client::{PlainVariable, Route, Snapshot};
 use evermint_core::profile::pasted_url::AZURE_API_VERSION;
@@ -10,14 +14,15 @@ use crate::address::AgentAddress;
 use crate::protocols::serves;
 use crate::variables::Variables;
 
-/// SDKs do not start without an API key. The agent removes this one from every call.
+/// A dummy, because SDKs do not start without an API key. The agent removes it from every call.
 const NO_KEY: &str = "evermint-agent";
 /// The route that is preferred.
 const DEFAULT_ROUTE: &str = "inference.local";
 /// Selects Vertex AI instead of the Gemini API in Google's SDKs and in Gemini CLI.
 const USE_VERTEX: &str = "GOOGLE_GENAI_USE_VERTEXAI";
 
-/// `google` has the settings of the provider behind Google's metadata endpoint, if that is enabled.
+/// Sets the variables for the SDKs of OpenAI, Azure, Anthropic and Google. `google` has the settings of the provider whose tokens
+/// the agent serves as Google's metadata server, if it does.
 pub(crate) fn configure(
     variables: &mut Variables,
     snapshot: &Snapshot,
@@ -90,6 +95,7 @@ fn bare(route: Route<'_>) -> &str {
     route.model().rsplit('/').next().unwrap_or_default()
 }
 
+/// Sets the key and the URL for Anthropic's SDKs, and the model names for Claude Code.
 fn anthropic(variables: &mut Variables, routes: &[Route<'_>], agent: &AgentAddress<'_>) {
     let Some(&default) = routes.first() else {
         return;
@@ -120,6 +126,7 @@ fn is_vertex(route: Route<'_>) -> bool {
     route.provider_type().contains("vertex") || route.base_url().contains("aiplatform.")
 }
 
+/// Makes Google's SDKs and Gemini CLI send their calls to the agent at `url`.
 fn google_by_route(variables: &mut Variables, route: Route<'_>, url: &str, has_metadata: bool) {
     variables.set("GOOGLE_GEMINI_BASE_URL", url);
     variables.impose("GEMINI_API_KEY", NO_KEY);

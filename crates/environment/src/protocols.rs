@@ -1,4 +1,8 @@
-//! Which model APIs a route serves. The agent selects routes by this, and a program gets the variables of only those APIs.
+//! Which model APIs a *route* serves. A route pairs a model with a provider and a base URL, and each kind of call is a *protocol*,
+//! such as `openai_embeddings`.
+//!
+//! A route *declares* the protocols in the profile of its provider's type. Some APIs are known to serve *further* ones. The agent
+//! selects routes by both, and a program gets the variables of only those APIs.
 
 use evermint_client::Route;
 
@@ -17,9 +21,9 @@ const COMPATIBLE: [&str; 3] = [
     "openai_responses",
 ];
 
-/// The protocols that the upstream of a route serves beside those in its profile.
+/// The protocols that an API serves beside those in its provider's profile.
 ///
-/// Bundles do not list them: an agent that does not know where they are would send their calls to a wrong path.
+/// The cluster does not list them in a route, because an agent that does not know their paths would send such calls to a wrong one.
 pub fn further_protocols(base_url: &str, provider_type: &str) -> &'static [&'static str] {
     match (is_vertex_openapi(base_url), provider_type) {
         (true, _) => &VERTEX,

@@ -1,4 +1,7 @@
-//! The environment of a program that the agent does not start, such as one in a container.
+//! Computes the environment of a program that the Evermint agent does not start, such as one in a container.
+//!
+//! The agent cannot write files for such a program, or see the variables that it already has. So `write_program_files` writes one
+//! directory in advance, which the operator makes available to every program, and the variables point into it.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,8 @@
-//! The user's own credentials of an attached service, which its tools would prefer to the sandbox's.
+//! Keeps the user's own credentials from overriding those of the sandbox.
+//!
+//! Many tools read a token from several variables. If the user has set one that a tool prefers, a *rival*, the tool would use that
+//! instead of the sandbox's *placeholder*, which the agent replaces with the intended token. So a command does not inherit rivals.
+//! An *alias*, another name for the same credential, gets the placeholder instead.
 
 use std::collections::BTreeSet;
 
@@ -8,9 +12,10 @@ use evermint_core::variable::is_forbidden;
 use crate::protocols::serves;
 use crate::variables::Variables;
 
+/// The variables from which Anthropic's tools take a token instead of the API key.
 const ANTHROPIC: &[&str] = &["ANTHROPIC_AUTH_TOKEN", "CLAUDE_CODE_OAUTH_TOKEN"];
 
-/// A variable of a credential, and its rivals in tools, which no profile lists.
+/// A variable of a credential, and the rivals that well-known tools read, in addition to those that the cluster names.
 const OF_TOOLS: [(&str, &[&str]); 6] = [
     ("ANTHROPIC_API_KEY", ANTHROPIC),
     (

@@ -1,4 +1,5 @@
-//! Makes runtimes, HTTP libraries and tools use the proxy and trust its certificate authority.
+//! Makes runtimes, HTTP libraries and tools use the Evermint agent as their proxy, and trust the CA with which it intercepts HTTPS.
+//! There is no standard for either, so this sets the variables of many tools.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -39,6 +40,7 @@ const ADDITIONS: [&str; 2] = ["NODE_EXTRA_CA_CERTS", "DENO_CERT"];
 /// Destinations that programs reach without the proxy.
 const DIRECT: &str = "localhost,127.0.0.1,::1";
 
+/// The file name of the module that Node preloads.
 const NODE_MODULE: &str = "node-proxy.cjs";
 
 /// Whether a variable names a file with CA certificates, which a program still trusts under the agent.
@@ -46,6 +48,7 @@ pub fn names_certificates(variable: &str) -> bool {
     BUNDLES.contains(&variable) || ADDITIONS.contains(&variable)
 }
 
+/// Sets the proxy variables, in upper and lower case. Loopback and the agent's own host are reached directly.
 pub(crate) fn use_proxy(variables: &mut Variables, agent: &AgentAddress<'_>) {
     let url = agent.url.parse::<http::Uri>().unwrap_or_default();
     let host = url.host().unwrap_or_default().trim_matches(['[', ']']);

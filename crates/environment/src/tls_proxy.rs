@@ -8,6 +8,7 @@ use rustls::pki_types::CertificateDer;
 
 use crate::files::{BUNDLE, FileError, PublicFiles, to_pem};
 
+/// DER tags.
 const OBJECT_IDENTIFIER: u8 = 0x06;
 const UTF8_STRING: u8 = 0x0c;
 const SEQUENCE: u8 = 0x30;

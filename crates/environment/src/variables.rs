@@ -1,4 +1,7 @@
-//! The variables that the agent sets, on top of those that a command inherits.
+//! `Variables`: the environment that is being built for a command, in two layers.
+//!
+//! The command inherits the user's variables. On top of those come the sandbox's, such as the *placeholders* that stand for its
+//! tokens, and those that the agent sets. The methods differ in which layer they may replace.
 
 use std::collections::BTreeMap;
 
@@ -78,7 +81,7 @@ pub fn process_variables() -> BTreeMap<String, String> {
         .collect()
 }
 
-/// The sandbox's variables.
+/// The sandbox's variables: a placeholder for each token, and the non-secret settings of its providers.
 pub(crate) fn placeholders(snapshot: &Snapshot) -> BTreeMap<String, String> {
     let mut variables = snapshot.lasting_environment();
     // The cluster refuses these names, too; the agent does not rely on it.
