@@ -1,4 +1,7 @@
-//! Configuration of a client.
+//! `Builder`: the settings of a client, and the start of its background tasks.
+//!
+//! A client acts as one *sandbox*, a program's identity in the cluster. It logs in with the *sandbox token*, and follows the
+//! sandbox's *bundle*: the tokens for external APIs that the program may use. An *endpoint* is an address of a replica.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -47,21 +50,26 @@ pub struct Builder {
     preferred: Option<String>,
     sandbox: String,
     workspace: String,
+    /// Supplies the bearer token. It takes precedence over `sandbox_token`.
     source: Option<Arc<dyn TokenSource>>,
     sandbox_token: Option<InitialToken>,
     ca: Option<Certificate>,
     certificate: Option<Arc<CertifiedKey>>,
     tls_files: ClientFiles,
     plaintext: bool,
+    /// Which restrictions the program has promised to enforce.
     enforcement: Enforcement,
     max_staleness: Duration,
     timing: Timing,
     clock: Arc<dyn Clock>,
     resolver: Arc<dyn Resolve>,
+    /// Supplies a new sandbox token after the current one has expired.
     issuer: Option<Arc<dyn TokenSource>>,
+    /// Set if the clients of many sandboxes share their connections.
     pool: Option<Arc<Pool>>,
 }
 
+/// The default of `Builder::max_staleness`.
 const MAX_STALENESS: Duration = Duration::from_secs(300);
 
 /// Maximum number of endpoints of one client.
@@ -148,7 +156,8 @@ impl Builder {
         self
     }
 
-    /// For clients that share their connections, and whose login names their sandbox.
+    /// Prepares settings from which the clients of many sandboxes are built. They share their connections and DNS lookups. No
+    /// sandbox is named, because each client's secret identifies it.
     pub(crate) fn pooled(mut self) -> Result<Self, Error> {
         let pool = Arc::new(Pool::default());
         self.pool = Some(Arc::clone(&pool));
@@ -262,6 +271,9 @@ impl Builder {
         let mut tasks = JoinSet::new();
         let mut seeds = Jitter::seeded(RandomState::new().hash_one(0));
         let mut jitter = || Jitter::seeded(seeds.next_u64());
+
+        // Start the tasks: one that renews the sandbox token, one for each host name that has to be resolved, and the driver, which
+        // fetches the bundle.
         let (mut source, mut replaceable) = (self.source, None);
         if let (None, Some(origin)) = (&source, self.sandbox_token) {
             let (state, clock) = (Arc::downgrade(&state), Arc::clone(&self.clock));
@@ -350,6 +362,7 @@ impl Builder {
         })
     }
 
+    /// Validates the settings, and returns the parsed URLs.
     fn check(&self) -> Result<Vec<Url>, Error> {
         if !(1..=ENDPOINTS_MAX).contains(&self.endpoints.len()) {
             return Err(Error::setting("endpoints", "must be 1 to 64 URLs"));

@@ -1,4 +1,6 @@
-//! Client handle for one sandbox's credentials.
+//! `Client`: the handle through which a program reads the tokens of its *sandbox*, its identity in the cluster.
+//!
+//! The cluster sends them together as a *bundle*. Background tasks keep that current, so reading never waits for the network.
 
 use std::fmt;
 use std::sync::Arc;
@@ -21,6 +23,7 @@ pub struct Client(Arc<ClientInner>);
 
 struct ClientInner {
     state: Arc<ClientState>,
+    /// Announces changes of the bundle, and refusals by the cluster.
     progress: watch::Receiver<ReaderNotifications>,
     /// Dropping the set stops the tasks.
     _tasks: JoinSet<()>,
@@ -84,9 +87,8 @@ impl Client {
         }
     }
 
-    /// Reports that an API rejected this generation of a credential's value. The cluster then
-    /// mints a new value, at most once for each value and not too often; the new value arrives
-    /// with the bundle.
+    /// Reports that an API rejected this generation (version) of a credential's value. The cluster then gets a new value from the
+    /// issuer, at most once for each value and not too often. The new value arrives with the bundle.
     ///
     /// # Errors
     /// [`Error::Unanswered`] if the active endpoint does not answer in time, and
@@ -143,6 +145,7 @@ impl fmt::Debug for Client {
 pub struct Changes {
     state: Arc<ClientState>,
     progress: watch::Receiver<ReaderNotifications>,
+    /// The last change that this subscription has returned.
     version: u64,
 }
 

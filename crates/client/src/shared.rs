@@ -1,4 +1,5 @@
-//! The clients of an agent that serves many sandboxes.
+//! Creates the clients of a *shared agent*: one proxy that serves many sandboxes, and gets each one's tokens by presenting that
+//! sandbox's secret together with its own login.
 
 use std::fmt;
 use std::sync::Arc;
@@ -20,7 +21,7 @@ pub struct SharedClients {
 }
 
 impl SharedClients {
-    /// The sandbox, the token and the resolver of `settings` do not count.
+    /// `settings` has the endpoints and the TLS settings of all clients. Its sandbox, token and resolver are ignored.
     ///
     /// # Errors
     /// As [`Builder::build`].

@@ -1,4 +1,5 @@
-//! State shared between driver and readers.
+//! The state that a client's background task, the *driver*, shares with the `Client` handles through which a program reads its
+//! tokens.
 
 use std::sync::Arc;
 
@@ -39,5 +40,6 @@ pub(crate) struct ReaderNotifications {
     pub(crate) version: u64,
     /// Number of rounds in which no endpoint served and one refused.
     pub(crate) refusals: u64,
+    /// The newest of these refusals.
     pub(crate) refusal: Option<PermanentError>,
 }

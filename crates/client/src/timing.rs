@@ -1,4 +1,5 @@
-//! Timeouts and intervals.
+//! Timeouts and intervals of the client's requests to the cluster. An *endpoint* is an address of a replica, and a *gateway* is the
+//! API server in it.
 
 use std::time::Duration;
 

@@ -1,4 +1,10 @@
-//! The newest bundle, with its generation and its age.
+//! Keeps the newest *bundle*, a sandbox's current tokens and routes, that any replica has sent, and tracks how old it is.
+//!
+//! A client can move to a replica that lags behind, and must not go back to older or revoked tokens. So it rejects a bundle whose
+//! *generation*, the log position of its newest change, is lower than one it has seen. A bundle's *revision* identifies its
+//! content, so that unchanged content is not sent or installed again.
+//!
+//! Each update also carries the time on the cluster's clock, against which tokens expire.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,9 +20,12 @@ use crate::bundle::server_clock::ServerClock;
 /// A bundle, or a heartbeat about the bundle that the client already has.
 #[derive(Debug)]
 pub(crate) struct ReceivedUpdate {
+    /// `None` for a heartbeat.
     pub(crate) content: Option<BundleContent>,
     pub(crate) generation: Position,
+    /// The cluster time at which the replica sent the update.
     pub(crate) server_time: UnixMs,
+    /// How long ago that replica last knew that its state was current.
     pub(crate) staleness: Duration,
 }
 
@@ -73,6 +82,7 @@ pub(crate) struct NewestBundle {
 pub(crate) struct CachedBundle {
     pub(crate) content: Arc<BundleContent>,
     pub(crate) generation: Position,
+    /// The estimate of the cluster clock.
     pub(crate) clock: ServerClock,
     /// The cluster time in the last update.
     pub(crate) server_time: UnixMs,
@@ -182,6 +192,7 @@ impl ReceivedUpdate {
         })
     }
 
+    /// Converts a message of a stream, which is a heartbeat if it has no bundle.
     pub(crate) fn message(message: v1::WatchBundleResponse, enforcement: Enforcement) -> Self {
         let of_bundle = message.bundle.as_ref().map(|b| b.generation);
         Self {

@@ -1,4 +1,5 @@
-//! Converts a bundle from its API messages to the form that readers use, with secrets wrapped in [`Secret`].
+//! Converts a *bundle*, a sandbox's current tokens and model routes, from its API messages to the form that this library serves,
+//! with secrets wrapped in [`Secret`]. A *reader* is the program that uses the library.
 //!
 //! The cluster sends a token with access rules in a separate field, `restricted_token` or `confined_token`, so that a
 //! reader which cannot enforce these rules never uses it. [`Enforcement`] says which fields this reader accepts.
@@ -24,12 +25,15 @@ use crate::placeholder::{Placeholders, SecretVariable};
 /// What a reader enforces, which decides the tokens that it may use. Each variant includes the previous one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Enforcement {
+    /// It gets only tokens without restrictions.
     Nothing,
+    /// It checks the methods and paths of requests, and may use `restricted_token`.
     Rules,
+    /// It also enforces the allowed hosts and the details of model gateways, and may use `confined_token`.
     Destinations,
 }
 
-/// A bundle without its generation: exactly what the revision identifies.
+/// The content of a bundle, without the log position at which it was read.
 #[derive(Debug, Default)]
 pub(crate) struct BundleContent {
     /// Without routes, credentials and logins.
@@ -39,7 +43,7 @@ pub(crate) struct BundleContent {
     pub(crate) logins: Vec<LoginRequired>,
     /// `None` if the sandbox has no list.
     pub(crate) allowed_hosts: Option<Arc<[HostPattern]>>,
-    /// By the name of the provider.
+    /// For each provider, the responses by which its API refuses a token.
     pub(crate) refusals: BTreeMap<String, Vec<RefusalRule>>,
 }
 
@@ -51,6 +55,7 @@ pub(crate) struct RouteContent {
     pub(crate) slot: TokenSlot,
 }
 
+/// The data behind `Credential`, whose methods describe the fields.
 #[derive(Debug)]
 pub(crate) struct CredentialContent {
     pub(crate) provider: String,
@@ -59,6 +64,7 @@ pub(crate) struct CredentialContent {
     pub(crate) scopes: Vec<String>,
     pub(crate) aliases: Vec<String>,
     pub(crate) rival_variables: Vec<String>,
+    /// The cluster time until which the API may refuse the token because it is new.
     pub(crate) known_at: Option<UnixMs>,
     pub(crate) variables: Vec<Variable>,
     pub(crate) endpoints: Vec<Binding>,
@@ -98,7 +104,8 @@ impl BundleContent {
         bundle.into()
     }
 
-    /// The placeholders after this bundle, based on those `before` it.
+    /// Computes the *placeholders*, the stand-ins that a child process gets for this bundle's secrets. It builds on those `before`
+    /// it, which running processes still use.
     pub(crate) fn placeholders(&self, before: &Placeholders) -> Placeholders {
         let given = self.credentials.iter().flat_map(|credential| {
             credential.variables.iter().map(|variable| {

@@ -1,11 +1,12 @@
-//! A connector for which the sandbox's user has to log in.
+//! Tells an application that its user has to log in at a *connector*, an OAuth app through which users connect their own accounts,
+//! before the user's sandbox can get a token.
 
 use std::fmt;
 
 use evermint_proto::v1;
 
-/// The sandbox's user has no grant that works at a connector. After the login, the token arrives with the bundle, and the
-/// same placeholders stand for it.
+/// The sandbox's user has no working grant at a connector. After the login, the client receives the token, and a running program
+/// needs no restart.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LoginRequired {

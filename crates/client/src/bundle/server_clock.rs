@@ -1,4 +1,5 @@
-//! Estimates the cluster clock.
+//! Estimates the *cluster clock*, the time that the replicas agree on and against which tokens expire. This machine's wall clock
+//! may be wrong, so the client uses only its monotonic boot time and the times in the replicas' messages.
 //!
 //! A message carries the cluster time of a moment between sending the request and receiving the
 //! message. At receipt, the cluster clock shows *at least* that time, and *at most* that time plus

@@ -1,4 +1,18 @@
-//! One immutable bundle, whose values are checked for expiry at each access.
+//! The read side of the client: `Snapshot`, and the views into it.
+//!
+//! A *bundle* is everything that the cluster currently gives one *sandbox*, a program's identity:
+//! - Its `Credential`s: the secrets of the providers that are attached to the sandbox.
+//! - Its `Route`s, each of which pairs a model with the provider and the URL (the *upstream*) that serve it.
+//! - A `Token` for each of those, or the reason why there is none.
+//!
+//! A snapshot holds one version of the bundle, and never changes. But a token expires, and may be revoked while the client is out
+//! of contact. So every access to a secret checks the time again, on the client's estimate of the cluster's clock.
+//!
+//! A snapshot also hands out *placeholders*, which a child process gets instead of secrets. A proxy *resolves* them in requests to
+//! the endpoints that each secret is *bound* to.
+//!
+//! "Generation" has two meanings: that of a bundle is a position in the cluster's log, and that of a token counts the tokens of its
+//! credential.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -32,13 +46,14 @@ use crate::placeholder::{Placeholders, ResolveError, Resolver, fits, host_matche
 /// [`Builder::max_staleness`](crate::Builder::max_staleness).
 #[derive(Clone)]
 pub struct Snapshot {
+    /// `None` before the first bundle, and after the sandbox has lost its access.
     held: Option<CachedBundle>,
     placeholders: Arc<Placeholders>,
     clock: Arc<dyn Clock>,
     max_staleness: Duration,
     /// Why the cluster has taken the bundle away.
     pub(crate) end: Option<String>,
-    /// `None` if the sandbox has no list. It outlasts the bundle.
+    /// The hosts that the sandbox may reach; `None` if it has no such list. It is kept when the bundle is taken away.
     pub(crate) allowed_hosts: Option<Arc<[HostPattern]>>,
 }
 
@@ -100,6 +115,8 @@ impl Snapshot {
         Self::from_content(content)
     }
 
+    /// A snapshot without a connection to the cluster. Its clock starts at zero, so no real expiry is reached, and it never becomes
+    /// stale.
     fn from_content(content: BundleContent) -> Self {
         let clock = Arc::new(SystemClock);
         let placeholders = Arc::new(content.placeholders(&Placeholders::default()));
@@ -165,8 +182,8 @@ impl Snapshot {
             .or(is_over.then_some("its time to live is over"))
     }
 
-    /// The bundle's generation; `None` without a bundle. Never decreases from one snapshot of a
-    /// client to the next.
+    /// The log position of the bundle's newest change; `None` without a bundle. Never decreases from one snapshot of a client to
+    /// the next.
     pub fn generation(&self) -> Option<Position> {
         self.held.as_ref().map(|h| h.generation)
     }
@@ -204,7 +221,7 @@ impl Snapshot {
         self.credentials().find(|c| c.key() == key)
     }
 
-    /// The attached connectors at which the sandbox's user has to log in.
+    /// The logins that the sandbox's user has to complete before attached *connectors*, which are OAuth apps, can supply tokens.
     pub fn logins_required(&self) -> &[LoginRequired] {
         self.content().map_or(&[], |c| &c.logins)
     }
@@ -304,7 +321,8 @@ impl Snapshot {
         held.clock.at(self.clock.read().boot)
     }
 
-    /// Decides whether a value may be used. Returns the remaining lifetime.
+    /// Decides whether a value that expires at `expires_at` may be used: neither it nor the sandbox has expired, and the bundle is
+    /// not stale. Returns the value's remaining lifetime.
     fn usable(&self, expires_at: Option<UnixMs>) -> Result<Option<Duration>, Unusable> {
         let Some(held) = &self.held else {
             return Err(Unusable::Stale(Duration::MAX));
@@ -507,7 +525,7 @@ impl<'a> Credential<'a> {
         &self.content.rival_variables
     }
 
-    /// Whether the API may refuse the token only because it is new.
+    /// Whether the token is so new that the API may not know it yet, and may refuse it for that reason alone.
     pub fn is_too_young(self) -> bool {
         let known = self.content.known_at.zip(self.snapshot.held.as_ref());
         known.is_some_and(|(at, held)| self.snapshot.now(held) < at)
@@ -575,9 +593,7 @@ impl<'a> Token<'a> {
         self.key
     }
 
-    /// Checks whether the token may be used now.
-    ///
-    /// The reason why not.
+    /// Checks whether the token may be used now. The error says why not.
     pub fn usable(self) -> Result<(), Unusable> {
         self.lifetime().map(|_| ())
     }
@@ -612,7 +628,7 @@ impl<'a> Token<'a> {
         values.into_iter().flatten().map(|(k, v)| (k.as_str(), v))
     }
 
-    /// Number of committed mints of the credential; `None` if the cluster serves no value.
+    /// The version number of the value, which grows with each new one; `None` if the cluster serves no value.
     pub fn generation(self) -> Option<Generation> {
         self.slot.as_ref().ok().map(|t| t.generation)
     }
@@ -624,6 +640,7 @@ impl<'a> Token<'a> {
         }
     }
 
+    /// The token's values, if they may be used now.
     fn live(self) -> Option<&'a crate::bundle::content::TokenContent> {
         self.usable().ok()?;
         self.slot.as_ref().ok()

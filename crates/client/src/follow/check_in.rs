@@ -1,7 +1,8 @@
-//! A shared agent's own connection to the cluster.
+//! The connection to the cluster that a *shared agent*, one proxy for many sandboxes, has in its own name.
 //!
-//! One task checks in with a replica every few seconds, and whenever there are calls to report. It sends the reports of
-//! many sandboxes in one request, because all instances of an agent share the rate limit of one client.
+//! One task sends a *check-in* to a replica every few seconds, and whenever there are records of calls to report. Its result tells
+//! the agent whether it can still reach a replica that has a leader, and so whether it can admit new sandboxes. A check-in carries
+//! the reports of many sandboxes, because all instances of an agent share the rate limit of one client.
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
@@ -30,7 +31,8 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
 const BATCH_DELAY: Duration = Duration::from_millis(20);
 /// Time after a check-in that no replica has accepted.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// The agent counts as cut off after this long without a current replica. That outlasts an election and a failover.
+/// The agent counts as cut off after this long without reaching a replica that has a leader. That outlasts an election and a
+/// failover.
 const CONTACT_TIMEOUT: Duration = Duration::from_secs(15);
 /// Most reports in one check-in.
 const REPORTS_MAX: usize = 256;
@@ -44,6 +46,7 @@ pub struct AgentConnection {
     contact: watch::Receiver<Contact>,
 }
 
+/// Tells the sender of a report whether it was accepted.
 type Confirmation = oneshot::Sender<Result<(), Error>>;
 
 #[derive(Debug, Default)]
@@ -123,6 +126,7 @@ impl AgentConnection {
     }
 }
 
+/// The background task.
 struct CheckIns {
     connections: Connections,
     login: Arc<AgentLogin>,
@@ -131,6 +135,7 @@ struct CheckIns {
 }
 
 impl CheckIns {
+    /// Checks in until the last `AgentConnection` is dropped.
     async fn run(
         mut self,
         mut queue: mpsc::Receiver<(v1::SandboxReport, Confirmation)>,
@@ -251,7 +256,8 @@ impl CheckIns {
         }
     }
 
-    /// Asks for a bundle with an empty secret, which a replica looks at only after it has accepted the agent.
+    /// Tests the agent's login without a check-in. It asks for a sandbox's tokens with an empty sandbox secret, which a replica
+    /// rejects as invalid only after it has accepted the agent.
     async fn test_credentials(&self, channel: Channel) -> Result<(), CallFailure> {
         let source = ShownSecret {
             secret: SANDBOX_SECRET_PREFIX.into(),

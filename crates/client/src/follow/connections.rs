@@ -1,4 +1,5 @@
-//! gRPC connections to the endpoints.
+//! Opens gRPC connections to the replicas, and sends the two requests for a *bundle*, a sandbox's current tokens and routes: a
+//! single call, and a stream of updates. An *endpoint* is one IP address of one configured URL.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -33,7 +34,9 @@ pub(crate) struct Connections {
     pub(crate) urls: Vec<Url>,
     pub(crate) ca: Option<Certificate>,
     pub(crate) certificate: Option<Arc<CertifiedKey>>,
+    /// The files from which `ca` and `certificate` are read again for each new connection.
     pub(crate) tls_files: ClientFiles,
+    /// Supplies the bearer token of each request.
     pub(crate) source: Option<Arc<dyn TokenSource>>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) timing: Timing,
@@ -74,7 +77,7 @@ impl Connections {
         })
     }
 
-    /// Opens a stream.
+    /// Opens a stream, and waits for its first message. After a timeout, as in `call`, this client forgets the connection.
     pub(crate) async fn watch(
         &mut self,
         target: EndpointAddress,
@@ -104,6 +107,7 @@ impl Connections {
         Ok(client.max_decoding_message_size(BUNDLE_MAX))
     }
 
+    /// The connection to an endpoint. It is created if necessary, and connects at its first request.
     pub(crate) fn channel(&mut self, target: EndpointAddress) -> Result<Channel, CallFailure> {
         if let Some(channel) = self.channels.get(&target) {
             return Ok(channel.clone());
@@ -167,6 +171,7 @@ pub(crate) async fn authenticated<T>(
     Ok(request)
 }
 
+/// A secret as a metadata value that is marked as sensitive.
 pub(crate) fn header(prefix: &str, secret: &Secret) -> Result<MetadataValue<Ascii>, CallFailure> {
     let mut header: MetadataValue<_> =
         format!("{prefix}{}", secret.expose_str().unwrap_or_default())

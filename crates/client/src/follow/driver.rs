@@ -1,4 +1,8 @@
-//! The background task that requests bundles and publishes snapshots.
+//! The background task that keeps a client's *bundle*, the current tokens and routes of its sandbox, up to date.
+//!
+//! It streams or polls the bundle from one *endpoint* (an address of a replica), and moves to another when that fails. Each update
+//! is published as a new `Snapshot` for the program to read. In an outage, the last bundle stays. It is dropped only when the
+//! cluster says that the sandbox has lost its access.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,20 +35,27 @@ use crate::state::{ClientState, ReaderNotifications};
 pub(crate) struct Driver {
     pub(crate) sandbox: String,
     pub(crate) workspace: String,
+    /// Decides which restricted tokens the program may use.
     pub(crate) enforcement: Enforcement,
-    /// The sandbox token, if it can be replaced. Its expiry then does not drop the bundle.
+    /// The token with which the sandbox logs in, if a new one can be obtained after it has expired. Its expiry then does not drop
+    /// the bundle.
     pub(crate) replaceable: Option<Arc<CurrentToken>>,
     pub(crate) max_staleness: Duration,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) cache: NewestBundle,
+    /// The stand-ins for secrets that were handed to child processes. They are carried over from one bundle to the next.
     pub(crate) placeholders: Arc<Placeholders>,
     pub(crate) endpoints: Endpoints,
     pub(crate) scheduler: Scheduler,
     pub(crate) connections: Connections,
+    /// The latest DNS results.
     pub(crate) addresses: watch::Receiver<Addresses>,
+    /// Asks for an early DNS lookup.
     pub(crate) addresses_wanted: Arc<Notify>,
     pub(crate) state: Arc<ClientState>,
+    /// Wakes the callers that wait for a bundle or for a change.
     pub(crate) progress: watch::Sender<ReaderNotifications>,
+    /// The origin of the times that `endpoints` and `scheduler` get.
     pub(crate) since: Instant,
     /// When to try the preferred endpoint again while another one serves.
     pub(crate) next_failback: Instant,
@@ -309,7 +320,8 @@ impl Driver {
         Ok(())
     }
 
-    /// Publishes a new snapshot, and notifies subscribers if the content changed.
+    /// Publishes a new snapshot, and notifies subscribers if the content changed. `end` is the reason if the sandbox has lost its
+    /// access.
     fn publish(&mut self, change: CacheChange, end: Option<&str>) {
         let has_changed = change == CacheChange::Changed;
         let held = self.cache.held().cloned();
@@ -348,7 +360,8 @@ impl Driver {
         }
     }
 
-    /// Records that an endpoint failed, so that another one is tried.
+    /// Records that an endpoint failed, so that another one is tried. Also acts on what the failure says about the sandbox: it
+    /// drops the bundle if access has ended, and asks for another token if the current one was refused.
     fn on_endpoint_failure(&mut self, target: EndpointAddress, failure: CallFailure) {
         let endpoint = self.name(target);
         let cause = &failure.kind;
@@ -399,7 +412,8 @@ impl Driver {
         }
     }
 
-    /// Waits because every endpoint failed recently.
+    /// Waits because every endpoint failed recently. If one of them refused the credentials and none accepted them, this drops the
+    /// bundle. It also passes a refusal on to `Client::wait_ready`.
     async fn wait_for_backoff(&mut self, delay: Duration) {
         self.state.counters.blackouts.inc();
         self.scheduler.unreachable();

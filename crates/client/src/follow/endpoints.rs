@@ -1,4 +1,5 @@
-//! Selects the endpoint for the next request.
+//! Selects the *endpoint*, one IP address of one of the replicas' URLs, for the client's next request. This is a state machine
+//! without IO.
 //!
 //! The client stays with the endpoint that served it last. After a failure it moves to another one immediately, and
 //! uses the failed one again only after an exponential backoff.
@@ -42,6 +43,7 @@ pub(crate) struct Backoff {
 #[derive(Debug)]
 pub(crate) struct Endpoints {
     known: Vec<EndpointHealth>,
+    /// The endpoint that served last, unless it has failed since.
     current: Option<EndpointAddress>,
     /// Index of the URL that is preferred.
     preferred: Option<usize>,

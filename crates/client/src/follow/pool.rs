@@ -1,7 +1,7 @@
 //! Connections and DNS lookups that the clients of many sandboxes share.
 //!
-//! A shared agent runs one client per sandbox. These clients form groups, and each group multiplexes its calls over one
-//! HTTP/2 connection per endpoint.
+//! A *shared agent*, one proxy for many sandboxes, runs one client per sandbox. These clients form groups, and each group
+//! multiplexes its calls over one HTTP/2 connection per replica address.
 
 use std::collections::HashMap;
 use std::io;
@@ -18,8 +18,8 @@ use crate::follow::endpoints::EndpointAddress;
 use crate::follow::failure::CallFailure;
 use crate::follow::resolve::{Resolve, SystemResolver};
 
-/// The most clients in a group. Each has one stream open and sometimes sends a report, and a gateway allows 512
-/// concurrent streams per connection.
+/// Maximum number of clients in a group. Each has one stream open and sometimes sends a report, and a replica allows 512 concurrent
+/// streams per connection.
 const GROUP_MAX: usize = 128;
 /// How long the result of a lookup is used.
 const LOOKUP_AGE_MAX: Duration = Duration::from_secs(2);

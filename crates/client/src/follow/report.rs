@@ -18,24 +18,24 @@ use crate::follow::connections::authenticated;
 use crate::follow::failure::CallFailure;
 use crate::login::token_source::TokenSource;
 
-/// The cluster's answer to a report.
+/// The cluster's answer to the report that an API has rejected a token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Report {
-    /// The cluster mints a new value, which arrives with the bundle.
+    /// The cluster requests a new token from the issuer, and the client will receive it.
     Due,
     /// There is a newer value already, or it is about to arrive.
     Superseded,
-    /// Too soon after the last early mint.
+    /// The token was replaced early too recently.
     NotYet {
         /// When a new value may be requested, on the cluster clock.
         not_before: UnixMs,
     },
-    /// The credential cannot be minted until somebody corrects it.
+    /// The cluster cannot get a new token until somebody corrects the credential.
     Stuck,
 }
 
-/// The endpoint that currently serves the bundle. The driver publishes it, so that reports and token renewals use a
-/// replica that is known to work.
+/// The replica from which the client currently gets its tokens. The background task publishes it, so that reports and renewals of
+/// the sandbox's login use a replica that is known to work.
 #[derive(Clone)]
 pub(crate) struct ActiveEndpoint {
     pub(crate) channel: Channel,

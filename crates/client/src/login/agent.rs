@@ -1,4 +1,4 @@
-//! The credentials of a shared agent, which serves many sandboxes.
+//! How a *shared agent*, one proxy for many sandboxes, authenticates to the cluster.
 
 use std::sync::Arc;
 
@@ -30,8 +30,8 @@ impl AgentLogin {
     }
 }
 
-/// A sandbox's secret that a program has presented to the agent, together with the agent's own credentials. The cluster
-/// requires both before it sends that sandbox's bundle.
+/// A sandbox's secret that a program has presented to the agent, together with the agent's own credentials. The cluster requires
+/// both before it sends that sandbox's tokens.
 pub(crate) struct ShownSecret {
     pub(crate) secret: Secret,
     pub(crate) agent: Arc<AgentLogin>,

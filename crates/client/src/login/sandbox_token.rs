@@ -1,4 +1,5 @@
-//! Renews the token that the cluster issued to this sandbox.
+//! Renews the *sandbox token*: the bearer token with which the client logs in to the cluster as its sandbox. It is unrelated to the
+//! tokens for external APIs that the client then receives.
 //!
 //! A renewal does not invalidate the previous token. So a process that crashes between a renewal and
 //! the write to the file continues with the previous token, and several processes can start with one
@@ -30,7 +31,7 @@ use crate::login::token_source::{BoxError, TokenSource};
 use crate::names;
 use crate::state::ClientState;
 
-/// Interval between checks.
+/// Interval at which the task checks whether it has to read, renew or write the token.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Upper limit of the backoff after a failure.
 const BACKOFF_MAX: Duration = Duration::from_secs(10);
@@ -59,7 +60,7 @@ pub(crate) struct CurrentToken {
     token: ArcSwapOption<Secret>,
     /// Set when the cluster rejects the token, so that the renewer reads the file again.
     refused: AtomicBool,
-    /// Set when the token has expired, so that the renewer asks the issuer for a new one.
+    /// Set when the token has expired, so that the renewer asks the source from `Builder::sandbox_token_issuer` for a new one.
     expired: AtomicBool,
 }
 
@@ -76,7 +77,7 @@ impl TokenSource for CurrentToken {
 }
 
 impl CurrentToken {
-    /// A gateway has refused the token for no other reason than its age.
+    /// Records that a replica has refused the token for no other reason than its age.
     pub(crate) fn has_expired(&self) {
         self.expired.store(true, Ordering::Release);
     }
@@ -89,6 +90,7 @@ pub(crate) struct TokenRenewer {
     file: Option<(TokenFile, Renewals)>,
     /// The content of the file when it was last read or written.
     seen: Option<Secret>,
+    /// Supplies the replica that currently serves the client, to which renewals are sent.
     state: Weak<ClientState>,
     renewal_timeout: Duration,
     clock: Arc<dyn Clock>,

@@ -16,6 +16,9 @@
 //! [`Placeholders`] stores the issued placeholders of all bundles so far. A [`Resolver`] rewrites
 //! one request to one endpoint: it resolves every placeholder or rejects the request. This module
 //! reads no clock: time is an argument.
+//!
+//! A *static* value, such as an API key, changes only when an operator replaces it. A *minted* value is a token that the cluster
+//! keeps renewing. A *bundle* is one version of all the values that the cluster gives a sandbox.
 
 mod deprecated;
 mod pattern;

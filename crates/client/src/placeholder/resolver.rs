@@ -1,4 +1,9 @@
-//! Resolves placeholders for one request.
+//! Decides, for each placeholder in one request, whether the secret behind it may be sent.
+//!
+//! A program gets *placeholders* instead of secrets, and a proxy *resolves* them, that is, replaces them with the secrets. The
+//! program could try to have a secret sent to its own server, or into a field that an API echoes. So a secret is released only to
+//! an endpoint that it is *bound* to, and only in the part of the request where the API expects it. `rewrite.rs` finds the
+//! placeholders in each part.
 
 use std::borrow::Cow;
 use std::cell::RefCell;
@@ -71,6 +76,7 @@ impl ResolveError {
 pub struct Resolver<'a> {
     placeholders: &'a Placeholders,
     destination: Destination,
+    /// The time on the cluster's clock. `None` if the client's data is missing or too old, and then no secret is released.
     now: Option<UnixMs>,
     /// Whether placeholders of static values follow their updates.
     newest: bool,
@@ -234,7 +240,7 @@ impl ResolvedValue {
     }
 }
 
-/// The path of `target`, with placeholders redacted.
+/// The path of `target`, with a fixed text in place of each placeholder. Bindings are matched against this.
 ///
 /// # Errors
 /// [`ResolveError::Misplaced`] if the rest still looks like a placeholder.

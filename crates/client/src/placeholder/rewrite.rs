@@ -1,5 +1,8 @@
-//! Replaces the placeholders in each part of a request. The result contains no placeholder, or the
-//! request is rejected.
+//! Finds the *placeholders* in each part of an HTTP request, the stand-ins that a program sends for its secrets, and replaces them
+//! with the secrets in that part's encoding.
+//!
+//! `resolver.rs` decides whether a secret may be released. The result contains no placeholder, or the request is rejected. A
+//! *marker* is the fixed text by which a placeholder is recognized.
 
 use std::borrow::Cow;
 
@@ -100,6 +103,7 @@ impl Resolver<'_> {
             return Ok(None);
         }
 
+        // Keep a parameter name in front of the placeholder, as in `Token token=…`.
         let equals = rest.iter().position(|b| *b == b'=');
         let lead = equals.filter(|at| rest[..*at].iter().all(u8::is_ascii_alphabetic));
         let (lead, rest) = rest.split_at(lead.map_or(0, |at| at + 1));

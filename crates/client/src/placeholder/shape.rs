@@ -1,4 +1,5 @@
-//! Placeholders in the shape of their token, for SDKs that inspect a token before they send it.
+//! Gives a *placeholder*, the stand-in that a program gets for a token, the shape of that token, for SDKs that inspect a token
+//! before they send it.
 //!
 //! Such a placeholder has a *lead* in front of it: the header and payload of a dummy JWT, or a vendor's prefix.
 

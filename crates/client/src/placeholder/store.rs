@@ -1,8 +1,12 @@
 //! Remembers which placeholders were issued, and which secret each of them stands for.
 //!
-//! A program gets placeholders instead of secrets, and keeps them while the secrets change. The placeholder of a minted
-//! credential contains a *handle*, and always resolves to the newest token. The placeholder of a static credential
-//! contains the *revision* of the environment in which its value first appeared.
+//! A program gets *placeholders* instead of secrets, and a proxy *resolves* them in its requests, but only at the endpoints that
+//! the secret's *bindings* name. The program keeps its placeholders while the secrets change with each *bundle*, the cluster's
+//! update of a sandbox's tokens. So each bundle's `Placeholders` are built from the previous ones. There are two kinds:
+//! - A *minted* credential is one whose token the cluster keeps renewing. Its placeholder contains a *handle*, an opaque id, and
+//!   always resolves to the newest token.
+//! - A *static* credential, such as an API key, has a placeholder with the *revision* of the environment in which its value first
+//!   appeared.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -52,12 +56,15 @@ pub struct SecretVariable<'a> {
 pub struct Placeholders {
     /// Every variable that was ever secret. Never shrinks, so that a plain value cannot take the name.
     known: BTreeSet<Arc<str>>,
+    /// The secret variables of the current bundle, by name.
     entries: BTreeMap<Arc<str>, StoreEntry>,
+    /// The variables that are not secret.
     plain: BTreeMap<String, String>,
     /// The endpoints that secrets had when the sandbox's access ended.
     former: Vec<Binding>,
 }
 
+/// One secret variable, with the values that its placeholders may resolve to.
 #[derive(Clone, Debug)]
 struct StoreEntry {
     identity: Arc<str>,
@@ -351,6 +358,7 @@ impl Placeholders {
         (!ended).then_some(&value.secret)
     }
 
+    /// The value of a placeholder that names a variable which is not secret.
     pub(super) fn plain(&self, form: Placeholder<'_>) -> Option<&str> {
         match form {
             Placeholder::Canonical { key }
