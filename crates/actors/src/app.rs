@@ -1,4 +1,7 @@
-//! State shared by all actors of a replica.
+//! `AppState`: the dependencies and the state that all actors of a replica share.
+//!
+//! Most actors exist to *mint* credentials, that is, to request new tokens from their issuers. Credentials are divided into
+//! *shards*, and a replica mints only those in the shards that the leader has assigned to it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,14 +23,22 @@ use crate::responses::Responses;
 
 /// The dependencies and the process-wide state of the actors.
 pub(crate) struct AppState {
+    /// Appends commands to the Raft log.
     pub(crate) proposer: Arc<dyn Proposer>,
+    /// Reads this replica's copy of the replicated state.
     pub(crate) view: Arc<dyn StateView>,
+    /// Sends the HTTP requests to issuers.
     pub(crate) minter: Arc<dyn Minter>,
+    /// Encrypts and decrypts secrets. The method `keyring` first brings it up to date.
     pub(crate) keyring: Arc<Keyring>,
     pub(crate) clock: Arc<dyn Clock>,
+    /// This replica's record on disk of unfinished mints.
     pub(crate) journal: Arc<Journal>,
+    /// Responses of issuers that could not be parsed.
     pub(crate) responses: Arc<Responses>,
+    /// Keeps a restarted actor from overlapping with the request or the journal write of its predecessor.
     pub(crate) mint_locks: KeyedMutex,
+    /// Limits how fast credentials are passed to other replicas while their issuer is unreachable.
     pub(crate) offers: OfferPacer,
     /// This replica and its session, which is new with each start of the process.
     pub(crate) me: Identity,
@@ -48,6 +59,7 @@ impl AppState {
         &self.keyring
     }
 
+    /// Reads all clocks that the state machines need.
     pub(crate) fn now(&self) -> Now {
         Now {
             clocks: self.clock.read(),
@@ -56,7 +68,8 @@ impl AppState {
         }
     }
 
-    /// The journal entry of a credential. If the disk may have lost an entry, returns one that assumes a sent request.
+    /// The journal entry of a credential. If the disk may have lost the entry of a mint from before the restart, returns one that
+    /// assumes that the request was sent.
     pub(crate) fn journal_entry(&self, state: &State, id: &CredentialId) -> Option<JournalEntry> {
         recovery::assumed_entry(state, id, self.journal.entry(id), self.me, |ticket| {
             self.journal.is_complete_for(ticket.session) && self.view.started_with(ticket.id)
@@ -69,6 +82,8 @@ impl AppState {
         if self.is_draining() {
             facts.owned = None;
         }
+
+        // A single replica may have been restored from a disk snapshot without noticing, and then holds spent refresh tokens.
         if let Some(resumed_at) = self.view.resumed_alone_at() {
             facts.wait_after_resume(resumed_at);
         }

@@ -1,6 +1,8 @@
-//! The queue of overdue keep-alives in one shard. A keep-alive is a mint that keeps an unused grant from expiring.
+//! The queue of overdue keep-alives in one shard.
 //!
-//! Only a few connections of each connector have an actor at a time, so importing any number of users takes little memory.
+//! A *connection* holds one user's grant for an OAuth app, the *connector*. A *keep-alive* is a refresh of an idle connection, made
+//! so that the issuer does not expire its grant. Very many can be due at once, for example after an import. Only a few per
+//! connector get an actor at a time, so that this takes little memory.
 
 use std::collections::{BTreeMap, BTreeSet};
 

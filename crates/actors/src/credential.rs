@@ -1,8 +1,12 @@
-//! The actor of one credential.
+//! The actor that keeps one credential fresh, by *minting* it: requesting a new token from its issuer.
 //!
-//! The state machine [`Owner`] makes all decisions. This actor passes it events and the current state, and performs the
-//! actions that it returns: proposals, journal writes, the mint and the timer. Each action runs as a task, and its result
-//! comes back as another event.
+//! A mint has these steps: wait for *admission* by this replica's limits for the issuer, obtain a *ticket* (the exclusive right to
+//! mint) through the Raft log, note the attempt in the *journal* on the local disk, send the request, add the response to the
+//! journal, and commit it to the log.
+//!
+//! The state machine [`Owner`] makes all decisions. This actor passes it events and the current state, and performs the actions
+//! that it returns: proposals, journal writes, the mint and the timer. Each action runs as a task, and its result comes back as
+//! another event.
 
 use std::sync::Arc;
 
@@ -27,6 +31,7 @@ pub(crate) struct CredentialState {
     app: Arc<AppState>,
     id: CredentialId,
     owner: Owner,
+    /// The task that sends the next `Event::Woken`. Replacing it cancels the previous one.
     timer: Option<AbortOnDropHandle<()>>,
     /// Aborts the running mint.
     abort: Option<oneshot::Sender<()>>,
@@ -35,18 +40,22 @@ pub(crate) struct CredentialState {
     tasks: Vec<AbortOnDropHandle<()>>,
 }
 
-/// The state of the next mint in its issuer's queue.
+/// Where the next mint is in this replica's queue for its issuer. The queue enforces a rate limit, a concurrency limit and a
+/// circuit breaker.
 enum QueuePosition {
     /// No mint is due.
     None,
     /// The mint waits for the issuer.
     Waiting {
         admitted: oneshot::Receiver<Admission>,
+        /// Whether it was queued with the lowest priority, because it only keeps an unused grant from expiring.
         is_keep_alive: bool,
+        /// Whether it was queued as a mint that somebody is waiting for, which may bypass the circuit breaker.
         is_attended: bool,
+        /// Holds the place in the queue. Dropping it leaves the queue.
         _task: AbortOnDropHandle<()>,
     },
-    /// The issuer admits the request.
+    /// The limits allow the request.
     Admitted(Admission),
 }
 
@@ -117,7 +126,8 @@ impl Actor for CredentialActor {
 }
 
 impl CredentialState {
-    /// Passes one event to the state machine, and performs the resulting actions.
+    /// Passes one event to the state machine, and performs the resulting actions. Also joins or leaves the issuer's queue, and
+    /// stops the actor if it has nothing left to do.
     fn step(&mut self, myself: &ActorRef<CredentialMsg>, event: Event) {
         self.tasks.retain(|task| !task.is_finished());
         if let QueuePosition::Waiting { admitted, .. } = &mut self.queue_position
@@ -144,6 +154,7 @@ impl CredentialState {
             self.queue_position = self.wait_for_issuer(myself, &facts);
         }
 
+        // An idle connection of a user gives up its actor to save memory. `placement` starts a new one before the next mint.
         let is_resting = |credential: &Arc<_>| resting::is_resting(credential, self.app.view.now());
         let may_rest = facts.credential.as_ref().is_some_and(is_resting);
         if self.owner.is_done(&facts) || (may_rest && self.owner.is_at_rest(&facts)) {
@@ -151,7 +162,8 @@ impl CredentialState {
         }
     }
 
-    /// Joins the issuer's queue. This happens before the ticket is requested, so that the wait uses none of its time.
+    /// Joins the issuer's queue. This happens before the ticket is requested, so that the wait uses none of the ticket's lifetime.
+    /// While the circuit breaker is open, the waiting task also offers the credential to other replicas.
     fn wait_for_issuer(&self, myself: &ActorRef<CredentialMsg>, facts: &Facts) -> QueuePosition {
         let Some(credential) = &facts.credential else {
             return QueuePosition::None;
@@ -187,6 +199,7 @@ impl CredentialState {
         self.tasks.push(AbortOnDropHandle::new(tokio::spawn(task)));
     }
 
+    /// Starts one action of the state machine.
     fn run(&mut self, myself: &ActorRef<CredentialMsg>, action: Action) {
         let send_event = {
             let myself = myself.clone();
@@ -292,7 +305,7 @@ impl CredentialState {
     }
 }
 
-/// Failpoints before and after the proposals of a mint.
+/// The points before and after a proposal at which tests can stop the replica. They do nothing in normal builds.
 const fn failpoints(command: &Command) -> Option<(Point, Point)> {
     match command {
         Command::GrantTicket(_) => Some((Point::BeforeTicket, Point::AfterTicket)),

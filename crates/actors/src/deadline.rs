@@ -1,4 +1,8 @@
-//! The time limit of a mint, for the issuer client, and the confirmation of its ticket by the leader.
+//! Keeps a request to an issuer from being sent after its *ticket*, the exclusive right to send it, has expired.
+//!
+//! Another replica may hold a new ticket by then, and sending the same single-use refresh token twice can revoke the grant. The
+//! HTTP client in the crate `minter` knows nothing about Raft, so it gets a `ClockDeadline` with each request. Through it, the
+//! client checks the time, has the leader confirm the ticket, and saves a response that it cannot parse.
 
 use std::future::ready;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,8 +28,11 @@ const CONFIRMATION_MAX: Duration = Duration::from_secs(3);
 pub(crate) struct ClockDeadline {
     deadline: Deadline,
     clock: Arc<dyn Clock>,
+    /// Set once the deadline was seen to have passed, so that a clock that is set back cannot reopen it.
     closed: AtomicBool,
+    /// The permit from the issuer's queue, until the request takes it.
     admission: Mutex<Option<Admission>>,
+    /// Set, like `response_writer`, only for requests that may use up a refresh token.
     ticket: Option<TicketCheck>,
     response_writer: Option<ResponseWriter>,
 }
@@ -68,7 +75,7 @@ impl ClockDeadline {
     }
 }
 
-/// Seals and stores an issuer's response that cannot be parsed.
+/// Encrypts and stores an issuer's response that cannot be parsed, because it may contain the only copy of a new refresh token.
 #[derive(Clone)]
 pub(crate) struct ResponseWriter {
     pub(crate) responses: Arc<Responses>,
@@ -76,12 +83,14 @@ pub(crate) struct ResponseWriter {
     pub(crate) replica: ReplicaId,
     pub(crate) credential: Arc<Credential>,
     pub(crate) ticket: TicketId,
+    /// Identifies the configuration with which the request is made.
     pub(crate) epoch: AuthorizationEpoch,
+    /// The log position of the state when the request was prepared.
     pub(crate) position: Position,
 }
 
 impl ResponseWriter {
-    /// Returns a text for the status that says where the response is.
+    /// Stores the response. Returns a text for the credential's status that says where it is, or `None` if it cannot be encrypted.
     async fn save(self, response: Secret) -> Option<String> {
         let sealed = self.keyring.seal(&Context::journal(self.ticket), &response);
         let response = StoredResponse {
@@ -157,6 +166,7 @@ pub(crate) struct TicketCheck {
 }
 
 impl TicketCheck {
+    /// Does a linearizable read: gets the leader's read index, waits until this replica has applied it, and looks the ticket up.
     async fn confirm(self) -> Result<(), TicketNotConfirmed> {
         let newest = async {
             let position = self.view.read_index().await?;

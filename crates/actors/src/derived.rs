@@ -1,5 +1,8 @@
-//! The input and the result of a mint for a [derived credential](evermint_core::derived): a narrowed token that has no
-//! material of its own, and is minted with that of its parent.
+//! Prepares and checks the request for a *narrowed* token: one that the issuer restricts, for example to some scopes or
+//! repositories.
+//!
+//! Such a token is held in a [derived credential](evermint_core::derived), the *child*. It has no keys or refresh token of its own,
+//! so its *mint*, the request to the issuer, uses the secret *material* of its *parent*, the unrestricted credential.
 
 use std::collections::BTreeMap;
 
@@ -44,10 +47,10 @@ pub(crate) fn configure(
     Ok(config)
 }
 
-/// Checks that the issuer has narrowed the token.
+/// Checks that the issuer has narrowed the token, and reduces the result to what a derived credential stores.
 ///
-/// A mint under the parent's ticket succeeds even if it has not, because its response may contain the parent's new
-/// refresh token. The excess is then recorded, and the token is not served.
+/// A token with *excess* access is never served. The mint then fails, unless the child uses its parent's refresh token: that
+/// response may contain the parent's next refresh token, so it is returned with the excess recorded in it.
 pub(crate) fn check_result(
     app: &AppState,
     derivation: &Derivation,
@@ -81,6 +84,7 @@ pub(crate) fn check_result(
     Ok(minted)
 }
 
+/// Decrypts the token that a credential currently serves, even if it has expired.
 fn current_token(app: &AppState, credential: &Credential) -> Option<Secret> {
     let key = &credential.id.key;
     let sealed = credential.value.as_ref()?.outputs.get(key)?;

@@ -1,7 +1,9 @@
-//! Offers a credential to the next replica while the circuit breaker of this one keeps its mint from starting.
+//! Passes a credential to the next replica while this replica cannot reach its issuer.
 //!
-//! A mint that fails moves by the rules in [`evermint_core::failover`]. But while a breaker is open, most mints never
-//! start, and so they never fail.
+//! The cause may be local, such as this replica's DNS. When a *mint*, a request for a new token, keeps failing, the rules in
+//! [`evermint_core::failover`] move the credential. But once the issuer's circuit breaker is open, most mints wait in a queue and
+//! never start, so they never fail. A waiting mint therefore *offers* its credential to another replica, by proposing
+//! `PassCredential`.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -20,13 +22,14 @@ use crate::offer_pacer::Backlog;
 /// How long a mint waits for its issuer before it is offered, and the interval between offers.
 const OFFER_DELAY: Duration = Duration::from_secs(1);
 
-/// The same for a keep-alive. Nobody waits for it, and there can be very many.
+/// The same for a keep-alive, a mint that only keeps an unused grant from expiring. Nobody waits for it, and there can be very
+/// many.
 const KEEP_ALIVE_OFFER_DELAY: Duration = Duration::from_secs(60);
 
 /// How often a mint checks whether there is a replica to take it.
 const CANDIDATE_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Runs beside a mint's wait for admission.
+/// Keeps offering the credential whenever its issuer's breaker is open. Never returns: the caller drops it when the mint may start.
 pub(crate) async fn offer_during_outage(app: &AppState, id: &CredentialId) -> Infallible {
     let is_keep_alive = app
         .view
@@ -47,8 +50,8 @@ pub(crate) async fn offer_during_outage(app: &AppState, id: &CredentialId) -> In
     }
 }
 
-/// The backlog in which a credential has to wait. There is none while its token can still be replaced in time, or if a
-/// reader or a login is waiting for it.
+/// The rate-limited line in which a credential has to wait before it is offered. `None` if it is urgent: its token can still be
+/// replaced before it expires, or a reader or a login is waiting for it.
 fn offer_backlog(app: &AppState, credential: &Credential) -> Option<Backlog> {
     let refresh = credential.refresh.as_ref()?;
     let is_urgent =
@@ -60,6 +63,7 @@ fn offer_backlog(app: &AppState, credential: &Credential) -> Option<Backlog> {
     })
 }
 
+/// Makes at most one offer, once there is another replica, the credential may move, and the breaker is open.
 async fn offer(app: &AppState, id: &CredentialId) {
     while !failover::is_possible(&app.view.state(), app.me.replica) {
         sleep(CANDIDATE_POLL_INTERVAL).await;

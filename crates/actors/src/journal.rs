@@ -1,9 +1,19 @@
-//! The mint journal: results and open requests of this replica's mints.
+//! The mint journal: a write-ahead record, on this replica's own disk, of its requests to issuers and of their responses.
 //!
-//! Writes that wait at the same time go into one small file, so many mints share a sync. The file gets its name
-//! when it is complete and synced, and is removed when newer entries have replaced all of its own. Tokens and
-//! material in it are sealed. A missing entry proves that no request was sent, but only if the
-//! [guard](crate::journal_guard) shows that no file was lost.
+//! A *mint* is one request to an issuer for a new token. It can use up a single-use refresh token, and the response then holds the
+//! only copy of the next one. A crash before that response is in the Raft log would lose the grant. So a replica writes an entry
+//! before it sends the request, and replaces the entry with the encrypted response before it proposes that to the log. Each
+//! credential has at most one entry, which names the mint's *ticket*, the exclusive right to run it.
+//!
+//! After a restart, `recovery` finds one of three things for an unfinished mint:
+//! - An entry with a response. The response is committed to the log.
+//! - An entry without one. The request may have been sent, so the mint is *in doubt*: its refresh token may be spent.
+//! - No entry. That proves that no request was sent, provided that the journal has lost no file. To detect such a loss, the
+//!   [guard](crate::journal_guard), a separate file, holds a digest of the journal's file names.
+//!
+//! On disk, the journal is a directory of small files that are never changed. Writes that wait at the same time go into one new
+//! file, so that many mints share one fsync. A file gets its final name when it is complete and synced. It is deleted when all of
+//! its entries have been replaced or removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
@@ -26,35 +36,42 @@ use crate::journal_guard::{self, JournalGuard};
 
 /// First bytes of every file, followed by the version of its format.
 const MAGIC: &[u8; 7] = b"EVMINTJ";
-/// A file with one entry or response.
+/// The format of a file with one value. Earlier releases wrote journal entries in it, and `responses` uses it for its own files.
 pub(crate) const FORMAT_SINGLE: u8 = b'1';
-/// A file with a list of entries.
+/// The format of a file with a list of entries, in which all new entries are written.
 const FORMAT_LIST: u8 = b'2';
+/// The extension of a complete journal file.
 const SUFFIX: &str = "mint";
-/// The suffix of a damaged file, which stays for the operator.
+/// The extension that a damaged file is given. It is no longer read, but is kept for an operator to inspect.
 const DAMAGED: &str = "damaged";
 
-/// Above this number of files, the entries of the oldest one move to the next one. So an entry that stays for days
-/// does not keep the others in its file on the disk.
+/// From this number of files on, each write also copies the current entries of the oldest file, which can then be deleted.
+/// Otherwise each entry that stays for days would keep its whole file on disk, including the outdated entries in it.
 const FILES_MAX: usize = 32;
 
-/// Interval between two tests of a journal that has failed.
+/// Interval between test writes while the disk is failing.
 const TEST_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The length of a test's file, in bytes: enough for the responses of many mints.
+/// The size of a test write: enough for the responses of many mints.
 const TEST_BYTES: usize = 64 * 1024;
 
-/// The journal of one data directory.
+/// The journal of one replica. `open` reads it, and `begin` prepares it for the writes of this process. Reads are served from
+/// memory.
 #[derive(Debug)]
 pub struct Journal {
     dir: PathBuf,
+    /// The current entries. A new one appears here only once it is on disk.
     entries: Mutex<Entries>,
+    /// The writes that will go into the next file.
     waiting: Mutex<Vec<QueuedWrite>>,
-    /// Locked while a file is written.
+    /// Locked while a file is written, so that files are written one at a time.
     disk: Mutex<()>,
+    /// Wakes `watch` after a failed write.
     failed: Notify,
+    /// The file with the digest. `None` before `begin`, and if the disk was too full to create it.
     guard: Option<Mutex<JournalGuard>>,
-    /// The previous session of this replica, if the guard proves that none of its entries is lost.
+    /// The previous *session*, that is, the previous run of this replica's process. `None` unless the guard proves that none of its
+    /// entries is lost.
     complete_session: Option<SessionId>,
 }
 
@@ -62,21 +79,24 @@ pub struct Journal {
 #[derive(Debug)]
 struct QueuedWrite {
     entry: JournalEntry,
-    /// All entries of one file share its error.
+    /// Reports the result to the caller of `write`. All entries of one file share its error.
     written: oneshot::Sender<Result<(), Arc<io::Error>>>,
 }
 
-/// The newest entry of each credential.
+/// The current entry of each credential, and the files that hold them.
 #[derive(Debug, Default)]
 struct Entries {
     newest: BTreeMap<CredentialId, Stored>,
-    /// The number of newest entries in each file. The oldest file is first: the names in format 1 begin with a
-    /// hexadecimal digit, the others with `j` and a number.
+    /// For each file name, the number of entries in it that are still current.
+    ///
+    /// The oldest file sorts first: names from earlier releases begin with a hexadecimal digit, and all others with `j` and a
+    /// sequence number.
     files: BTreeMap<String, usize>,
-    /// The number of the next file.
+    /// The sequence number of the next file.
     next: u64,
 }
 
+/// An entry, and the name of the file that holds it.
 #[derive(Debug)]
 struct Stored {
     entry: JournalEntry,
@@ -133,7 +153,8 @@ impl Journal {
         })
     }
 
-    /// Reads the journal in `dir`. Damaged files are renamed, and their entries count as lost.
+    /// Reads the journal in `dir`. Damaged files are renamed, and their entries count as lost. Also deletes leftover temporary and
+    /// outdated files, and creates the directory if it is missing.
     ///
     /// # Errors
     /// [`JournalError`].
@@ -154,7 +175,8 @@ impl Journal {
         })
     }
 
-    /// Records that `session` writes the journal from now on.
+    /// Replaces the guard with one for `session`, the current run of this replica's process. A full disk is tolerated: the journal
+    /// then runs without a guard.
     ///
     /// # Errors
     /// [`JournalError::Read`] if the guard cannot be written.
@@ -172,7 +194,7 @@ impl Journal {
         Ok(self)
     }
 
-    /// Whether no entry that the earlier `session` has written is lost.
+    /// Whether it is certain that no entry of the earlier `session` was lost, so that a missing entry proves that nothing was sent.
     pub(crate) fn is_complete_for(&self, session: SessionId) -> bool {
         self.complete_session == Some(session)
     }
@@ -209,6 +231,7 @@ impl Journal {
     /// # Errors
     /// The error of the file system. The entry may or may not be on disk.
     pub async fn write(self: &Arc<Self>, entry: JournalEntry) -> io::Result<()> {
+        // Always false in normal builds. The simulation plants this defect to show that its checks notice a missing journal.
         if has_defect(Defect::NoJournal) {
             return Ok(());
         }
@@ -232,7 +255,8 @@ impl Journal {
         }
     }
 
-    /// After each failed write, tests the journal until it works again, and passes each result to `report`.
+    /// Monitors the disk, and never returns. After a failed write, it repeats a test write until one succeeds, and tells `report`
+    /// each time whether the journal works. While it does not, the cluster has other replicas mint this replica's credentials.
     pub(crate) async fn watch(self: Arc<Self>, report: impl Fn(bool)) {
         loop {
             self.failed.notified().await;
@@ -244,6 +268,7 @@ impl Journal {
         }
     }
 
+    /// Writes, syncs and deletes a file that holds no entry.
     async fn test_write(&self) -> io::Result<()> {
         let dir = self.dir.clone();
         blocking(move || {
@@ -255,7 +280,8 @@ impl Journal {
         .await
     }
 
-    /// Writes the waiting entries into one file. This blocks on disk IO.
+    /// Writes all waiting entries into one new file, updates the guard, notifies the writers, and deletes the files that have
+    /// become obsolete. This blocks on disk IO.
     fn write_file(&self) {
         let _disk = lock(&self.disk);
         let waiting = std::mem::take(&mut *lock(&self.waiting));
@@ -264,6 +290,7 @@ impl Journal {
             .map(|w| ((w.entry.credential.clone(), w.entry), w.written))
             .unzip();
 
+        // Entries of the oldest file may have to move into this one, unless this write replaces them anyway.
         let (name, mut moved) = lock(&self.entries).begin_file();
         moved.retain(|entry| !entries.contains_key(&entry.credential));
 
@@ -279,6 +306,7 @@ impl Journal {
                 known.add(&name, entries.into_values().chain(moved))
             }
             Err(_) => {
+                // The file may exist although the write failed, so it is deleted below.
                 self.failed.notify_one();
                 vec![name]
             }
@@ -292,12 +320,13 @@ impl Journal {
         }
 
         for file in obsolete {
-            // A file that remains is harmless: its entries are older than others, or settled.
+            // A file that remains is harmless: its entries have been replaced, or belong to mints that have ended.
             let _ = fs::remove_file(self.dir.join(file));
         }
     }
 
-    /// Removes the credential's entry if it belongs to `ticket`.
+    /// Removes the credential's entry once the mint with `ticket` has ended. An entry of another ticket stays. The file is deleted
+    /// only when it has no other current entry.
     ///
     /// # Errors
     /// The error of the file system. An entry that remains is harmless.
@@ -318,11 +347,12 @@ impl Journal {
 }
 
 impl Entries {
+    /// The digest of the file names, as the guard stores it.
     fn digest(&self) -> u64 {
         journal_guard::digest(self.files.keys())
     }
 
-    /// The name of the next file, and the entries that have to move there.
+    /// Allocates the name of the next file. Also returns the entries that have to move there because of `FILES_MAX`.
     fn begin_file(&mut self) -> (String, Vec<JournalEntry>) {
         let name = format!("j{:016x}.{SUFFIX}", self.next);
         self.next += 1;
@@ -338,7 +368,7 @@ impl Entries {
         (name, moved)
     }
 
-    /// Adds the entries of a file. Returns the files that are not needed any more.
+    /// Makes the entries of the file `name` the current ones of their credentials. Returns the files that are not needed any more.
     fn add(&mut self, name: &str, entries: impl IntoIterator<Item = JournalEntry>) -> Vec<String> {
         let mut obsolete = Vec::new();
         let mut added = 0;
@@ -358,7 +388,7 @@ impl Entries {
         obsolete
     }
 
-    /// Returns the file of the removed entry if it is not needed any more.
+    /// Removes the credential's entry if it belongs to `ticket`. Returns its file if that is not needed any more.
     fn remove(&mut self, credential: &CredentialId, ticket: TicketId) -> Option<String> {
         let stored = self.newest.get(credential)?;
         if stored.entry.ticket != ticket {
@@ -384,6 +414,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+/// Runs disk IO where it cannot block the async runtime.
 pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
@@ -400,12 +431,14 @@ fn is_disk_full(error: &io::Error) -> bool {
     )
 }
 
+/// Returns a function for `map_err` that reports an IO error at `path`.
 fn unreadable(path: &Path) -> impl FnOnce(io::Error) -> JournalError + use<> {
     let path = path.to_owned();
     move |source| JournalError::Read { path, source }
 }
 
-/// The entries in `dir`, and whether all files were intact.
+/// Reads the entries in `dir`, and returns whether the directory existed and all files in it were intact. Renames damaged files,
+/// and deletes those whose entries have all been replaced.
 fn load(dir: &Path) -> Result<(Entries, bool), JournalError> {
     let mut is_intact = dir.exists();
     if !is_intact {
@@ -414,7 +447,8 @@ fn load(dir: &Path) -> Result<(Entries, bool), JournalError> {
     }
 
     let names = scan_directory(dir)?;
-    // The last files of a process that was killed may not be on disk yet.
+    // A process that was killed may have renamed its last file without syncing the directory. Make that file durable before acting
+    // on it.
     sync_dir(dir).map_err(unreadable(dir))?;
 
     let mut entries = Entries::default();
@@ -466,7 +500,7 @@ fn scan_directory(dir: &Path) -> Result<BTreeSet<String>, JournalError> {
     Ok(names)
 }
 
-/// The number of a file, if it has one.
+/// The sequence number in a file name. Names from earlier releases have none.
 fn file_number(name: &str) -> Option<u64> {
     let digits = name.strip_prefix('j')?.split('.').next()?;
     u64::from_str_radix(digits, 16).ok()
@@ -503,6 +537,7 @@ fn decode_list(bytes: &[u8]) -> Result<Vec<JournalEntry>, DecodeError> {
     }
 }
 
+/// The inverse of `encode`, for a file that must have the format `version`.
 pub(crate) fn decode<T: DeserializeOwned>(version: u8, bytes: &[u8]) -> Result<T, DecodeError> {
     let rest = bytes.strip_prefix(MAGIC).ok_or(DecodeError::WrongMagic)?;
     let (found, rest) = rest.split_first().ok_or(DecodeError::Truncated)?;

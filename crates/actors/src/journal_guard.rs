@@ -1,10 +1,15 @@
 //! Detects a mint journal that has lost files.
 //!
-//! A missing entry normally proves that no request was sent. That is wrong if a file was deleted, or if the directory was
-//! restored from an older copy. The guard is a file next to the journal, with the session that writes the journal and a
-//! digest of its file names. At the next start, a missing entry counts as proof only if the digest matches.
+//! A replica writes a journal entry before each request to an issuer, so after a restart, a missing entry normally proves that no
+//! request was sent. That is wrong if a file was deleted, or if the directory was restored from an older copy, and a spent refresh
+//! token could then be sent again.
 //!
-//! The guard is not synced with each mint. After a crash it can be out of date, which only leaves more mints in doubt.
+//! The *guard* is a file next to the journal's directory. It holds the id of the *session*, the run of the process that writes the
+//! journal, and a digest of the journal's file names. At the next start, a missing entry counts as proof only if the digest
+//! matches.
+//!
+//! The guard is not synced with each write. After a crash it can be out of date, which only means that more requests count as
+//! possibly sent.
 
 use std::fs::{self, File};
 use std::io;
@@ -55,6 +60,7 @@ impl JournalGuard {
         }
     }
 
+    /// Overwrites the digest in place, without syncing it.
     pub(crate) fn write(&self, digest: u64) -> io::Result<()> {
         let bytes = [&self.session.0.to_be_bytes()[..], &digest.to_be_bytes()].concat();
         self.file.write_all_at(&bytes, 0)

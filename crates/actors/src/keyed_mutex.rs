@@ -1,7 +1,8 @@
 //! A mutex for each credential of this process.
 //!
-//! The protocol prevents overlapping mints between replicas. This mutex covers a case inside the process:
-//! an actor panicked, and its request or journal write is still ending while a new actor starts.
+//! Two requests to an issuer for the same credential must never overlap, because both could send the same single-use refresh token.
+//! The replicated state prevents that between replicas. This mutex covers a case inside the process: an actor panicked, and its
+//! request or its write to the journal on disk is still running while a new actor starts.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -11,6 +12,7 @@ use tokio::sync::OwnedMutexGuard;
 
 type AsyncMutex = tokio::sync::Mutex<()>;
 
+/// Holds only weak references, so that a mutex is freed when nobody holds or awaits it.
 #[derive(Debug, Default)]
 pub(crate) struct KeyedMutex(Mutex<BTreeMap<CredentialId, Weak<AsyncMutex>>>);
 

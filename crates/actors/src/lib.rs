@@ -1,4 +1,7 @@
-//! The actor tree of a replica, and its mint journal.
+//! The actors that keep a replica's credentials fresh, and the journal that lets them survive a crash.
+//!
+//! Credentials are divided into *shards*, and the leader assigns each shard to a replica. That replica *mints* the shard's
+//! credentials: it requests their tokens from the issuers. Start reading at `credential`.
 //!
 //! ```text
 //! Root ─┬─ Placement ─── Shard (one for each shard owned here) ─── Credential (one for each refresh)

@@ -1,4 +1,16 @@
-//! Runs one mint: opens the material, calls the issuer, and seals the result.
+//! Runs one *mint*, a request to an issuer for a new token: decrypts the credential's *material* (its keys, client secret or
+//! refresh token), calls the issuer, and encrypts ("seals") the result.
+//!
+//! The caller, `credential`, already holds the mint's *ticket*, the exclusive right to run it, and commits the result to the log.
+//! The class of a failure matters to it: `Unsent` promises that the issuer got no request, while `Unclear` means that a refresh
+//! token may have been used up.
+//!
+//! The material does not always come from the credential itself:
+//! - A *derived* credential holds a token with restricted access, and uses its parent's material. `Derivation` names both.
+//! - A *connection* holds one user's refresh token, and takes the OAuth client from its connector's *template*.
+//! - A new grant (a *trial*) or a changed client (an *amendment*) is stored beside the working material until a mint has tested it.
+//!
+//! The checks for a `Feature` keep fields out of the log that replicas of an earlier release could not read during an upgrade.
 
 use std::collections::BTreeMap;
 use std::future::ready;
@@ -30,7 +42,7 @@ use crate::app::AppState;
 use crate::deadline::{ClockDeadline, ResponseWriter, TicketCheck};
 use crate::{derived, trace};
 
-/// Waits until the issuer admits a mint of this credential.
+/// Waits until this replica's rate limit, concurrency limit and circuit breaker for the issuer allow the credential's next mint.
 pub(crate) fn admission(
     app: &AppState,
     credential: &Arc<Credential>,
@@ -41,7 +53,8 @@ pub(crate) fn admission(
         .unwrap_or_else(|| Box::pin(ready(Box::new(()) as Admission)))
 }
 
-/// Describes the next mint of a credential to `inspect`. Returns `None` if its material cannot be opened.
+/// Describes the next mint of a credential to `inspect`, with the details that decide its issuer's queue and its priority there.
+/// Returns `None` if its material cannot be decrypted or put together.
 pub(crate) fn with_due_mint<T>(
     app: &AppState,
     credential: &Arc<Credential>,
@@ -88,8 +101,8 @@ pub(crate) fn with_due_mint<T>(
     }))
 }
 
-/// Whether a person has just asked for the next mint, by a login, new material or a rotation, or a reader is waiting for the
-/// network to return.
+/// Whether somebody is waiting for the next mint, so that it need not wait for the circuit breaker: a person has just asked for it,
+/// by a login, new material or a rotation, or a reader needs the token while the issuer is unreachable.
 pub(crate) fn is_attended(credential: &Credential) -> bool {
     credential.next_mint().is_some_and(|(refresh, _, reason)| {
         let is_trial = credential
@@ -151,7 +164,7 @@ pub(crate) async fn run(
     .await
 }
 
-/// Catches panics of a strategy, so that only its own mint fails.
+/// Runs the mint under the credential's lock, and turns a panic into a failure of this mint alone.
 async fn mint_catching_panics(
     app: &AppState,
     task: &MintTask,
@@ -170,6 +183,7 @@ async fn mint_catching_panics(
     }
 }
 
+/// Sends the request, checks the result, and seals it for the journal and the log.
 async fn mint(
     app: &AppState,
     task: &MintTask,
@@ -179,6 +193,8 @@ async fn mint(
     let order = build_order(app, task, admission)?;
 
     let key = task.credential.id.key.as_str();
+
+    // `reach` and `check` are failpoints, at which tests stop the replica or inject an error.
     reach(Point::BeforeSend, key);
     let minted = app.minter.mint(order).await;
     let minted = minted.map_err(|failure| delay_retry_for_operator(app, task, failure))?;
@@ -259,7 +275,8 @@ fn delay_retry_for_operator(app: &AppState, task: &MintTask, mut failure: Failur
     failure
 }
 
-/// The fingerprints of the refresh token that a mint has replaced and of the new one, once all replicas can store them.
+/// The keyed hashes of the refresh token that a mint has replaced and of the new one. With them, the cluster recognizes a token
+/// that somebody submits again. `None` if the refresh token was not replaced, or if not all replicas can store them yet.
 fn fingerprints(
     app: &AppState,
     credential: &Credential,
@@ -286,7 +303,8 @@ fn fingerprints(
     Some((spent, unused))
 }
 
-/// The token by which other holders of this grant are recognized. A refresh token that rotates cannot be shared.
+/// The keyed hash of the token by which other credentials with the same grant are recognized, so that a revocation does not cut
+/// them off. `None` for a refresh token that rotates, because that cannot be shared.
 fn grant_token(app: &AppState, credential: &Credential, minted: &Minted) -> Option<GrantToken> {
     let refresh = credential.refresh.as_ref()?;
     if !refresh.config.strategy.has_lasting_grant() || !app.view.state().has(Feature::SharedGrants)
@@ -347,7 +365,7 @@ fn cap_repeated_token(app: &AppState, credential: &Credential, mut minted: Minte
     minted
 }
 
-/// Decrypts the material of a refresh.
+/// Decrypts the material that is stored in the credential itself.
 pub(crate) fn secrets(
     app: &AppState,
     credential: &Credential,
@@ -413,11 +431,13 @@ fn direct_input(
     Ok((config.following(shared), secrets))
 }
 
+/// The failure of a mint whose configuration no longer exists.
 fn deleted() -> Failure {
     let cause = "the refresh was deleted before the mint began";
     failure(FailureClass::Unsent, cause.to_owned())
 }
 
+/// Assembles everything that the crate `minter` needs to send the request.
 fn build_order(
     app: &AppState,
     task: &MintTask,
@@ -458,7 +478,8 @@ fn build_order(
     })
 }
 
-/// Seals all outputs that the refresh declares. The mint fails if one of them is missing.
+/// Encrypts the token, its additional outputs (such as the session token of AWS) and any new material, and adds what the response
+/// says about the grant. Fails if an output that the configuration declares is missing.
 fn seal(
     app: &AppState,
     credential: &Credential,

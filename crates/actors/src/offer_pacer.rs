@@ -1,7 +1,8 @@
-//! Limits how fast a backlog of expired credentials is offered to other replicas.
+//! A token bucket that limits how fast credentials with expired tokens are *offered*: passed to another replica because this one
+//! cannot reach their issuer (see `failover`).
 //!
-//! Each offer is a replicated write. Without a limit, the backlog of an issuer that is down for everyone would take the
-//! cluster's capacity away from the mints at healthy issuers.
+//! Each offer is a replicated write. Without a limit, an issuer that is down for everyone would cause so many that they take the
+//! cluster's capacity away from the credentials of healthy issuers.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -16,10 +17,11 @@ const INTERVAL: Duration = Duration::from_millis(100);
 /// The number of offers that need not wait.
 const BURST: u32 = 100;
 
-/// Credentials that wait in one line. They do not delay those of another backlog.
+/// Identifies a line of waiting credentials. Each line has its own limit.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Backlog {
     pub(crate) token_url: String,
+    /// Whether their requests would only keep an unused grant from expiring. There can be very many, so they wait apart.
     pub(crate) is_keep_alive: bool,
 }
 

@@ -1,4 +1,11 @@
 //! Follows the replicated state, starts the actors of shards, and tells them which of their credentials may have changed.
+//!
+//! Credentials are divided into *shards*, and each replica refreshes the shards that the leader has assigned to it. A credential's
+//! id decides its *home* shard. It can join another shard when its replica cannot reach the issuer, but its actor always runs under
+//! the actor of the home shard.
+//!
+//! Two timers cover what no change of the state announces: a jump of the cluster clock, and a *connection* (one user's grant) that
+//! becomes due while it is idle and has no actor.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -41,10 +48,13 @@ pub(crate) enum PlacementMsg {
 pub(crate) struct PlacementState {
     app: Arc<AppState>,
     shards: BTreeMap<ShardId, ActorRef<ShardMsg>>,
+    /// The reverse of `shards`, because supervision events name only the actor.
     shard_by_actor: HashMap<ActorId, ShardId>,
+    /// The `Drain` requests of a shutdown that have not been answered yet.
     drain_waiters: Vec<oneshot::Sender<()>>,
     /// The lowest [`clock_offset`] since all timers were set.
     timer_offset: i128,
+    /// The tasks that send `Changed`, `CheckClock` and `WakeConnections`. They stop with the actor.
     _feed: AbortOnDropHandle<()>,
     _clock: AbortOnDropHandle<()>,
     _search: AbortOnDropHandle<()>,
@@ -153,6 +163,7 @@ fn clock_offset(app: &AppState) -> i128 {
 }
 
 impl PlacementState {
+    /// Passes on the credentials that have changed, and all credentials of the shards whose owner has changed.
     async fn changed(
         &mut self,
         myself: &ActorRef<PlacementMsg>,
@@ -206,7 +217,7 @@ impl PlacementState {
             .await
     }
 
-    /// Passes each `wanted` credential to the actor of its home shard.
+    /// Passes each `wanted` credential to the actor of its home shard, except for those that need no actor at present.
     async fn check_credentials(
         &mut self,
         myself: &ActorRef<PlacementMsg>,

@@ -1,5 +1,9 @@
-//! Settles tickets from earlier sessions of this replica with its journal: commits responses that were
-//! received, and abandons unused tickets.
+//! Finishes the *mints* (requests for new tokens) that a crash or a restart of this replica has interrupted.
+//!
+//! The replicated state still shows such a mint's *ticket*, its exclusive right to run, with an earlier *session*, that is, an
+//! earlier run of this process. The journal on the local disk says how far the mint got. This actor commits a response that was
+//! received, and abandons a ticket under which nothing was sent. It also removes journal entries and stored responses that are no
+//! longer needed.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -33,7 +37,9 @@ pub(crate) struct RecoveryActorState {
     app: Arc<AppState>,
     /// Credentials with a proposal that failed.
     unsettled: BTreeSet<CredentialId>,
+    /// The timer after which `unsettled` is tried again.
     retry: Option<AbortOnDropHandle<()>>,
+    /// The task that turns changes of the state into `Check` messages.
     _feed: AbortOnDropHandle<()>,
 }
 
@@ -102,7 +108,7 @@ impl Actor for RecoveryActor {
     }
 }
 
-/// The changed credentials that have a ticket of an earlier session, or a journal entry.
+/// The changed credentials that have a ticket of an earlier session, a journal entry, or a stored response.
 fn affected(app: &AppState, change: &Change) -> Vec<CredentialId> {
     let is_affected = |id: &&CredentialId| {
         let earlier = change.state.credentials.get(*id).is_some_and(|credential| {
@@ -127,7 +133,8 @@ fn affected(app: &AppState, change: &Change) -> Vec<CredentialId> {
     }
 }
 
-/// Commits or abandons the open ticket of a credential. Returns `false` if a proposal has to be retried.
+/// Proposes what the journal says about a credential's unfinished mint, and removes the entries of mints that have ended. Returns
+/// `false` if a proposal has to be retried.
 async fn settle(app: &AppState, id: &CredentialId) -> bool {
     let state = app.view.state();
     let entry = app.journal_entry(&state, id);

@@ -1,7 +1,8 @@
 //! Stores successful responses of issuers that cannot be parsed.
 //!
-//! Such a response may contain the only copy of a new refresh token. It is encrypted and written to disk before its mint
-//! fails, so that an operator can read it. It is kept until the credential has a newer value or configuration.
+//! Such a response may contain the only copy of a new refresh token. It is encrypted and written to disk before the *mint*, the
+//! request for a token, is reported as failed, so that an operator can read it. It is kept until the credential has a newer token
+//! or configuration.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -16,6 +17,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use crate::journal::{FORMAT_SINGLE, blocking, decode, store, sync_dir};
 
+/// The extension of the files. Each credential has at most one.
 const SUFFIX: &str = "response";
 
 /// A response that could not be read.
@@ -23,13 +25,14 @@ const SUFFIX: &str = "response";
 pub struct StoredResponse {
     /// The credential of the mint.
     pub credential: CredentialId,
-    /// The ticket of the mint.
+    /// Identifies the mint.
     pub ticket: TicketId,
     /// The configuration of the mint.
     pub epoch: AuthorizationEpoch,
-    /// The generation before the mint.
+    /// The version number of the credential's token before the mint.
     pub generation: Generation,
-    /// A log position at which both were current. An older state says nothing about them.
+    /// A log position at which `epoch` and `generation` were current. An older state, as during a replay of the log, says nothing
+    /// about them.
     pub position: Position,
     /// The body, sealed for the [journal](evermint_seal::Context::journal).
     pub body: Sealed,

@@ -1,7 +1,8 @@
-//! Decides when a user's connection needs no actor.
+//! Decides when a *connection*, one user's grant for an OAuth app (a *connector*), needs no actor.
 //!
-//! A connector can have very many connections, most of them idle. Each one gets an actor only around its mints, and is
-//! *resting* in between. The template of a connector holds the shared client, and rests in the same way.
+//! A connector can have very many connections, most of them idle, and an actor takes more memory than a connection's records. So
+//! each one gets an actor only around its requests to the issuer, and is *resting* in between. The connector's *template*, the
+//! credential that only stores the shared OAuth client, rests in the same way.
 
 use std::time::Duration;
 

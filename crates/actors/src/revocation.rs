@@ -1,5 +1,9 @@
-//! Runs the open revocations of all shards that this replica owns, with one
-//! [`evermint_protocol::revoker`] each.
+//! Schedules the attempts to revoke tokens at their issuers.
+//!
+//! A *revocation* is a record in the replicated state, which a deletion or a rotation creates. It belongs to a *shard*, a group of
+//! credentials, and the replica that owns the shard carries it out. Each one has a state machine, an
+//! [`evermint_protocol::revoker`], that decides when to claim an attempt in the log and when to send it. This actor performs those
+//! actions, and limits how many attempts run at once. `revoke` sends the request.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -35,9 +39,11 @@ pub(crate) enum RevocationMsg {
 pub(crate) struct RevocationState {
     app: Arc<AppState>,
     machines: BTreeMap<RevocationId, RunningRevoker>,
+    /// By the workspace and the name of the provider or connector.
     lanes: BTreeMap<(Workspace, Name), Lane>,
     /// Proposals and attempts; aborted with the actor.
     tasks: JoinSet<()>,
+    /// The task that turns changes of the state into `Check` messages.
     _feed: AbortOnDropHandle<()>,
 }
 
@@ -50,6 +56,7 @@ struct Lane {
     blocked: BTreeSet<RevocationId>,
 }
 
+/// The state machine of one revocation, with its key in `lanes` and the timer that wakes it.
 struct RunningRevoker {
     lane: (Workspace, Name),
     revoker: Revoker,
@@ -120,6 +127,7 @@ fn affects_revocations(change: &Change) -> bool {
 }
 
 impl RevocationState {
+    /// Steps the revocations that changed. If a shard has moved, it steps all of them, because any may have a new owner.
     fn check(&mut self, myself: &ActorRef<RevocationMsg>, change: &Change) {
         let moved = change.touched.any(|key| matches!(key, Key::Shard(_)));
         let ids: BTreeSet<RevocationId> = match &change.touched {
@@ -154,6 +162,7 @@ impl RevocationState {
         with_room.find_map(|lane| lane.blocked.pop_first())
     }
 
+    /// The part of the state from which a state machine decides. During a shutdown, this replica counts as owning no shard.
     fn facts(&self, id: &RevocationId) -> RevocationFacts {
         let mut facts = RevocationFacts::from_state(&self.app.view.state(), id, self.app.me);
         if self.app.is_draining() {

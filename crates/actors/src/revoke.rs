@@ -1,4 +1,9 @@
-//! Runs one attempt of a revocation: decrypts its tokens, and calls the issuer. [`crate::revocation`] schedules the attempts.
+//! Runs one attempt to revoke a token or a grant: decrypts the secrets in its record, and calls the issuer. [`crate::revocation`]
+//! schedules the attempts.
+//!
+//! One attempt can take several requests. If the issuer refuses the OAuth client, it is repeated with the secrets of each
+//! *amendment*, a change of the client that has not been tested yet. And some issuers need a valid access token, which may have to
+//! be requested (*minted*) first.
 
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
@@ -26,7 +31,7 @@ use crate::trace;
 /// An access token with less time may have expired when it reaches the issuer.
 const LIFETIME_MIN: Duration = Duration::from_secs(60);
 
-/// Sends the revocation to the issuer once.
+/// Makes one attempt and logs its result. A panic counts as a temporary failure.
 pub(crate) async fn run(app: &AppState, task: &RevokeTask) -> Result<(), Failure> {
     let id = &task.revocation.id;
     let result = match AssertUnwindSafe(revoke(app, task)).catch_unwind().await {
@@ -49,6 +54,7 @@ pub(crate) async fn run(app: &AppState, task: &RevokeTask) -> Result<(), Failure
     result.map_err(|failure| mint::without_unsupported_fields(app, failure))
 }
 
+/// Tries the stored client, and then each pending version of it for as long as the issuer answers `invalid_client`.
 async fn revoke(app: &AppState, task: &RevokeTask) -> Result<(), Failure> {
     let work = task.revocation.work();
     let work = work.ok_or_else(|| {
@@ -109,7 +115,7 @@ async fn attempt(
 ) -> Result<(), Failure> {
     let mut order = build_order(app, task, work, amendment)?;
 
-    // A mint in doubt may have invalidated the stored access token.
+    // `awaits` names a mint whose outcome is unknown. That mint may have invalidated the stored access token.
     let is_live = work.awaits.is_none()
         && work
             .token_ends_at
@@ -125,6 +131,7 @@ async fn attempt(
         }
     }
 
+    // This mint is outside the usual protocol, because the credential is deleted. Its ticket id is only a fresh identifier.
     let mint = MintOrder {
         credential: order.credential.clone(),
         ticket: TicketId(uuid::Uuid::new_v4().as_u128()),
@@ -177,6 +184,8 @@ async fn store_new_tokens(app: &AppState, id: &RevocationId, minted: &Minted) {
     }
 }
 
+/// Decrypts the material and the tokens of a revocation. `amendment` selects a pending version of the connector's client, by the
+/// log position at which it was requested.
 fn build_order(
     app: &AppState,
     task: &RevokeTask,

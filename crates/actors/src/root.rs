@@ -1,4 +1,5 @@
-//! Starts, supervises and stops the actors.
+//! `Tree`, the public handle that starts and stops a replica's actors, and the root actor, which restarts its three children when
+//! they exit. The crate's documentation shows the tree.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -33,7 +34,7 @@ pub struct Config {
     pub view: Arc<dyn StateView>,
     /// The issuer client.
     pub minter: Arc<dyn Minter>,
-    /// Decrypts material and encrypts results.
+    /// Decrypts the secrets that are sent to issuers, and encrypts the tokens that they return.
     pub keyring: Arc<Keyring>,
     /// The clocks of this process.
     pub clock: Arc<dyn Clock>,
@@ -57,7 +58,9 @@ pub enum StartError {
 /// The running actors of a replica.
 pub struct Tree {
     root: ActorRef<RootMsg>,
+    /// Completes when the root actor has stopped.
     ended: JoinHandle<()>,
+    /// The task that reports whether the journal can be written.
     _journal_watch: AbortOnDropHandle<()>,
     app: Arc<AppState>,
 }
@@ -116,7 +119,9 @@ impl Tree {
 struct RootActor;
 
 enum RootMsg {
+    /// Start this child, or start it again.
     Start(Supervised),
+    /// Answer when all running requests for tokens have finished.
     Drain(oneshot::Sender<()>),
 }
 
@@ -131,6 +136,7 @@ struct RootState {
     app: Arc<AppState>,
     placement: Option<ActorRef<PlacementMsg>>,
     supervised: Vec<(ActorId, Supervised)>,
+    /// The timers of pending restarts.
     restarts: JoinSet<()>,
 }
 
@@ -144,8 +150,8 @@ impl Actor for RootActor {
         myself: ActorRef<RootMsg>,
         app: Arc<AppState>,
     ) -> Result<RootState, ActorProcessingErr> {
-        // Recover journaled mints before starting new ones; new mints may wait for tickets that recovery
-        // settles.
+        // Recovery starts first. A credential cannot be refreshed while a request from before the restart is still open in the
+        // replicated state, and recovery closes those.
         myself.cast(RootMsg::Start(Supervised::Recovery))?;
         myself.cast(RootMsg::Start(Supervised::Placement))?;
         myself.cast(RootMsg::Start(Supervised::Revocation))?;

@@ -1,7 +1,8 @@
-//! Runs one actor for each credential of a shard that this replica has to refresh.
+//! Runs one actor for each credential of a shard that this replica has to refresh, and restarts the actors that fail.
 //!
-//! A credential that has failed over stays under the actor of its home shard, whoever owns that shard. So a process never
-//! has two actors for one credential.
+//! A *shard* is a group of credentials that the leader assigns to one replica. A credential whose replica cannot reach the issuer
+//! *fails over* to a shard of another replica. Its actor still runs under the actor of its original, *home* shard, whoever owns
+//! that. So a process never has two actors for one credential.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -43,7 +44,9 @@ pub(crate) struct ShardState {
     failures: BTreeMap<CredentialId, u32>,
     /// Credentials whose actors wait for their restart.
     delayed: BTreeSet<CredentialId>,
+    /// The timers that send `Restart`.
     restarts: JoinSet<()>,
+    /// The overdue keep-alives that wait for an actor. A keep-alive is a refresh that only keeps an unused grant from expiring.
     backlog: Backlog,
 }
 
@@ -226,8 +229,8 @@ impl ShardState {
     }
 }
 
-/// A static credential needs no actor, unless a ticket of its deleted refresh is open. One that borrows tickets
-/// is minted by the actor of its parent.
+/// Whether a credential has work for an actor of its own. A static one has none, unless a request of its deleted refresh
+/// configuration is still open. One that *borrows tickets* uses its parent's refresh token, so the parent's actor refreshes it.
 fn needs_actor(credential: &Credential) -> bool {
     (credential.refresh.is_some() && !credential.borrows_tickets()) || credential.ticket().is_some()
 }

@@ -2,9 +2,9 @@
 
 /// The credential, as `provider id:key`.
 pub const CREDENTIAL: &str = "credential";
-/// The mint ticket.
+/// The id of a ticket, the exclusive right to send one request for a new token.
 pub const TICKET: &str = "ticket";
 /// The number of the ticket for its credential.
 pub const ATTEMPT: &str = "attempt";
-/// The reason of the mint.
+/// Why the token is requested, such as `due` or `rotate`.
 pub const REASON: &str = "reason";
