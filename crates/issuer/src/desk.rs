@@ -1,5 +1,8 @@
-//! Shared state of all endpoints: ledger, history, faults and held requests behind one lock, the clocks, and
-//! a signal for changes.
+//! The state that all endpoints of the test issuer share, and the decision on each token request.
+//!
+//! One lock covers the *ledger* (clients and tokens), the *history* (a record of each request) and the *faults* that a test has
+//! scripted. A fault can *hold* a request, which then waits until the test releases it. A request is first opened, which records it
+//! and picks its fault, and later served, which spends its refresh token. Faults act before and after that second step.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
@@ -34,20 +37,25 @@ pub struct Held {
 /// A time on all of the issuer's clocks.
 #[derive(Clone, Copy)]
 pub(crate) struct Moment {
+    /// On the monotonic clock.
     pub(crate) since_start: Duration,
     pub(crate) unix_ms: u64,
 }
 
 impl Moment {
+    /// Milliseconds since the issuer started.
     pub(crate) fn ms(self) -> f64 {
         self.since_start.as_secs_f64() * 1000.0
     }
 }
 
+/// What the endpoints and the test's handle share.
 pub(crate) struct Desk {
+    /// The issuer's own base URL.
     pub(crate) url: String,
     started: Instant,
     state: Mutex<State>,
+    /// Signals each change of `state`.
     changed: watch::Sender<()>,
     /// Cancelled when the issuer stops; every connection has a child token of it.
     pub(crate) stop: CancellationToken,
@@ -55,16 +63,23 @@ pub(crate) struct Desk {
     pub(crate) tasks: TaskTracker,
 }
 
+/// Everything behind the lock.
 pub(crate) struct State {
     pub(crate) ledger: Ledger,
+    /// The service accounts whose signed assertions are accepted as grants.
     pub(crate) accounts: Accounts,
+    /// The client assertions that were used, so that none works twice.
     accepted: Accepted,
     pub(crate) history: History,
+    /// The faults that wait for a request.
     pub(crate) script: Script,
+    /// The held requests, each with the sender that releases it.
     pub(crate) held: Vec<(Held, oneshot::Sender<Release>)>,
+    /// Delay before every token request is processed.
     pub(crate) latency: Duration,
-    /// Total advance of the clock for token lifetimes.
+    /// How far tests have moved the clock for token lifetimes ahead.
     pub(crate) advanced: Duration,
+    /// Token requests so far, and so the number of the newest record.
     requests: u64,
 }
 
@@ -124,7 +139,8 @@ impl Desk {
         }
     }
 
-    /// Opens the record of a request, and returns the fault that applies to it.
+    /// Opens the record of a request, and counts the presentation of its refresh token. Returns the record's number and the fault
+    /// that applies to the request.
     pub(crate) fn open(
         &self,
         arrived: Moment,
@@ -153,7 +169,7 @@ impl Desk {
         })
     }
 
-    /// Processes a request, which spends its refresh token.
+    /// Processes request `seq`, which spends its refresh token, and records the result. Returns the tokens and the granted scope.
     pub(crate) fn serve(
         &self,
         seq: u64,
@@ -201,6 +217,8 @@ impl State {
         let time = self.ledger_time(now);
         let unix = now.unix_ms / 1000 + self.advanced.as_secs();
         let grant_type = request.well_formed()?;
+
+        // These two grants need no client authentication: the assertion or subject token identifies the caller.
         if grant_type == JWT_BEARER {
             let assertion = request.field("assertion");
             let assertion =
@@ -257,8 +275,8 @@ impl State {
         Ok((minted, scope))
     }
 
-    /// Checks the subject token of an exchange: an access token of this issuer, or an assertion of a trusted
-    /// account ([RFC 8693 §2.2.2](https://www.rfc-editor.org/rfc/rfc8693#section-2.2.2)).
+    /// Checks the subject token of an exchange: an access token of this issuer, or an assertion of a trusted account ([RFC 8693
+    /// §2.2.2](https://www.rfc-editor.org/rfc/rfc8693#section-2.2.2)). Returns the client or account that the token belongs to.
     fn exchanged(
         &self,
         url: &str,

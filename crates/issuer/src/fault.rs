@@ -1,4 +1,7 @@
-//! Scripted faults for token requests.
+//! Faults that a test scripts for the test issuer's token endpoint, to see how Evermint handles slow, lost and malformed responses.
+//!
+//! What matters most about a fault is whether it strikes before or after the request is *processed*. Processing spends the refresh
+//! token, so a response that is lost afterwards takes the only copy of the next one with it.
 
 use std::collections::BTreeMap;
 
@@ -116,7 +119,7 @@ pub enum Mode {
 }
 
 impl Mode {
-    /// A status without headers, with the matching OAuth error.
+    /// A response with this status, no extra headers, and the OAuth error `temporarily_unavailable`.
     pub fn status(status: u16) -> Self {
         Self::Status {
             status,
@@ -186,7 +189,7 @@ impl Script {
         self.0.clear();
     }
 
-    /// Removes the faults for one client, or those for all clients.
+    /// Removes the faults for one client. With `None`, removes those that name no client.
     pub(crate) fn clear_of(&mut self, client: Option<&str>) {
         self.0.retain(|fault| fault.client.as_deref() != client);
     }

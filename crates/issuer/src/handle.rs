@@ -1,4 +1,8 @@
-//! Control and observation of a running issuer from inside the process.
+//! Lets a test control and observe a running test issuer from inside the process: register clients, create refresh tokens, script
+//! faults, and read the history of token requests.
+//!
+//! A *family* is one refresh token with all the tokens that descend from it; `grant_id` identifies it. A *held* request is one that
+//! a fault has paused until the test releases it.
 
 use std::fmt;
 use std::sync::Arc;
@@ -21,7 +25,7 @@ pub struct Seeded {
     pub client_id: String,
     /// The client's secret, unless it is public.
     pub client_secret: Option<Secret>,
-    /// The first refresh token, generation 0.
+    /// The first refresh token. It has generation 0, and each refresh adds one.
     pub refresh_token: Secret,
     /// The family.
     pub grant_id: String,

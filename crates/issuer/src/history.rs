@@ -1,12 +1,15 @@
-//! A record of each token request, and checks of these records.
+//! The test issuer's record of each token request. Tests use it to prove that Evermint never had two requests for one credential
+//! open at once, and never presented a spent refresh token.
 //!
-//! A request is open from the arrival of its head until the whole response was passed to the connection, the
-//! connection was closed, or the client disconnected. All times are from one monotonic clock. The end is
-//! recorded before the last byte of the response is sent, so a client that sends its next request after a
-//! response never overlaps itself.
+//! A request is open from the arrival of its head until the whole response was passed to the connection, the connection was closed,
+//! or the client disconnected. All times are from one monotonic clock. The end is recorded before the last byte of the response is
+//! sent, so a client that sends its next request after a response never overlaps itself.
 //!
-//! Records use the JSON of `GET /admin/history`, as does the fixture of the real provider: a test in another
-//! process parses either into a [`History`] and runs the same checks.
+//! A *family* is one grant with all the tokens that descend from it, and a token's *generation* is the number of successful
+//! requests in its family up to the one that issued it.
+//!
+//! Records use the JSON of `GET /admin/history`. The tests' other issuer, which is built on the `oidc-provider` library, serves the
+//! same JSON: a test in another process parses either into a [`History`] and runs the same checks.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -162,6 +165,7 @@ impl History {
         counts
     }
 
+    /// Returns each pair of requests with the same `key` that were open at the same time.
     fn overlaps_by<'a>(&'a self, key: impl Fn(&'a Record) -> Option<&'a str>) -> Vec<Overlap> {
         let mut groups: BTreeMap<&str, Vec<&Record>> = BTreeMap::new();
         for record in self.records() {
@@ -201,6 +205,7 @@ impl History {
 
     /// Returns the record of `seq`, unless it was deleted.
     pub(crate) fn record(&mut self, seq: u64) -> Option<&mut Record> {
+        // The numbers are consecutive, so the difference is the index.
         let first = self.0.front()?.seq;
         self.0
             .get_mut(usize::try_from(seq.checked_sub(first)?).ok()?)

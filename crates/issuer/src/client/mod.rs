@@ -1,4 +1,7 @@
-//! Settings of clients: authentication, rotation, lifetimes, response format.
+//! The OAuth clients that are registered at the test issuer. Their settings (authentication, rotation, lifetimes, response format)
+//! let a test imitate the behavior of different real issuers.
+//!
+//! A *family* is one refresh token with all the tokens that descend from it.
 
 pub(crate) mod assertion;
 pub(crate) mod client_assertion;

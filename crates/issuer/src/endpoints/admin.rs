@@ -1,6 +1,9 @@
-//! `/admin`: the functions of [`Handle`] over HTTP, compatible with the fixture of the real provider, so that
-//! one test client controls both. Times are seconds in the configuration of clients, and milliseconds
-//! elsewhere.
+//! `/admin`: the functions of [`Handle`] over HTTP, for tests that run the test issuer as a separate process. There is no
+//! authentication. Times are seconds in the configuration of clients, and milliseconds elsewhere.
+//!
+//! The tests' other issuer, which is built on the `oidc-provider` library, has the same API, so that one test client controls both.
+//! A *family* is one refresh token with all the tokens that descend from it. A *held* request is one that a scripted fault has
+//! paused until it is released.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,6 +24,7 @@ const HELD_WAIT_MS_MAX: u64 = 60_000;
 /// Maximum number of families that one `POST /admin/seed` creates.
 const SEED_MAX: u32 = 100_000;
 
+/// Extracts the issuer's shared state.
 type Desks = State<Arc<Desk>>;
 
 pub(crate) fn router() -> Router<Arc<Desk>> {
@@ -72,6 +76,7 @@ async fn client(desk: Desks, Json(client): Json<Client>) -> Json<Value> {
 #[serde(deny_unknown_fields)]
 struct Seed {
     client_id: String,
+    /// Number of families to create.
     #[serde(default = "one")]
     n: u32,
 }
@@ -80,7 +85,7 @@ fn one() -> u32 {
     1
 }
 
-/// Returns first refresh tokens; creates an unknown client with the secret `<client_id>-secret`.
+/// Creates families and returns their first refresh tokens. Registers an unknown client with the secret `<client_id>-secret`.
 async fn seed(desk: Desks, Json(seed): Json<Seed>) -> Response {
     let handle = handle(desk);
     if seed.n > SEED_MAX {
@@ -140,6 +145,7 @@ struct Ttl {
     refresh: Option<f64>,
 }
 
+/// Sets the lifetimes of a client's next access and refresh tokens.
 async fn ttl(desk: Desks, Json(ttl): Json<Ttl>) -> Response {
     let seconds = |value: Option<f64>| value.map(Duration::try_from_secs_f64).transpose();
     let (Ok(access), Ok(refresh)) = (seconds(ttl.access), seconds(ttl.refresh)) else {
@@ -166,6 +172,7 @@ async fn latency(desk: Desks, Json(time): Json<Milliseconds>) -> Json<Value> {
     Json(json!({ "ok": true }))
 }
 
+/// Moves the clock for token expiry ahead.
 async fn advance(desk: Desks, Json(time): Json<Milliseconds>) -> Json<Value> {
     handle(desk).advance(Duration::from_millis(time.ms));
     Json(json!({ "ok": true }))
@@ -208,6 +215,7 @@ struct Waiting {
     wait_ms: u64,
 }
 
+/// Lists the held requests. With `client`, lists only those of that client, and first waits for one.
 async fn held(desk: Desks, Query(waiting): Query<Waiting>) -> Json<Value> {
     let handle = handle(desk);
     let Some(client) = waiting.client else {
@@ -228,6 +236,7 @@ async fn held(desk: Desks, Query(waiting): Query<Waiting>) -> Json<Value> {
 #[serde(deny_unknown_fields)]
 struct Releasing {
     client: Option<String>,
+    /// Whether the requests continue or their connections are closed.
     #[serde(default, rename = "as")]
     how: Release,
 }
@@ -277,6 +286,7 @@ struct Grouping {
     by: By,
 }
 
+/// Lists the pairs of token requests of one client, or of one family, that were open at the same time.
 async fn overlaps(desk: Desks, Query(grouping): Query<Grouping>) -> Json<Value> {
     let history = handle(desk).history();
     Json(json!(match grouping.by {
@@ -285,6 +295,7 @@ async fn overlaps(desk: Desks, Query(grouping): Query<Grouping>) -> Json<Value> 
     }))
 }
 
+/// Says how often each refresh token was presented.
 async fn presentations(desk: Desks) -> Json<Value> {
     Json(json!(handle(desk).history().presentations()))
 }
@@ -322,6 +333,7 @@ async fn families(desk: Desks, Query(of): Query<Of>) -> Json<Value> {
     Json(json!(families))
 }
 
+/// Clears the history. Clients, tokens and faults stay.
 async fn reset(desk: Desks) -> Json<Value> {
     handle(desk).reset();
     Json(json!({ "ok": true }))

@@ -1,4 +1,5 @@
-//! Responses of the token endpoint, correct ones and malformed ones.
+//! Responses of the test issuer's token endpoint: correct ones, and those that a fault (`Mode`) scripted by a test has replaced,
+//! slowed down or damaged.
 
 use std::collections::VecDeque;
 use std::io;
@@ -110,7 +111,8 @@ impl Answer {
         answer
     }
 
-    /// Returns the response of a fault that replaces the processing of the request.
+    /// Returns the response of a fault that replaces the processing of the request; `None` for other faults. `url` is the issuer's
+    /// own.
     pub(crate) fn unserved(mode: &Mode, url: &str) -> Option<Self> {
         match mode {
             Mode::Status {
@@ -179,7 +181,8 @@ impl Answer {
         self.status.as_u16()
     }
 
-    /// Converts to an HTTP response; `exchange` ends when the last byte is passed to the connection.
+    /// Converts to an HTTP response. `exchange`, the request's open record in the history, ends when the last byte is passed to the
+    /// connection.
     pub(crate) fn into_response(self, exchange: Exchange) -> Response<Body> {
         let mut response = Response::new(Body::empty());
         *response.status_mut() = self.status;
@@ -209,13 +212,15 @@ impl Answer {
 /// A body that is being sent.
 struct Pouring {
     chunks: VecDeque<Bytes>,
-    /// Time to wait before the next chunk.
+    /// Time to wait before the next chunk; zero before the first one.
     pace: Duration,
+    /// Whether to close the connection after the last chunk, which leaves the body incomplete.
     torn: bool,
     exchange: Exchange,
 }
 
 impl Pouring {
+    /// Returns the next chunk, and records the end of the request when it is reached.
     async fn next(&mut self) -> Option<io::Result<Bytes>> {
         if !self.pace.is_zero() {
             tokio::time::sleep(self.pace).await;

@@ -1,4 +1,7 @@
-//! An open token request, whose end the history has to record.
+//! Makes sure that the test issuer's history records the end of every token request, even if the client disconnects. Tests need
+//! these times to find requests that overlapped.
+//!
+//! An *exchange* here is one HTTP request with its response, not an OAuth token exchange.
 
 use std::sync::Arc;
 
@@ -9,6 +12,7 @@ use crate::history::End;
 /// response was complete, which happens when the client closes the connection.
 pub(crate) struct Exchange {
     desk: Arc<Desk>,
+    /// The number of the request's record in the history.
     seq: u64,
     open: bool,
 }
@@ -22,6 +26,7 @@ impl Exchange {
         }
     }
 
+    /// Records and logs how the request ended. Only the first call has an effect.
     pub(crate) fn end(&mut self, end: End) {
         if !std::mem::replace(&mut self.open, false) {
             return;

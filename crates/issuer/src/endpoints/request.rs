@@ -1,4 +1,5 @@
-//! A token request, parsed strictly: form encoding, no repeated parameter, one client authentication.
+//! Parses a request to the test issuer's token or revocation endpoint, and checks its client authentication. It is strict, so that
+//! tests notice a sloppy request: form encoding, no repeated parameter, one client authentication.
 
 use std::collections::BTreeMap;
 
@@ -26,8 +27,9 @@ pub(crate) const CLIENT_CREDENTIALS: &str = "client_credentials";
 #[derive(Default)]
 pub(crate) struct TokenRequest {
     fields: BTreeMap<String, String>,
+    /// Client id and secret from the `Authorization: Basic` header.
     basic: Option<(String, String)>,
-    /// Why the request is invalid.
+    /// Why the request is malformed. This has nothing to do with the faults that tests script.
     fault: Option<Refusal>,
 }
 
@@ -71,7 +73,7 @@ impl TokenRequest {
         self.field("grant_type")
     }
 
-    /// Returns the unverified client id.
+    /// Returns the unverified client id: from the header, from `client_id`, or else the `iss` of a JWT in the request.
     pub(crate) fn claimed_client(&self) -> Option<String> {
         self.basic
             .as_ref()
@@ -84,7 +86,7 @@ impl TokenRequest {
             })
     }
 
-    /// Whether the request has client authentication.
+    /// Whether the request names a client, with or without proof.
     pub(crate) fn names_client(&self) -> bool {
         let names = ["client_id", "client_assertion"];
         self.basic.is_some() || names.iter().any(|name| self.field(name).is_some())
@@ -104,8 +106,8 @@ impl TokenRequest {
             .ok_or(Code::InvalidRequest.because("grant_type is missing"))
     }
 
-    /// Checks the request's client authentication against `client` (RFC 6749 §2.3.1). The caller has to
-    /// verify the assertion of a client with a key.
+    /// Checks the request's client authentication against `client` (RFC 6749 §2.3.1). The caller has to verify the assertion of a
+    /// client with a key. `client` is `None` if the claimed id is not registered.
     pub(crate) fn authenticate(&self, client: Option<&Client>) -> Result<(), Refusal> {
         let refused = Code::InvalidClient {
             challenge: self.basic.is_some(),

@@ -1,4 +1,7 @@
-//! Two resources that require a valid access token, and introspection: they show that a token works.
+//! Endpoints of the test issuer that show whether an access token works: two resources that require one, and introspection.
+//!
+//! Each reports the token's *generation*, which grows by one with each new token of a grant. So a test can see which token a caller
+//! used.
 
 use std::sync::Arc;
 

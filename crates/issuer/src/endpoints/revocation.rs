@@ -14,7 +14,7 @@ use crate::desk::Desk;
 use crate::endpoints::refusal::{Code, Refusal};
 use crate::endpoints::request::TokenRequest;
 
-/// `POST /revoke`: revokes a refresh token with its whole family, or a single access token.
+/// `POST /revoke`: revokes a refresh token with all other tokens of its grant, or a single access token.
 pub(crate) async fn revoke(
     State(desk): State<Arc<Desk>>,
     headers: HeaderMap,
@@ -34,6 +34,7 @@ pub(crate) async fn revoke(
     }
 }
 
+/// Authenticates the client, and revokes the token if it belongs to that client.
 fn decide(desk: &Desk, request: &TokenRequest) -> Result<(), Refusal> {
     let claimed = request.claimed_client();
     let claimed =

@@ -1,4 +1,5 @@
-//! `POST /token`: handles a request, with its faults.
+//! `POST /token` of the test issuer: handles a request, and applies the fault that a test has scripted for it, such as a delay or a
+//! lost response.
 //!
 //! The request is processed in a separate task, because a real server also spends the refresh token if the
 //! client has disconnected. The handler only waits for the outcome. If the connection closes first, the
@@ -31,6 +32,7 @@ enum Outcome {
     Drop,
 }
 
+/// Records the request in the history, starts its task, and sends the outcome.
 pub(crate) async fn token(
     State(desk): State<Arc<Desk>>,
     ConnectInfo(wire): ConnectInfo<Wire>,
@@ -61,12 +63,16 @@ pub(crate) async fn token(
         Ok(Outcome::Answer(answer)) => answer.into_response(exchange),
         Ok(Outcome::Drop) | Err(_) => {
             exchange.end(End::Dropped);
+
+            // A handler can only return a response, so this one closes the connection and then waits to be dropped.
             wire.cut();
             pending().await
         }
     }
 }
 
+/// Applies a fault that strikes before the processing, processes the request unless that fault prevents it, and applies a fault
+/// that strikes afterwards.
 async fn serve(desk: &Arc<Desk>, seq: u64, request: TokenRequest, fault: Option<Mode>) -> Outcome {
     let latency = desk.lock().latency;
     if !latency.is_zero() {
@@ -106,7 +112,7 @@ async fn serve(desk: &Arc<Desk>, seq: u64, request: TokenRequest, fault: Option<
     Outcome::Answer(answer)
 }
 
-/// Waits for the release of request `seq`.
+/// Lists request `seq` as held, and waits until the test releases it.
 async fn hold(desk: &Desk, seq: u64, request: &TokenRequest, mode: &Mode) -> Release {
     let (release, released) = oneshot::channel();
     let held = Held {

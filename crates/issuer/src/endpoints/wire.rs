@@ -56,6 +56,7 @@ impl Connected<IncomingStream<'_, WireListener>> for Wire {
     }
 }
 
+/// A connection whose reads and writes fail once its `Wire` is cut.
 pub(crate) struct WireIo {
     tcp: TcpStream,
     wire: Wire,

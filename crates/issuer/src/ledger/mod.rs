@@ -1,4 +1,5 @@
-//! The token rules: which tokens are valid, which are spent, and the effect of presenting a spent one.
+//! The test issuer's *ledger* of clients and tokens, with its rules: which tokens are valid, which are spent, and the effect of
+//! presenting a spent one. A *mint* is one successful token request.
 //!
 //! The ledger reads no clock, and stores tokens only as digests. A *family* is everything that one grant
 //! leads to: the first refresh token, its successors, and their access tokens ([RFC 9700 §4.14.2]). Its
@@ -27,7 +28,7 @@ pub struct Family {
     pub client: String,
     /// Number of mints; the first refresh token is generation 0.
     pub generation: u64,
-    /// How often each generation was minted, in the format of the real provider's fixture.
+    /// How often each generation was minted. The tests' other issuer, which is built on `oidc-provider`, reports the same field.
     pub mints: BTreeMap<u64, u64>,
     /// Mints from a refresh token that was already spent, which a grace period or the rotation rule allowed.
     pub forks: u64,
@@ -44,7 +45,7 @@ impl Family {
     }
 }
 
-/// Result of a mint.
+/// The tokens of a mint, and the client's settings, which shape the response.
 pub(crate) struct Minted {
     pub(crate) grant_id: String,
     pub(crate) generation: u64,
@@ -80,7 +81,7 @@ enum State {
     Spent,
 }
 
-/// Internal state of a family.
+/// The state of a family's refresh tokens that rotation needs.
 #[derive(Default)]
 struct Chain {
     /// The last presented token, and when: only this one has a grace period.
@@ -91,13 +92,16 @@ struct Chain {
 
 /// Clients, families and tokens.
 pub(crate) struct Ledger {
+    /// The settings for clients without their own.
     policy: Policy,
     clients: BTreeMap<String, Client>,
+    /// By `grant_id`.
     families: BTreeMap<String, (Family, Chain)>,
     refresh: HashMap<Digest, RefreshToken>,
     access: HashMap<Digest, AccessToken>,
+    /// The number of access tokens at which expired ones are removed next.
     access_sweep_at: usize,
-    /// The family of each client and grant type without refresh tokens.
+    /// For grant types without refresh tokens: the `grant_id` of the family that all tokens of one client and grant type join.
     standing: BTreeMap<(String, String), String>,
 }
 
@@ -163,7 +167,8 @@ impl Ledger {
         (grant_id, token)
     }
 
-    /// Spends a refresh token ([RFC 6749 §6](https://www.rfc-editor.org/rfc/rfc6749#section-6)).
+    /// Spends a refresh token ([RFC 6749 §6](https://www.rfc-editor.org/rfc/rfc6749#section-6)) and mints new tokens. A forbidden
+    /// reuse is refused and counted, and under `Rotation::SingleUse` it revokes the family.
     ///
     /// `unix_ms` dates a revocation; `now` is the ledger's clock.
     pub(crate) fn refresh(
@@ -239,7 +244,7 @@ impl Ledger {
         Ok(self.mint(now, grant_id, refresh, policy))
     }
 
-    /// Mints without a refresh token, in the client's family for `grant_type`.
+    /// Mints without a refresh token, in the client's family for `grant_type`. Starts a new family if that one was revoked.
     pub(crate) fn direct(&mut self, now: Duration, client: &str, grant_type: &str) -> Minted {
         let key = (client.to_owned(), grant_type.to_owned());
         let standing = self
@@ -288,6 +293,7 @@ impl Ledger {
             .map_or(self.policy, |client| client.policy(&self.policy))
     }
 
+    /// Creates an empty family, and returns its `grant_id`.
     fn family(&mut self, client: &str) -> String {
         let grant_id = random_text(12);
         let family = Family {
@@ -304,6 +310,7 @@ impl Ledger {
         grant_id
     }
 
+    /// Starts the family's next generation: creates its access token, and stores it and `refresh`.
     fn mint(
         &mut self,
         now: Duration,
@@ -345,6 +352,7 @@ impl Ledger {
         }
     }
 
+    /// Stores a new refresh token.
     fn remember(
         &mut self,
         token: Digest,
