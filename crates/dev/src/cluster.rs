@@ -1,4 +1,4 @@
-//! Three replicas in this process, which can be killed and started again.
+//! The cluster of the demonstration `evermint dev`: three replicas in this process, which can be killed and started again.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::Path;
@@ -25,6 +25,7 @@ pub(super) struct DemoReplica {
     settings: Settings,
     pub(super) id: ReplicaId,
     running: Option<RunningReplica>,
+    /// When it was killed; `None` while it runs.
     killed: Option<Instant>,
 }
 
@@ -50,7 +51,8 @@ pub(super) struct DemoCluster {
 }
 
 impl DemoCluster {
-    /// Starts the replicas with their data below `home`, and waits until all of them vote.
+    /// Starts the replicas with their data and their shared key-encryption key below `home`, and waits until the cluster has
+    /// formed. With `port_base`, the ports for API and peers are fixed instead of chosen freely.
     pub(super) async fn start(home: &Path, port_base: Option<u16>) -> Result<Self> {
         let kek_file = home.join("kek");
         if !kek_file.exists() {
@@ -94,7 +96,8 @@ impl DemoCluster {
         Ok(cluster)
     }
 
-    /// Waits until all replicas vote and every shard has an owner.
+    /// Waits until all replicas vote, there is a leader, and every shard has an owner. A shard is a group of credentials, and only
+    /// its owner refreshes them.
     async fn wait_until_formed(&self) -> Result<()> {
         let deadline = Instant::now() + FORM;
         let is_formed = |replica: &RunningReplica| {
@@ -170,7 +173,8 @@ impl DemoCluster {
     }
 }
 
-/// Settings for loopback and tokens of a few seconds.
+/// Settings for loopback and tokens of a few seconds. The timeouts are short, so that the cluster recovers from a kill before a
+/// token expires.
 fn settings() -> Settings {
     Settings {
         insecure_loopback: true,

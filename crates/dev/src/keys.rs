@@ -1,4 +1,4 @@
-//! Single key presses on a terminal.
+//! Reads single key presses from the terminal, with which the user controls the demonstration `evermint dev`.
 
 use std::io::Read;
 
@@ -16,6 +16,7 @@ pub(super) enum Press {
 
 /// A terminal that delivers each key at once. Dropping this restores the terminal's settings.
 pub(super) struct Keyboard {
+    /// The terminal's settings before line buffering and echo were turned off.
     before: Termios,
     pressed: mpsc::Receiver<Press>,
 }

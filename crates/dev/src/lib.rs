@@ -1,5 +1,8 @@
-//! `evermint dev`: a demonstration on loopback. Three replicas keep tokens of a test issuer fresh
-//! while an agent calls a model with them, and the leader can be killed.
+//! `evermint dev`: a demonstration on loopback. Three replicas keep tokens of a test issuer fresh while a client calls a model with
+//! them, and the leader can be killed.
+//!
+//! A *mint* is one request to the issuer for a new token. The client holds no token itself: it calls through the *agent*,
+//! Evermint's proxy, which adds the current one. With `--for`, the run ends with a check that the kill did no harm.
 
 mod cluster;
 mod keys;
@@ -79,6 +82,7 @@ enum DemoOutcome {
 
 /// Runs the demonstration until a key, a signal or the end of its time.
 pub async fn run(args: DevArgs) -> Result<ExitCode> {
+    // Hidden options of earlier releases, which are still accepted.
     let former = &args.former;
     let duration = args.duration.or(former.once.then_some(FOR_MIN));
     if duration.is_some_and(|time| time < FOR_MIN) {
@@ -132,12 +136,14 @@ pub async fn run(args: DevArgs) -> Result<ExitCode> {
 struct Demo {
     cluster: DemoCluster,
     issuer: Running,
+    /// The agent and its client.
     calls: ModelCalls,
     /// Commands for another terminal.
     commands: String,
+    /// The state at the last update.
     snapshot: DemoSnapshot,
     events: Events,
-    /// The generations when a leader was killed for the first time.
+    /// How many tokens each credential had got when a leader was killed for the first time.
     at_kill: Option<Generations>,
     kills: u64,
 }
@@ -145,6 +151,8 @@ struct Demo {
 impl Demo {
     async fn start(home: &Path, port_base: Option<u16>) -> Result<Self> {
         let events = Events::new();
+
+        // Only the hidden option `--data` can name a directory that has the key of an earlier run.
         let was_used = home.join("kek").exists();
         let cluster = DemoCluster::start(home, port_base).await?;
         let urls = cluster.urls();
@@ -163,6 +171,8 @@ impl Demo {
         })
     }
 
+    /// Updates the display, kills leaders and restarts them, until the user stops it or `duration` is over. Only in the second case
+    /// are the results checked.
     async fn run(
         &mut self,
         duration: Option<Time>,

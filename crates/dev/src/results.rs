@@ -1,5 +1,8 @@
-//! The results of a demonstration: what the cluster committed, what the issuer saw, and how the
-//! model calls ended.
+//! The final check of `evermint dev --for`: compares what the cluster committed with what the issuer saw and how the model calls
+//! ended.
+//!
+//! A *mint* is one request for a new token, and a credential's *generation* counts its committed mints. A mint is *in doubt* while
+//! the cluster does not know whether the issuer has answered it, for example because its replica was killed.
 
 use evermint_core::credential::{Credential, Phase};
 use evermint_core::id::{CredentialId, CredentialKey, Name, Workspace};
@@ -25,6 +28,7 @@ pub(super) fn generations(state: Option<&State>) -> Generations {
 pub(super) struct Results {
     rows: Vec<CredentialResult>,
     calls: Counts,
+    /// How often a leader was killed.
     kills: u64,
 }
 
@@ -39,10 +43,11 @@ struct CredentialResult {
     issued: u64,
     /// Pairs of token requests that overlapped.
     overlaps: usize,
-    /// Refresh tokens that were used again.
+    /// Refresh tokens that were used again where the issuer forbids that.
     reused: usize,
     /// Whether no mint is running or in doubt.
     idle: bool,
+    /// The credential's health as the command line shows it; `fresh` is the good one.
     status: &'static str,
 }
 

@@ -1,5 +1,7 @@
-//! The test issuer, and what is registered with it and with the cluster: two providers, a sandbox
-//! and a route to the model API.
+//! Sets up the demonstration `evermint dev`: starts the test issuer, and registers two accounts with it and with the cluster.
+//!
+//! In the cluster, each account is a *provider* with one credential. A *sandbox* is the workload that may use both, and a *route*
+//! sends its model calls to the first provider's API.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -17,14 +19,16 @@ use evermint_proto::v1;
 /// Lifetime of access tokens. They are replaced after half of it, so that a token outlasts the
 /// [downtime](crate::DOWN) of a replica that was killed while it minted the next one.
 const TOKEN_LIFETIME: Duration = Duration::from_secs(15);
-/// How long a used refresh token works again, as with Okta or Auth0. A kill can hit a replica
-/// between the issuer's answer and its journal, and then only this saves the grant.
+/// How long a used refresh token works again, as with Okta or Auth0. A kill can hit a replica after the issuer has answered and
+/// before the new refresh token is on its disk, and then only this saves the grant.
 const GRACE: Duration = Duration::from_secs(30);
 
 /// A credential of the demonstration. Its client id at the issuer is the provider's name.
 pub(super) struct DemoAccount {
     pub(super) provider: &'static str,
+    /// The name of the credential within its provider.
     pub(super) key: &'static str,
+    /// The OAuth grant with which the cluster gets new tokens.
     strategy: Strategy,
 }
 
@@ -35,6 +39,7 @@ const MODEL: DemoAccount = DemoAccount {
     strategy: Strategy::OAuth2RefreshToken,
 };
 
+/// The account of the model API, and a second one that shows the client credentials grant.
 pub(super) const ACCOUNTS: [DemoAccount; 2] = [
     MODEL,
     DemoAccount {
@@ -74,7 +79,8 @@ pub(super) fn commands(home: &Path, urls: &[String], console: &str) -> Result<St
     ))
 }
 
-/// Starts the issuer, and registers everything through the cluster's API as an operator would.
+/// Starts the issuer, and registers everything through the cluster's API as an operator would. `was_used` says that the cluster has
+/// the data of an earlier run.
 pub(super) async fn start(urls: &[String], was_used: bool) -> Result<Running> {
     let issuer = Issuer::start(Config {
         policy: Policy {
@@ -124,6 +130,7 @@ async fn clear(gateways: &Gateways) -> Result<()> {
     Ok(())
 }
 
+/// Registers the account as a client of the issuer and as a provider of the cluster, and starts its refresh.
 async fn register(issuer: &Running, gateways: &Gateways, account: &DemoAccount) -> Result<()> {
     let client = Client::new(account.provider).secret(CLIENT_SECRET);
     let mut secret_material =

@@ -1,4 +1,7 @@
-//! The state of the demonstration at one moment, what changed since another, and the screen.
+//! The display of the demonstration `evermint dev`. It takes snapshots of the cluster, draws the newest one on a terminal, and
+//! turns the differences between two into event lines.
+//!
+//! A *mint* is one request to the issuer for a new token, and a credential's *generation* counts its committed mints.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Instant;
@@ -94,6 +97,7 @@ struct CredentialLine {
     generation: u64,
     minted_by: Option<ReplicaId>,
     expires_at_ms: Option<u64>,
+    /// When the next mint is due.
     due_at_ms: Option<u64>,
     is_minting: bool,
 }
@@ -188,6 +192,7 @@ impl DemoSnapshot {
 }
 
 impl CredentialLine {
+    /// The event line for a new token or, failing that, for a new status.
     fn change_since(&self, name: &str, before: Option<&Self>) -> Option<String> {
         if self.generation != before.map_or(0, |row| row.generation) {
             let by = self
@@ -239,7 +244,7 @@ fn credentials(state: &State, now_ms: u64) -> BTreeMap<String, CredentialLine> {
     named.collect()
 }
 
-/// The replica that minted the current value.
+/// The replica that minted the current token, according to the audit trail.
 fn minted_by(state: &State, id: &CredentialId) -> Option<ReplicaId> {
     let mut newest_first = state.audit.values().rev();
     newest_first.find_map(|record| match &record.event {
