@@ -1,4 +1,7 @@
-//! Starts, finds and stops the process of the personal replica.
+//! Starts, finds and stops the process of the personal replica, the single local replica that `evermint up` runs in the background.
+//!
+//! The replica writes its process ID and addresses to `process.json` in its directory, and later commands find it there. A replica
+//! that was started with `evermint serve` in the same directory has no such record: it can be used, but not stopped from here.
 
 use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
@@ -22,7 +25,7 @@ use tokio::time::sleep;
 /// After a crash, a replica rebuilds its store before it listens.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A replica finishes its running mints before it exits.
+/// A replica finishes its running token requests (*mints*) before it exits.
 const STOP_TIMEOUT: Duration = Duration::from_secs(90);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -30,14 +33,16 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Most lines of the log that an error repeats.
 const LOG_LINES_MAX: usize = 10;
 
+/// The URLs at which a replica listens.
 #[derive(Clone, Deserialize, Serialize)]
 pub(super) struct Addresses {
+    /// Its API.
     pub(super) gateway: String,
-    /// Unknown for a replica that was started with `serve`.
+    /// Its web console. Unknown for a replica that was started with `serve`.
     pub(super) console: Option<String>,
 }
 
-/// The replica keeps this record's file locked, so a process ID from before a reboot is never trusted.
+/// The content of `process.json`. The replica keeps that file locked, so a process ID from before a reboot is never trusted.
 #[derive(Deserialize, Serialize)]
 struct Record {
     pid: u32,
@@ -72,7 +77,8 @@ fn log_path(replica: &ReplicaDirectory) -> PathBuf {
     replica.path.join("replica.log")
 }
 
-/// Runs the replica in this process.
+/// Runs the replica in this process. Once it listens, its addresses go into the record and into the user's context, from which
+/// other commands take them.
 pub(super) async fn serve(replica: &ReplicaDirectory, settings: Settings) -> Result<ExitCode> {
     let path = Record::path(replica);
     ensure!(!is_locked(&path), "the local replica is already running");
@@ -90,7 +96,8 @@ pub(super) async fn serve(replica: &ReplicaDirectory, settings: Settings) -> Res
     .await
 }
 
-/// The replica reads its options from the settings file, in which paths are relative to its directory.
+/// The command that runs this program as the replica. It passes no options: the replica reads them from the settings file, in which
+/// paths are relative to its directory. `options` are the names of the flags of `up`.
 fn command(replica: &ReplicaDirectory, options: &[String]) -> Result<Command> {
     let mut command = Command::new(std::env::current_exe()?);
     command
@@ -113,7 +120,8 @@ pub(super) fn become_replica(replica: &ReplicaDirectory, options: &[String]) -> 
     }
 }
 
-/// Starts the replica in the background, and waits until it serves. `options` are the names of the flags of `up`.
+/// Starts the replica in the background, and waits until it serves. `options` are the names of the flags of `up`. The log of the
+/// previous run is kept as `replica.log.1`.
 pub(super) async fn start(replica: &ReplicaDirectory, options: &[String]) -> Result<Addresses> {
     let path = log_path(replica);
     if path.exists() {
@@ -178,8 +186,8 @@ pub(super) async fn wait_for_running(
     }
 }
 
-/// `locate` returns the addresses once the replica listens. Until then, its port may belong to another program, which must not
-/// get the admin token.
+/// Waits until the replica serves requests. `locate` returns its addresses once it listens. Until then, its port may belong to
+/// another program, which must not get the admin token.
 async fn wait_until_ready(
     replica: &ReplicaDirectory,
     mut locate: impl FnMut() -> Result<Option<Addresses>>,
@@ -208,6 +216,7 @@ async fn wait_until_ready(
     ))
 }
 
+/// Succeeds if the replica is healthy and serves a read with the admin token.
 async fn check_ready(replica: &ReplicaDirectory, addresses: &Addresses) -> Result<()> {
     let gateways = Gateways::new(&ClientArgs {
         gateway: vec![addresses.gateway.clone()],

@@ -1,4 +1,8 @@
-//! The personal replica's settings: a few fixed ones, and the options that earlier `up` commands have saved.
+//! The settings of the personal replica, the single local replica that `evermint up` runs: a few fixed ones, and the options that
+//! earlier `up` commands have saved in its settings file.
+//!
+//! `up` accepts the options of `evermint serve`. This file refuses those that would turn it into another kind of replica, and saves
+//! the others, so that a plain `evermint up` starts the same replica again.
 
 use std::io::{ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
@@ -28,7 +32,8 @@ const COMMON: [&str; 5] = [
     "issuers_host_identity",
 ];
 
-/// How the names of settings that hold paths end.
+/// How the names of settings that hold paths end. These are saved as absolute paths, because the replica runs in another directory
+/// than `up`.
 const PATH_SUFFIXES: [&str; 7] = ["_ca", "_cert", "_dir", "_dirs", "_file", "_files", "_key"];
 
 /// Shows the most common options of `serve` in the help of `up`.
@@ -50,7 +55,7 @@ pub(super) fn refuse_fixed_options(given: &GivenOptions) -> Result<()> {
     }
 }
 
-/// Combines the flags, the environment and the saved settings.
+/// Combines the flags, the environment and the saved settings, applies the fixed settings, and checks the result.
 pub(super) fn load(replica: &ReplicaDirectory, args: ServeArgs) -> Result<Settings> {
     let file = Some(replica.settings_file()).filter(|file| file.exists());
     refuse_other_replica(replica, &Settings::load(Layer::default(), file.as_deref())?)?;
@@ -66,7 +71,7 @@ pub(super) fn load(replica: &ReplicaDirectory, args: ServeArgs) -> Result<Settin
     Ok(settings)
 }
 
-/// The environment may hold these settings for another cluster, so they are overridden.
+/// Overrides the settings that are fixed for a personal replica, because the environment may hold them for another cluster.
 fn with_fixed(replica: &ReplicaDirectory, settings: Settings) -> Settings {
     Settings {
         data_dir: replica.data_dir(),
@@ -86,7 +91,8 @@ fn with_fixed(replica: &ReplicaDirectory, settings: Settings) -> Settings {
     }
 }
 
-/// Ignoring a file that was written for `serve` would start an empty cluster beside the user's data.
+/// Refuses a settings file that was written for `serve` and names other data, keys, peers or TLS. Overriding those would start an
+/// empty cluster beside the user's data.
 fn refuse_other_replica(replica: &ReplicaDirectory, saved: &Settings) -> Result<()> {
     let is_moved = |path: Option<&PathBuf>, expected: PathBuf| {
         path.is_some_and(|path| replica.path.join(path) != expected)
@@ -110,14 +116,18 @@ fn refuse_other_replica(replica: &ReplicaDirectory, saved: &Settings) -> Result<
 /// What a command line changes in the settings file.
 pub(super) struct SettingsChange {
     file: PathBuf,
+    /// The text of the file now; empty if there is no file.
     before: String,
+    /// Its text with the change.
     after: String,
+    /// Whether a flag differs from its saved value.
     has_new_options: bool,
     /// The names of the settings on the command line.
     pub(super) options: Vec<String>,
 }
 
 impl SettingsChange {
+    /// Works out the new text of the file, without writing it. Only flags are saved, not values from the environment.
     pub(super) fn prepare(
         replica: &ReplicaDirectory,
         wanted: &Settings,
@@ -179,6 +189,7 @@ impl SettingsChange {
         })
     }
 
+    /// Whether a running replica can keep running. `save` may still have to write its current address.
     pub(super) fn is_empty(&self) -> bool {
         !self.has_new_options
     }
@@ -223,6 +234,7 @@ fn make_absolute(value: &mut Value) -> Result<()> {
     Ok(())
 }
 
+/// Writes the file atomically.
 fn replace(file: &Path, text: &str) -> Result<()> {
     // A symbolic link stays one.
     let file = file.canonicalize().unwrap_or_else(|_| file.to_owned());
