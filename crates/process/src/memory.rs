@@ -6,11 +6,12 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use crate::exit::advised;
 use crate::system;
 
-/// With glibc's allocator, `malloc` and `free` take a fifth of the time of a write.
+/// With glibc's allocator, `malloc` and `free` take a fifth of the time of a write to the cluster.
 #[cfg(not(feature = "jemalloc"))]
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
+/// Replaces mimalloc in builds with the feature `jemalloc`. It is not the default, because building it needs `make`.
 #[cfg(feature = "jemalloc")]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
@@ -25,15 +26,16 @@ pub fn no_core_dumps() -> Result<()> {
     protect()
 }
 
-/// Blocks core dumps, `ptrace`, `/proc/PID/mem` and `/proc/PID/environ` of this process for other
-/// processes of the same user. Otherwise a command under the agent could read the tokens behind its
-/// placeholders. Users with `CAP_SYS_PTRACE`, such as root, still can. Children are not affected.
-/// Other systems than Linux have no such switch.
+/// Blocks core dumps, `ptrace`, `/proc/PID/mem` and `/proc/PID/environ` of this process for other processes of the same user.
+/// Otherwise a program that the agent runs, and that is meant to see only stand-ins for tokens, could read the real ones from the
+/// agent's memory. Users with `CAP_SYS_PTRACE`, such as root, still can. Children are not affected. Other systems than Linux have
+/// no such switch.
 pub fn protect() -> Result<()> {
     system::forbid_inspection().context("cannot forbid core dumps")
 }
 
-/// Locks every page of this process in memory at its first use.
+/// Locks every page of this process in memory at its first use, so that no secret is written to swap. First lifts the limit on
+/// locked memory, and fails if it may not.
 pub fn lock() -> Result<()> {
     let unlimited = Rlimit {
         current: None,

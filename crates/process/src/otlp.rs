@@ -1,4 +1,4 @@
-//! Exports spans and log records by OTLP over HTTP.
+//! Sends spans and log records to an OpenTelemetry collector, by OTLP over HTTP.
 
 use std::time::Duration;
 
@@ -42,6 +42,7 @@ fn configured<B: WithExportConfig + WithHttpConfig>(builder: B, endpoint: &str) 
 #[derive(Debug)]
 pub struct Logs {
     exporter: LogExporter,
+    /// A blank record to clone, because only a logger can create one.
     empty: SdkLogRecord,
 }
 
@@ -94,6 +95,7 @@ pub fn start_export(
     Ok((spans, tokio::spawn(export(exporter, waiting))))
 }
 
+/// Sends spans in batches until the channel is closed. Warns once for each run of failures.
 async fn export(exporter: SpanExporter, mut waiting: mpsc::Receiver<SpanData>) {
     let mut works = true;
     loop {

@@ -1,4 +1,7 @@
-//! Reads the settings of HTTP proxies.
+//! Builds the choice of outgoing HTTP proxies from a list of rules in the settings.
+//!
+//! A rule assigns a proxy, or a direct connection, to some hosts. The special rule `environment` stands for what `HTTPS_PROXY` and
+//! related variables say. Without that rule, these variables are ignored.
 
 use std::path::Path;
 
@@ -9,17 +12,20 @@ use evermint_core::secret::Secret;
 use crate::exit::usage;
 use crate::input::read_file;
 
-/// Combines the rules with the credentials in a file and with the environment.
+/// Resolves the rules. `credentials` is a file with `USER:PASSWORD` for the proxies that the rules name themselves.
 pub fn read(rules: &[ProxyRule], credentials: Option<&Path>) -> Result<Proxies> {
     Proxies::new(rules, login(credentials)?.as_ref(), variable).map_err(|e| usage(e.to_string()))
 }
 
-/// Like [`read`], for `https://` and for `http://` URLs. The environment needs a proxy for only one of them.
+/// Like [`read`], but returns the proxies for `https://` URLs and those for `http://` URLs. The environment needs a proxy for only
+/// one of them.
 pub fn read_by_scheme(
     rules: &[ProxyRule],
     credentials: Option<&Path>,
 ) -> Result<(Proxies, Proxies)> {
     let login = login(credentials)?;
+
+    // `Proxies::new` asks for the variables of HTTPS, so answer with those of HTTP. The lowercase name has priority there.
     let for_plain = |name: &str| {
         variable(match name {
             "HTTPS_PROXY" => "http_proxy",
@@ -27,6 +33,8 @@ pub fn read_by_scheme(
             other => other,
         })
     };
+
+    // A scheme for which the environment has no usable proxy falls back to the other rules.
     let mut explicit = rules.to_vec();
     explicit.retain(|rule| rule.to_string() != "environment");
     let explicit = |_| Proxies::new(&explicit, login.as_ref(), variable);
@@ -38,6 +46,7 @@ pub fn read_by_scheme(
     }
 }
 
+/// Whether the environment names a proxy for HTTPS.
 fn is_set() -> bool {
     ["HTTPS_PROXY", "https_proxy"]
         .iter()
@@ -61,12 +70,12 @@ pub fn from_environment() -> Proxies {
     Proxies::new(&rule, None, variable).unwrap_or_default()
 }
 
-/// Whether the environment names a proxy that no rule uses.
+/// Whether the environment names a proxy although there are no rules, so that it is not used.
 pub fn is_ignored(rules: &[ProxyRule]) -> bool {
     is_set() && rules.is_empty()
 }
 
-/// A warning if the environment names a proxy that no rule uses.
+/// The warning for that case. `setting` is the name of the setting that holds the rules.
 pub fn unused(rules: &[ProxyRule], setting: &str) -> Option<String> {
     is_ignored(rules).then(|| {
         format!(
