@@ -1,5 +1,5 @@
-//! Limits on connections: on their number, by address, and on the time that a connection may take to
-//! begin and may be silent.
+//! Protects a server's port from clients that open many connections or leave them idle, which anyone can do before authenticating.
+//! It limits the number of connections, in total and by address, and the time that one may take to begin and may be silent.
 //!
 //! A connection is *pending* until TLS is established and the client has sent the first bytes of
 //! HTTP/2. Many idle connections of one client do not block other clients: a new connection replaces the oldest pending
@@ -63,15 +63,18 @@ impl Default for ConnectionLimits {
 /// Accepts connections within [`ConnectionLimits`].
 pub struct ConnectionLimiter {
     incoming: TcpIncoming,
+    /// Set if load balancers name the real client in a header of the PROXY protocol.
     balancers: Option<Balancers>,
     connections: Arc<OpenConnections>,
+    /// Recognizes reverse proxies, to which the limits for one address do not apply.
     is_proxy: Option<IsBalancer>,
     pub(crate) on_drop: Option<OnDrop>,
     /// When the log last named a limit.
     warned: Option<Instant>,
 }
 
-/// Called with the reason for each connection that is not served: `limit`, `accept` or `tls`.
+/// Called with the reason for each connection that is not served: `limit` (refused or replaced), `accept` (an error of the
+/// listener) or `tls` (a failed handshake).
 pub type OnDrop = Arc<dyn Fn(&'static str) + Send + Sync>;
 
 impl ConnectionLimiter {
@@ -118,6 +121,7 @@ impl ConnectionLimiter {
         }
     }
 
+    /// Reports a connection that is not served. Logs `cause` at most once in `WARN_EVERY`, so that a flood does not fill the log.
     fn dropped(&mut self, reason: &'static str, cause: std::fmt::Arguments<'_>) {
         if let Some(report) = &self.on_drop {
             report(reason);
@@ -213,9 +217,11 @@ struct OpenConnections {
 /// Every open connection. Dropping its sender closes a connection.
 #[derive(Default)]
 struct ConnectionTable {
+    /// The number of the next connection.
     next: u64,
     /// Whether the newest connection has replaced another one.
     has_evicted: bool,
+    /// Number of connections, including the pending ones.
     all: usize,
     pending: usize,
     addresses: HashMap<IpAddr, AddressConnections>,
@@ -235,7 +241,8 @@ impl AddressConnections {
 }
 
 impl OpenConnections {
-    /// Makes room for one more connection of `address`, or refuses it.
+    /// Makes room for one more connection of `address` by closing older ones, and registers it as pending. Returns `None` if it is
+    /// refused.
     fn admit(self: &Arc<Self>, address: IpAddr, is_proxy: bool) -> Option<ConnectionSlot> {
         let mut limits = self.limits.clone();
         if is_proxy {
@@ -246,6 +253,9 @@ impl OpenConnections {
             .addresses
             .get(&address)
             .map_or((0, 0), |a| (a.len(), a.pending.len()));
+
+        // An address at one of its limits gives up its own oldest pending connection, and is refused if it has none. If there are
+        // too many pending connections in total, the address with the most of them loses one.
         if own_pending >= limits.pending_per_address || own_pending > 0 && own >= limits.per_address
         {
             table.close_oldest(address);
@@ -256,7 +266,8 @@ impl OpenConnections {
             table.close_oldest(busiest?.0);
         }
         if table.all >= limits.connections {
-            // A connection of the address with the most connections is closed first.
+            // A connection of the address with the most connections is closed first, but only if that address has more than this
+            // one would have with the new connection.
             let (busiest, count) = table.busiest(AddressConnections::len)?;
             if count <= own + 1 {
                 return None;
@@ -284,6 +295,7 @@ impl OpenConnections {
 }
 
 impl ConnectionTable {
+    /// The address with the highest `count`, and that count.
     fn busiest(&self, count: impl Fn(&AddressConnections) -> usize) -> Option<(IpAddr, usize)> {
         let counts = self.addresses.iter().map(|(ip, a)| (*ip, count(a)));
         counts.max_by_key(|(_, count)| *count)
@@ -327,6 +339,7 @@ struct ConnectionSlot {
 }
 
 impl ConnectionSlot {
+    /// Marks the connection as no longer pending.
     fn establish(&self) {
         let mut guard = self.connections.table();
         let table = &mut *guard;
@@ -348,7 +361,7 @@ impl Drop for ConnectionSlot {
 /// A connection that ends when it is pending or silent for too long, or when the limiter evicts it.
 pub struct LimitedStream {
     io: TcpStream,
-    /// The client's address, which can be another one than that of the connection.
+    /// The client's address. Behind a load balancer, it differs from the peer of the connection.
     client: SocketAddr,
     slot: ConnectionSlot,
     state: LimiterState,
@@ -362,6 +375,7 @@ enum LimiterState {
     Handshake,
     /// The number of bytes of the HTTP/2 preface that have arrived.
     Preface(usize),
+    /// The whole preface has arrived, so the connection is no longer pending.
     Established,
 }
 
@@ -389,6 +403,8 @@ impl LimitedStream {
         self.received(early);
     }
 
+    /// Counts bytes from the client. Only a complete preface, and any byte after it, extends the deadline, so a client cannot stay
+    /// pending by sending slowly.
     fn received(&mut self, bytes: usize) {
         match &mut self.state {
             LimiterState::Handshake => {}
@@ -405,6 +421,7 @@ impl LimitedStream {
         }
     }
 
+    /// Resolves with the error to return once the connection was evicted or its deadline has passed.
     fn poll_end(&mut self, cx: &mut Context<'_>) -> Poll<io::ErrorKind> {
         let closed = self.slot.closed.as_mut();
         if closed.is_none_or(|closed| Pin::new(closed).poll(cx).is_ready()) {

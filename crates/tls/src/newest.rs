@@ -1,12 +1,14 @@
-//! Bounds the number of unfinished calls without a login.
+//! Bounds the memory that callers can occupy before they have authenticated, by starting calls and never finishing them.
+//!
+//! New calls push out old ones instead of being refused, so that stalled calls cannot keep honest callers out.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, PoisonError};
 
 use tokio::sync::oneshot;
 
-/// The newest calls of callers that are not authenticated yet. Each call has to end before a number of later ones
-/// begins, because unfinished calls use memory.
+/// The newest calls of callers that are not authenticated yet. A call is ended if it is still unfinished when `max` later ones have
+/// begun.
 pub struct NewestCalls {
     max: usize,
     /// The oldest call is first. Dropping a sender ends a call that is unfinished.
