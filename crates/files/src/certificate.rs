@@ -76,6 +76,7 @@ pub fn leaf_first(
     chain.into_iter().chain(rest).map(|one| one.der).collect()
 }
 
+/// A certificate with its raw names, which are empty if it cannot be parsed.
 struct Named {
     der: CertificateDer<'static>,
     subject: Vec<u8>,
@@ -94,6 +95,7 @@ impl Named {
         }
     }
 
+    /// Compares names only, not signatures. A self-signed certificate counts as issued by none, so that a chain ends there.
     fn has_issued(&self, other: &Self) -> bool {
         self.subject == other.issuer && other.subject != other.issuer
     }

@@ -1,4 +1,5 @@
-//! Finds the keys and certificates in the bytes of a file, whatever contains them.
+//! Finds the keys and certificates in the bytes of a file, so that users need not know its format: DER, PEM, JSON Web Keys, or any
+//! of these in base64. For containers with a password (PKCS #12, Java keystores), the error has the command that converts them.
 
 use serde_json::Value;
 use zeroize::Zeroizing;
@@ -17,6 +18,7 @@ pub(crate) enum Content {
     Jwks(Vec<Value>),
 }
 
+/// Tries each format in turn: binary, text, and then both again after decoding base64.
 pub(crate) fn content(bytes: &[u8]) -> Result<Content, Problem> {
     if let Some(block) = binary(bytes)? {
         return Ok(Content::Blocks(vec![block]));
@@ -47,6 +49,7 @@ fn of_text(text: &str) -> Result<Option<Content>, Problem> {
     }
 }
 
+/// Reads the bytes as DER; `None` if they are no known structure. Fails for a container with a password.
 fn binary(bytes: &[u8]) -> Result<Option<Block>, Problem> {
     if bytes.starts_with(JKS) {
         return Err(Problem::new(
@@ -63,6 +66,7 @@ fn binary(bytes: &[u8]) -> Result<Option<Block>, Problem> {
     }
 }
 
+/// The problem with a PKCS #12 file. `command` is the start of the command that converts it.
 fn pkcs12(command: &str) -> Problem {
     Problem::new(format!(
         "is in PKCS #12 (.p12, .pfx); convert it with `{command} -nodes -out converted.pem` \

@@ -27,6 +27,7 @@ impl ListedServers {
     }
 }
 
+/// Checks the validity period, the purpose and the name of a listed certificate.
 fn check(der: &CertificateDer<'_>, name: &ServerName<'_>, now: UnixTime) -> Result<(), Error> {
     let (_, parsed) = parse_x509_certificate(der).map_err(|_| CertificateError::BadEncoding)?;
     let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
