@@ -1,4 +1,8 @@
-//! The rules of an endpoint, from OpenShell's fields `access`, `rules`, `deny_rules` and `enforcement`.
+//! Works out which HTTP requests a sandboxed program may send to an API endpoint of a provider profile. The *agent*, the proxy that
+//! adds tokens to these requests, enforces the result.
+//!
+//! The rules come from the fields `access`, `rules`, `deny_rules` and `enforcement` of OpenShell, a sandbox runtime whose profile
+//! format Evermint reads. The agent supports only a part of OpenShell's policy, so this file also warns of the rest.
 //!
 //! Profiles store these fields as they were written, so any value can be in them. A part that cannot be read allows
 //! less, never more, and gives a warning.
@@ -13,6 +17,7 @@ use crate::finding::{Finding, Severity};
 
 /// The protocols whose rules are about the method and the path of HTTP requests.
 const ENFORCED_PROTOCOLS: [&str; 3] = ["", "rest", "websocket"];
+/// The fields that can limit requests: a preset such as `read-only`, a list of allowed requests, and one of denied requests.
 const RULE_FIELDS: [&str; 3] = ["access", "rules", "deny_rules"];
 
 /// Fields of endpoints that sound like a protection, and what Evermint does instead.
@@ -65,6 +70,8 @@ pub(crate) fn warnings(profile: &Profile) -> Vec<Finding> {
 /// Takes a field and its problem.
 type Warn<'a> = dyn FnMut(&str, &str) + 'a;
 
+/// Returns the rules of an endpoint, and calls `warn` for each field that is not enforced as it is written. One function does both,
+/// so that the warnings always match what is enforced.
 fn read(endpoint: &Endpoint, warn: &mut Warn<'_>) -> EndpointRules {
     let field = |name| value(&endpoint.policy, name);
     for (name, instead) in NOT_ENFORCED {
@@ -131,6 +138,8 @@ fn read(endpoint: &Endpoint, warn: &mut Warn<'_>) -> EndpointRules {
     let rules = &mut found.rules;
     if (allowed.is_some() || is_empty) && rules.access.is_none() && rules.allow.is_empty() {
         warn("rules", "has no usable rule, so all requests are refused");
+
+        // Empty rules would allow everything, so add a pattern that denies every request.
         rules.deny.push(pattern(&Value::Null).0);
     } else if rules.access == Some(AccessLevel::Full) && !rules.allow.is_empty() {
         warn(
@@ -165,7 +174,7 @@ fn read(endpoint: &Endpoint, warn: &mut Warn<'_>) -> EndpointRules {
     found
 }
 
-/// A field that is set to something else than a default.
+/// Parses a field that is stored as JSON text. Returns `None` if it is missing or is null, false, 0 or empty.
 fn value(fields: &BTreeMap<String, String>, name: &str) -> Option<Value> {
     serde_json::from_str(fields.get(name)?).ok().filter(is_set)
 }
@@ -181,6 +190,7 @@ fn is_set(value: &Value) -> bool {
     }
 }
 
+/// The items of a list. A single value counts as a list with one item.
 fn entries(list: Value) -> Vec<Value> {
     match list {
         Value::Array(entries) => entries,
@@ -226,6 +236,8 @@ fn pattern(rule: &Value) -> (RequestPattern, Option<&'static str>) {
     (pattern, problem)
 }
 
+/// Reads the patterns for one query parameter, written as `{any: [...]}`, `{glob: ...}` or a plain value. Returns `None` for
+/// anything else, and for patterns with braces or backslashes.
 fn globs(matcher: &Value) -> Option<Vec<String>> {
     let one = |value: &Value| match value {
         Value::String(text) => (!text.contains(['{', '\\'])).then(|| text.clone()),

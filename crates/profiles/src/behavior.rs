@@ -1,4 +1,5 @@
-//! Reads the fields of a refresh that make its [`IssuerBehavior`].
+//! Reads the fields of a provider profile that describe how its issuer deviates from the usual ([`IssuerBehavior`]), for example in
+//! how it revokes tokens. They are part of a `refresh`, the mapping that says how to get new tokens.
 
 use evermint_core::profile::behavior::{IssuerBehavior, Variant};
 use evermint_core::profile::revocation::{Reach, RequestFormat, RevocationRules, TokenKind};
@@ -6,6 +7,7 @@ use evermint_core::strategy::ReplayPolicy;
 
 use crate::fields::Fields;
 
+/// `former_replay` is what an earlier version of the profile said about reusing refresh tokens. The caller has read it.
 pub(crate) fn read(f: &mut Fields<'_>, former_replay: Option<ReplayPolicy>) -> IssuerBehavior {
     IssuerBehavior {
         ends_old_token: f.flag("ends_old_token"),
@@ -24,6 +26,7 @@ fn revocation(f: &mut Fields<'_>) -> RevocationRules {
     }
 }
 
+/// Reads other URLs and scopes, which apply to providers whose values match `when`.
 fn variant(f: &mut Fields<'_>) -> Variant {
     Variant {
         when: f.map("when", |f, name| Some(f.list(name))),

@@ -1,4 +1,5 @@
-//! The built-in profiles.
+//! The provider profiles that are compiled into the program, from the YAML files in `builtin/`. Each describes one service: its
+//! credentials, how to get new tokens, and the hosts that may receive them.
 
 use std::sync::LazyLock;
 

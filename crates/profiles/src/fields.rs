@@ -1,4 +1,7 @@
 //! Reads typed values from a YAML tree. An invalid value is reported with its field and line, and counts as missing.
+//!
+//! A reader takes the entries that it knows out of a mapping (`Fields`), and whatever remains is reported as unknown. No method
+//! fails, so that one run finds all problems of a document.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -12,6 +15,7 @@ use crate::yaml::{YamlNode, YamlValue};
 #[derive(Default)]
 pub(crate) struct DocumentFindings {
     pub(crate) findings: Vec<Finding>,
+    /// The line of each field, by its path. Problems that are found after reading get their lines from here.
     lines: BTreeMap<String, usize>,
 }
 
@@ -34,6 +38,7 @@ impl DocumentFindings {
     }
 }
 
+/// The path of the entry `name` in the mapping at `path`.
 pub(crate) fn join(path: &str, name: &str) -> String {
     match path {
         "" => name.to_owned(),
@@ -165,6 +170,7 @@ impl<'a> Fields<'a> {
         self.parse(name).unwrap_or_default()
     }
 
+    /// Parses an entry that must be written without quotes, and reports `problem` otherwise.
     fn unquoted<T: FromStr>(&mut self, name: &str, problem: &str) -> Option<T> {
         let field = self.take(name)?;
         field.require(field.node.unquoted().and_then(|t| t.parse().ok()), problem)
@@ -191,6 +197,7 @@ impl<'a> Fields<'a> {
         number.filter(|n| *n != T::default())
     }
 
+    /// Reads the one of `all` whose `Display` form equals the entry.
     pub(crate) fn one_of<T: Copy + Display>(&mut self, name: &str, all: &[T]) -> Option<T> {
         let field = self.take(name)?;
         let (text, names) = (field.text()?, Vec::from_iter(all.iter().map(T::to_string)));

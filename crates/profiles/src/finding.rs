@@ -1,4 +1,4 @@
-//! Problems in profiles.
+//! The errors and warnings from reading and checking a provider profile, each with its field and line.
 
 use std::fmt;
 

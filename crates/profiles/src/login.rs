@@ -1,4 +1,5 @@
-//! Reads the field `login` of a refresh.
+//! Reads the field `login` of a provider profile: what the issuer requires of the browser login that yields the first refresh
+//! token.
 
 use evermint_core::profile::login::{ConnectionValue, LoginRules, RedirectKind, ValueSource};
 
@@ -16,6 +17,8 @@ pub(crate) fn read(f: &mut Fields<'_>) -> LoginRules {
     if !["", "any", "exact"].contains(&port.as_str()) {
         f.wrong("redirect_port", "must be one of any, exact");
     }
+
+    // PKCE is used by default, so a missing field must not count as `false`.
     let has_pkce = f.has("pkce");
     let takes_pkce = f.flag("pkce");
     let connection = f.mappings("connection", connection_value);
@@ -29,6 +32,7 @@ pub(crate) fn read(f: &mut Fields<'_>) -> LoginRules {
     }
 }
 
+/// Reads the description of a value that a login stores as a setting of the provider, such as the account's API host.
 fn connection_value(f: &mut Fields<'_>) -> ConnectionValue {
     let source = match f.text("from").as_str() {
         "redirect" => ValueSource::Redirect,

@@ -1,4 +1,8 @@
-//! The field `narrow` of a refresh: what sandboxes and clients can have taken away at the issuer.
+//! Reads and checks the field `narrow` of a provider profile.
+//!
+//! *Narrowing* means asking the issuer for a token with fewer rights than the account has, such as fewer scopes or repositories,
+//! for one sandbox or client. `keys` lists what can be restricted, `by` how the issuer is asked, and `grant` whether a narrowed
+//! refresh also reduces the rights of the refresh token.
 
 use evermint_core::attachment::{GrantEffect, NarrowBy, NarrowSpec, narrowing_keys};
 use evermint_core::profile::RefreshSpec;
@@ -13,7 +17,7 @@ pub(crate) fn read(f: &mut Fields<'_>) -> NarrowSpec {
     }
 }
 
-/// Why the strategy of `spec` cannot narrow as it says.
+/// Why the strategy of `spec`, its protocol for getting tokens, cannot narrow as the profile says. `None` if it can.
 pub(crate) fn problem(spec: &RefreshSpec) -> Option<String> {
     let (strategy, known) = (spec.strategy, narrowing_keys(spec.strategy));
     let mut keys = spec.narrow.keys.iter();
@@ -26,6 +30,8 @@ pub(crate) fn problem(spec: &RefreshSpec) -> Option<String> {
             ),
         });
     }
+
+    // Only a strategy that can restrict the audience may narrow by token exchange.
     let exchanges = spec.narrow.by.contains(&NarrowBy::TokenExchange);
     if exchanges && !known.contains(&"audience") {
         return Some(format!("cannot be by token-exchange with {strategy}"));

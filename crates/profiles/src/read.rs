@@ -1,4 +1,5 @@
-//! Converts a YAML tree to a profile. Reports all problems with field and line instead of stopping at the first.
+//! The entry point for reading provider profiles: parses a YAML text, converts each document to a profile, and lints it. Reports
+//! all problems with field and line instead of stopping at the first.
 
 use evermint_core::profile::Profile;
 
@@ -26,7 +27,8 @@ pub fn read(text: &str) -> Vec<Document> {
     read_and_check(text, |_| Vec::new())
 }
 
-/// Like [`read`], with another check. Its findings need no lines.
+/// Like [`read`], with an additional `check`, which runs only if the linter finds no error. Its findings need no lines: they get
+/// those of their fields.
 pub fn read_and_check(text: &str, check: impl Fn(&Profile) -> Vec<Finding>) -> Vec<Document> {
     match yaml::documents(text) {
         Ok(nodes) => nodes.iter().map(|node| document(node, &check)).collect(),
@@ -66,6 +68,8 @@ fn document(node: &YamlNode, check: impl Fn(&Profile) -> Vec<Finding>) -> Docume
         report.findings.push(lint.at(line));
     }
     report.findings.sort_by_key(|f| f.line);
+
+    // Take the id from the tree, so that a report can name a document whose id is invalid.
     let mut id = String::new();
     if let YamlValue::Map(entries) = &node.value
         && let Some((_, entry)) = entries.iter().find(|(key, _)| key.text == "id")

@@ -1,4 +1,14 @@
-//! Reads the parts of a profile.
+//! Converts the YAML mappings of a provider profile to their types, with one function for each kind of mapping.
+//!
+//! A profile describes a type of provider: its credentials, their API endpoints, and for each credential its *refreshes*, the ways
+//! to get a new token. A refresh has a *strategy* (the protocol, such as an OAuth grant) and *material* (its inputs, such as a
+//! client secret).
+//!
+//! Profiles written for OpenShell, a sandbox runtime whose format this one extends, must be readable too. Therefore some fields
+//! have two spellings, and some are only stored or dropped.
+//!
+//! A function reports an invalid field through `f` and continues with a default, so that one run finds all problems. Fields that no
+//! function takes are reported as unknown.
 
 use std::collections::BTreeMap;
 use std::mem::take;
@@ -15,7 +25,7 @@ use crate::fields::Fields;
 use crate::finding::Severity;
 use crate::yaml::{YamlNode, YamlValue};
 
-/// Fields of endpoints that are passed on unchanged.
+/// OpenShell's network policy of an endpoint. These fields are stored as JSON without a check, and `access.rs` interprets them.
 const POLICY: &[&str] = &[
     "enforcement",
     "access",
@@ -31,7 +41,7 @@ const POLICY: &[&str] = &[
     "advisor_proposed",
 ];
 
-/// Fields of profiles that are passed on unchanged.
+/// OpenShell's fields of a profile that are stored as JSON only so that an export has them again.
 const CARRIED: &[&str] = &["binaries", "files"];
 
 /// The strategy's name of an item of material, which can have another name in OpenShell's profiles.
@@ -44,6 +54,7 @@ fn material_name(strategy: Strategy, name: &str) -> &str {
     }
 }
 
+/// Reads a whole document.
 pub(crate) fn profile(f: &mut Fields<'_>) -> Profile {
     if !f.has("id") {
         f.error_at(f.line(), "id", "is missing");
@@ -53,6 +64,8 @@ pub(crate) fn profile(f: &mut Fields<'_>) -> Profile {
     for ignored in ["resource_version", "source", "scope"] {
         f.take(ignored);
     }
+
+    // OpenShell's profiles only say that the provider has a model API. An entry with all defaults stands for that.
     let is_capable = f.flag("inference_capable");
     let mut inference = f.mappings("inference", api);
     if is_capable && inference.is_empty() {
@@ -85,12 +98,13 @@ fn category(f: &mut Fields<'_>) -> Option<Category> {
     field.require(known, &format!("must be one of {all}"))
 }
 
+/// Takes the fields `names` as they were written, each as JSON text.
 fn carried(f: &mut Fields<'_>, names: &[&str]) -> BTreeMap<String, String> {
     let entry = |name: &str| Some((name.to_owned(), json(f.take(name)?.node).to_string()));
     names.iter().copied().filter_map(entry).collect()
 }
 
-/// Converts a node to JSON, for fields that are only passed on.
+/// Converts a node to JSON. An unquoted scalar becomes a null, a boolean or an integer if it looks like one.
 fn json(node: &YamlNode) -> serde_json::Value {
     match &node.value {
         YamlValue::Scalar { .. } if node.is_null() => serde_json::Value::Null,
@@ -132,6 +146,7 @@ fn credential(f: &mut Fields<'_>) -> ProfileCredential {
     }
 }
 
+/// Reads where a request carries the token: `auth_style`, and the fields that belong to that style.
 fn auth(f: &mut Fields<'_>) -> Auth {
     let style = f.text("auth_style");
     let names = [
@@ -176,6 +191,8 @@ fn auth(f: &mut Fields<'_>) -> Auth {
     auth
 }
 
+/// Returns `None` without a usable strategy. The other fields are still read then, so that they are checked and do not count as
+/// unknown.
 fn refresh(f: &mut Fields<'_>) -> Option<RefreshSpec> {
     let strategy = strategy(f);
     let former_replay = f.has("former_replay").then(|| replay(f, "former_replay"));
@@ -200,6 +217,8 @@ fn refresh(f: &mut Fields<'_>) -> Option<RefreshSpec> {
         login_lifetime_days: f.number("login_lifetime_days"),
         narrow: f.mapping("narrow", crate::narrow::read).unwrap_or_default(),
     };
+
+    // Use the names that the strategy expects, and keep OpenShell's as aliases.
     for material in &mut spec.material {
         let name = material_name(spec.strategy, &material.name).to_owned();
         if name != material.name {
@@ -247,6 +266,7 @@ fn strategy(f: &mut Fields<'_>) -> Option<Strategy> {
     None
 }
 
+/// Reads the issuer's token endpoint, which the profile either names or leaves to the operator.
 fn token_url(f: &mut Fields<'_>) -> TokenUrl {
     let from_operator = f.flag("token_url_from_operator");
     match f.text("token_url") {
@@ -261,7 +281,8 @@ fn token_url(f: &mut Fields<'_>) -> TokenUrl {
     }
 }
 
-/// Reads `NAME` and `NAME_grace_seconds`.
+/// Reads `NAME` and `NAME_grace_seconds`, which say whether the issuer accepts a refresh token that was already used. The default
+/// is the cautious one: it does not.
 fn replay(f: &mut Fields<'_>, name: &str) -> ReplayPolicy {
     let seconds = format!("{name}_grace_seconds");
     let has_grace = f.has(&seconds);
@@ -278,6 +299,7 @@ fn replay(f: &mut Fields<'_>, name: &str) -> ReplayPolicy {
     ReplayPolicy::Strict
 }
 
+/// Reads which other credentials receive the additional values that the issuer returns, by the name of the value.
 fn outputs(f: &mut Fields<'_>) -> BTreeMap<String, String> {
     let mut outputs = BTreeMap::new();
     for item in f.items("additional_outputs") {
@@ -379,6 +401,7 @@ fn endpoint(f: &mut Fields<'_>) -> Endpoint {
     }
 }
 
+/// Reads a rule that recognizes a rejected token in a response of the API.
 fn refusal(f: &mut Fields<'_>) -> RefusalRule {
     RefusalRule {
         status: f.number("status").unwrap_or_default(),
@@ -389,6 +412,7 @@ fn refusal(f: &mut Fields<'_>) -> RefusalRule {
     }
 }
 
+/// Reads where an operator's computer may already have credentials for this provider.
 fn discovery(f: &mut Fields<'_>) -> Discovery {
     Discovery {
         credentials: f.list("credentials"),
@@ -400,6 +424,7 @@ fn discovery(f: &mut Fields<'_>) -> Discovery {
     }
 }
 
+/// Reads the description of a model API (an entry of `inference`).
 fn api(f: &mut Fields<'_>) -> Api {
     Api {
         when: f.map("when", |f, name| Some(f.list(name))),
@@ -416,6 +441,7 @@ fn api(f: &mut Fields<'_>) -> Api {
     }
 }
 
+/// Reads OpenShell's settings for sandboxes that request tokens with their own identity. Evermint only stores them.
 fn token_grant(f: &mut Fields<'_>) -> TokenGrant {
     dropped(f, &["grant_type", "subject_token", "requested_token_type"]);
     TokenGrant {

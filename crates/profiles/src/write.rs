@@ -1,4 +1,8 @@
 //! Writes a profile as YAML that [`read`](crate::read()) converts back to the same profile.
+//!
+//! A profile describes a type of provider: its credentials, how to refresh them, and their endpoints. Each function below `tree`
+//! writes one kind of mapping into `e`, the entries of that mapping, and mirrors a reader in `read_parts.rs`, `login.rs` or
+//! `behavior.rs`. Empty and default values are mostly left out.
 
 use std::collections::BTreeMap;
 
@@ -23,6 +27,7 @@ pub fn write_all<'a>(profiles: impl IntoIterator<Item = &'a Profile>) -> String 
     documents.join("---\n")
 }
 
+/// A profile as plain values. Mappings keep their order, so that the output has the usual order of fields.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum YamlTree {
     Text(String),
@@ -30,6 +35,7 @@ pub(crate) enum YamlTree {
     Number(u64),
     List(Vec<YamlTree>),
     Map(Vec<(String, YamlTree)>),
+    /// A field of OpenShell's profile format that is stored as it was written.
     Json(serde_json::Value),
 }
 
@@ -50,6 +56,7 @@ impl Serialize for YamlTree {
 #[derive(Default)]
 struct YamlMapping(Vec<(String, YamlTree)>);
 
+/// Builds the mapping that `write` fills for `item`.
 fn mapping<T>(item: T, write: impl Fn(&mut YamlMapping, T)) -> YamlTree {
     let mut entries = YamlMapping::default();
     write(&mut entries, item);
@@ -65,6 +72,7 @@ impl YamlMapping {
         self.maybe(name, Some(text).filter(|text| !text.is_empty()));
     }
 
+    /// Unlike `text`, this also writes an empty text.
     fn maybe(&mut self, name: &str, text: Option<&str>) {
         if let Some(text) = text {
             self.put(name, YamlTree::Text(text.to_owned()));
@@ -104,7 +112,7 @@ impl YamlMapping {
         }
     }
 
-    /// Adds fields that are passed on unchanged.
+    /// Adds the fields that are stored as JSON text.
     fn carried<'a>(&mut self, carried: impl IntoIterator<Item = (&'a String, &'a String)>) {
         for (name, json) in carried {
             let value = serde_json::from_str(json).unwrap_or(serde_json::Value::Null);
@@ -112,6 +120,7 @@ impl YamlMapping {
         }
     }
 
+    /// Adds `auth_style`, which says where a request carries the token, and the fields of that style.
     fn auth(&mut self, auth: &Auth) {
         self.text("auth_style", auth.style());
         match auth {
@@ -143,6 +152,7 @@ impl YamlMapping {
     }
 }
 
+/// The whole profile. The linter also walks this tree, to check the size of every value.
 pub(crate) fn tree(profile: &Profile) -> YamlTree {
     let mut e = YamlMapping::default();
     e.text("id", profile.id.as_str());
@@ -171,6 +181,8 @@ pub(crate) fn tree(profile: &Profile) -> YamlTree {
     if !discovery.0.is_empty() {
         e.put("discovery", YamlTree::Map(discovery.0));
     }
+
+    // The reader turns this flag into one entry with all defaults.
     if profile.inference == [Api::default()] {
         e.flag("inference_capable", true);
     } else {
@@ -264,6 +276,7 @@ fn login(e: &mut YamlMapping, rules: &LoginRules) {
     });
 }
 
+/// Writes whether the issuer accepts a refresh token that was already used, as `NAME` and `NAME_grace_seconds`.
 fn replay(e: &mut YamlMapping, name: &str, policy: ReplayPolicy) {
     match policy {
         ReplayPolicy::Strict => e.text(name, "single-use"),

@@ -1,8 +1,8 @@
-//! Parses YAML into a tree with line numbers and size limits.
+//! Parses untrusted YAML into a tree with line numbers, for provider profiles and for the files of `evermint apply`.
 //!
-//! Any user with the right to import profiles can send them, so size, depth and number of values are limited.
-//! Tags are rejected. Where aliases are allowed, each counts with all that it expands to.
-//! Scalars stay text; the reader converts them.
+//! Any user with the right to import profiles can send such a text to a server, so its size, depth and number of values are
+//! limited. Tags are rejected. Where aliases are allowed, each counts with all that it expands to, so that a small text cannot fill
+//! the memory. Scalars stay text; the caller converts them.
 
 use std::collections::BTreeMap;
 
@@ -134,7 +134,9 @@ impl YamlNode {
 
 /// A collection whose end was not parsed yet.
 enum Open {
+    /// Its first line, and its items so far.
     List(usize, Vec<YamlNode>),
+    /// Its first line, its entries so far, and the key that waits for its value.
     Map(usize, Vec<(YamlKey, YamlNode)>, Option<YamlKey>),
 }
 
@@ -179,6 +181,8 @@ pub fn documents_within(text: &str, limits: &Limits) -> Result<Vec<YamlNode>, Fi
         if nodes > limits.nodes {
             return Err(refuse("has too many values"));
         }
+
+        // The ID of the anchor on the value that this event completes; 0 for none. A collection names its anchor at its start.
         let anchor = match event {
             Event::Scalar(_, _, anchor, _) => anchor,
             Event::SequenceStart(anchor, _) | Event::MappingStart(anchor, _) => {
@@ -188,6 +192,8 @@ pub fn documents_within(text: &str, limits: &Limits) -> Result<Vec<YamlNode>, Fi
             Event::SequenceEnd | Event::MappingEnd => open.pop().unwrap_or(0),
             _ => 0,
         };
+
+        // The value that this event completes, if any.
         let done = match event {
             Event::Alias(anchor) if limits.anchors => {
                 let node = anchored
@@ -270,8 +276,10 @@ pub fn documents_within(text: &str, limits: &Limits) -> Result<Vec<YamlNode>, Fi
     Ok(documents)
 }
 
+/// The error for an anchor or a tag where neither is allowed.
 const MARKED: &str = "contains an anchor (&name) or a tag (!name), which is not allowed";
 
+/// The error for a tag where anchors are allowed.
 const TAGGED: &str = "contains a tag (!name), which is not allowed";
 
 /// Replaces the merge key `<<` of a mapping by the entries of its mappings. Earlier entries have priority.
@@ -303,7 +311,7 @@ fn merge(node: &mut YamlNode) -> Result<(), &'static str> {
     Ok(())
 }
 
-/// Drops the spare capacity, which would double the memory of a large text.
+/// Turns a finished collection into a node. Drops the spare capacity, which would double the memory of a large text.
 fn close(open: Open) -> YamlNode {
     let (line, value) = match open {
         Open::List(line, items) => (line, YamlValue::List(items.into_boxed_slice().into())),

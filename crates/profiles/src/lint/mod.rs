@@ -1,5 +1,10 @@
-//! Checks rules that the types cannot express: unknown names, templates that could lead to any host, and
-//! invalid defaults.
+//! Checks a profile for mistakes that its types cannot rule out: unknown names, invalid defaults, and URL templates that could lead
+//! to any host.
+//!
+//! A profile describes a type of provider: its credentials, how to get new tokens for them (a *refresh*), and the API endpoints
+//! that may receive the tokens. Whoever creates a provider fills in *settings* (the profile's `config` keys) and *material* (the
+//! inputs of a refresh, such as a client ID or a refresh token). URLs and hosts can contain these values as `{NAME}` placeholders.
+//! Secrets are sent to the resulting URL, so a free-form value must not be able to choose its domain.
 
 mod login;
 
@@ -19,7 +24,8 @@ use crate::write::{YamlTree, tree};
 /// The file types that [`Discovery`](evermint_core::profile::Discovery) supports.
 const FILE_KINDS: [&str; 3] = ["gcloud-adc", "google-service-account", "aws-credentials"];
 
-/// Returns all problems of a profile in the order of its fields, without line numbers.
+/// Returns all problems of a profile in the order of its fields, without line numbers. These are errors, which reject the profile,
+/// and warnings, which do not.
 pub fn lint(profile: &Profile) -> Vec<Finding> {
     let mut lint = Lint {
         profile,
@@ -41,12 +47,14 @@ pub fn lint(profile: &Profile) -> Vec<Finding> {
     lint.findings
 }
 
+/// The profile under check, and its problems so far. In the methods, `path` and `field` say where a value is in the profile, such
+/// as `credentials[0].refresh`.
 struct Lint<'p> {
     profile: &'p Profile,
     findings: Vec<Finding>,
 }
 
-/// The settings that may fill a placeholder, with their formats.
+/// The values that may fill a `{NAME}` placeholder, with their formats: settings and, within a refresh, public material.
 type Sources<'p> = BTreeMap<&'p str, &'p Format>;
 
 impl<'p> Lint<'p> {
@@ -60,7 +68,7 @@ impl<'p> Lint<'p> {
         self.findings.push(finding);
     }
 
-    /// Checks the size of every text and list.
+    /// Checks the size of every text, list and mapping, and that no text has a control character other than a line feed.
     fn texts(&mut self, path: &str, tree: &YamlTree) {
         match tree {
             YamlTree::Text(text) => {
@@ -105,7 +113,8 @@ impl<'p> Lint<'p> {
         }
     }
 
-    /// Checks that the name of the item at `path` is neither empty nor among the `used` ones.
+    /// Checks that the name of the item at `path` is neither empty nor among the `used` ones, and adds it to them. `twice` is the
+    /// message for a duplicate.
     fn name(&mut self, path: &str, name: &'p str, used: &mut BTreeSet<&'p str>, twice: &str) {
         if name.trim().is_empty() {
             self.error(format!("{path}.name"), "is missing");
@@ -114,6 +123,8 @@ impl<'p> Lint<'p> {
         }
     }
 
+    /// Checks the profile's ID and aliases, and the names of its credentials and environment variables. Also warns if it has no
+    /// credentials or no endpoints.
     fn names(&mut self) {
         let kebab = |id: &str| !id.starts_with('-') && !id.ends_with('-') && !id.contains("--");
         if !kebab(self.profile.id.as_str()) {
@@ -145,6 +156,9 @@ impl<'p> Lint<'p> {
                 if !keys.insert(key) {
                     self.error(&path, "is already a variable of this profile");
                 }
+
+                // This message means another kind of placeholder: the stand-in that a sandboxed program gets in place of a token.
+                // It contains the variable's name, which must not look like one of its other parts.
                 if is_reserved(key.as_str()) {
                     self.error(&path, "has the form of a placeholder; choose another name");
                 }
@@ -191,6 +205,7 @@ impl<'p> Lint<'p> {
         }
     }
 
+    /// Checks the description of where a request carries the token.
     fn auth(&mut self, path: &str, auth: &Auth) {
         let (field, is_good, problem) = match auth {
             Auth::Unspecified | Auth::Basic { .. } => return,
@@ -212,6 +227,7 @@ impl<'p> Lint<'p> {
         }
     }
 
+    /// Checks one way of getting new tokens for `credential`: its material, URLs, login, additional outputs and times.
     fn refresh(&mut self, path: &str, credential: &ProfileCredential, spec: &'p RefreshSpec) {
         let mut names = BTreeSet::new();
         for (i, material) in spec.material.iter().enumerate() {
@@ -224,6 +240,8 @@ impl<'p> Lint<'p> {
             }
             self.default(&path, material.required, &material.format, default);
         }
+
+        // URLs may contain settings and public material, but no name that also belongs to secret material.
         let mut sources = self.config_sources();
         let public = spec.material.iter().filter(|m| !m.secret);
         sources.extend(public.map(|m| (m.name.as_str(), &m.format)));
@@ -293,6 +311,7 @@ impl<'p> Lint<'p> {
         }
     }
 
+    /// Checks `material_env_vars`, and the `variants`: other URLs and scopes for providers whose values match `when`.
     fn behavior(&mut self, path: &str, spec: &RefreshSpec, sources: &Sources<'_>) {
         for name in spec.behavior.material_env_vars.keys() {
             if !spec.material.iter().any(|m| m.name == *name && !m.secret) {
@@ -333,6 +352,7 @@ impl<'p> Lint<'p> {
         }
     }
 
+    /// Checks the default value of a setting or of material.
     fn default(&mut self, path: &str, required: bool, format: &Format, default: Option<&str>) {
         let Some(default) = default else { return };
         if let Err(problem) = format.check(default) {
@@ -343,6 +363,7 @@ impl<'p> Lint<'p> {
         }
     }
 
+    /// The profile's settings, as values for placeholders.
     fn config_sources(&self) -> Sources<'p> {
         let config = self.profile.config.iter();
         config.map(|key| (key.name.as_str(), &key.format)).collect()
@@ -360,6 +381,7 @@ impl<'p> Lint<'p> {
         }
     }
 
+    /// Checks the hosts, ports and paths that may receive the tokens.
     fn endpoints(&mut self) {
         let sources = self.config_sources();
         for (i, endpoint) in self.profile.endpoints.iter().enumerate() {
@@ -386,6 +408,7 @@ impl<'p> Lint<'p> {
         }
     }
 
+    /// Checks the rules that recognize a rejected token in responses other than 401.
     fn refusals(&mut self) {
         for (i, rule) in self.profile.refusals.iter().enumerate() {
             let path = format!("refusals[{i}]");
@@ -403,6 +426,7 @@ impl<'p> Lint<'p> {
         }
     }
 
+    /// Checks the list of places on an operator's computer where existing credentials can be found.
     fn discovery(&mut self) {
         let discovery = &self.profile.discovery;
         for (i, name) in discovery.credentials.iter().enumerate() {
@@ -426,6 +450,7 @@ impl<'p> Lint<'p> {
         }
     }
 
+    /// Checks the description of a model API (an entry of `inference`).
     fn api(&mut self, path: &str, api: &Api) {
         self.auth(path, &api.auth);
         let sources = self.config_sources();
@@ -458,7 +483,8 @@ impl<'p> Lint<'p> {
         }
     }
 
-    /// Checks a URL template: it must be https, and placeholders must not be able to change the domain.
+    /// Checks a URL template: it must be a valid https URL, and no free-form placeholder may change its domain. A placeholder of
+    /// the format `host` or `one_of` may do so, because the profile then says that this is its purpose.
     fn url(&mut self, field: &str, template: &str, sources: &Sources<'_>) {
         let Some(sample) = self.template(field, template, sources) else {
             return;
@@ -467,6 +493,8 @@ impl<'p> Lint<'p> {
             self.error(field, problem.to_string());
             return;
         }
+
+        // Find the last placeholder in the host (`true`). The domain is fixed if at least two whole labels follow it.
         let pieces = pieces(template).unwrap_or_default();
         let last = pieces.iter().enumerate().rev().find_map(|(i, p)| match p {
             Piece::Placeholder(name, true) => Some((i, *name)),
@@ -485,7 +513,8 @@ impl<'p> Lint<'p> {
         }
     }
 
-    /// The template with a sample value for each placeholder.
+    /// Returns the template with a sample value for each placeholder, so that its form can be checked. Reports an invalid template
+    /// or an unknown placeholder, and returns `None` then.
     fn template(&mut self, field: &str, template: &str, sources: &Sources<'_>) -> Option<String> {
         let pieces = pieces(template).map_err(|e| self.error(field, e)).ok()?;
         let mut sample = String::new();
@@ -506,7 +535,7 @@ impl<'p> Lint<'p> {
     }
 }
 
-/// The field of a specification in a credential at `path`.
+/// The field of one refresh of the credential at `path`. A single refresh is written without a list, so it has no index.
 fn refresh_path(path: &str, credential: &ProfileCredential, index: usize) -> String {
     match credential.refresh.len() {
         1 => format!("{path}.refresh"),
@@ -514,7 +543,7 @@ fn refresh_path(path: &str, credential: &ProfileCredential, index: usize) -> Str
     }
 }
 
-/// Every specification in a profile, with its field.
+/// Every refresh in a profile, with its field.
 pub fn refresh_specs(profile: &Profile) -> impl Iterator<Item = (String, &RefreshSpec)> {
     let credentials = profile.credentials.iter().enumerate();
     credentials.flat_map(|(i, credential)| {
