@@ -65,6 +65,7 @@ pub(crate) fn shorten(command: Command, path: &str) -> Command {
         })
 }
 
+/// The first example that begins with the command `path`.
 fn example(path: &str) -> Option<&'static str> {
     EXAMPLES.lines().find(|line| {
         let rest = line.strip_prefix(path);

@@ -1,4 +1,7 @@
-//! The command line: options and commands.
+//! The command line of the `evermint` program: declares its commands, adjusts their help and environment variables, parses the
+//! arguments, and passes each command to the code that implements it.
+//!
+//! A *context* is a saved set of client options for one cluster (address, CA, credentials), as in `kubectl`.
 
 use std::process::ExitCode;
 
@@ -132,6 +135,8 @@ enum TopCommand {
 /// Lets an environment variable supply the value of an option, such as `EVERMINT_TLS_CA` for `--tls-ca`.
 fn with_variable(arg: clap::Arg, prefix: &str) -> clap::Arg {
     let takes_value = arg.get_action().takes_values() && !arg.is_positional();
+
+    // `--context` gets its variable in `parse`, which says why.
     if !takes_value || arg.get_env().is_some() || arg.get_id() == "context" {
         return arg;
     }
@@ -144,7 +149,8 @@ fn for_kubeconfig(command: clap::Command) -> clap::Command {
     command.mut_arg("for_user", |arg| arg.long("for-user").alias(None))
 }
 
-/// The whole command line, with the default of every setting in its help.
+/// The whole command line. Adds what the derive macros cannot: environment variables for options, the default of every setting in
+/// its help, and a short list of settings for the commands that share the options of `serve`.
 pub fn command() -> clap::Command {
     let agent_variables =
         |command: clap::Command| command.mut_args(|arg| with_variable(arg, "EVERMINT_AGENT_"));
@@ -185,6 +191,7 @@ where
     let matches = with_long_help
         .try_get_matches_from(&args)
         .map_err(|error| {
+            // `-h` and a command without its arguments get the short help, which takes a second parse with a shortened command.
             let is_brief = match error.kind() {
                 ErrorKind::DisplayHelp => args.iter().any(|arg| arg == "-h"),
                 kind => kind == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand,
@@ -215,7 +222,7 @@ where
         cli.client.context = None;
         cli.given.forget("context");
     }
-    // As a variable of the option, it would reach that command too.
+    // The variable is read here, because clap would also apply it to the `--context` of `credential install kubectl`.
     cli.client.context = cli
         .client
         .context
@@ -256,6 +263,7 @@ fn run(cli: Cli) -> Result<ExitCode> {
     done
 }
 
+/// Fills in the client options from the current context, and runs the command.
 async fn dispatch(cli: Cli) -> Result<ExitCode> {
     let Cli {
         client,

@@ -1,4 +1,4 @@
-//! `evermint completions`
+//! `evermint completions`: prints a shell's completion script, generated from the definition of the command line.
 
 use anyhow::Result;
 use clap_complete::Shell;

@@ -1,4 +1,4 @@
-//! `evermint man`
+//! `evermint man`: writes manual pages, generated from the definition of the command line.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,9 @@
 //! `evermint connector …`: adds `export`, which reads a backup, to the commands that call a cluster.
+//!
+//! A *connector* lets the users of an app connect their own accounts at some service. Each user's *connection* is stored as a
+//! provider with one credential, whose refresh token is the user's *grant*. `export` decrypts these tokens and writes one JSON line
+//! for each user, so that they can be moved to another cluster or product. A *mint* is one use of a refresh token to get a new
+//! access token.
 
 use std::io::{BufWriter, Write as _};
 use std::path::{Path, PathBuf};
@@ -74,6 +79,7 @@ impl ConnectorCommand {
     }
 }
 
+/// Decrypts the backup with the cluster's key, writes the connector's grants to a new file, and warns of tokens that may be stale.
 async fn export(args: ExportArgs, client: &ClientArgs) -> Result<()> {
     let out = args.out.display();
     if args.out.exists() || args.out.as_os_str() == "-" {
@@ -119,7 +125,7 @@ async fn export(args: ExportArgs, client: &ClientArgs) -> Result<()> {
     client.output.show_as(&done, |page| page.line(text))
 }
 
-/// The file appears only when it is complete.
+/// Writes a line for each connection that has a working grant. The file appears only when it is complete.
 fn write(state: &State, keyring: &Keyring, connector: &Provider, out: &Path) -> Result<Exported> {
     let directory = out.parent().filter(|parent| !parent.as_os_str().is_empty());
     let file = tempfile::NamedTempFile::new_in(directory.unwrap_or(Path::new(".")))?;
@@ -147,6 +153,7 @@ fn write(state: &State, keyring: &Keyring, connector: &Provider, out: &Path) -> 
     Ok(done)
 }
 
+/// Decrypts one user's refresh token, and returns it with the facts that an import needs.
 fn line(
     state: &State,
     keyring: &Keyring,
@@ -163,7 +170,8 @@ fn line(
         .granted
         .as_ref()
         .and_then(|granted| granted.account.as_ref());
-    // An import that has never minted keeps only the time of its keep-alive, which counts from its last use.
+    // An imported grant that has never been used here has no time of its last mint. But its keep-alive, the mint that stops an idle
+    // grant from expiring, is due a fixed time after its last use.
     let connector = refresh
         .connector()
         .and_then(|id| state.providers.get(&id)?.connector.as_ref());

@@ -1,4 +1,5 @@
-//! `evermint keygen`
+//! `evermint keygen`: creates a key-encryption key (KEK), which protects the keys that encrypt a cluster's secrets. `cluster init`
+//! creates its secret files with the same code.
 
 use std::path::{Path, PathBuf};
 

@@ -1,4 +1,7 @@
-//! `evermint cluster init`, `restore` and `recover`.
+//! `evermint cluster init`, `restore` and `recover`: each prepares the data directory of a new cluster of one replica, which is
+//! empty, or filled from a backup, or filled from a surviving replica's directory.
+//!
+//! These commands work on files and start no server. `new_cluster` does the work; this file has the options and the messages.
 
 use std::path::{Path, PathBuf};
 
@@ -71,7 +74,7 @@ pub struct RecoverArgs {
     replica: ServeArgs,
 }
 
-/// Creates a new, empty cluster.
+/// Creates a new, empty cluster, and on request its key and admin token.
 pub(crate) async fn init(args: InitArgs, out: OutputFormat) -> Result<()> {
     let settings = args.replica.settings()?;
     let mut secrets = NewSecrets::default();
@@ -94,7 +97,7 @@ pub(crate) async fn init(args: InitArgs, out: OutputFormat) -> Result<()> {
     out.show_as(&json!({ "data_dir": dir }), |page| page.line(text))
 }
 
-/// Creates a new cluster from a backup.
+/// Creates a new cluster from a backup, or with `--dry-run` only checks the backup.
 pub(crate) async fn restore(args: RestoreArgs, out: OutputFormat) -> Result<()> {
     let settings = args.replica.settings()?;
     if args.dry_run {
@@ -122,7 +125,7 @@ async fn verify(settings: &Settings, backup: &Path, out: OutputFormat) -> Result
     out.show_as(&result, |page| page.line(text))
 }
 
-/// Creates a new cluster from one data directory.
+/// Creates a new cluster from one data directory. Data in the format of release 0.1.0 are migrated instead.
 pub(crate) async fn recover(args: RecoverArgs, out: OutputFormat) -> Result<()> {
     let settings = args.replica.settings()?;
     let format = evermint_replica::check_format(&args.survivor);
@@ -153,7 +156,9 @@ async fn migrate(settings: &Settings, directories: &[PathBuf], out: OutputFormat
     show(settings, &migrated.restarted, out)
 }
 
-/// Shows the new cluster, and the number of credentials whose refresh waits for an operator.
+/// Shows the new cluster, and the number of credentials whose refresh waits for an operator. Their single-use refresh tokens may
+/// have been spent since the data were written, and presenting one again could revoke its grant. Also warns if the new cluster can
+/// sign identity tokens in the name of the old one.
 fn show(settings: &Settings, restarted: &Restarted, out: OutputFormat) -> Result<()> {
     let (dir, replica) = (&settings.data_dir, restarted.replica.0);
     if let Some(issuer) = &restarted.issuer {

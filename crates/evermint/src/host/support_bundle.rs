@@ -1,4 +1,5 @@
-//! `evermint support-bundle`
+//! `evermint support-bundle`: collects the status, settings, metrics and recent audit records of a cluster in a tar archive that
+//! has no secrets. It works as far as it can when the cluster is broken.
 
 use std::fs::File;
 use std::io::{self, IsTerminal as _, Write as _};
@@ -144,6 +145,7 @@ fn without_secrets(settings: &Settings) -> Result<Value> {
     Ok(settings)
 }
 
+/// Fetches the metrics of the replica on this host.
 async fn metrics(settings: &Settings) -> Result<String> {
     let http = reqwest::Client::builder()
         .no_proxy()

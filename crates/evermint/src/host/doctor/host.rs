@@ -1,4 +1,4 @@
-//! Checks of a replica's host: settings, disk, backup directory, certificates and peers.
+//! The part of `evermint doctor` that checks a replica's host: settings, disk, backup directory, certificates and peers.
 
 use std::io::Write as _;
 use std::path::Path;
@@ -47,6 +47,7 @@ pub(super) async fn check(settings: &Settings, findings: &mut CheckResults) {
     }
 }
 
+/// Checks the free space in the data directory, and the time that a synced write takes there.
 fn disk(settings: &Settings, findings: &mut CheckResults) {
     let dir = &settings.data_dir;
     let shown = dir.display();
@@ -92,7 +93,8 @@ fn disk(settings: &Settings, findings: &mut CheckResults) {
     }
 }
 
-/// A running replica reports only on the settings with which it started, and these may be newer.
+/// Checks that the directory for scheduled backups exists. A running replica reports this too, but only for the settings with which
+/// it started, and these may be newer.
 fn backup_directory(settings: &Settings, findings: &mut CheckResults) {
     let Some(dir) = &settings.backup_directory else {
         return;

@@ -1,4 +1,5 @@
-//! `evermint doctor`
+//! `evermint doctor`: looks for problems and names a remedy for each. It checks the cluster and its credentials through the API
+//! and, if it is given a replica's settings, that replica's host and store.
 
 mod host;
 mod store;
@@ -52,17 +53,20 @@ impl DoctorArgs {
     }
 }
 
-/// Checks the host, if there are settings, and the cluster.
+/// Runs all checks: of this machine, of the cluster and, if that can be reached, of the credentials. An error in `settings` becomes
+/// a finding.
 pub(crate) async fn examine(
     settings: Result<Settings>,
     workspaces: &ListArgs,
     client: &ClientContext,
 ) -> CheckResults {
     let mut findings = CheckResults::default();
+
+    // If the replica's settings are known, issuers are checked through its proxies and endpoint overrides.
     let mut proxies = proxies::from_environment();
     let mut overrides = Vec::new();
 
-    // A server runs no isolated commands.
+    // A machine with the cluster's key is a server, which runs no isolated commands.
     if !settings.as_ref().is_ok_and(has_key) {
         check_isolation(&mut findings);
     }
@@ -91,13 +95,14 @@ pub(crate) async fn examine(
     findings
 }
 
+/// Whether a source for the cluster's key-encryption key is configured.
 fn has_key(settings: &Settings) -> bool {
     settings.kek_file.is_some()
         || !settings.kek_command.is_empty()
         || std::env::var_os(KEK_VARIABLE).is_some()
 }
 
-/// Only `agent run --isolate` needs this, so a failure is a warning.
+/// Checks that this machine can confine a command in namespaces. Only `agent run --isolate` needs this, so a failure is a warning.
 fn check_isolation(findings: &mut CheckResults) {
     match evermint_isolation::check_isolation() {
         Ok(()) => findings.ok("isolation", "`agent run --isolate` works on this machine"),
@@ -112,7 +117,7 @@ fn check_isolation(findings: &mut CheckResults) {
     }
 }
 
-/// The option for the admin token is also one of every client.
+/// Whether no setting of a replica was given. The admin token does not count, because every client has that option too.
 fn is_default(settings: &Settings) -> bool {
     let client = Settings {
         admin_token_file: settings.admin_token_file.clone(),

@@ -1,4 +1,7 @@
-//! Checks that a replica would start: its store opens, and its key-encryption key decrypts the data keys.
+//! The part of `evermint doctor` that checks whether a replica would start: its store opens, and it has the right key.
+//!
+//! Secrets in the store are encrypted with *data keys*, and those with the *key-encryption key* (KEK), which the replica's settings
+//! supply.
 
 use anyhow::{Context as _, Result};
 use evermint_cli::common::context::ClientContext;
@@ -9,9 +12,12 @@ use evermint_seal::Keyring;
 use evermint_server::settings::Settings;
 use evermint_server::wire;
 
+/// The remedy for a key that does not decrypt the data keys.
 const WRONG_KEY: &str = "give this replica the key of the cluster: copy it from another replica or from your backup; \
                          while it is being replaced, give the old one as --kek-former-file";
 
+/// Checks the store, and tries the key on its data keys. If they cannot be read, as while the replica runs, it asks the cluster
+/// which key it uses.
 pub(super) async fn check(
     settings: &Settings,
     client: &ClientContext,
@@ -44,6 +50,7 @@ pub(super) async fn check(
     }
 }
 
+/// Opens a temporary copy of the store, so that the check does not change it.
 async fn inspect(settings: &Settings) -> Result<Inspection> {
     if !settings.data_dir.exists() {
         return Ok(Inspection::Unused);
@@ -72,6 +79,7 @@ fn remedy(error: &anyhow::Error, settings: &Settings) -> String {
     }
 }
 
+/// Checks by name that the settings supply every KEK that encrypts a data key of the running cluster.
 async fn compare_with_cluster(
     keyring: &Keyring,
     client: &ClientContext,
