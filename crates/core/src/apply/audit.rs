@@ -108,6 +108,7 @@ impl Tx<'_> {
         self.audit_routine(change(command, object));
     }
 
+    /// Adds a record to one chain, and removes records that are too old or too many from both.
     fn append(&mut self, trail: Trail, by: Option<Origin>, event: AuditEvent) {
         // Both chains share one sequence of numbers, so that they can be listed together in order.
         let meta = &self.state.meta;

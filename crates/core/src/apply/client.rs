@@ -1,7 +1,8 @@
 //! Applies the commands that create, change and delete [OAuth clients](crate::client), and records their logins and reads.
 //!
-//! A client's *bindings* name the credentials that it may read. A narrowed binding uses a [derived credential](crate::derived),
-//! which these commands create and release together with the binding.
+//! A *client* is a program, such as a CI job, that fetches tokens from Evermint over HTTP. Its *bindings* name the credentials that
+//! it may read. A binding can be *narrowed*, for example to fewer scopes. Its token is then held in a [derived
+//! credential](crate::derived), which these commands create and release together with the binding.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -65,6 +66,8 @@ impl Tx<'_> {
     ) -> Result<(), Refusal> {
         let bindings = &config.credentials;
         check_count("credentials", bindings.len(), limit::CREDENTIALS)?;
+
+        // The client of a shared agent is only a login, so it may have no bindings and no labels.
         if config.agent {
             check_count(
                 "credentials and labels of an agent",
@@ -79,6 +82,7 @@ impl Tx<'_> {
                 return Err(Refusal::OtherWorkspace);
             }
 
+            // A connector is an OAuth app with the grants of many users. Its client may have no other access.
             let is_alone = bindings.len() == 1 && config.labels.is_empty();
             if !(provider.is_plain() || (is_alone && provider.is_connector())) {
                 let rule = "its client can have no other credentials and no labels";
@@ -102,6 +106,7 @@ impl Tx<'_> {
         Ok(())
     }
 
+    /// Adds and removes bindings, networks and labels, and changes the limits on lifetimes.
     pub(super) fn update_client(&mut self, command: &UpdateClient) -> Outcome {
         let before = cloned(self.state.clients.get(&command.id), Kind::Client)?;
         let mut client = before.clone();

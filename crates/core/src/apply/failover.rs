@@ -1,8 +1,9 @@
-//! Applies the [failover rules](crate::failover) to the results of mints.
+//! Applies the [failover rules](crate::failover) to the results of *mints*, the requests for new tokens.
 //!
-//! A mint can fail for a reason that is local to one replica, such as its DNS. The handlers here wrap those for `CommitMint` and
-//! `FailMint`: they record which replica succeeded or failed, and move the credential to another replica's shard if that may help. They
-//! also handle `PassCredential`, which an owner proposes when its circuit breaker keeps a mint from starting.
+//! Each credential belongs to a *shard*, whose *owner* is the replica that mints it. A mint can fail for a reason that is local to
+//! that replica, such as its DNS. The handlers here wrap those for `CommitMint` and `FailMint`: they record which replica succeeded
+//! or failed, and move the credential to another replica's shard if that may help. They also handle `PassCredential`, which an
+//! owner proposes when its circuit breaker keeps a mint from starting.
 
 use std::time::Duration;
 
@@ -23,6 +24,7 @@ const BREAKER_FAILURES: u32 = 5;
 const BREAKER_PAUSE_MAX: u64 = 30;
 
 impl Tx<'_> {
+    /// Commits a mint, and notes which replica succeeded if the credential has been failing over.
     pub(super) fn commit_and_end_failover(&mut self, command: &CommitMint) -> Outcome {
         let holder = self.ticket_holder(&command.credential, command.ticket);
         let done = self.commit_mint(command)?;
@@ -54,6 +56,7 @@ impl Tx<'_> {
         Ok(done)
     }
 
+    /// Moves a credential on without a failed mint. Ignores the command if there was another mint or another owner since.
     pub(super) fn pass_credential(&mut self, command: &PassCredential) -> Outcome {
         let mut credential = self.credential(&command.credential)?;
         let now = self.stamp.at;
@@ -78,7 +81,7 @@ impl Tx<'_> {
         Ok(Done::Changed(true))
     }
 
-    /// The replica that holds `ticket`, unless the ticket is already settled.
+    /// The replica that was given `ticket`, the right to run one mint. `None` if that mint has already ended.
     fn ticket_holder(&self, id: &CredentialId, ticket: TicketId) -> Option<ReplicaId> {
         let open = self.state.credentials.get(id)?.open_ticket()?;
         (open.id == ticket).then_some(open.owner)
@@ -103,6 +106,7 @@ impl Tx<'_> {
             has_moved = credential.pass_on(self.state, replica, now);
         }
 
+        // In a *round*, each replica tries the credential once.
         let is_first_round = credential
             .failover
             .iter()

@@ -1,5 +1,10 @@
-//! The mint protocol (docs/guarantees.md): a ticket is granted, and then settled by exactly one of commit,
-//! failure, expiry and abandonment.
+//! The mint protocol (`docs/guarantees.md`), as commands on the replicated state.
+//!
+//! A *mint* is one request to an issuer for a new token. It can use up a single-use refresh token, so two mints of a credential
+//! must never overlap. The credential's *owner*, the replica that is responsible for it, therefore first obtains a *ticket*: the
+//! exclusive right to run one mint, for a limited time. The ticket is *settled* when the owner commits the token, reports a
+//! failure, or abandons it unused. If it expires or the response is lost, the mint is *in doubt*: the refresh token may be spent,
+//! so a retry may have to wait.
 //!
 //! ```text
 //!          grant                  commit, fail, abandon
@@ -10,6 +15,15 @@
 //! ```
 //!
 //! Every command contains the ticket, so it may be repeated, delayed or reordered.
+//!
+//! The handlers also have three special cases, which the modules in `refresh/` implement:
+//! - A *trial* is a mint that tests a newly supplied grant before that replaces the working one (`change`).
+//! - An *amendment* is a change of the OAuth client that a mint has to test first (`amendment`).
+//! - A ticket is *lent* if the mint uses this credential's refresh token to get a restricted token for a *derived* credential
+//!   (`derived`).
+//!
+//! A credential's *refresh* is its configuration for minting, with secret *material* such as a refresh token. Its *epoch* changes
+//! when it is replaced, and the result of a ticket from an older epoch is *voided*, that is, discarded.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -33,7 +47,7 @@ use crate::time::{CalendarMs, UnixMs, millis};
 use crate::version::Feature;
 use crate::{material_expiry, refresh};
 
-/// The number of failures in a row that all have an audit record.
+/// This many failures in a row each get an audit record. See `repeats` for the later ones.
 const FAILURES_RECORDED: u32 = 8;
 
 impl Tx<'_> {
@@ -64,6 +78,9 @@ impl Tx<'_> {
         if refresh.config.strategy.is_pushed() {
             return Err(Refusal::Pushed);
         }
+
+        // Neither gets tickets of its own: the first is minted under those of its parent, and the second only stores the OAuth
+        // client of a connector.
         if credential.borrows_tickets() || credential.is_template() {
             return Err(Refusal::NoRefresh);
         }
@@ -71,6 +88,7 @@ impl Tx<'_> {
             return Err(Refusal::NotOwner);
         }
 
+        // The epoch in the command selects what mints: the working refresh, or the one on trial.
         let minting = credential.refresh_of(command.epoch);
         let minting = minting.ok_or(Refusal::EpochMismatch)?;
         let is_trial = minting.epoch != refresh.epoch;
@@ -85,6 +103,8 @@ impl Tx<'_> {
                 attempt: credential.attempt,
             });
         }
+
+        // The owner derives its deadline from the budget, so that must not be more than the current settings allow.
         if command.budget_ms > limits.budget_ms {
             return Err(Refusal::SettingsChanged);
         }
@@ -168,7 +188,8 @@ impl Tx<'_> {
         Ok(())
     }
 
-    /// Stores the token of a successful mint, and schedules the next mint.
+    /// Stores the token and any new material of a successful mint, and schedules the next mint. If the mint tested a new grant, a
+    /// changed client or a login, this also completes that change.
     pub(super) fn commit_mint(&mut self, command: &CommitMint) -> Outcome {
         let CommitMint {
             credential: ref id,
@@ -248,6 +269,8 @@ impl Tx<'_> {
         let connector_of_login = is_login.then(|| credential.client_holder());
         self.put_credential(credential);
         self.audit_mint(id, &ticket, MintEnd::Committed(generation));
+
+        // Continue what was waiting for this mint: edits that depend on a tested change, and the test of an amendment.
         self.apply_waiting(id);
         self.continue_test(id);
         if let Some(holder) = connector_of_login {
@@ -280,6 +303,8 @@ impl Tx<'_> {
         } = *command;
 
         self.revoke_late(id, ticket, None);
+
+        // A refusal during the test of an amendment does not count against the credential if other material may still work.
         if let Some(due) = self.judge_failure(id, ticket, failure) {
             return self.excuse_failure(id, failure, due);
         }
@@ -318,6 +343,8 @@ impl Tx<'_> {
 
         forget_loss(&mut refresh, &ticket);
         let mut is_repeated = false;
+
+        // Earlier releases tested a changed client in place. If this failure undoes such a change, it is not counted.
         let is_rolled_back = self.undo_amendment(&mut refresh, &ticket, failure);
         if !is_rolled_back {
             refresh.failures = refresh.failures.saturating_add(1);
@@ -441,6 +468,7 @@ impl Tx<'_> {
         }
     }
 
+    /// The time of the retry after a failure. It respects `Retry-After`, and a minimum pause after a refusal.
     fn retry_at(
         &self,
         settings: &Settings,
@@ -470,6 +498,7 @@ impl Tx<'_> {
         )
     }
 
+    /// The health that operators see after a failure. `is_final` stops the mints until an operator acts.
     fn diagnose(&self, credential: &Credential, refresh: &Refresh, failure: &Failure) -> Health {
         let health = |verdict| self.health(verdict, failure.cause.clone(), failure.remedy.clone());
 
@@ -525,6 +554,7 @@ impl Tx<'_> {
         health
     }
 
+    /// A health that begins with this command, and does not stop the mints.
     pub(super) fn health(&self, verdict: Verdict, cause: String, remedy: String) -> Health {
         Health {
             verdict,
@@ -554,6 +584,8 @@ impl Tx<'_> {
         }
     }
 
+    /// Writes the audit record of a mint, for the credential that was to get the token. The record includes the number of failures
+    /// since the last one, and that counter is reset.
     pub(super) fn audit_mint(&mut self, id: &CredentialId, ticket: &Ticket, end: MintEnd) {
         let id = &ticket.subject(id);
         let mut unrecorded = 0;
@@ -587,7 +619,8 @@ fn prepare_trial(credential: &mut Credential, command: &GrantTicket) -> Result<(
         Phase::InDoubt(doubt) => doubt.as_ref().clone(),
     };
 
-    // A journal has one entry per credential, so a trial on the same replica overwrites that of the mint in doubt.
+    // A replica's journal on disk may still hold the response of the mint in doubt. It has one entry per credential, so a trial on
+    // the same replica overwrites that response.
     if doubt.ticket.owner == command.owner && !doubt.is_lost() {
         let not_before = doubt.until;
         doubt.prospect = Prospect::Lost { not_before };
@@ -643,6 +676,7 @@ fn forget_loss(refresh: &mut Refresh, ticket: &Ticket) {
     refresh.lost.take_if(|lost| lost.ticket == ticket.id);
 }
 
+/// Describes a lost mint, for the status of a credential.
 pub(super) fn named(lost: &LostMint) -> String {
     format!("mint {} by replica {}", lost.ticket, lost.replica)
 }

@@ -120,6 +120,7 @@ fn try_apply(
 }
 
 impl<'a> Tx<'a> {
+    /// Advances the position and the clock of the state, which happens even for a refused command.
     fn begin(state: &'a mut State, proposal: &'a Proposal, at: UnixMs) -> Self {
         let stamp = Stamp {
             position: Position(state.meta.position.0 + 1),
@@ -152,6 +153,7 @@ impl<'a> Tx<'a> {
         earliest_position < oldest_answer.0 && !is_idempotent(&proposal.command)
     }
 
+    /// Builds the answer, and stores it for a retry of the proposal unless the command is idempotent.
     fn finish(mut self, proposal: &Proposal, outcome: Outcome) -> (Answer, BTreeSet<Key>) {
         let answer = Answer {
             position: self.stamp.position,
@@ -168,8 +170,8 @@ impl<'a> Tx<'a> {
     }
 }
 
-/// Whether repeating the command is harmless, so that its answer need not be stored. The commands of the mint
-/// protocol contain the ticket and attempt, and a placement contains its version.
+/// Whether repeating the command is harmless, so that its answer need not be stored. For example, the commands about a request to
+/// an issuer identify that request, and an assignment of shards names the version that it is based on.
 fn is_idempotent(command: &Command) -> bool {
     matches!(
         command,
@@ -196,15 +198,20 @@ fn is_idempotent(command: &Command) -> bool {
     )
 }
 
-/// The state during one command.
+/// A transaction: the state while one command is applied. All handlers are methods of it.
 struct Tx<'a> {
+    /// Changed in place. `apply_by` restores it if a command has to be rolled back.
     state: &'a mut State,
+    /// The log position and the cluster time of the command.
     stamp: Stamp,
+    /// The caller that the audit trail names; `None` for the cluster's own commands.
     by: Option<&'a Origin>,
+    /// The keys of the records that were written or removed.
     touched: BTreeSet<Key>,
 }
 
 impl Tx<'_> {
+    /// Passes a command to its handler.
     fn execute(&mut self, command: &Command) -> Outcome {
         if self.state.meta.settings.is_none() && !matches!(command, Command::Bootstrap(_)) {
             return Err(Refusal::NotBootstrapped);
@@ -327,6 +334,8 @@ impl Tx<'_> {
         self.state.put_provider(provider.id, provider);
     }
 
+    /// Stores a credential, and applies what follows from the change: updates the indexes, stores events for webhooks, updates the
+    /// credentials that are derived from it, and prepares the revocation of a grant that was replaced.
     fn put_credential(&mut self, mut credential: Credential) {
         let id = credential.id.clone();
         if self.state.has(Feature::ConnectionDetails)
@@ -346,6 +355,8 @@ impl Tx<'_> {
         self.track_replaced(was.as_deref(), Some(&credential));
     }
 
+    /// Removes a credential, with similar follow-ups as `put_credential`. Unused credentials that are derived from it are removed
+    /// too.
     fn remove_credential(&mut self, id: &CredentialId) {
         self.touched.insert(Key::Credential(id.clone()));
         self.state.tickets.remove(id);
@@ -378,6 +389,7 @@ impl Tx<'_> {
         cloned(self.state.credentials.get(id), Kind::Credential)
     }
 
+    /// Stores the answer to a request, and drops the oldest answers beyond the limit.
     fn remember(&mut self, request: RequestId, answer: &Answer) {
         self.touched.insert(Key::Answer(request));
         self.state.answer_order.insert(answer.position, request);

@@ -1,9 +1,12 @@
-//! Applies a *plan*: several commands that the gateway prepared for one change, and that take effect atomically (guarantee G13).
+//! Applies a *plan*: several commands that the API server prepared for one change, and that take effect atomically (guarantee G13
+//! in `docs/guarantees.md`).
 //!
-//! If a plan changes how a credential is minted, a mint has to test that first. The plan's other edits then *wait* in the
-//! credential, and are applied when that mint is committed.
+//! A plan has two kinds of commands. Its `refreshes` change how a credential gets its tokens, and its `edits` change anything else.
+//! A change of the first kind may have to be tested by a *mint*, a real request to the issuer. The edits then *wait* in that
+//! credential, the *holder*, and are applied when the mint is committed.
 //!
-//! This module also maintains the index of [known refresh tokens](crate::spent).
+//! This module also maintains the index of [known refresh tokens](crate::spent). It holds their *fingerprints* (keyed hashes), so
+//! that a spent token is recognized when somebody submits it again.
 
 use std::collections::BTreeSet;
 
@@ -32,6 +35,7 @@ impl Tx<'_> {
             .inspect_err(|_| self.touched = BTreeSet::from([Key::Meta]))
     }
 
+    /// Runs the plan, and may leave changes behind if a step is refused.
     fn try_plan(&mut self, plan: &ApplyPlan) -> Outcome {
         let provider = plan.provider.map(|id| self.provider(id)).transpose()?;
         if let Some(provider) = &provider {
@@ -225,7 +229,7 @@ impl Tx<'_> {
             return Err(Refusal::TokenKnown);
         }
 
-        // A trial stores the fingerprint of its token itself.
+        // A trial, a new grant that is waiting for its test, stores the fingerprint of its token itself.
         if refresh.trial().is_none() {
             refresh.spent.get_or_insert_default().unused = Some(token);
             self.put_credential(credential);

@@ -1,5 +1,7 @@
-//! Applies the commands that import, update and delete custom [profiles](crate::profile). Built-in profiles are not part of
-//! the state.
+//! Applies the commands that import, update and delete custom [profiles](crate::profile).
+//!
+//! A profile describes one type of provider: how to get its tokens, and which hosts may receive them. Its *scope* is one workspace
+//! or the whole platform. Built-in profiles are not part of the state.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,6 +1,10 @@
 //! Applies the commands that create, update and delete providers, and that set their static values.
 //!
-//! Each credential appears in a sandbox as one or more environment variables. Several checks here make sure that no two
+//! A *provider* is an account at an external service. Each of its credentials either has a *static* value, such as an API key, or a
+//! *refresh*: a configuration with which Evermint keeps getting new tokens. A refresh can have additional *outputs*, such as the
+//! session token of AWS.
+//!
+//! Each credential therefore appears in a sandbox as one or more environment variables. Several checks here make sure that no two
 //! credentials of a provider or of a sandbox use the same variable.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -309,6 +313,7 @@ impl Tx<'_> {
         }
     }
 
+    /// Returns the credential with a new static value, which counts as its next generation.
     fn with_static_value(&self, mut credential: Credential, given: &StaticValue) -> Credential {
         credential.generation = credential.generation.next();
         let mut value = Value {
@@ -422,6 +427,7 @@ pub(super) fn insert_key(keys: &mut Vec<CredentialKey>, key: &CredentialKey) {
     }
 }
 
+/// Refuses a command if `count` exceeds `max`. `what` names the counted things in the error.
 pub(super) fn check_count(what: &str, count: usize, max: usize) -> Result<(), Refusal> {
     if count > max {
         return Err(Refusal::TooMany {

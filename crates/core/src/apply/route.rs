@@ -11,6 +11,7 @@ use crate::record::Key;
 use crate::state::WorkspaceMeta;
 
 impl Tx<'_> {
+    /// Creates or replaces a route. A replaced route stays in its *set*, the group of files from which `evermint apply` created it.
     pub(super) fn set_route(&mut self, command: &SetRoute) -> Outcome {
         let (workspace, name) = (&command.workspace, &command.name);
         let target = self.provider(command.provider)?;
@@ -61,7 +62,8 @@ impl Tx<'_> {
         self.touched
             .insert(Key::Route(workspace.clone(), name.clone()));
 
-        // A bundle's generation is the newest position among its inputs. The deleted route has none, so the workspace records it.
+        // A *bundle*, the tokens and routes that a sandbox receives, is versioned by the newest log position among its inputs. The
+        // deleted route is no longer one of them, so the workspace records this position.
         self.touched.insert(Key::Workspace(workspace.clone()));
         let marks = WorkspaceMeta {
             route_deleted: self.stamp.position,

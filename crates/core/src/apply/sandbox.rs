@@ -1,5 +1,10 @@
-//! Applies the commands for sandboxes: their creation, expiry and deletion, the providers that are attached to them, and the
-//! keys that sign their tokens.
+//! Applies the commands for sandboxes: their creation, expiry and deletion, the providers that are attached to them, and the keys
+//! that sign their tokens.
+//!
+//! A *sandbox* is a program's identity in Evermint. Its agent logs in with a *sandbox token*, and receives a *bundle* with the
+//! tokens of the attached providers. An *attachment* can restrict a provider, by rules that the agent enforces or by a *narrowing*
+//! that the issuer builds into the token. A narrowed token is held in a *derived credential*, which is created and released with
+//! the attachment.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -57,6 +62,7 @@ impl Tx<'_> {
             expires_at: command
                 .ttl_ms
                 .map(|ms| self.stamp.at + Duration::from_millis(ms)),
+            // The start of the lifetime tells later whether a jump of the clock has shortened it. Earlier releases do not store it.
             ttl_from: if has_clock_changes && command.ttl_ms.is_some() {
                 self.stamp.at
             } else {
@@ -115,7 +121,7 @@ impl Tx<'_> {
         true
     }
 
-    /// Invalidates the sandbox's tokens. Its bundle does not change.
+    /// Invalidates the tokens with which the sandbox logs in, by advancing the epoch that they carry. Its bundle does not change.
     pub(super) fn revoke_sandbox_tokens(&mut self, command: &RevokeSandboxTokens) -> Outcome {
         let mut sandbox = self.sandbox(command.id)?;
         sandbox.token_epoch += 1;

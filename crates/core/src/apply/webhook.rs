@@ -25,10 +25,11 @@ use crate::webhook::{
 /// The longest wait of an event for its next attempt.
 const BACKOFF_MAX: Duration = Duration::from_secs(3_600);
 
-/// The longest pause of an unavailable receiver that has asked for none.
+/// The longest pause of all deliveries to a failing receiver, unless its `Retry-After` asks for more.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 
-/// `first`, doubled for each further failure up to `most`, and up to a quarter less by `seed`.
+/// Exponential backoff: `first`, doubled for each further failure up to `most`. Up to a quarter is taken off as jitter, which is
+/// derived from `seed` because `apply` has no randomness.
 fn backoff(first: Duration, most: Duration, failures: u32, seed: u64) -> Duration {
     let wait = most.min(first * (1 << failures.saturating_sub(1).min(16)));
     let jitter = xxhash_rust::xxh3::xxh3_64(&seed.to_le_bytes()) % 250;
@@ -68,6 +69,8 @@ impl Tx<'_> {
             deliveries: Deliveries::default(),
             set: String::new(),
         });
+
+        // Tell the new webhook about the credentials that are already close to their expiry.
         self.announce_ends(&AnnounceEnds { id })
     }
 
@@ -147,6 +150,8 @@ impl Tx<'_> {
         deliveries.cause.clone_from(&failed.cause);
         let pause = backoff(Duration::from_secs(1), PAUSE_MAX, deliveries.failures, seed);
         let asked = Duration::from_millis(failed.retry_after_ms).min(BACKOFF_MAX);
+
+        // If the receiver refused only this event, the others need not wait, unless it asked for a pause.
         deliveries.paused_until = now
             + if failed.is_of_event {
                 asked
@@ -222,6 +227,7 @@ impl Tx<'_> {
         }
     }
 
+    /// Queues an event for a webhook, and drops the oldest one if the queue is full. The caller stores the webhook.
     fn add_event(&mut self, webhook: &mut Webhook, kind: EventType, credential: &Credential) {
         let Some(provider) = self.state.providers.get(&credential.id.provider) else {
             return;

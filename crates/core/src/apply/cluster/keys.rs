@@ -1,9 +1,11 @@
-//! Applies the steps of a [key rotation](crate::keys): adding a data key, wrapping all data keys with another key-encryption
-//! key (KEK), and replacing sealed values.
+//! Applies the steps of a [key rotation](crate::keys).
 //!
-//! The leader prepares these commands outside of the log, based on a state that may be outdated. So each command
-//! contains the values that it replaces, and skips those that have changed. Repeated, delayed or concurrent commands
-//! are harmless.
+//! Secrets are *sealed*, that is, encrypted with a *data key*. The data keys are stored *wrapped*: encrypted with the
+//! key-encryption key (KEK), which the operator keeps outside the cluster. A rotation adds a data key and seals every secret again,
+//! or wraps all data keys with another KEK.
+//!
+//! The leader prepares these commands outside of the log, based on a state that may be outdated. So each command contains the
+//! values that it replaces, and skips those that have changed. Repeated, delayed or concurrent commands are harmless.
 
 use std::sync::Arc;
 
@@ -17,8 +19,8 @@ use crate::revocation::Stage;
 use crate::secret::{DataKeyId, Sealed, WrappedKey};
 
 impl Tx<'_> {
-    /// The key must be the next one and have the same KEK as the newest key. So every replica that can
-    /// open existing values can also open new ones.
+    /// Adds the data key for new secrets. It must have the next id and the same KEK as the newest key, so that every replica that
+    /// can decrypt existing secrets can also decrypt new ones.
     pub(crate) fn add_data_key(&mut self, command: &AddDataKey) -> Outcome {
         let AddDataKey { id, ref wrapped } = *command;
         let (newest, newest_wrapped) = keys::newest(self.state).ok_or(Refusal::KeysChanged)?;
@@ -56,7 +58,7 @@ impl Tx<'_> {
         Ok(Done::Ok)
     }
 
-    /// Replaces each value separately and skips those that have changed.
+    /// Replaces secrets with the same secrets under a newer data key, and skips those that have changed since.
     pub(crate) fn reseal(&mut self, command: &Reseal) -> Outcome {
         let items = &command.items;
         check_count("secrets", items.len(), RESEAL_MAX)?;

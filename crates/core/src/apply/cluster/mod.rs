@@ -1,5 +1,7 @@
-//! Applies the commands that concern the cluster as a whole: its bootstrap, settings and feature level, its replicas and
-//! voters, and the assignment of shards.
+//! Applies the commands that concern the cluster as a whole: its bootstrap, its settings, its replicas and voters, and these:
+//! - The *feature level* says which commands and fields all replicas understand. It rises at the end of an upgrade.
+//! - The assignment of *shards*, groups of credentials, says which replica requests their tokens. Each request runs under a
+//!   *ticket*, a time-limited exclusive right that outlasts a change of the assignment.
 
 mod clock;
 pub(crate) mod cluster_ca;
@@ -22,6 +24,7 @@ use crate::state::Replica;
 use crate::version::{Feature, GROUPED_RECORDS};
 
 impl Tx<'_> {
+    /// Creates the cluster: stores its settings and its first encryption key, and registers the first replica.
     pub(super) fn bootstrap(&mut self, command: &Bootstrap) -> Outcome {
         let (settings, installation) = (&command.settings, command.installation);
         if self.state.meta.settings.is_some() {
@@ -37,7 +40,7 @@ impl Tx<'_> {
         self.put_replica(installation, &command.peer_address, &command.api_address)
     }
 
-    /// If the cluster has a CA, only known replicas may register without a join token.
+    /// Registers a replica or updates its addresses. If the cluster has a CA, a new replica needs a join token instead.
     pub(super) fn register_replica(&mut self, command: &RegisterReplica) -> Outcome {
         let installation = command.installation;
         let mut replicas = self.state.replicas.values();
@@ -110,10 +113,13 @@ impl Tx<'_> {
         if is_higher {
             let had_retries = self.state.has(Feature::RetriedRefusals);
             self.state.meta.feature_level = level;
+
+            // Earlier releases stopped a credential after a refusal. Those credentials get their retries now.
             if !had_retries && self.state.has(Feature::RetriedRefusals) {
                 self.resume_refused_refreshes();
             }
 
+            // From this position on, replicas store audit records and answers in groups.
             if level >= GROUPED_RECORDS {
                 self.state
                     .meta
@@ -151,6 +157,8 @@ impl Tx<'_> {
             self.audit_change("remove-replica", replica);
             if self.state.has(Feature::Draining) {
                 self.state.meta.draining.remove(&replica);
+
+                // Responses that only this replica's disk may hold can no longer be committed, so nothing waits for them any more.
                 self.give_up_journals_of(replica);
             }
         }
@@ -175,8 +183,8 @@ impl Tx<'_> {
         changed(is_new)
     }
 
-    /// Applies all moves or none. A ticket of the previous owner stays valid until it is settled or expires;
-    /// the new owner gets no ticket before (G1, G2).
+    /// Moves shards to other replicas, either all or none. A ticket of the previous owner stays valid until it is closed or
+    /// expires, and the new owner gets none before that. So two requests for one credential never overlap.
     pub(super) fn assign_shards(&mut self, command: &AssignShards) -> Outcome {
         let current = self.state.meta.placement_version;
         if command.based_on != current {

@@ -1,7 +1,8 @@
 //! Creates a new cluster from a saved state: from a backup, or from one remaining data directory.
 //!
-//! The old cluster may have continued after the state was saved. So all numbers that it may have used since
-//! are skipped, and no single-use refresh token is used before an operator allows it.
+//! The old cluster may have continued after the state was saved. So the log positions that it may have used since are skipped. And
+//! a credential with a single-use refresh token is stopped until an operator allows it to continue, because that token may be
+//! spent.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,8 +19,8 @@ use crate::mint::FailureKind;
 use crate::state::{Replica, State};
 use crate::time::{CalendarMs, Stamp};
 
-/// The number of log positions that a new cluster skips. Sandboxes refuse a bundle whose position is lower than one that they
-/// have seen, so the new cluster must start beyond any position of the old one.
+/// The number of log positions that a new cluster skips. Sandboxes refuse tokens from a lower position than one that they have
+/// seen, so the new cluster must start beyond any position of the old one.
 const SKIPPED: u64 = 1 << 40;
 
 /// The only replica of the new cluster.
@@ -31,7 +32,8 @@ pub struct Restart {
     pub peer_address: String,
     /// The URL for clients.
     pub api_address: String,
-    /// The replica whose data directory, with its mint journal, is used; `None` with a backup.
+    /// The replica whose data directory is used; `None` with a backup. The *journal* in that directory may hold responses of
+    /// issuers that were not committed yet.
     pub survivor: Option<ReplicaId>,
 }
 
@@ -112,8 +114,8 @@ impl Tx<'_> {
         id
     }
 
-    /// Settles the credential's open ticket, and stops its refresh if its refresh token may be spent. Returns the credential's id
-    /// if it was stopped.
+    /// Closes the credential's unfinished request to the issuer (its *ticket*), rejects a new grant that was still being tested
+    /// (its *trial*), and stops the credential if its refresh token may be spent. Returns its id if it was stopped.
     fn restart_credential(
         &mut self,
         credential: &Credential,
@@ -121,6 +123,8 @@ impl Tx<'_> {
     ) -> Option<CredentialId> {
         let mut credential = credential.clone();
         let at = self.stamp.at;
+
+        // The ticket of a trial is dropped with the trial. An earlier request of the working grant may still be unresolved.
         let open = match credential.is_on_trial() {
             true => credential.doubt().map(|doubt| doubt.ticket.clone()),
             false => credential.open_ticket().cloned(),

@@ -1,8 +1,9 @@
-//! Changes a connector's OAuth client, for example its client secret.
+//! Changes the OAuth client of a *connector*, an app through which many users connect their accounts.
 //!
-//! A mistyped secret would cut off all users of the connector. So the change is normally queued as an *amendment* in the connector's
-//! *template*, the credential that stores the client. A few users' connections, the *testers*, then try it in their mints.
-//! `apply/refresh/amendment.rs` evaluates those mints, and calls `apply_connector_amendment` when it accepts the amendment.
+//! A mistyped client secret would cut off all of those users. So the change is normally queued as an *amendment* in the connector's
+//! *template*, the credential that stores the client (called `holder` here). The *connections* of a few users, the *testers*, then
+//! try it in their next *mints*, the requests for new tokens. `apply/refresh/amendment.rs` evaluates those mints, and calls
+//! `apply_connector_amendment` when it accepts the amendment.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -126,7 +127,8 @@ impl Tx<'_> {
         self.cancel_amendments(refresh);
         refresh.change_at(self.stamp.position).forget_rejection();
 
-        // This is the only case in which the client id may change while there are connections.
+        // Evermint has registered a new client itself, because the issuer no longer knows the old one. This is the only case in
+        // which the client id may change while there are connections.
         if command.rollout == Rollout::Registered
             && let Some(new) = &update.template
             && new.config.token_url == refresh.config.token_url

@@ -1,5 +1,8 @@
-//! Applies the commands that create, import and delete *connections*. A connection holds one user's grant for a
-//! [connector](crate::connector), and is stored as a provider with a single credential.
+//! Applies the commands that create, import and delete *connections*.
+//!
+//! A [connector](crate::connector) is an OAuth app through which many users connect their accounts, and its *template* stores the
+//! app's client. A connection holds one user's grant. It is stored as a provider with a single credential, so that it gets tokens
+//! like any other: its *refresh* holds the user's refresh token, and each request to the issuer is a *mint*.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -34,6 +37,7 @@ impl Tx<'_> {
             return Err(refusal(&connector, rule));
         }
 
+        // The command was prepared for either a new or an existing connection. It is refused if that has changed since.
         let known = self.state.connection(connector.id, &command.user).cloned();
         let (mut provider, mut credential) = match (known, command.is_new) {
             (None, true) if !self.state.providers.contains_key(&command.id) => {
@@ -45,6 +49,8 @@ impl Tx<'_> {
             (Some(_), _) => return Err(Refusal::AlreadyExists(Kind::Connection)),
             (None, _) => return Err(Refusal::NotFound(Kind::Connection)),
         };
+
+        // A mint is testing the grant of an earlier login at this moment.
         if credential.is_on_trial() {
             return Err(Refusal::TicketOutstanding);
         }
@@ -99,6 +105,7 @@ impl Tx<'_> {
             if self.state.has(Feature::ConnectionCleanup)
                 && let Some(known) = self.state.connection(connector.id, &grant.user)
             {
+                // A connection whose first login failed has no grant, and must not block the import.
                 self.drop_failed_login(known.id);
             }
 
@@ -119,7 +126,7 @@ impl Tx<'_> {
             let mut refresh = self.user_refresh(&connector, &credential, new, None);
             refresh.granted.clone_from(&grant.granted);
 
-            // An imported grant is not minted until it is read or needs a keep-alive.
+            // An imported grant is not minted until it is read, or needs a *keep-alive* so that the issuer does not expire it.
             let used_at = self.stamp.at.minus(Duration::from_millis(grant.unused_ms));
             refresh.due_at = self.keep_alive_at(&credential, &refresh, used_at);
             credential.refresh = Some(refresh);
@@ -141,6 +148,7 @@ impl Tx<'_> {
         Ok(Done::Imported(count))
     }
 
+    /// Deletes a user's connection, and opens the revocation of its grant unless the command keeps that.
     pub(crate) fn delete_connection(&mut self, command: &DeleteConnection) -> Outcome {
         let provider = self.state.providers.get(&command.id).cloned();
         let Some((provider, connection)) = provider.and_then(|provider| {
@@ -266,7 +274,7 @@ impl Tx<'_> {
         }
     }
 
-    /// Marks the sandboxes of these users as changed, so that their bundles are rebuilt. Scans all sandboxes.
+    /// Marks the sandboxes of these users as changed, so that their agents are sent the new state. Scans all sandboxes.
     fn touch_sandboxes(&mut self, connector: ProviderId, users: &BTreeSet<&UserId>) {
         let affected = self.state.sandboxes.values().filter(|sandbox| {
             sandbox

@@ -1,7 +1,9 @@
-//! Schedules the mints of users' connections.
+//! Decides when a *connection*, one user's grant for a connector's OAuth app, is *minted*: when a new access token is requested for
+//! it.
 //!
-//! A connection is minted *on demand*, when a reader needs its token. Otherwise it is minted only as a *keep-alive*, often
-//! enough that the issuer does not expire an unused refresh token.
+//! Most users are idle, so their tokens are not kept fresh. A connection is minted *on demand*, when a *reader* (a sandbox or a
+//! client) needs its token. Otherwise it is minted only as a *keep-alive*, often enough that the issuer does not expire an unused
+//! refresh token.
 
 use std::time::Duration;
 
@@ -16,7 +18,8 @@ use crate::time::{UnixMs, millis};
 use crate::version::Feature;
 
 impl Tx<'_> {
-    /// Brings the next mint forward for a reader.
+    /// Brings the next mint forward for a reader, or raises its priority. Does nothing if there is a newer token than the reader
+    /// saw.
     pub(crate) fn mint_on_demand(&mut self, command: &MintOnDemand) -> Outcome {
         let mut credential = self.credential(&command.credential)?;
         if credential.generation != command.generation {
@@ -24,6 +27,8 @@ impl Tx<'_> {
         }
 
         let now = self.stamp.at;
+
+        // The earliest time to which a reader may move the mint; `None` if it may not.
         let wanted_from = credential.wanted_from();
         // A keep-alive that is due waits behind other mints, until a reader needs it.
         let is_promoted = self.state.has(Feature::FairQueues) && credential.is_keep_alive();

@@ -1,5 +1,8 @@
-//! Applies the steps of [hosted logins](crate::connector::login): creating the link, advancing it through the user's browser
-//! flow, and storing the settings that the login found.
+//! Applies the steps of [hosted logins](crate::connector::login): OAuth logins in a user's browser that the replicas serve.
+//!
+//! A login is `Created` with its link, `Opened` when the browser follows the link, and `Returned` when the issuer redirects back
+//! with a code. Each step can reach another replica, so the stage is replicated. The code is then exchanged as the credential's
+//! next *mint*, or request for a token.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,6 +21,7 @@ use crate::version::Feature;
 const EXPIRIES_MAX: usize = 128;
 
 impl Tx<'_> {
+    /// Stores the record of a new login link, and removes some expired ones.
     pub(crate) fn create_login(&mut self, CreateLogin { login, user }: &CreateLogin) -> Outcome {
         let (logins, now) = (self.state.logins.clone(), self.stamp.at);
         if logins.contains_key(&login.id) {
@@ -101,7 +105,8 @@ impl Tx<'_> {
         self.put_provider(provider);
     }
 
-    /// Adds settings to a provider or a connection.
+    /// Adds settings to a provider or a connection. A connection stores them in a field of its own once all replicas know that
+    /// field.
     pub(super) fn add_settings(&self, provider: &mut Provider, added: &BTreeMap<String, String>) {
         provider.config = provider.user_settings();
         provider.config.extend(added.clone());

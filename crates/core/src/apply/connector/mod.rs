@@ -66,7 +66,8 @@ impl Tx<'_> {
         Ok(done)
     }
 
-    /// Stores a connector's new settings and template without a test, and reschedules its connections if the change affects them.
+    /// Stores a connector's new settings and template without a test. If the change affects them, also reschedules its connections
+    /// and retries their failing revocations.
     fn write_connector(&mut self, command: &UpdateConnector) -> Outcome {
         let mut provider = self.connector(command.id)?;
         let expected = Some(command.expected_version);
@@ -123,6 +124,7 @@ impl Tx<'_> {
         provider.ok_or(Refusal::NotFound(Kind::Connector))
     }
 
+    /// A copy of the only credential of a connector, which is its template, or of a connection.
     fn sole_credential(&self, provider: &Provider) -> Result<Credential, Refusal> {
         let credential = self.state.sole_credential(provider).map(Arc::as_ref);
         let credential = credential.cloned();

@@ -1,5 +1,8 @@
-//! Opens the [revocations](crate::revocation) for a user's connection when it is deleted, and decides when the user's grant
-//! has to stay valid at the issuer.
+//! Opens the [revocations](crate::revocation) for a *connection*, one user's grant for a connector's OAuth app, when it is deleted.
+//! Also decides when that grant has to stay valid at the issuer.
+//!
+//! A revocation is a stored record whose `Work` holds the secrets for the request to the issuer. The connector's *template* has the
+//! app's current client. A *mint* is a request for a new token, and the exchange of a login's code is one too.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,16 +14,19 @@ use crate::profile::revocation::Reach;
 use crate::revocation::{Revocation, Work};
 use crate::version::Feature;
 
+/// The reason that is reported when a grant cannot be revoked.
 const NO_ENDPOINT: &str = "the connector has no revocation endpoint";
 
 impl Tx<'_> {
-    /// Opens the revocations of a connection that is about to be deleted.
+    /// Opens the revocations of a connection that is about to be deleted. They cover its current grant, a login that is in
+    /// progress, and the grants that earlier logins replaced.
     pub(super) fn revoke_connection(
         &mut self,
         credential: &Credential,
         template: &RefreshConfig,
         command: &DeleteConnection,
     ) -> Result<(), Refusal> {
+        // Earlier releases revoked only the current grant, and recorded nothing if there was no endpoint.
         let is_lasting = self.state.has(Feature::LastingRevocations);
 
         let mut opened = Vec::new();
@@ -82,6 +88,9 @@ impl Tx<'_> {
             credential.trial()?,
             credential.ticket().filter(|_| credential.is_on_trial())?,
         );
+
+        // The new login is stored beside the working grant, as a *trial*. Its revocation needs an id of its own, so it uses the log
+        // position of that login.
         let mut revocation = self.revocation_of(&credential.with_trial(trial))?;
         (revocation.id.asked, revocation.resumed) =
             (trial.refresh.revision(), Some(self.stamp.position));

@@ -1,12 +1,16 @@
-//! Tests [amendments](crate::amendment), and applies or rejects them by the outcome of mints.
+//! Tests [amendments](crate::amendment), and applies or rejects them by the outcome of *mints*, the requests for new tokens.
 //!
-//! An amendment is a change of the OAuth client or its request that is stored beside the working configuration. The *holder* is the
-//! credential that stores it, and the *tester* is the credential whose mints try it. For a connector, these are its template and a user's
-//! connection; for a plain provider, they are the same credential. The tester's tickets alternate between the amendment and the stored
-//! material, and comparing the results shows which of the two is at fault.
+//! An amendment is a change of the OAuth client or its request, such as a new client secret. A mistake in it must not stop a
+//! working credential, so it is stored beside the working configuration until a mint has succeeded with it.
 //!
-//! `apply/mint.rs` calls `assign_amendment` when it grants a ticket, `judge_success` and `continue_test` when it commits a mint, and
-//! `judge_failure` when a mint fails. Functions that return `Option<()>` do so only to use `?`; `None` is not an error.
+//! The *holder* is the credential that stores the amendment, and the *tester* is the credential whose mints try it. For a plain
+//! provider, they are the same. For a *connector*, an OAuth app with many users, the holder stores the app's client, and the tester
+//! is one user's *connection*. Each mint runs under a *ticket*, which records whether it uses the amendment. The tester's tickets
+//! alternate between the amendment and the stored secrets (the *material*), and comparing the results shows which of the two is at
+//! fault.
+//!
+//! `apply/mint.rs` calls `assign_amendment` when it grants a ticket, `judge_success` and `continue_test` when it commits a mint,
+//! and `judge_failure` when a mint fails. Functions that return `Option<()>` do so only to use `?`; `None` is not an error.
 
 use crate::amendment::{Amendment, Pending, Turn};
 use crate::apply::Tx;
@@ -49,6 +53,7 @@ impl Tx<'_> {
         changes.forget_rejection();
         changes.begin_amendments(pending);
 
+        // After a restore from a backup, the refresh token may be spent, and is sent only when an operator asks for it.
         if !refresh.is_restored() {
             make_due(refresh, self.stamp.at);
         }
@@ -74,6 +79,8 @@ impl Tx<'_> {
 
         let asked = pending.queue.first()?.asked;
         let is_tester = self.is_tester(credential);
+
+        // `is_needed` means that the issuer refuses the stored client, so all mints use the amendment.
         let uses_amendment =
             pending.is_needed || (is_tester && matches!(pending.turn, Turn::Amendment { .. }));
         if is_tester {
@@ -88,7 +95,8 @@ impl Tx<'_> {
         Some(())
     }
 
-    /// Accepts or rejects the amendment under test, or counts a miss against it, based on a mint that is about to be committed.
+    /// Evaluates a successful mint that is about to be committed. If it used the amendment, that is accepted. If it used the stored
+    /// material after the amendment had failed, the amendment is rejected, or gets a *miss* if its failure was no clear refusal.
     pub(crate) fn judge_success(
         &mut self,
         id: &CredentialId,
@@ -287,7 +295,8 @@ impl Tx<'_> {
         credential.is_on_trial() || !self.state.has_former_client(credential)
     }
 
-    /// Passes the test on, because this user's grant works neither with the amendment nor without it.
+    /// Passes the test on, because this user's grant works neither with the amendment nor without it. If no tester is left, decides
+    /// the test.
     fn dismiss_tester(&mut self, tester: &Credential, refusal: &Failure) {
         let holder = tester.client_holder();
         self.update_pending(&holder, |pending| {
@@ -324,6 +333,7 @@ impl Tx<'_> {
             Some((amendment.asked, self.stamp.at));
         self.require_log_purge();
 
+        // Only the amendment of a connector has settings.
         if amendment.settings.is_some() {
             self.put_credential(credential);
             return self.apply_connector_amendment(holder, &amendment);

@@ -1,10 +1,19 @@
-//! Applies the commands that change a refresh without risking its working grant (guarantee G13).
+//! Applies the commands that change how a credential gets its tokens, without risking its working grant (guarantee G13 in
+//! `docs/guarantees.md`).
 //!
-//! [`ReplaceGrant`] stores a new grant as a *trial*, which replaces the working one only after it has minted. [`AmendRefresh`]
-//! keeps the grant, and changes its client, request or timing. This module also handles the outcome of a trial's mint.
+//! A credential's *refresh* is its configuration and secret *material*, such as a refresh token. A mistake in new material shows
+//! only in a *mint*, a real request to the issuer, and nobody can read the old material back. So the old material is kept until the
+//! new one has minted:
+//! - [`ReplaceGrant`] stores a new grant beside the working one, as a *trial*. This module also handles the outcome of the trial's
+//!   mint.
+//! - [`AmendRefresh`] keeps the grant, and changes its client, request or timing. A change of the client or the request is stored
+//!   as an *amendment*, which `amendment.rs` tests.
 //!
-//! A gateway opens the stored material to prepare these commands. Each names the
-//! [revision](Refresh::revision) that the gateway saw, and is refused as stale for another one.
+//! A *ticket* is the exclusive right to run one mint. A mint is *in doubt* if its outcome is unknown, until the *journal* on the
+//! disk of the replica that sent it supplies the response, or the mint is retried.
+//!
+//! The API server decrypts the stored material to prepare these commands. Each names the [revision](Refresh::revision) that it saw,
+//! and is refused as stale for another one.
 
 use std::time::Duration;
 
@@ -40,14 +49,17 @@ const REJECTION_SHOWN: Duration = Duration::from_secs(3_600);
 
 /// How the mint of a trial ended without a value.
 pub(crate) enum TrialEnd<'a> {
+    /// The mint failed. A temporary failure is retried a few times.
     Failed(&'a Failure),
     /// The issuer refused the connector's client, and another version of it may work.
     Excused(&'a Failure),
+    /// The ticket expired without a result.
     Expired,
+    /// No request was sent.
     Abandoned,
 }
 
-/// When the stored refresh is kept until a change to it has minted successfully.
+/// When a change has to be tested by a mint before it replaces the stored refresh.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Testing {
     /// Only if the stored refresh has a working grant.
@@ -121,7 +133,10 @@ impl Tx<'_> {
         Ok(Done::Configured(epoch))
     }
 
-    /// Changes a refresh, but keeps its grant and its epoch. A running mint therefore stays valid, and so does a doubt.
+    /// Changes a refresh, but keeps its grant, so that the result of a running or lost mint can still be committed.
+    ///
+    /// A change of the request to the issuer becomes an amendment if the stored refresh is worth keeping. Any other change, such as
+    /// one of the timing, applies immediately.
     pub(crate) fn amend_refresh(&mut self, command: &AmendRefresh, testing: Testing) -> Outcome {
         let (id, config) = (&command.credential, &command.config);
         let mut credential = self.credential(id)?;
@@ -178,6 +193,7 @@ impl Tx<'_> {
             return changed(true);
         }
 
+        // From here on, the change is applied in place.
         if changes_request || command.withdraws {
             self.cancel_amendments(&mut refresh);
         } else if let Some(pending) = refresh.pending_mut()
@@ -188,6 +204,7 @@ impl Tx<'_> {
             }
         }
 
+        // Before amendments existed, a change was tested in place and undone on failure; see `earlier_releases.rs`.
         if changes_request {
             self.keep_undo(&credential, &mut refresh, has_fallback);
         } else {
@@ -224,6 +241,7 @@ impl Tx<'_> {
         changed(is_changed)
     }
 
+    /// Increments the provider's version, and writes the audit record of a changed refresh.
     fn record_amendment(&mut self, id: &CredentialId) -> Result<(), Refusal> {
         let mut provider = self.provider(id.provider)?;
         provider.version += 1;
@@ -252,6 +270,8 @@ impl Tx<'_> {
             return;
         };
         let trial = old.changes.as_mut().and_then(|changes| changes.end_trial());
+
+        // The new refresh inherits limits and history from the old one, and the edits that were waiting for this trial.
         credential.refresh = Some(match trial {
             Some(trial) => Refresh {
                 early_from: old.early_from,
@@ -387,6 +407,7 @@ impl Tx<'_> {
     }
 }
 
+/// The refusal of a command that was prepared from an outdated state.
 fn stale(credential: &Credential) -> Refusal {
     Refusal::Stale {
         generation: credential.generation,

@@ -1,10 +1,12 @@
-//! Creates and removes [derived credentials](crate::derived), and settles the mints that run under a parent's ticket.
+//! Creates and removes [derived credentials](crate::derived), and records the results of their requests to the issuer.
 //!
-//! Terms in this module:
-//!
-//! - A *family* is a parent credential together with the credentials that are derived from it, its *children*.
-//! - A *borrower* is a child that is minted with the parent's refresh token, and therefore under the parent's ticket.
-//! - A *spare* is a child that nobody uses, but whose token is kept for the next task with the same narrowing.
+//! A sandbox or a client can ask for a token with less access than its provider has, such as fewer scopes. That restriction is a
+//! *narrowing*, and the restricted token is held in a *derived credential*, or *child*. It is *minted*, that is, requested from the
+//! issuer, with the secret material of its *parent*, the unrestricted credential.
+//! - A *family* is a parent together with its children.
+//! - A *borrower* is a child that is minted with the parent's refresh token. That token may be single-use, so only one mint of the
+//!   family may run at a time. The parent therefore *lends* its *ticket*, the exclusive right to mint.
+//! - A *spare* is a child that nobody uses, but whose token is kept for the next sandbox with the same narrowing.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,6 +29,7 @@ use crate::record::Key;
 use crate::time::UnixMs;
 use crate::version::Feature;
 
+/// The cause and the remedy in the status of a child that its parent can no longer mint.
 const ORPHANED: &str =
     "the credential that it narrows has no refresh, or one with another strategy";
 const ORPHANED_REMEDY: &str = "configure that refresh again, or detach the provider";
@@ -41,6 +44,8 @@ impl Tx<'_> {
         let key = wanted.key.base();
         let parent = self.credential(&CredentialId { provider, key })?;
         let refresh = parent.refresh.as_ref().ok_or(Refusal::NoRefresh)?;
+
+        // `usage` marks the credentials of a connector and of its users.
         if refresh.usage.is_some() {
             let rule = "its tokens cannot be narrowed";
             return Err(connector::refusal(&self.provider(provider)?, rule));
@@ -86,6 +91,8 @@ impl Tx<'_> {
         self.configure_derived(&mut child, config);
         let id = child.id.clone();
         self.put_credential(child);
+
+        // The new child needs a token now, so the parent must not postpone the retry of a lost response any longer.
         self.hasten_retry(&id);
 
         if refresh.is_some_and(Refresh::shrinks) {
@@ -112,8 +119,8 @@ impl Tx<'_> {
         }
     }
 
-    /// Like [`release_derived`](Self::release_derived). The token of a sandbox whose login was revoked may have leaked, so no later task
-    /// gets it.
+    /// Like [`release_derived`](Self::release_derived). The token of a sandbox whose login was revoked may have leaked, so no later
+    /// task gets it. A `token_epoch` above 1 means that the sandbox's login has been revoked at some time.
     pub(crate) fn release_attachment(
         &mut self,
         provider: ProviderId,
@@ -207,7 +214,8 @@ impl Tx<'_> {
         }
     }
 
-    /// Stops the borrowers of a parent whose issuer shrinks grants, and gives the reason in their status.
+    /// Stops the borrowers of a parent whose issuer *shrinks* grants: a narrowed mint there also takes scopes away from the
+    /// parent's refresh token. Their status gives the reason.
     fn stop_borrowers(&mut self, parent: &CredentialId) {
         let running = derived::borrowers(self.state, parent).filter(|child| child.due().is_some());
         for mut child in Vec::from_iter(running.map(|child| child.as_ref().clone())) {
@@ -277,6 +285,7 @@ impl Tx<'_> {
         }
     }
 
+    /// Gives a child a new configuration without material, and makes its first mint due.
     fn configure_derived(&self, child: &mut Credential, config: RefreshConfig) {
         let command = ConfigureRefresh {
             credential: child.id.clone(),
@@ -336,6 +345,7 @@ impl Tx<'_> {
             return Ok(Done::Settled);
         };
 
+        // The issuer returned a token with more access than the narrowing allows. For the child, that is a failure.
         if let Some(cause) = &mint.excess {
             return self.fail_mint(&FailMint {
                 credential,
@@ -388,7 +398,8 @@ impl Tx<'_> {
         }
     }
 
-    /// Settles a lent ticket in the parent.
+    /// Closes a lent ticket in the parent, and stores the parent. `end` builds the outcome from the generation that the child's
+    /// token would get.
     fn return_ticket(
         &mut self,
         mut parent: Credential,

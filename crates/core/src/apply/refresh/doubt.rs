@@ -1,7 +1,12 @@
-//! Puts a mint *in doubt* when its outcome is unknown, and schedules its retry by the rules in [`crate::doubt`].
+//! Puts a *mint*, a request for a new token, *in doubt* when its outcome is unknown, and schedules its retry by the rules in
+//! [`crate::doubt`].
 //!
-//! The issuer may have replaced a single-use refresh token in the lost response. The cluster therefore prefers to wait for the
-//! journal of the replica that sent the request. The doubt's [`Prospect`] says whether that journal may still have the response.
+//! The issuer may have replaced a single-use refresh token in the lost response, and sending the old one again could revoke the
+//! grant. The cluster therefore prefers to wait for the replica that sent the request, which saves each response in a *journal* on
+//! its own disk. The doubt's [`Prospect`] says whether that journal may still have the response.
+//!
+//! The retry also depends on the issuer's *replay policy*: whether it accepts a spent refresh token again, for example during a
+//! short *grace period*.
 
 use std::time::Duration;
 
@@ -21,8 +26,8 @@ use crate::version::Feature;
 const NO_JOURNAL: &str = "wait: the old refresh token is tried once more before the access token expires, or at once after a `rotate`; if the issuer has replaced it, authorize again";
 
 impl Tx<'_> {
-    /// Records that the outcome of a mint is unknown: its owner reported `failure`, or else its ticket expired.
-    /// The issuer's replay policy determines how long the cluster waits.
+    /// Records that the outcome of a mint is unknown, and sets the time of the retry and the status. `failure` is what the minting
+    /// replica reported. It is `None` if the `ticket`, that replica's time-limited right to mint, expired without a report.
     pub(crate) fn enter_doubt(
         &mut self,
         mut credential: Credential,
@@ -32,12 +37,15 @@ impl Tx<'_> {
     ) {
         let consumes = refresh.config.strategy.consumes_material();
         let is_member = self.state.replicas.contains_key(&ticket.owner);
+
+        // A replica that has not reported may still have the response. One that has reported a failure, or was removed, has not.
         let prospect = match failure {
             _ if !self.state.has(Feature::DoubtProspects) || !consumes => Prospect::Unknown,
             None if is_member => Prospect::Awaited,
             None | Some(_) => self.lost_prospect(failure),
         };
 
+        // Earlier releases counted only expired tickets as failures here, and all replicas must count alike during an upgrade.
         if failure.is_none() || self.state.has(Feature::DoubtProspects) {
             refresh.failures = refresh.failures.saturating_add(1);
         }
@@ -93,7 +101,8 @@ impl Tx<'_> {
         }
     }
 
-    /// Sets the time of the retry.
+    /// Sets the time of the retry: the end of the wait if a retry could harm the grant, and otherwise after the usual backoff,
+    /// within the grace period if possible.
     fn plan_retry(&self, credential: &Credential, refresh: &mut Refresh, doubt: &mut Doubt) {
         let now = self.stamp.at;
         doubt.until = doubt::until(self.state, credential, refresh, doubt, now);
@@ -204,6 +213,7 @@ impl Tx<'_> {
     }
 }
 
+/// What the status advises an operator to do, unless the failure has its own remedy.
 fn usual_remedy(doubt: &Doubt) -> String {
     match doubt.is_lost() {
         true => NO_JOURNAL.to_owned(),

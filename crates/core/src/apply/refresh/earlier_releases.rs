@@ -1,9 +1,11 @@
-//! How a cluster below feature level 5 tests a change of the OAuth client or its request, such as a new client secret.
+//! How a cluster of an earlier release tests a change of the OAuth client or its request, such as a new client secret.
 //!
-//! It stores the change in place, and keeps the previous configuration as an [`Undo`]. If the next mint succeeds, the undo is dropped. If
-//! the issuer refuses the mint, the undo is restored. From level 5 on, amendments replace this mechanism.
+//! It stores the change in place, and keeps the previous configuration as an [`Undo`]. If the next *mint*, a request for a token,
+//! succeeds, the undo is dropped. If the issuer refuses it, the undo is restored. Once all replicas support feature level 5,
+//! `amendment.rs` replaces this mechanism.
 //!
-//! This code applies the log entries of such clusters, and finishes the tests that were running during an upgrade.
+//! This code applies the log entries of such clusters, and finishes the tests that were running during an upgrade. Mints are
+//! numbered by their `attempt`, so one with a higher number than the undo's has used the changed request.
 
 use std::collections::BTreeMap;
 

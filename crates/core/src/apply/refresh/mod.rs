@@ -1,7 +1,11 @@
-//! Applies the commands that configure, rotate and delete a *refresh*: the configuration and material with which a
-//! credential's tokens are minted.
+//! Applies the commands that configure, rotate and delete a *refresh*: the configuration and the secret *material* (such as a key
+//! or a refresh token) with which a credential gets new tokens.
 //!
-//! The submodules handle what else can happen to a refresh, such as pending changes, doubts, backoff and revocation.
+//! A *mint* is one request to the issuer, and its result becomes the credential's *value*. To *rotate* is to mint ahead of
+//! schedule. A mint runs under a *ticket*, the exclusive right to send it, and is *in doubt* if its outcome is unknown.
+//!
+//! The submodules handle what else can happen to a refresh, such as changes that need a test, mints in doubt, backoff and
+//! revocation.
 
 mod amendment;
 mod backoff;
@@ -36,8 +40,10 @@ use crate::time::{UnixMs, millis};
 use crate::version::Feature;
 
 impl Tx<'_> {
-    /// Starts a new authorization epoch. The current value stays, and so does a current ticket: its request may
-    /// still be running, and the next one must not overlap with it.
+    /// Sets or replaces the refresh of a credential without a test, and creates the credential if necessary.
+    ///
+    /// The new refresh has a new *epoch*, so the results of earlier mints are discarded. The current value stays, and so does a
+    /// current ticket: its request may still be running, and the next one must not overlap with it.
     pub(super) fn configure_refresh(&mut self, command: &ConfigureRefresh) -> Outcome {
         let ConfigureRefresh {
             credential: ref id,
@@ -153,7 +159,7 @@ impl Tx<'_> {
         }
     }
 
-    /// Replaces secret material, and keeps the rest.
+    /// Replaces the named entries of the secret material, keeps the others, and makes the next mint due.
     pub(super) fn replace_material(&mut self, command: &ReplaceMaterial) -> Outcome {
         let ReplaceMaterial {
             credential: id,
@@ -186,8 +192,8 @@ impl Tx<'_> {
         Ok(Done::Ok)
     }
 
-    /// Makes the next mint due immediately. A stopped refresh is tried once more. A mint in doubt still waits
-    /// for a journal that may have the issuer's response.
+    /// Makes the next mint due immediately, and drops the unused restricted tokens that are derived from this credential. A stopped
+    /// refresh is tried once more. A mint in doubt still waits for the replica that may have the issuer's response on its disk.
     pub(super) fn rotate_credential(&mut self, command: &RotateCredential) -> Outcome {
         let id = &command.credential;
         let mut credential = self.credential(id)?;
@@ -221,6 +227,8 @@ impl Tx<'_> {
         let mut credential = self.credential(id)?;
         let now = self.stamp.at;
         if credential.check_early_mint(generation, early, now).is_err() {
+            // No new mint is allowed. But if an API rejects the current token, the retry of a mint in doubt should not wait for
+            // that token to expire.
             let is_useless = early == Early::Rejected && generation == credential.generation;
             return changed(is_useless && self.hasten_retry(id));
         }
@@ -249,7 +257,8 @@ impl Tx<'_> {
         changed(true)
     }
 
-    /// Whether a requested mint is marked as wanted, which queues it ahead of the keep-alives of other connections.
+    /// Whether a requested mint is marked as wanted. That matters for the users of a connector: it queues the mint ahead of those
+    /// that only keep idle grants from expiring.
     fn marks_demand(&self, refresh: &Refresh) -> bool {
         refresh.connector().is_some() && self.state.has(Feature::FairQueues)
     }

@@ -1,7 +1,11 @@
-//! Grants that a later login has replaced.
+//! Keeps a grant that a later login has replaced, so that it can still be revoked.
 //!
-//! Many issuers end all grants of an account or a session with one of them, which would include the new one. So unless
-//! the two are known to be independent, the revocation of the old grant is *held* until the new one is revoked.
+//! The old grant stays valid at the issuer. But many issuers revoke all grants of an account or a session together, which would
+//! include the new one. So unless the two are known to be independent, the revocation of the old grant is *held*: it is stored with
+//! its secrets, and sent only when the new grant is revoked.
+//!
+//! A *deferred* revocation is held for another reason: a different credential shares its grant (see `shared_grant.rs`). It is
+//! released here if that credential gets a new grant.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,6 +19,7 @@ use crate::revocation::{End, HELD_MAX, Revocation, Target};
 use crate::spent::REFRESH_TOKEN;
 use crate::version::Feature;
 
+/// The reason that is reported for the oldest held grant when it is dropped without being revoked.
 const TOO_MANY_HELD: &str =
     "later logins have replaced it, and its revocation could have ended the newest one";
 
@@ -26,6 +31,7 @@ impl Tx<'_> {
             return;
         };
         match is.and_then(|is| is.refresh.as_ref()) {
+            // The epoch changes only when the whole configuration is replaced, as by a new login.
             Some(new) if new.epoch == old.epoch => {}
             Some(new) => {
                 self.hold_replaced_grant(was, old, new);
@@ -100,7 +106,8 @@ impl Tx<'_> {
         .collect()
     }
 
-    /// Returns the held revocations of a credential whose current grant is being revoked, changed so that they are due immediately.
+    /// Returns the revocations that were waiting for a credential whose current grant is being revoked: its own held ones, and the
+    /// deferred ones of other credentials. They are changed so that they are due immediately, and the caller stores them.
     pub(crate) fn replaced_grant_revocations(&self, credential: &Credential) -> Vec<Revocation> {
         let mut all = self.held_revocations(&credential.id);
         for revocation in &mut all {
@@ -136,7 +143,8 @@ impl Tx<'_> {
     }
 }
 
-/// Whether the revocation of `old` certainly leaves `new` valid.
+/// Whether the revocation of `old` certainly leaves `new` valid. The profile's *reach* says whether the issuer revokes one login or
+/// a whole account. Without it, the two must be known to belong to different accounts.
 fn are_independent(old: &Refresh, new: &Refresh) -> bool {
     match new.config.revocation.reach.or(old.config.revocation.reach) {
         Some(Reach::Login) => true,

@@ -1,8 +1,10 @@
-//! Tokens that were minted with material that an operator has replaced since.
+//! Keeps the last token that was issued for a replaced secret, such as a client secret, so that it can still be revoked.
 //!
-//! A secret is often replaced because it has leaked, and then its last token may have leaked too. The first mint with the
-//! new secret would drop that token, although it is still valid. So its revocation is *held* until the token expires, and
-//! the next `--revoke` includes it. Tokens of a grant end with the grant, which [`replaced`](super::replaced) keeps.
+//! A secret is often replaced because it has leaked, and then its last token may have leaked too. The first *mint* (request for a
+//! token) with the new secret would drop that token, although it is still valid. So a revocation for it is *held*: it is stored
+//! until the token expires, and sent only if an operator uses `--revoke` before then.
+//!
+//! Tokens that come from a refresh token are revoked with their grant, which [`replaced`](super::replaced) keeps.
 
 use std::time::Duration;
 
@@ -16,7 +18,8 @@ use crate::revocation::{HELD_MAX, Revocation, RevocationId, Target, Work};
 use crate::version::Feature;
 
 impl Tx<'_> {
-    /// Keeps the token of `was`, whose refresh is being replaced by `new`.
+    /// Stores a held revocation for the token of `was`, whose configuration is being replaced by `new`. Returns `None` if there is
+    /// no token that could be revoked later.
     pub(super) fn hold_token_of(&mut self, was: &Credential, new: &Refresh) -> Option<()> {
         let old = was.refresh.as_ref()?;
         let is_revocable =
@@ -51,8 +54,8 @@ impl Tx<'_> {
         Some(())
     }
 
-    /// Has the narrowed tokens of a credential without a grant minted again, because its new material may belong to
-    /// another account.
+    /// After a credential without a lasting grant got new secrets, makes the restricted tokens that are derived from it due,
+    /// because the new secrets may belong to another account.
     pub(super) fn renew_derived(&mut self, parent: &Credential) {
         let has_grant = parent
             .refresh
@@ -84,6 +87,7 @@ impl Tx<'_> {
         held
     }
 
+    /// Removes the held revocations whose tokens have expired.
     pub(super) fn forget_expired_tokens(&mut self, id: &CredentialId) {
         for held in self.held_tokens(id) {
             let expiry = held.work().and_then(|work| work.needless_from);
@@ -93,7 +97,8 @@ impl Tx<'_> {
         }
     }
 
-    /// Makes the held revocations due for a rotation with `--revoke`, which revokes the token of `superseded` itself.
+    /// Makes the held revocations due after the grace period of a rotation with `--revoke`. The one for the token of generation
+    /// `superseded` is dropped instead, because the rotation revokes that token itself.
     pub(super) fn release_tokens(
         &mut self,
         id: &CredentialId,

@@ -1,10 +1,26 @@
-//! Applies the commands that start and run [revocations](crate::revocation) at the issuer.
+//! Applies the commands that start and run [revocations](crate::revocation): requests to an issuer to invalidate a token or a whole
+//! grant (RFC 7009).
 //!
-//! 1. A deletion or a rotation *opens* a revocation, and moves the tokens and the material into it.
-//! 2. The owner of the credential's shard *claims* an attempt, and sends the request to the issuer.
-//! 3. The owner *settles* the attempt. A success or a final failure ends the revocation; any other failure schedules a retry.
+//! Deleting a credential removes its secrets from Evermint, but the issuer still accepts any copy of them. Revoking them takes
+//! those same secrets, and may need many attempts. So a revocation is a record of its own in the replicated state:
+//! - A deletion or a rotation *opens* it, and copies the tokens and the *material* (such as the client secret and the refresh
+//!   token) into its `Work`.
+//! - The replica that is responsible for the credential *claims* an attempt in the log, so that no other replica makes one, and
+//!   sends the request.
+//! - That replica *settles* the attempt by reporting the result. A success or a final failure *ends* the revocation, which then
+//!   keeps only its result. Any other failure schedules a retry.
 //!
-//! An ended revocation keeps only its result, until newer results displace it.
+//! Other terms in this file:
+//! - A credential's *value* is the token that it currently serves. Its *refresh* is the configuration and the material with which
+//!   new values are requested.
+//! - A *mint* is one such request. It runs under a *ticket*, the exclusive right to send it, and is *in doubt* if its response was
+//!   lost.
+//! - A *derived* credential holds a token with restricted (*narrowed*) access, which is minted with the material of its *parent*.
+//! - A revocation is *held* while it must not be sent yet, for example because it could also revoke a newer login.
+//!
+//! Every replica must apply a log entry in the same way, also during an upgrade. So each rule that a later release added depends on
+//! a `Feature`, which the cluster enables once all replicas know it. Without the feature, the code behaves as the earlier release
+//! did.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,16 +48,21 @@ use crate::strategy::Strategy;
 use crate::time::UnixMs;
 use crate::version::Feature;
 
-/// Each group of results has its own limit, so that successes do not displace a failure before somebody has seen it.
+/// A class of ended revocations. Each has its own limit on stored results, so that successes do not displace a failure before
+/// somebody has seen it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ResultGroup {
+    /// The tokens were revoked, or had expired anyway.
     Done,
+    /// The revocation was given up, so the tokens may still be valid.
     Failed,
+    /// The issuer was deliberately not asked, for example because another user shares the grant.
     Kept,
 }
 
 impl Tx<'_> {
-    /// Deletes a provider, and opens revocations for its grants and for the tokens that depend on them.
+    /// Deletes a provider, and opens revocations for its grants and for the tokens that depend on them. Refuses if the provider has
+    /// credentials, but none with a revocation endpoint.
     pub(crate) fn revoke_provider(&mut self, command: &RevokeProvider) -> Outcome {
         let id = command.id;
         let Ok(provider) = self.provider(id) else {
@@ -60,6 +81,7 @@ impl Tx<'_> {
         }
         self.check_revocation_limit(&opened[0].id.credential, opened.len())?;
 
+        // Also revoke what was held back from earlier logins and secrets, and the tokens of derived credentials.
         for credential in self.state.credentials_of(&provider) {
             opened.extend(self.replaced_grant_revocations(credential));
             opened.extend(self.family_revocations(&credential.id));
@@ -73,7 +95,8 @@ impl Tx<'_> {
         Ok(done)
     }
 
-    /// Deletes a refresh, and opens revocations for its grant and for the tokens that depend on it.
+    /// Deletes a credential's refresh and stops serving its value. Opens revocations for its grant, for the grants that this one
+    /// replaced, and for the tokens of its derived credentials.
     pub(crate) fn revoke_refresh(&mut self, command: &RevokeRefresh) -> Outcome {
         let id = &command.credential;
         let known = self.state.credentials.get(id);
@@ -93,6 +116,7 @@ impl Tx<'_> {
             self.put_revocation(replaced);
         }
 
+        // Earlier releases kept serving a value that this refresh had not minted.
         let ends_value =
             minted_value(&credential).is_some() || self.state.has(Feature::RevocationOfValues);
         let done = self.delete_refresh(&DeleteRefresh {
@@ -107,7 +131,8 @@ impl Tx<'_> {
         Ok(done)
     }
 
-    /// Makes the next mint due immediately, and marks the current value for revocation after its replacement.
+    /// Handles `rotate --revoke`: makes the next mint due immediately, and notes that the current value is to be revoked.
+    /// `revoke_superseded` opens that revocation once there is a new value, so that programs always have a valid token.
     pub(crate) fn revoke_value(&mut self, command: &RevokeValue) -> Outcome {
         let RevokeValue {
             credential: ref id,
@@ -118,6 +143,8 @@ impl Tx<'_> {
         if refresh.config.revoke_url.is_empty() {
             return Err(Refusal::NotRevocable(id.key.clone()));
         }
+
+        // If all tokens come from one grant, an issuer may revoke the grant together with any of them (RFC 7009 §2.1).
         if refresh.config.strategy.has_lasting_grant() {
             return Err(Refusal::GrantAtStake(id.key.clone()));
         }
@@ -142,7 +169,10 @@ impl Tx<'_> {
         Ok(done)
     }
 
-    /// Creates the revocation of a replaced value, if one was requested.
+    /// Runs when a mint has replaced the value `old`. If `revoke_value` asked for it, opens the revocation of `old`, and releases
+    /// the held revocations of earlier tokens. They become due after the operator's grace period.
+    ///
+    /// In any case, it drops the held revocations of tokens that have expired.
     pub(crate) fn revoke_superseded(
         &mut self,
         credential: &Credential,
@@ -155,6 +185,7 @@ impl Tx<'_> {
         };
 
         let old =
+            // Only the value that the operator meant, and only if this refresh minted it, as in `minted_value`.
             old.filter(|v| v.generation == pending.generation && v.position.0 > refresh.epoch.0);
         self.release_tokens(
             &credential.id,
@@ -189,7 +220,8 @@ impl Tx<'_> {
         }
     }
 
-    /// Grants the shard's owner one attempt, or ends the revocation if it is no longer needed or has run out of time.
+    /// Gives the replica that owns the revocation's shard the right to make one attempt. Instead, the revocation ends if its tokens
+    /// have expired or it has run out of time, and it ends or is held if it would cut off another holder of the grant.
     pub(crate) fn claim_revocation(&mut self, command: &ClaimRevocation) -> Outcome {
         let ClaimRevocation {
             revocation: ref id,
@@ -210,6 +242,8 @@ impl Tx<'_> {
         }
 
         let now = self.stamp.at;
+
+        // Refuse a duplicate claim, and one that comes during a backoff or while an earlier claim is still valid.
         if work.tries != expected_tries || now < work.next_at() {
             return Err(Refusal::RevocationNotDue);
         }
@@ -249,6 +283,8 @@ impl Tx<'_> {
         if work.tries != tries {
             return Err(Refusal::RevocationNotDue);
         }
+
+        // Without a claim, this is a repeated report of an attempt that is already settled.
         let Some(claim) = &work.claim else {
             return Ok(Done::Settled);
         };
@@ -256,6 +292,7 @@ impl Tx<'_> {
         let now = self.stamp.at;
         let Some(failure) = failure else {
             if !claim.is_outdated {
+                // The issuer accepted the request, but that is no success if the token that programs were using was not part of it.
                 let end = match work.lacks_token {
                     true => End::NotRevoked(FOREIGN_TOKEN.to_owned()),
                     false => End::Revoked,
@@ -303,8 +340,11 @@ impl Tx<'_> {
         Ok(Done::Ok)
     }
 
-    /// Adds the result of a mint that was still running at the deletion to the revocation that waits for it. Returns whether
-    /// there is such a revocation.
+    /// Handles the end of a mint that was still running when its credential was deleted. Its new tokens have to be revoked too, so
+    /// `result` is added to the revocation that waits for `ticket`, which becomes due. `result` is `None` if the mint returned no
+    /// token.
+    ///
+    /// Returns whether there is such a revocation.
     pub(crate) fn revoke_late(
         &mut self,
         credential: &CredentialId,
@@ -339,17 +379,18 @@ impl Tx<'_> {
         true
     }
 
-    /// Revokes the token of a derived credential, if its issuer can do that without harm to the grant.
+    /// Opens a revocation for the token of a derived credential. Does nothing if the parent has a lasting grant, which could be
+    /// revoked with it: such a derived credential has no revocation endpoint.
     pub(crate) fn revoke_derived(&mut self, child: &Credential) {
         if let Some(revocation) = self.derived_revocation(child, None) {
             self.put_revocation(revocation);
         }
     }
 
-    /// Builds the revocations of the tokens that are derived from the grant of `parent`. Not every issuer revokes them together
-    /// with the grant.
+    /// Builds the revocations for the tokens of all credentials that are derived from `parent`, whose grant is being revoked. Not
+    /// every issuer revokes them together with the grant.
     pub(crate) fn family_revocations(&self, parent: &CredentialId) -> Vec<Revocation> {
-        // Revoking a derived token may revoke its whole account (RFC 7009 §2.1).
+        // Revoking a derived token may revoke the whole grant (RFC 7009 §2.1), so send none while another credential depends on it.
         let grant = self
             .state
             .credentials
@@ -359,6 +400,7 @@ impl Tx<'_> {
             return Vec::new();
         }
 
+        // The grant ends anyway, so derived tokens may use the parent's endpoint, unless that takes only refresh tokens.
         let refresh = self
             .state
             .credentials
@@ -402,7 +444,7 @@ impl Tx<'_> {
             return refresh.material.clone().into();
         };
 
-        // GitHub takes the token itself as the proof.
+        // GitHub authenticates the revocation of an installation token by that token itself.
         let needs_client = narrowing.strategy != Strategy::GitHubAppInstallation;
         let parent = derived::parent(self.state, id).and_then(|p| p.refresh.as_ref());
         let parent = parent.filter(|r| needs_client && r.config.strategy == narrowing.strategy);
@@ -417,25 +459,31 @@ impl Tx<'_> {
             .filter(|r| r.work().is_some_and(Work::has_endpoint))
     }
 
-    /// Builds the revocation of a credential's grant, whether or not it has an endpoint; `None` without a refresh.
+    /// Builds the revocation of a credential's grant and current token, whether or not there is an endpoint, and without storing
+    /// it. `None` if the credential has no refresh.
     pub(crate) fn revocation_of(&self, credential: &Credential) -> Option<Revocation> {
         let refresh = credential.refresh.as_ref()?;
         let now = self.stamp.at;
         let token = minted_value(credential).filter(|v| !v.is_expired(now));
         let token = token.and_then(|v| v.outputs.get(&credential.id.key));
 
+        // If a mint is unfinished, the revocation `awaits` its ticket, so that `revoke_late` can add the tokens that it returns.
         let (awaits, due_at) = match &credential.phase {
             Phase::Idle => (None, now),
-            // The result of a trial belongs to another grant.
+            // A trial tests a newly supplied grant, so its result does not belong to this one.
             Phase::Ticketed(_) if credential.is_on_trial() => (None, now),
             // The request may still be running; its result arrives before the ticket expires.
             Phase::Ticketed(ticket) => {
                 let ttl = Duration::from_millis(ticket.ttl_ms);
                 (Some(ticket.id), now + ttl)
             }
+
+            // The lost response may never turn up, so the first attempt does not wait for it.
             Phase::InDoubt(doubt) => (Some(doubt.ticket.id), now),
         };
 
+        // With this feature, the result says when a valid token could not be included (`lacks_token`), and no request is sent if
+        // nothing valid is left to revoke (`needless_from`).
         let counts_values = self.state.has(Feature::RevocationOfValues);
         let is_live = credential.value.as_ref().map(|v| !v.is_expired(now));
         // Without a lasting grant, only the token can be revoked.
@@ -450,9 +498,14 @@ impl Tx<'_> {
             needless_from: (counts_values && has_ended).then_some(now),
             ..self.new_work(&credential.id, refresh, due_at)
         };
+
+        // This hash of the grant's token identifies other credentials that hold the same grant.
         if self.state.has(Feature::SharedGrants) {
             work.token = credential.lasting_token();
         }
+
+        // Retries can outlast the access token, so its expiry is recorded. A derived credential has nothing else to revoke after
+        // that.
         if work.is_lasting && token.is_some() {
             work.token_ends_at = credential.value.as_ref().and_then(|v| v.expires_at);
             work.needless_from = work
@@ -469,6 +522,8 @@ impl Tx<'_> {
 
     /// Returns the work for a revocation at the issuer of `refresh`, without any tokens yet.
     pub(super) fn new_work(&self, id: &CredentialId, refresh: &Refresh, due_at: UnixMs) -> Work {
+        // A *lasting* revocation is retried for days, whereas earlier releases gave up after a few attempts. This is unrelated to a
+        // lasting grant.
         let is_lasting = self.state.has(Feature::LastingRevocations);
         let mut work = Work {
             config: refresh.config.as_ref().clone(),
@@ -530,14 +585,15 @@ impl Tx<'_> {
         }
     }
 
-    /// Deletes the remaining material, and stores the result.
+    /// Ends a revocation: drops its secrets, writes an audit record, and stores the result in place of the work. The result for a
+    /// derived credential is stored only if it is a failure.
     pub(crate) fn end_revocation(
         &mut self,
         mut revocation: Revocation,
         work: &Work,
         end: End,
     ) -> Outcome {
-        // The log must be purged of the material, unless a parent still stores the same material.
+        // Older log entries still contain the material, so the log must be purged, unless a parent still stores the same material.
         let credential = &revocation.id.credential;
         let is_derived = credential.key.is_derived();
         let parent = derived::parent(self.state, credential).and_then(|p| p.refresh.as_ref());
@@ -556,12 +612,14 @@ impl Tx<'_> {
             end: end.clone(),
         });
 
-        // Every task revokes a narrowed token. Storing these successes would displace the results that operators look for.
+        // Each short-lived sandbox can cause the revocation of a derived token. Storing these successes would displace the results
+        // that operators look for.
         if is_derived && !matches!(end, End::NotRevoked(_)) {
             self.remove_revocation(&revocation.id);
             return Ok(Done::Settled);
         }
 
+        // A user's id is not kept once their grant is revoked.
         revocation.user.take_if(|_| end == End::Revoked);
         let group = self.result_group(&end);
         revocation.stage = Stage::Ended(Ended {
@@ -575,6 +633,7 @@ impl Tx<'_> {
         Ok(Done::Settled)
     }
 
+    /// The group in which a result is counted. Earlier releases counted failures together with successes.
     fn result_group(&self, end: &End) -> ResultGroup {
         match end {
             End::NotRevoked(_) if self.state.has(Feature::LastingRevocations) => {
@@ -609,8 +668,9 @@ impl Tx<'_> {
         }
     }
 
-    /// Checks that `more` revocations fit within the limit. It applies per provider or connector, and below feature level 4 to
-    /// the whole cluster.
+    /// Refuses a command if `more` revocations would exceed the limit on running ones. The limit applies to the provider or
+    /// connector of `id`, and in earlier releases to the whole cluster. Held revocations and those of derived credentials do not
+    /// count.
     pub(crate) fn check_revocation_limit(
         &self,
         id: &CredentialId,
@@ -645,10 +705,13 @@ impl Tx<'_> {
     }
 }
 
-/// The value, if the current refresh minted it. Other values must not be sent to its issuer.
+/// The credential's value, if its current refresh minted it. Any other value may come from another issuer, and must not be sent to
+/// this one.
 pub(super) fn minted_value(credential: &Credential) -> Option<&Value> {
     let refresh = credential.refresh.as_ref()?;
     let value = credential.value.as_ref();
+
+    // The epoch of a refresh is the log position at which it was configured.
     value.filter(|v| v.position.0 > refresh.epoch.0)
 }
 
@@ -656,7 +719,8 @@ pub(super) fn minted_value(credential: &Credential) -> Option<&Value> {
 fn is_final(class: FailureClass, work: &Work) -> bool {
     match class {
         FailureClass::GrantRefused | FailureClass::ConfigRefused => true,
-        // A proxy in front of an issuer that is down also responds like this, and no operator is there to retry a user's disconnect.
+        // The refusal may come from a proxy in front of an issuer that is down. An operator can follow up on a provider, but nobody
+        // would for a user of a connector, so that revocation keeps trying.
         FailureClass::UnknownRefusal => work.connector.is_none(),
         FailureClass::Unsent
         | FailureClass::Transient
@@ -665,7 +729,8 @@ fn is_final(class: FailureClass, work: &Work) -> bool {
     }
 }
 
-/// The secrets of a pending amendment, unless they are meant for another client or endpoint.
+/// The secrets of the newest *amendment*, a change of the OAuth client that no mint has tested yet. The issuer may already expect
+/// them. Empty if they are meant for another client or endpoint.
 fn pending_material(refresh: &Refresh) -> BTreeMap<String, Sealed> {
     let amendment = refresh.pending().and_then(|pending| pending.queue.last());
     amendment

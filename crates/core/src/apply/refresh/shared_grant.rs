@@ -1,5 +1,8 @@
-//! Holds a revocation back while other credentials [depend on its grant](crate::shared_grant), and releases it when the last
-//! of them is deleted.
+//! Keeps a revocation from cutting off other credentials that [depend on the same grant](crate::shared_grant).
+//!
+//! For example, two users can connect the same account, and revoking the grant of one may disconnect the other. Such a credential
+//! is another *holder* of the grant. If the last holder's revocation is known to cover this grant, this one ends without a request.
+//! Otherwise it is *deferred*: stored until the last holder is deleted.
 
 use crate::apply::Tx;
 use crate::command::Refusal;

@@ -1,8 +1,9 @@
-//! Detects issuers that *shrink* a grant: asked for an access token with fewer scopes, they also return a refresh token
-//! with fewer scopes.
+//! Detects issuers that *shrink* a grant: asked for an access token with fewer scopes, they also return a refresh token with fewer
+//! scopes.
 //!
-//! Only a mint with all scopes shows whether that has happened. So one is scheduled immediately after the first narrowed
-//! mint that replaces the refresh token.
+//! Evermint makes such a *narrowed* request for a *child* credential, with the refresh token of its *parent*. At such an issuer,
+//! that takes scopes away from the parent for good. Only a request with all scopes shows whether it has happened. So one is
+//! scheduled immediately after the first narrowed request, or *mint*, that replaces the refresh token.
 
 use crate::apply::Tx;
 use crate::attachment::{NarrowedGrant, SCOPE};
@@ -15,6 +16,7 @@ use crate::mint::{Failure, FailureClass, SealedMint};
 use crate::spent::REFRESH_TOKEN;
 use crate::version::Feature;
 
+/// What the status advises an operator to do about a shrunk grant.
 const REMEDY: &str =
     "log in again, and restrict tasks with `--narrow by=token-exchange` or `--access` instead";
 
@@ -26,6 +28,7 @@ impl Tx<'_> {
         child: &CredentialId,
         mint: &SealedMint,
     ) {
+        // `narrowed` records what is known about the issuer, so only the first narrowed mint causes a check.
         let is_at_risk = parent.narrowed.is_none() && mint.new_material.contains_key(REFRESH_TOKEN);
         if !is_at_risk || !self.state.has(Feature::SparedGrants) {
             return;
