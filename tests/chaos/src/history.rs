@@ -1,5 +1,5 @@
-//! The recorded history of a run: every observation of clients, issuers and the harness, in order. The checks
-//! read nothing else, so a kept directory can be checked again.
+//! The recorded history of a chaos run, in which real replicas serve a workload while faults are injected. It has every observation
+//! of the workload, the issuers and the harness, in order. The checks read nothing else, so a kept directory can be checked again.
 //!
 //! The file [`FILE`] in the run's directory has one JSON object per line. Times are those of the harness:
 //! monotonic nanoseconds since the start of the run, and wall clock time. Replicas may have other clocks.
@@ -7,6 +7,13 @@
 //!
 //! Replicas are identified by their *place* (0, 1, 2 …): an address and a directory. After its disk was
 //! wiped, the replica at a place has another Raft id; [`Event::ReplicaUp`] records it.
+//!
+//! The workload has *operators*, which change the configuration, and *sandboxes*, which read their *bundle* of current tokens.
+//! Meanwhile the cluster *mints* tokens: it requests them from an OAuth issuer. Each mint runs under a *ticket*, the exclusive
+//! right to send it, and is *in doubt* if its outcome is unknown. A *client* is an OAuth client at an issuer, and a token *family*
+//! is the chain of refresh tokens of one grant.
+//!
+//! The *generation* of a credential counts its committed mints, and that of a bundle is the log position of its newest change.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -164,7 +171,7 @@ pub enum Event {
         client: String,
     },
 
-    /// The app accepted an event about a connection.
+    /// The harness's webhook receiver accepted an event about a user's connection.
     Told {
         /// Name of the connector.
         connector: String,

@@ -1,6 +1,8 @@
-//! G10: the audit trail explains every request at the issuer. Each ticket allows one request; each committed
-//! generation belongs to one successful request; and a successful request without a commit belongs to a
-//! ticket that ended otherwise.
+//! Checks guarantee G10: the cluster's audit trail explains every token request that an issuer has seen.
+//!
+//! A replica needs a *ticket* for each request, or *mint*, and the trail records how each ticket ended. For each credential, the
+//! counts have to agree: each ticket allows one request, each committed token comes from one successful request, and a successful
+//! request without a commit belongs to a ticket that ended otherwise.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +13,8 @@ pub(super) fn check(seen: &Seen<'_>) -> Vec<Violation> {
     if !seen.trail_is_complete {
         return Vec::new();
     }
-    // Several clients may mint for one credential, one after the other.
+    // For each credential: one of its OAuth clients, the number of requests, and the number of successful ones. Several clients may
+    // be used for one credential, one after the other.
     let mut by_credential: BTreeMap<(&str, &str), (&str, usize, usize)> = BTreeMap::new();
     for ((_, client), requests) in &seen.requests {
         if let Some(credential) = seen.credential_of(client) {
@@ -33,6 +36,8 @@ pub(super) fn check(seen: &Seen<'_>) -> Vec<Violation> {
             .filter(|mint| mint.end == "committed")
             .map(|mint| &mint.ticket)
             .collect();
+
+        // Repeated failures get no record of their own, but the next record counts them.
         let unrecorded: usize = mints.iter().map(|mint| mint.unrecorded as usize).sum();
         let tickets = tickets.len() + unrecorded;
         let otherwise = tickets - committed.len();

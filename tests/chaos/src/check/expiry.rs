@@ -1,8 +1,11 @@
-//! G7 (G7): no expired, detached or deleted value is served after its time limit, by the harness's clock.
+//! Checks guarantee G7: a sandbox is not served a token that has expired, or whose provider was deleted or detached from it.
 //!
-//! The issuer's expiry counts. A replica uses the cluster clock, which may be wrong while wall clocks are,
-//! and for [`CLOCK_RECOVERY`] after. A revocation has to be visible as soon as the replica's state is newer
-//! than the acknowledgement: the time of the request, minus the reported staleness.
+//! Expiry is judged by the harness's clock, against both the issuer's records and the expiry that the replica reported. Replicas
+//! use the cluster's own clock, which may be wrong during a clock fault and for [`CLOCK_RECOVERY`] after it, so those times are
+//! exempt.
+//!
+//! A replica may lag behind the leader, by the *staleness* that it reports. So a deletion has to be visible in a read only if it
+//! was acknowledged before the time of the request minus that staleness.
 
 use std::collections::BTreeMap;
 
@@ -72,6 +75,8 @@ pub(super) fn check(seen: &Seen<'_>) -> Vec<Violation> {
                     "{whose} was served {late} ms after its reported expiry"
                 ));
             }
+
+            // The keys of `taken_away`: deleted for all sandboxes, or detached from this one.
             let places = [
                 (None, served.provider.as_str()),
                 (Some(sandbox.as_str()), &served.provider),

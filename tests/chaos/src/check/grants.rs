@@ -1,8 +1,9 @@
-//! G5 (G5): a grant is lost only if its newest token was lost with a killed replica, and the cluster reports
-//! that.
+//! Checks guarantee G5: the cluster loses an OAuth grant only if the response with its newest refresh token was lost, and it
+//! reports that.
 //!
-//! At the end, each credential works and its grant is alive. Otherwise a person has to authorize again, the
-//! status names the lost mint, and the audit trail has the mint in doubt that caused it.
+//! Such a token request is a *mint in doubt*. At the end of a run, each credential either works and has a grant that is alive at
+//! the issuer, or needs a new authorization. In the second case, its status has to name the lost mint, and the audit trail has to
+//! contain a mint in doubt. Grants that the harness has revoked itself are exempt.
 
 use std::collections::BTreeMap;
 
@@ -72,7 +73,7 @@ pub(super) fn check(seen: &Seen<'_>) -> Vec<Violation> {
     violations
 }
 
-/// Finds grants that were replaced although none of their mints was in doubt.
+/// Finds OAuth clients whose grant had to be replaced during the run more often than mints in doubt and revocations explain.
 fn replaced(seen: &Seen<'_>) -> Vec<Violation> {
     let mut by_client: BTreeMap<&str, Vec<&OperatorCall<'_>>> = BTreeMap::new();
     for made in seen

@@ -1,4 +1,7 @@
-//! Builds short histories for the tests of the checks.
+//! Builds short histories by hand, so that the unit tests of each check can show that it accepts a good history and finds a bad
+//! one.
+//!
+//! A *mint* is a token request, and its *ticket* is the cluster's permission to send it. `history.rs` describes the events.
 
 use evermint_issuer::{End, Record};
 
@@ -15,6 +18,7 @@ const START_MS: u64 = 1_000_000;
 #[derive(Clone, Default)]
 pub(super) struct HistoryBuilder {
     lines: Vec<Line>,
+    /// This and the next four fields are the last numbers that were given out.
     calls: u64,
     contents: u64,
     faults: u64,
@@ -53,7 +57,8 @@ impl HistoryBuilder {
         self.note(at, Event::Phase { phase })
     }
 
-    /// Adds a call that is acknowledged, refused (`Some("")`) or never answered (`None`).
+    /// Adds a call by an operator of its own. `end` gets the call's number, and returns the time and the event of its outcome, if
+    /// it has one.
     fn call(self, from: u64, what: Call, end: impl FnOnce(u64) -> Option<(u64, Event)>) -> Self {
         let caller = format!("operator-{}", self.calls + 1);
         self.call_by(caller, from, what, end)
@@ -75,6 +80,7 @@ impl HistoryBuilder {
         }
     }
 
+    /// Adds an acknowledged write.
     pub(super) fn ok(self, (from, to): (u64, u64), what: Call) -> Self {
         let answer = Answer::Written { position: 1 };
         self.answered((from, to), what, answer)
@@ -114,6 +120,7 @@ impl HistoryBuilder {
         })
     }
 
+    /// Adds a call whose outcome is unknown.
     pub(super) fn unknown(self, from: u64, what: Call) -> Self {
         self.call(from, what, |call| {
             let why = String::new();
@@ -121,6 +128,7 @@ impl HistoryBuilder {
         })
     }
 
+    /// Adds a fault that takes effect immediately.
     pub(super) fn fault(
         mut self,
         (from, to): (u64, u64),
@@ -154,6 +162,7 @@ impl HistoryBuilder {
         })
     }
 
+    /// Adds a token request of `client` at the strict issuer. `more` fills in the issuer's record.
     pub(super) fn request(
         mut self,
         (arrived, ended): (u64, u64),
@@ -230,7 +239,8 @@ impl HistoryBuilder {
         self.note(90_000, event)
     }
 
-    /// Adds a read of `reader` at `replica`: the times of the request and the answer, and the content.
+    /// Adds a read of `reader` at `replica`. `after` is the newest version of the sandbox's tokens that the reader had before, and
+    /// `generation` is the one that it gets.
     pub(super) fn read(
         mut self,
         reader: &str,

@@ -1,5 +1,5 @@
-//! G4 (G4): the calls of each register are linearizable ([Herlihy and Wing]), checked with the algorithm of
-//! Wing, Gong and Lowe.
+//! Checks guarantee G4: reads and writes of the configuration are linearizable ([Herlihy and Wing]), by the algorithm of Wing, Gong
+//! and Lowe. The workload uses one setting of a provider as a *register*, and writes unique numbers to it.
 //!
 //! A write with an unknown outcome stays open until the end of the history: it may take effect at any time
 //! after its start. Of each register, only the first [`CALLS_MAX`] calls are checked, since the search may
@@ -18,7 +18,8 @@ use crate::history::{Answer, Call, Nanos};
 /// Maximum number of checked calls of one register.
 const CALLS_MAX: usize = 500;
 
-/// An operation on a register. A read has its result, which is unknown while it is open.
+/// An operation on a register. A read is `Read(None)` when it is called, and has `Some` result in its response. That result is
+/// itself `None` if the register was never written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Op {
     Write(u64),

@@ -1,5 +1,7 @@
-//! Checks of the recorded history, one file for each invariant. Each check is a function from the history to
-//! its violations. None of them uses the system under test.
+//! Checks of the recorded history of a chaos run, one file for each invariant. Each check is a function from the history to its
+//! violations. None of them uses the system under test.
+//!
+//! G1, G2 and so on are the guarantees in `docs/guarantees.md`. `history.rs` defines the terms.
 //!
 //! | guarantee | file | what is compared |
 //! | --- | --- | --- |

@@ -1,5 +1,7 @@
-//! G6: a reader never receives an older generation than before, across replicas, reconnects and
-//! restarts.
+//! Checks guarantee G6: reads never go back in time, across replicas, reconnects and restarts.
+//!
+//! A reader gets a *bundle* with all tokens of its sandbox. Both the bundle and each token in it have a *generation*, a version
+//! number, and neither may decrease for one reader.
 
 use std::collections::BTreeMap;
 
@@ -38,7 +40,7 @@ pub(super) fn check(seen: &Seen<'_>) -> Vec<Violation> {
         }
         *newest = (*newest).max(*generation);
         for served in content.map(|c| seen.content(c)).unwrap_or_default() {
-            // A user's next connection counts from the start.
+            // The tokens of a user's sandbox are exempt, because their generations start again when the user reconnects.
             if served.token.is_none() || !crate::users::sandbox_user(sandbox).is_empty() {
                 continue;
             }

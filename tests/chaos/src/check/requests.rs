@@ -1,10 +1,11 @@
-//! G2 (G2): requests to the issuer for one credential never overlap, and a rotated refresh token is never
-//! presented again.
+//! Checks guarantee G2 against the issuers' own records: token requests for one credential never overlap, and a refresh token that
+//! was replaced is never presented again. At a real issuer, either could revoke the grant.
 //!
-//! Some cases are allowed. A process that is stopped, or whose connection to the issuer is blocked, cannot
-//! close its request in time. A refresh token may be presented again if its last ticket ended in doubt, if
-//! the issuer refused the request without reading it (busy or down), or once for each mint that an operator
-//! requests after the issuer refused the token.
+//! Each request, or *mint*, runs under a time-limited *ticket*. Some cases are allowed:
+//! - A process that is paused cannot close its request when its ticket expires, so the next request may overlap with it.
+//! - A refresh token may be presented again if its last mint ended *in doubt*, that is, with an unknown outcome.
+//! - It may also be presented again if the issuer turned the request away without reading it (busy or down), and once for each mint
+//!   that an operator requests after the issuer refused the token.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,6 +28,7 @@ pub(super) fn check(seen: &Seen<'_>) -> Vec<Violation> {
     violations
 }
 
+/// Finds the requests of one OAuth client that arrived while an earlier one was still open.
 fn overlaps(seen: &Seen<'_>, client: &str, requests: &[Request<'_>]) -> Vec<Violation> {
     let mut violations = Vec::new();
     for (n, second) in requests.iter().enumerate() {
@@ -57,12 +59,16 @@ fn could_not_hang_up(seen: &Seen<'_>, first: &Request<'_>, second: &Request<'_>)
     })
 }
 
+/// Finds the requests of one OAuth client that presented a spent refresh token without an excuse. Each mint in doubt in the audit
+/// trail excuses one.
 fn repeats(seen: &Seen<'_>, client: &str, requests: &[Request<'_>]) -> Vec<Violation> {
     let mut spent: BTreeSet<&str> = BTreeSet::new();
     // The number of the request that presented each token last.
     let mut shown: BTreeMap<&str, usize> = BTreeMap::new();
     // When the issuer first refused a token, and how often it was presented since.
     let mut refused: BTreeMap<&str, (Nanos, usize)> = BTreeMap::new();
+
+    // Each request with a spent token, and the index of the request that presented that token before.
     let mut again = Vec::new();
     for (n, request) in requests.iter().enumerate() {
         let Some(token) = request.record.presented.as_deref() else {
@@ -93,7 +99,8 @@ fn repeats(seen: &Seen<'_>, client: &str, requests: &[Request<'_>]) -> Vec<Viola
     }
     let mut doubts = seen.doubts_of(client);
     let unexplained = again.into_iter().filter(|(request, before)| {
-        // The ticket of the request before belongs between the commits of the requests around it.
+        // Find the mint in doubt that belongs to the earlier request. It must lie between the commits of the requests around that
+        // one.
         let generations = |requests: &[Request<'_>]| {
             let known = requests.iter().filter_map(|r| seen.generation_of(r));
             known.collect::<BTreeSet<_>>()
@@ -101,7 +108,7 @@ fn repeats(seen: &Seen<'_>, client: &str, requests: &[Request<'_>]) -> Vec<Viola
         let first = generations(&requests[..*before]).last().copied();
         let end = generations(&requests[*before..]).first().copied();
         let generations = first.unwrap_or(0)..end.unwrap_or(u64::MAX);
-        // Tickets have times of the cluster clock.
+        // The audit trail has times of the cluster's clock, so they are compared only if no clock was wrong so far.
         let clocks_agree = !seen.has_clock_fault(0, request.arrived);
         let date = seen.date_ms(requests[*before].arrived);
         let explains = |doubt: &&AuditedMint| {

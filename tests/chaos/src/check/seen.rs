@@ -1,4 +1,8 @@
-//! The history, indexed for the checks.
+//! `Seen`: the history of a chaos run, indexed for the checks. It pairs each call with its outcome and each fault with its end, and
+//! groups token requests and audit records by credential.
+//!
+//! A *mint* is a token request, as the cluster's audit trail records it. The issuers know a credential only by its OAuth *client*,
+//! so several methods translate from a client to its credential. A credential's *generation* counts its committed mints.
 
 use std::collections::BTreeMap;
 
@@ -21,6 +25,7 @@ pub(super) struct Seen<'a> {
     pub(super) trail: BTreeMap<(&'a str, &'a str), Vec<&'a AuditedMint>>,
     /// Whether the audit trail covers the whole run.
     pub(super) trail_is_complete: bool,
+    /// The credentials in each bundle that a sandbox has read, by the number under which it was recorded.
     contents: BTreeMap<u64, &'a [Served]>,
     /// The generations of all tokens that sandboxes have read.
     generations: BTreeMap<&'a str, u64>,
@@ -37,7 +42,9 @@ pub(super) struct OperatorCall<'a> {
 /// Outcome of a call.
 #[derive(Clone, Copy)]
 pub(super) enum Outcome<'a> {
+    /// Acknowledged at this time.
     Ok(Nanos, &'a Answer),
+    /// Refused, and certainly without effect.
     Fail,
     /// The call may have had its effect, or may have it later.
     Unknown,
@@ -79,7 +86,9 @@ impl Fault<'_> {
 /// A token request.
 pub(super) struct Request<'a> {
     pub(super) arrived: Nanos,
+    /// When the issuer processed it; `None` if it never did.
     pub(super) served: Option<Nanos>,
+    /// `None` if it was still open at the end of the run.
     pub(super) ended: Option<Nanos>,
     pub(super) record: &'a Record,
 }
@@ -223,7 +232,7 @@ impl<'a> Seen<'a> {
         self.lines.last().map_or(0, |line| line.at)
     }
 
-    /// Returns the provider and key that a client mints for, if they stay the same during the run.
+    /// Returns the provider and the key of the first credential that was configured with this client.
     pub(super) fn credential_of(&self, client: &str) -> Option<(&'a str, &'a str)> {
         let mut found = self.calls.iter().filter_map(|made| match made.what {
             Call::ConfigureRefresh {
@@ -239,8 +248,8 @@ impl<'a> Seen<'a> {
         found.next()
     }
 
-    /// Returns the audited mints for a client: of its credential, its narrowings, or its connections. Audit records
-    /// keep the keys of deleted providers, but not their names.
+    /// Returns the audited mints that used a client: those of its credential, of the restricted (*narrowed*) tokens derived from
+    /// that, or of its users' connections. Audit records keep the keys of deleted providers, but not their names.
     pub(super) fn mints_of(&self, client: &str) -> Vec<&'a AuditedMint> {
         let Some((provider, key)) = self.credential_of(client) else {
             return Vec::new();
@@ -250,6 +259,7 @@ impl<'a> Seen<'a> {
         mints
             .filter(|mint| {
                 if is_shared {
+                    // The key of a derived credential is its parent's key, `~` and a number.
                     mint.key.split('~').next() == Some(key)
                 } else {
                     mint.key == key && [provider, ""].contains(&mint.provider.as_str())
@@ -258,7 +268,7 @@ impl<'a> Seen<'a> {
             .collect()
     }
 
-    /// Returns those that ended in doubt.
+    /// Returns a client's audited mints that ended *in doubt*, with an unknown outcome.
     pub(super) fn doubts_of(&self, client: &str) -> Vec<&'a AuditedMint> {
         let mut mints = self.mints_of(client);
         mints.retain(|mint| mint.end == "in_doubt");

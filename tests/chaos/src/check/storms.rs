@@ -1,5 +1,5 @@
-//! No mint storm. During the lifetime of a token, the credential is minted only as often as it is due or
-//! requested, and once more for each fault.
+//! Checks guarantee G16: the cluster does not flood an issuer with token requests (*mints*). Within any one token lifetime, a
+//! credential is minted successfully only as often as it is due or an operator asks for it, and once more for each fault.
 
 use super::Violation;
 use super::seen::{Seen, ms};
@@ -63,6 +63,7 @@ fn asked_for(seen: &Seen<'_>, client: &str, begin: Nanos, end: Nanos) -> usize {
     rotations.count()
 }
 
+/// The number of additional mints that the faults in this interval excuse.
 fn faults(seen: &Seen<'_>, begin: Nanos, end: Nanos) -> usize {
     let near = seen.faults.iter().filter(|fault| fault.touches(begin, end));
     near.count() * EACH_FAULT

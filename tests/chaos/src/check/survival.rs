@@ -1,7 +1,8 @@
-//! G4 (G4): every replica has all acknowledged writes at the end.
+//! Checks guarantee G4: at the end of a run, every replica has all writes that were acknowledged to an operator.
 //!
-//! Each object that operators change is a register. Its final value has to come from a call that no other
-//! acknowledged call followed; a call with an unknown outcome may have been the last.
+//! Each thing that operators change is treated as a *register* with one value. Its final value has to come from a write that could
+//! have been the last: no acknowledged write began after it was acknowledged. A write with an unknown outcome may always have been
+//! the last.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -103,13 +104,17 @@ fn missing(seen: &Seen<'_>) -> Vec<Violation> {
 /// An object that operators change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Register<'a> {
+    /// Whether a provider exists.
     Provider(&'a str),
+    /// The number that operators store in a provider's settings.
     Number(&'a str),
+    /// Whether a sandbox exists.
     Sandbox(&'a str),
+    /// Whether a sandbox has a provider.
     Attached(&'a str, &'a str),
 }
 
-/// A call that wrote a register. Absent fields have no number.
+/// A call that may have written a register. For existence, the value is 1 or 0.
 struct Write {
     value: Option<u64>,
     invoked: Nanos,
@@ -118,6 +123,7 @@ struct Write {
 
 type Registers<'a> = BTreeMap<Register<'a>, Vec<Write>>;
 
+/// The writes of each register, except for those that were refused.
 fn registers<'a>(calls: &[OperatorCall<'a>]) -> Registers<'a> {
     let mut registers = Registers::new();
     for made in calls.iter().filter(|made| made.may_count()) {

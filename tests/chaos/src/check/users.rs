@@ -1,5 +1,8 @@
-//! Once faults have ended, the newest event about each user agrees with the connection, and the grants of
-//! disconnected users are revoked.
+//! Checks *connections*, the grants that users give to a connector's OAuth app. At the end of a run, the newest webhook event about
+//! each user has to agree with the status of their connection, and the grants of disconnected users have to be revoked at the
+//! issuer.
+//!
+//! Each connector in a run has one user, so the connector's name identifies both.
 
 use std::collections::BTreeMap;
 
@@ -18,6 +21,8 @@ pub(super) fn check(seen: &Seen<'_>) -> Vec<Violation> {
                 date_ms,
             } => {
                 let known = newest.entry(connector).or_default();
+
+                // Events about the expiry of a grant say nothing about its status.
                 let is_of_state = !["ends_soon", "extended"]
                     .iter()
                     .any(|end| kind.ends_with(end));
@@ -43,6 +48,7 @@ pub(super) fn check(seen: &Seen<'_>) -> Vec<Violation> {
     violations
 }
 
+/// Whether the kind of the newest event, `told`, fits the connection's final status. `verdict` is `None` without a connection.
 fn agrees(verdict: Option<&str>, told: Option<&str>) -> bool {
     match verdict {
         None => matches!(told, None | Some("deleted")),

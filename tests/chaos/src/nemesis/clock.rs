@@ -1,8 +1,10 @@
-//! Wall clock faults: a clock that is seconds or hours ahead or behind, or runs too fast or too slow. One
-//! replica at a time is affected, by libfaketime in front of the test build, which takes all times from the C
-//! library. Monotonic clocks and the machine's own clock stay right.
+//! Wall clock faults: a clock that is seconds or hours ahead or behind, or runs too fast or too slow.
 //!
-//! The cluster clock follows a majority, so all guarantees about time have to hold meanwhile.
+//! One replica at a time is affected, and is identified by its *place*, its number in the run. libfaketime is preloaded into the
+//! test build of the program, which takes all times from the C library, and reads the offset from a file per place. Monotonic
+//! clocks and the machine's own clock stay right.
+//!
+//! The cluster's clock follows a majority of the replicas, so all guarantees about time have to hold meanwhile.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -69,6 +71,7 @@ fn library() -> Option<PathBuf> {
     found.find(|path| path.exists())
 }
 
+/// The file from which libfaketime reads the offset of a place.
 fn file(world: &World, place: Place) -> PathBuf {
     world.settings.dir.join(format!("clock-{place}"))
 }
@@ -171,7 +174,7 @@ impl Nemesis for Drift {
     }
 }
 
-/// Chooses the replica; mostly the leader.
+/// Chooses the replica, mostly the leader. `None` if libfaketime is not in use.
 fn victim(world: &World, rng: &mut SeededRng) -> Option<Place> {
     if !Path::new(&file(world, 0)).exists() {
         return None;

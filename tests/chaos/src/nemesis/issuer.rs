@@ -1,5 +1,9 @@
-//! Faults of issuers and of the connections to them: unreachable, silent, slow, overloaded, wrong responses,
-//! and lost responses.
+//! Faults of the OAuth issuers and of the connections to them: unreachable, silent, slow, overloaded, wrong responses, and lost
+//! responses.
+//!
+//! Each replica reaches the issuers through proxies of the harness, which can block or delay it. The *strict* issuer, Evermint's
+//! own test issuer, can also be scripted to misbehave. A fault shows only when the cluster *mints*, that is, requests a token, so
+//! most *nemeses* (fault injectors) here trigger that by a rotation.
 
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
@@ -62,6 +66,7 @@ pub fn all() -> Vec<Box<dyn Nemesis>> {
 /// Blocks or delays the connections to the issuers, for all replicas or for one.
 struct IssuerProxies {
     way: ProxyMode,
+    /// Whether only one replica is affected.
     one: bool,
 }
 
@@ -203,6 +208,7 @@ fn newest(history: &History, is_such: impl Fn(&Record) -> bool) -> Option<()> {
 /// The strict issuer processes a request, and its response is lost: the single-use token is spent without a
 /// successor. No client can prevent this loss; the cluster has to report it.
 struct LoseAnswer {
+    /// Whether a part of the response is sent before the connection closes.
     torn: bool,
 }
 
@@ -234,7 +240,7 @@ impl Nemesis for LoseAnswer {
     }
 }
 
-/// The strict issuer answers one request just before or after its ticket expires.
+/// The strict issuer answers one request shortly before or after the replica's deadline for it.
 struct HoldAnswer;
 
 #[async_trait::async_trait]
@@ -321,7 +327,8 @@ impl Nemesis for ChangeSecret {
     }
 }
 
-/// Waits for the end of a new grant's trial, which other faults can make fail. Returns whether the grant stays.
+/// Waits until the cluster has tested the newly configured grant, which other faults can make fail. Returns whether it accepted the
+/// grant.
 async fn is_adopted(world: &World, credential: &Credential) -> bool {
     let ended = async {
         loop {
@@ -335,6 +342,7 @@ async fn is_adopted(world: &World, credential: &Credential) -> bool {
     timeout(EFFECT_TIMEOUT, ended).await.unwrap_or(false)
 }
 
+/// Makes the strict issuer handle the next request of a random credential in `mode`, and triggers that request.
 async fn one_answer(
     nemesis: &dyn Nemesis,
     world: &Arc<World>,

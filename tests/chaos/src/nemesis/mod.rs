@@ -1,5 +1,6 @@
-//! Fault injection. Each family of faults has its own file. A nemesis injects one kind of fault once, proves
-//! that it took effect, and repairs the damage.
+//! Fault injection for the chaos tests. A *nemesis* injects one kind of fault once, proves that it took effect, and repairs the
+//! damage. Each *family* of faults has its own file. `World` is the cluster under test, and a *place* is the address and the
+//! directory of one of its replicas.
 //!
 //! A fault that did not take effect fails the run: [`Missed`]. If the fault is impossible at the moment (no
 //! place is free, no mint is open), the result is [`Injected::No`], and another one is chosen.

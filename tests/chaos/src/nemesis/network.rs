@@ -1,5 +1,9 @@
-//! Faults of the network between replicas: partitions (complete, one-way, partial, long), delay, packet loss
-//! and low bandwidth. Clients reach every replica, except one whose cable is pulled.
+//! Faults of the network between replicas: partitions (complete, one-way, partial, long), delay, packet loss and low bandwidth. The
+//! workload reaches every replica, except one whose cable is pulled.
+//!
+//! Each fault has a *nemesis*, which injects and repairs it. A replica is identified by its *place*, its number in the run, and a
+//! *way* is one direction between two places. Partitions work everywhere, but the other faults need the replicas to run in network
+//! namespaces.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +19,7 @@ use crate::rng::SeededRng;
 use crate::settings::times;
 use crate::world::World;
 
-/// Duration of a partition: both shorter and longer than election timeouts, tickets and the staleness bound.
+/// Duration of a partition. The range covers times both shorter and longer than the cluster's timeouts.
 const PARTITION_DURATION: std::ops::Range<Duration> =
     Duration::from_secs(2)..Duration::from_secs(25);
 /// Duration of faults that affect all replicas.
@@ -56,6 +60,7 @@ pub fn all(namespaces: bool) -> Vec<Box<dyn Nemesis>> {
     all
 }
 
+/// Which connections a partition blocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Shape {
     /// The leader is isolated from all others.
@@ -191,6 +196,8 @@ impl Nemesis for Loss {
     }
 }
 
+/// Applies `harm` to the ways, waits until it has affected a packet, keeps it for `length`, and removes it. The fault is recorded
+/// for the senders of these ways.
 async fn harm_ways(
     nemesis: &dyn Nemesis,
     world: &Arc<World>,
@@ -270,7 +277,8 @@ impl Nemesis for Cable {
         let Network::Namespaces(net) = &world.net else {
             return Ok(Injected::No);
         };
-        // For clients, this replica is as unavailable as a killed one.
+        // For the workload, this replica is as unavailable as a killed one. So it is *claimed*, which keeps other faults from
+        // taking it, or too many others, down at the same time.
         let members: Vec<Place> = world.members().collect();
         let Some(claim) = rng.pick(&members).and_then(|place| world.claim(&[place])) else {
             return Ok(Injected::No);

@@ -1,5 +1,9 @@
-//! Partial failures that last: a disk that hangs or crawls, connections that fail in one direction, and distance. Each
-//! one has the cluster for itself, so a majority is healthy, and progress is measured meanwhile.
+//! Partial failures that last: a disk that hangs or crawls, connections that fail in one direction, and distance between the
+//! replicas.
+//!
+//! The replica still runs, so the cluster has to notice the problem by other means than a missing process. No other fault is
+//! injected at the same time, so a majority is healthy. The *nemesis* (fault injector) measures that majority's progress meanwhile,
+//! for `check/progress.rs`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -43,15 +47,21 @@ pub fn all() -> Vec<Box<dyn Nemesis>> {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
+    /// Syncs of one replica's disk do not return.
     Hangs,
+    /// They are very slow.
     Crawls,
+    /// Connections to one replica are refused.
     NoneIn,
+    /// Connections from one replica are refused.
     NoneOut,
+    /// All traffic between replicas is delayed.
     Distance,
 }
 
 struct Partial {
     kind: Kind,
+    /// Whether the affected replica is the leader or a follower.
     of_leader: bool,
 }
 
@@ -149,8 +159,10 @@ impl Partial {
         progress
     }
 
-    /// The permanent providers whose tokens have expired, by the state of one replica. `held` has the generations whose
-    /// successor was lost: the status forgets that between a new grant and its first mint.
+    /// The providers whose tokens have expired, by the state of one replica.
+    ///
+    /// A token is excused if the response with its successor is stuck on a replica that cannot connect to the leader. `held`
+    /// remembers these tokens, by provider and generation, because the status does not keep showing that.
     async fn expired(
         &self,
         world: &World,
@@ -202,6 +214,7 @@ async fn slowest_write(world: &World, place: Place, began: Instant) -> Duration 
     slowest
 }
 
+/// Applies a disk fault for the length of the run. Returns the evidence that it took effect, as the next two functions do.
 async fn harm_disk(world: &World, place: Place, fault: &str) -> Result<String, Error> {
     let script = storage::script(world, place);
     let io = |e: std::io::Error| Error::context(script.display(), e);

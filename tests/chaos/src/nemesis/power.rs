@@ -1,6 +1,11 @@
-//! Power cuts under running replicas, which lose everything that is not on the disk: of one, of a majority,
-//! or of all at once, during writes, mints and purges. For each cut, the harness writes lines to a separate provider
-//! (the ledger) until the cut. Every acknowledged line has to be on every replica afterwards.
+//! Power cuts under running replicas, which lose everything that is not on the disk: of one replica, of a majority, or of all at
+//! once.
+//!
+//! Each replica has its own file system on a loop device, so that a cut drops what it has not synced. Cuts are aimed at writes, at
+//! token requests (*mints*), and at *purges*, in which a replica rewrites its files to erase deleted secrets.
+//!
+//! For each cut, the harness writes unique *lines* as settings of a separate provider, the *ledger*. Every acknowledged line has to
+//! be on every replica afterwards. A replica is identified by its *place*, its number in the run.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -26,8 +31,9 @@ use crate::world::{Claim, World};
 /// How long lines are written before the cut.
 const WRITING_DURATION: std::ops::Range<Duration> =
     Duration::from_millis(200)..Duration::from_millis(1_200);
-/// How long a cut waits for a purge, and how long after its start it may come.
+/// How long a cut waits for a purge to begin.
 const PURGE_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long after the start of a purge the cut comes.
 const IN_PURGE: std::ops::Range<Duration> = Duration::ZERO..Duration::from_millis(15);
 /// Writers of one ledger.
 const WRITERS: usize = 3;
@@ -74,7 +80,8 @@ impl Grid {
         &self.disks[place]
     }
 
-    /// Cuts the power of the replicas at these places, all at once.
+    /// Cuts the power of the replicas at these places, all at once: cuts off their disks, kills their processes, and mounts the
+    /// disks again.
     async fn cut(&self, world: &World, places: &[Place]) -> Result<(), Error> {
         for place in places {
             world.places[*place].may_end(true);
@@ -115,6 +122,7 @@ pub fn all(grid: &Arc<Grid>) -> Vec<Box<dyn Nemesis>> {
     vec![cut(How::One), cut(How::Majority), cut(How::All)]
 }
 
+/// How many replicas lose their power.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum How {
     One,
@@ -147,6 +155,8 @@ impl Nemesis for Cut {
         let Some(claim) = world.claim_all(ALL_REPLICAS_TIMEOUT).await else {
             return Ok(Injected::No);
         };
+
+        // The replicas that will lose their power.
         let dark = self.places(&claim, rng);
         let ledger = Ledger::open(world, rng).await?;
         cause_purge(world, &ledger.provider).await?;
@@ -226,7 +236,7 @@ impl Cut {
     }
 }
 
-/// Deletes a provider, so that all replicas purge their logs within about a second.
+/// Creates and deletes a provider, so that all replicas purge their logs within about a second.
 async fn cause_purge(world: &Arc<World>, ledger: &str) -> Result<(), Missed> {
     let provider = format!("deleted-{ledger}");
     let mut owner = Operator::new(world, format!("owner of {provider}"));

@@ -1,4 +1,11 @@
 //! Process faults: replicas are killed, paused, restarted in good order, or replaced by empty ones.
+//!
+//! Each fault has a *nemesis*, which injects and repairs it. A replica is identified by its *place*, its number in the run. A
+//! nemesis first *claims* the places that it takes down, so that concurrent faults do not interfere with it.
+//!
+//! The most frequent faults kill a replica in the middle of a *mint*, a request to an issuer for a new token. A mint runs under a
+//! *ticket*, a time-limited exclusive right, which has to be closed or expire before another replica can take over. The *strict*
+//! issuer, Evermint's own test issuer, holds the request so that the kill hits it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,10 +23,10 @@ use crate::world::{Credential, World};
 const DOWNTIME: std::ops::Range<Duration> = Duration::ZERO..Duration::from_secs(5);
 /// How long a replica may take to be a working member again.
 const REJOIN_TIMEOUT: Duration = Duration::from_secs(90);
-/// How long to wait for an open mint.
+/// How long to wait for a requested mint to reach the issuer.
 const IN_FLIGHT: Duration = Duration::from_secs(8);
-/// How long a credential with an interrupted mint may take to be minted again: its ticket has to expire, and
-/// a mint in doubt waits until the token expires.
+/// How long a credential with an interrupted mint may take to be minted again: its ticket has to expire, and a mint with an unknown
+/// outcome may be retried only when the current token is about to expire.
 const MINT_TIMEOUT: Duration = Duration::from_secs(90);
 /// How long the cluster may take to acknowledge a write again.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -53,6 +60,7 @@ enum Victim {
 }
 
 impl Victim {
+    /// The candidates, in the order in which to try them.
     fn places(self, world: &World, rng: &mut SeededRng) -> Vec<Place> {
         match self {
             Self::Leader => world.leader().into_iter().collect(),
@@ -255,6 +263,7 @@ impl Nemesis for RollingRestart {
     }
 }
 
+/// Stops a replica with SIGTERM, starts it again, and waits until it answers.
 async fn restart(world: &Arc<World>, place: Place) -> Result<(), Missed> {
     let ended = {
         let world = Arc::clone(world);
@@ -286,7 +295,8 @@ impl Nemesis for Replace {
     }
 
     async fn inject(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Injected, Missed> {
-        // The result of a mint is at first on two disks only, so no other replica may be unavailable now.
+        // A committed refresh token may be on only two disks at first, so wiping one is safe only while all other replicas are
+        // healthy.
         let Some(claim) = world.claim_all(Duration::from_secs(20)).await else {
             return Ok(Injected::No);
         };
@@ -356,7 +366,7 @@ impl Nemesis for KillLeaderInFlight {
     }
 }
 
-/// Kills a replica with an open mint.
+/// Kills any replica while the issuer holds one of its requests.
 struct KillOwnerInFlight;
 
 #[async_trait::async_trait]
@@ -383,6 +393,8 @@ impl Nemesis for KillOwnerInFlight {
     }
 }
 
+/// Kills the replica at `place` during one of its mints, and restarts it. Records how long the cluster took to accept a write
+/// again, and to mint that credential.
 async fn kill_in_flight(
     nemesis: &dyn Nemesis,
     world: &Arc<World>,
@@ -441,6 +453,7 @@ async fn kill_in_flight(
 /// A request of a replica that the strict issuer holds back before it processes it.
 struct Flight {
     credential: Credential,
+    /// The version number of the credential's token before this mint.
     generation: u64,
 }
 
@@ -482,6 +495,7 @@ impl Flight {
         None
     }
 
+    /// Waits until the issuer holds the request. Returns whether it does, and the replica with this Raft id has the ticket.
     async fn is_held(&self, world: &Arc<World>, id: u64) -> bool {
         let held = world.strict.handle().held(&self.credential.client);
         let held = timeout(IN_FLIGHT, held).await;
@@ -498,7 +512,7 @@ impl Flight {
     }
 }
 
-/// Does an idempotent write at any replica.
+/// Repeats an idempotent write at any replica until it is acknowledged. Returns whether that happened in time.
 pub(super) async fn acknowledged_write(world: &Arc<World>, provider: &str) -> bool {
     let written = world
         .until("a write is acknowledged", WRITE_TIMEOUT, || async {
@@ -512,6 +526,7 @@ pub(super) async fn acknowledged_write(world: &Arc<World>, provider: &str) -> bo
     written.is_ok()
 }
 
+/// Waits until the credential has a newer token than `generation`. Returns whether that happened in time.
 pub(super) async fn minted_after(
     world: &Arc<World>,
     credential: &Credential,
@@ -544,7 +559,7 @@ pub(super) fn kill(world: &World, place: Place) -> Result<(), Missed> {
     }
 }
 
-/// Waits until a replica answers and is a voter.
+/// Waits until a replica answers a request for its status.
 pub(super) async fn back(world: &Arc<World>, place: Place) -> Result<(), Missed> {
     let answers = world
         .until("a replica is back", REJOIN_TIMEOUT, || async {

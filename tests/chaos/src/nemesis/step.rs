@@ -1,5 +1,11 @@
-//! Kills at a failpoint: replicas of the test build kill themselves at a step of a mint, at a task of the
-//! leader, or at a disk write.
+//! Kills replicas at exact steps, which a kill at a random time would rarely hit.
+//!
+//! The test build of the program has *failpoints*: named places in the code at which the harness can *arm* an action, here that the
+//! process kills itself. They are at the steps of a *mint* (a request to an issuer for a new token), in the tasks of the leader,
+//! and around disk writes.
+//!
+//! A credential's *owner* is the replica that mints it, under a time-limited *ticket*. A replica is identified by its *place*, its
+//! number in the run, and is *claimed* before it is killed, so that concurrent faults do not interfere.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -202,7 +208,7 @@ impl KillAt {
         Ok(if acted { injected } else { Injected::No })
     }
 
-    /// Kills the leader between its disk write and the replication.
+    /// Kills the leader at a failpoint around a write to its disk.
     async fn at_the_disk(
         &self,
         world: &Arc<World>,
@@ -241,7 +247,7 @@ impl KillAt {
         arm(world, place, self.point, subject)
     }
 
-    /// Chooses an idle credential with a suitable owner: the leader, if possible.
+    /// Chooses a healthy, idle credential whose owner `will_do`. Half of the time, it prefers one that the leader owns.
     async fn target(
         &self,
         world: &Arc<World>,
@@ -251,7 +257,8 @@ impl KillAt {
         let mut credentials: Vec<&Credential> = world.credentials.iter().collect();
         rng.shuffle(&mut credentials);
         let leader = world.leader();
-        // A response that is lost with its replica costs a grant at the strict issuer, so do this seldom.
+        // A kill after the issuer's response loses the grant, unless the issuer accepts a used refresh token again. So mostly
+        // choose a credential where it does.
         let spare_grants = self.point == Point::AfterAnswer && rng.percent(75);
         credentials.sort_by_key(|credential| spare_grants && !credential.replay_safe);
         let wants_leader = rng.percent(50);
@@ -289,6 +296,8 @@ impl KillAt {
     }
 }
 
+/// Makes the replica at `place` kill itself when it reaches `point`. `subject` limits that to the credential with this key, unless
+/// it is empty.
 fn arm(world: &World, place: Place, point: Point, subject: &str) -> Result<Armed, Missed> {
     world.places[place].may_end(true);
     Armed::arm(world, place, point, FailpointAction::Kill, subject)
@@ -357,6 +366,7 @@ struct Recovery {
     /// The killed replica.
     replica: Place,
     killed_at: Instant,
+    /// The number of failed reads in the run before the kill.
     failed_before: u64,
     /// The credential whose mint was interrupted.
     target: Target,
@@ -364,7 +374,8 @@ struct Recovery {
 
 impl Recovery {
     /// Restarts the replicas and releases `claim`. Drop each [`Armed`] first: the next holder of the claim may arm the same
-    /// failpoint, and a later drop would disarm it.
+    /// failpoint, and a later drop would disarm it. Also records how long the cluster took to accept a write again, and to mint the
+    /// credential.
     async fn run(
         self,
         world: &Arc<World>,

@@ -1,5 +1,8 @@
-//! Disk faults without a power cut: a disk that is full, read-only, fails to sync, syncs slowly, or returns
-//! corrupted or old data.
+//! Disk faults without a power cut: a disk that is full, read-only, fails to sync, syncs slowly, or returns corrupted or old data.
+//!
+//! Each replica has its own file system, and is identified by its *place*, its number in the run. Faults of syncs come from a
+//! preloaded library, which reads its instructions from a *script* file, and creates a `.hit` file when a sync has met the fault.
+//! The other faults change the file system itself. Each *nemesis* (fault injector) also checks how the replica reacts.
 
 use std::io::Write as _;
 use std::os::unix::fs::FileExt as _;
@@ -26,10 +29,10 @@ const EFFECT_TIMEOUT: Duration = Duration::from_secs(10);
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long to wait until a replica can be replaced.
 const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(30);
-/// Number of flipped bytes, increased until a used record is hit.
+/// The number of bytes to flip in each round. It grows until a record that is in use is hit.
 const FLIPPED: [usize; 4] = [1, 10, 100, usize::MAX];
 
-/// Compiles the library, and preloads it in every replica.
+/// Compiles the library that injects faults into syncs, and preloads it in every replica.
 ///
 /// # Errors
 /// The error of the compiler.
@@ -77,8 +80,11 @@ enum StorageFault {
     ReadOnly,
     SyncFails,
     SyncSlow,
+    /// Bits in stored records are inverted.
     Flipped,
+    /// The ends of the data files are cut off.
     Torn,
+    /// The disk is restored from an older snapshot.
     SetBack,
 }
 
@@ -115,7 +121,8 @@ impl Nemesis for Storage {
         rng.shuffle(&mut places);
         let place = places[0];
         let claim = match damages {
-            // The result of a mint is at first on two disks only, so no other replica may be unavailable now.
+            // A committed refresh token may be on only two disks at first, so damaging one is safe only while all other replicas
+            // are healthy.
             true => world.claim_all(REPLACEMENT_TIMEOUT).await,
             false => world.claim(&[place]),
         };
@@ -152,7 +159,8 @@ impl Nemesis for Storage {
 }
 
 impl Storage {
-    /// Fills the disk of the replica.
+    /// Fills the disk of the replica, and checks that the others go on and take over its *shards*, the credentials that it
+    /// refreshes.
     async fn full(
         &self,
         world: &Arc<World>,
@@ -178,7 +186,7 @@ impl Storage {
                     .replicas
                     .iter()
                     .filter(|r| Some(r.id) == world.places[place].id());
-                // A purge frees space.
+                // The replica frees space when it compacts its log, so fill the disk again.
                 fill_up(&filler).map_err(|e| e.to_string())?;
                 full.all(|r| r.shards == 0)
                     .then_some(())
@@ -210,6 +218,8 @@ impl Storage {
         others_go_on(world).await?;
         sleep(rng.time(&FAULT_DURATION)).await;
         kill(world, place)?;
+
+        // The file `guard` changes when the replica stores log entries.
         let guard = |dir: &Path| std::fs::read(dir.join("guard")).map_err(io);
         if guard(&snapshot)? == guard(&disk.mount)? {
             return Err(Missed(
@@ -473,7 +483,8 @@ async fn others_go_on(world: &Arc<World>) -> Result<(), Missed> {
     }
 }
 
-/// Waits until the replica takes part in the cluster again; starts it if it has ended.
+/// Waits until the replica takes part in the cluster again. Starts it if it has exited, and restarts it if it does not recover by
+/// itself.
 async fn well_again(world: &Arc<World>, place: Place) -> Result<(), Missed> {
     let home = &world.places[place];
     let _ = home.reap();
