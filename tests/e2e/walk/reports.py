@@ -1,8 +1,17 @@
 """Compares each statement in a command's output with the state at the cluster and at the issuer."""
 
 import re
+from dataclasses import dataclass
 
 from rules import check
+
+
+@dataclass
+class Command:
+    """What a statement leaves implicit: the workspace that the command printed, and the user that it named."""
+
+    workspace: str
+    user: str | None
 
 
 def exists(world, kind, name, workspace):
@@ -11,29 +20,34 @@ def exists(world, kind, name, workspace):
     return response.get("error") != "not-found"
 
 
-def is_absent(world, workspace, kind, name):
-    return not exists(world, kind, name, workspace)
+def is_absent(world, command, kind, name):
+    return not exists(world, kind, name, command.workspace)
 
 
-def is_stored(world, workspace, kind, name):
-    return exists(world, kind, name, workspace)
+def is_stored(world, command, kind, name):
+    return exists(world, kind, name, command.workspace)
 
 
-def is_disconnected(world, _workspace, user):
+def is_disconnected(world, _command, user):
     return user not in world.connected_users()
 
 
-def is_grant_revoked(world, _workspace, provider):
+def is_grant_revoked(world, command, provider):
+    if command.user:
+        # The cluster forgets the user of a revoked grant, so the statement names the connector. It can be about any of the
+        # user's logins.
+        holder = world.users[command.user]
+        return any(grant.is_revoked for grant in [holder.grant, *holder.replaced])
     return world.deleted[provider].grant.is_revoked
 
 
-def is_token_revoked(world, _workspace, generation):
+def is_token_revoked(world, _command, generation):
     # The walk knows only the tokens that it has read.
     token = world.machine_tokens.get(int(generation))
     return token is None or token in world.issuer.revoked_tokens
 
 
-def is_pending(world, _workspace, provider):
+def is_pending(world, _command, provider):
     refreshes = world.cluster.api("GET", "refreshes")["refreshes"]
     return any(entry["provider"] == provider and entry["change_pending"] for entry in refreshes)
 
@@ -51,8 +65,9 @@ STATEMENTS = {
 
 def check_report(world, line, result):
     named = re.search(r"^cluster: .*, workspace (\S+)$", result.stderr, re.MULTILINE)
-    workspace = named[1] if named else "default"
+    user = re.search(r"--user=(\S+)", line)
+    command = Command(named[1] if named else "default", user[1] if user else None)
     for statement in result.stdout.splitlines():
         for pattern, holds in STATEMENTS.items():
             if found := re.fullmatch(pattern, statement):
-                check("the report matches the state", holds(world, workspace, *found.groups()), f"{line}: {statement}")
+                check("the report matches the state", holds(world, command, *found.groups()), f"{line}: {statement}")
