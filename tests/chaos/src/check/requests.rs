@@ -16,9 +16,6 @@ use crate::history::{AuditedMint, Call, Nanos};
 /// How precisely the times of tickets agree with the harness's clock, in milliseconds.
 const TICKET_TIME_ERROR: u64 = 1_000;
 
-/// Parts of the names of faults during which a process cannot close its connection.
-const CANNOT_HANG_UP: [&str; 3] = ["pause", "freeze", "issuer"];
-
 pub(super) fn check(seen: &Seen<'_>) -> Vec<Violation> {
     let mut violations = Vec::new();
     for ((_, client), requests) in &seen.requests {
@@ -49,11 +46,11 @@ fn overlaps(seen: &Seen<'_>, client: &str, requests: &[Request<'_>]) -> Vec<Viol
     violations
 }
 
-/// Whether the process behind `first` may have been unable to close its connection in time.
+/// Whether the process behind `first` may have been paused, and so unable to close its connection in time.
 fn could_not_hang_up(seen: &Seen<'_>, first: &Request<'_>, second: &Request<'_>) -> bool {
     let deadline = first.arrived + ms(seen.run.ticket_ttl_ms);
     seen.faults.iter().any(|fault| {
-        CANNOT_HANG_UP.iter().any(|word| fault.name.contains(word))
+        fault.name.contains("pause")
             && fault.begins <= deadline
             && fault.touches(deadline.min(second.arrived), second.arrived)
     })

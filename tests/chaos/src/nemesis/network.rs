@@ -123,7 +123,15 @@ impl Cut {
     }
 }
 
-/// Returns both directions between two groups.
+/// The places that send on these ways.
+fn senders(ways: &[(Place, Place)]) -> Vec<Place> {
+    let mut places: Vec<Place> = ways.iter().map(|(from, _)| *from).collect();
+    places.sort_unstable();
+    places.dedup();
+    places
+}
+
+/// Returns both directions between two groups. The first way leads from the first place of `a`.
 fn both(a: &[Place], b: &[Place]) -> Vec<(Place, Place)> {
     let mut ways = Vec::new();
     for a in a {
@@ -167,7 +175,12 @@ impl Nemesis for Cut {
             Shape::Long => times::MAX_STALENESS * 2,
             _ => rng.time(&PARTITION_DURATION),
         };
-        harm_ways(self, world, &ways, harm, length).await
+        // The checks require that an isolated leader stops serving, and that the other replicas go on.
+        let affected = match self.shape {
+            Shape::Leader => senders(&ways[..1]),
+            _ => senders(&ways),
+        };
+        harm_ways(self, world, &ways, &affected, harm, length).await
     }
 }
 
@@ -192,26 +205,24 @@ impl Nemesis for Loss {
         ways.sort_unstable();
         ways.dedup();
         let length = rng.time(&FAULT_DURATION);
-        harm_ways(self, world, &ways, Harm::Lose(percent), length).await
+        harm_ways(self, world, &ways, &members, Harm::Lose(percent), length).await
     }
 }
 
 /// Applies `harm` to the ways, waits until it has affected a packet, keeps it for `length`, and removes it. The fault is recorded
-/// for the senders of these ways.
+/// for the `affected` replicas.
 async fn harm_ways(
     nemesis: &dyn Nemesis,
     world: &Arc<World>,
     ways: &[(Place, Place)],
+    affected: &[Place],
     harm: Harm,
     length: Duration,
 ) -> Result<Injected, Missed> {
-    let mut hit: Vec<Place> = ways.iter().map(|(from, _)| *from).collect();
-    hit.sort_unstable();
-    hit.dedup();
     let fault = world.fault(
         nemesis.family(),
         nemesis.name(),
-        &hit,
+        affected,
         format!("{ways:?} {length:?}"),
     );
     let mut rules = Vec::new();
