@@ -8,6 +8,11 @@ use std::time::SystemTime;
 
 use rustix::fs::{FlockOperation, flock};
 
+const WORKSPACE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../..");
+
+/// What the program is built from. `evermint integrate` embeds the guides.
+const SOURCES: [&str; 4] = ["Cargo.lock", "crates", "docs/guides/integrations", "proto"];
+
 /// The path of the `evermint` program.
 ///
 /// `EVERMINT_BIN` selects another program. Otherwise it is the one in the target directory of this test,
@@ -62,23 +67,30 @@ fn built(name: &str, feature: Option<&str>) -> PathBuf {
     binary
 }
 
-/// Whether the program is newer than every source in cargo's dependency file.
+/// Whether the program is newer than all of its sources.
+///
+/// Cargo cannot be asked: `cargo test` writes no dependency file for the program, and `cargo build` would compile it again,
+/// without the features that the tests enable.
 fn is_current(binary: &Path) -> bool {
-    let modified = |path: &Path| fs::metadata(path).and_then(|m| m.modified());
-    let (Ok(made), Ok(sources)) = (
-        modified(binary),
-        fs::read_to_string(binary.with_extension("d")),
-    ) else {
+    let Ok(built_at) = fs::metadata(binary).and_then(|file| file.modified()) else {
         return false;
     };
-    let newer = |source: &str| {
-        let source = Path::new(source);
-        modified(source).unwrap_or(SystemTime::now()) > made
-    };
-    // The format is `target: source source …`, with `\ ` for a space in a path.
-    let sources = sources.replace("\\ ", "\0");
-    let mut sources = sources.split_ascii_whitespace().skip(1);
-    !sources.any(|source| newer(&source.replace('\0', " ")))
+    SOURCES
+        .iter()
+        .all(|source| !has_changed_since(&Path::new(WORKSPACE).join(source), built_at))
+}
+
+/// Whether a file, or any file in a directory, is newer than `time`. Directories named `tests` do not count.
+fn has_changed_since(path: &Path, time: SystemTime) -> bool {
+    match fs::read_dir(path) {
+        Ok(entries) => entries
+            .flatten()
+            .filter(|entry| entry.file_name() != "tests")
+            .any(|entry| has_changed_since(&entry.path(), time)),
+        Err(_) => fs::metadata(path)
+            .and_then(|file| file.modified())
+            .is_ok_and(|modified| modified > time),
+    }
 }
 
 fn build(profile_dir: &Path, name: &str, feature: Option<&str>) {
@@ -94,7 +106,7 @@ fn build(profile_dir: &Path, name: &str, feature: Option<&str>) {
         .args(feature.iter().flat_map(|feature| ["--features", feature]))
         .args(["--profile", profile, "--target-dir"])
         .arg(target_dir)
-        .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../../.."))
+        .current_dir(WORKSPACE)
         .status()
         .unwrap_or_else(|e| panic!("cannot run cargo to build evermint: {e}"));
     assert!(
