@@ -172,7 +172,7 @@ impl Actor for RootActor {
         match message {
             RootMsg::Start(child_kind) => state.start(&myself, child_kind).await?,
             RootMsg::Drain(done) => {
-                // Without a placement actor, no mint is running; dropping `done` reports that.
+                // Without a placement actor there is nothing to wait for. Dropping `done` ends the wait, as an incomplete drain.
                 if let Some(placement) = &state.placement {
                     placement.cast(PlacementMsg::Drain(done))?;
                 }
