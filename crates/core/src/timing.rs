@@ -27,18 +27,4 @@ impl RefreshTiming {
             max_lifetime_ms: self.max_lifetime_ms.or(defaults.max_lifetime_ms),
         }
     }
-
-    /// A three-way merge: keeps each setting that `self` has changed from `base`, and takes the others from `newer`.
-    #[must_use]
-    pub fn rebased(self, base: Self, newer: Self) -> Self {
-        let pick = |of: fn(Self) -> Option<u64>| match of(self) == of(base) {
-            true => of(newer),
-            false => of(self),
-        };
-        Self {
-            refresh_before_ms: pick(|timing| timing.refresh_before_ms),
-            not_before_ms: pick(|timing| timing.not_before_ms),
-            max_lifetime_ms: pick(|timing| timing.max_lifetime_ms),
-        }
-    }
 }

@@ -10,7 +10,7 @@
 //! - That replica *settles* the attempt by reporting the result. A success or a final failure *ends* the revocation, which then
 //!   keeps only its result. Any other failure schedules a retry.
 //!
-//! Other terms in this file:
+//! Other terms in this module:
 //! - A credential's *value* is the token that it currently serves. Its *refresh* is the configuration and the material with which
 //!   new values are requested.
 //! - A *mint* is one such request. It runs under a *ticket*, the exclusive right to send it, and is *in doubt* if its response was
@@ -18,47 +18,32 @@
 //! - A *derived* credential holds a token with restricted (*narrowed*) access, which is minted with the material of its *parent*.
 //! - A revocation is *held* while it must not be sent yet, for example because it could also revoke a newer login.
 //!
+//! This file has the commands. `build` makes a revocation from a credential, and `records` stores and ends it.
+//!
 //! Every replica must apply a log entry in the same way, also during an upgrade. So each rule that a later release added depends on
 //! a `Feature`, which the cluster enables once all replicas know it. Without the feature, the code behaves as the earlier release
 //! did.
 
-use std::collections::BTreeMap;
+mod build;
+mod records;
+
+pub(super) use build::minted_value;
+
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::apply::Tx;
-use crate::audit::AuditEvent;
 use crate::command::{
-    ClaimRevocation, DeleteProvider, DeleteRefresh, Done, Kind, Outcome, Refusal, RenewRevocation,
+    ClaimRevocation, DeleteProvider, DeleteRefresh, Done, Outcome, Refusal, RenewRevocation,
     RevokeProvider, RevokeRefresh, RevokeValue, RotateCredential, SettleRevocation,
 };
-use crate::credential::{Credential, PendingRevocation, Phase, Refresh, Value};
-use crate::derived;
+use crate::credential::{Credential, PendingRevocation, Refresh, Value};
 use crate::id::{Attempt, CredentialId, TicketId};
-use crate::mint::FailureKind;
-use crate::mint::{FailureClass, SealedMint};
-use crate::profile::revocation::TokenKind;
-use crate::record::Key;
+use crate::mint::{FailureClass, FailureKind, SealedMint};
 use crate::revocation::{
-    ENDED_MAX, End, Ended, FOREIGN_TOKEN, OPEN_MAX, RUNNING_MAX, Revocation, RevocationAttempt,
-    RevocationId, Stage, Target, UNREVOKED_MAX, Work,
+    End, FOREIGN_TOKEN, Revocation, RevocationAttempt, RevocationId, Stage, Target, Work,
 };
-use crate::secret::Sealed;
-use crate::strategy::Strategy;
-use crate::time::UnixMs;
 use crate::version::Feature;
-
-/// A class of ended revocations. Each has its own limit on stored results, so that successes do not displace a failure before
-/// somebody has seen it.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum ResultGroup {
-    /// The tokens were revoked, or had expired anyway.
-    Done,
-    /// The revocation was given up, so the tokens may still be valid.
-    Failed,
-    /// The issuer was deliberately not asked, for example because another user shares the grant.
-    Kept,
-}
 
 impl Tx<'_> {
     /// Deletes a provider, and opens revocations for its grants and for the tokens that depend on them. Refuses if the provider has
@@ -386,333 +371,6 @@ impl Tx<'_> {
             self.put_revocation(revocation);
         }
     }
-
-    /// Builds the revocations for the tokens of all credentials that are derived from `parent`, whose grant is being revoked. Not
-    /// every issuer revokes them together with the grant.
-    pub(crate) fn family_revocations(&self, parent: &CredentialId) -> Vec<Revocation> {
-        // Revoking a derived token may revoke the whole grant (RFC 7009 §2.1), so send none while another credential depends on it.
-        let grant = self
-            .state
-            .credentials
-            .get(parent)
-            .and_then(|parent| self.grant_revocation(parent));
-        if grant.is_some_and(|grant| self.dependent_credential(&grant, Some(parent)).is_some()) {
-            return Vec::new();
-        }
-
-        // The grant ends anyway, so derived tokens may use the parent's endpoint, unless that takes only refresh tokens.
-        let refresh = self
-            .state
-            .credentials
-            .get(parent)
-            .and_then(|p| p.refresh.as_ref());
-        let refresh = refresh.filter(|r| {
-            self.state.has(Feature::LastingRevocations)
-                && r.config.strategy == Strategy::OAuth2RefreshToken
-                && r.config.revocation.token != Some(TokenKind::Refresh)
-        });
-        let children = derived::children(self.state, parent);
-        children
-            .filter_map(|child| self.derived_revocation(child, refresh))
-            .collect()
-    }
-
-    /// Builds the revocation of a derived credential's token; `None` without a token or an endpoint. With `parent`, the token is
-    /// sent to the parent's revocation endpoint.
-    fn derived_revocation(
-        &self,
-        child: &Credential,
-        parent: Option<&Refresh>,
-    ) -> Option<Revocation> {
-        let mut revocation = self.revocation_of(child)?;
-        revocation.target = Target::Value(child.generation);
-        let work = revocation.work_mut()?;
-        if let Some(parent) = parent {
-            work.config.revoke_as(&parent.config);
-        }
-        let has_token = !work.tokens.is_empty() || work.awaits.is_some();
-        (has_token && work.has_endpoint()).then_some(revocation)
-    }
-
-    /// The material with which a token is revoked: for a derived credential, that of its parent's client.
-    fn revocation_material(
-        &self,
-        id: &CredentialId,
-        refresh: &Refresh,
-    ) -> BTreeMap<String, Sealed> {
-        let Some(narrowing) = &refresh.config.narrowing else {
-            return refresh.material.clone().into();
-        };
-
-        // GitHub authenticates the revocation of an installation token by that token itself.
-        let needs_client = narrowing.strategy != Strategy::GitHubAppInstallation;
-        let parent = derived::parent(self.state, id).and_then(|p| p.refresh.as_ref());
-        let parent = parent.filter(|r| needs_client && r.config.strategy == narrowing.strategy);
-        parent
-            .map(|r| r.material.clone().into())
-            .unwrap_or_default()
-    }
-
-    /// Builds the revocation of a credential's grant; `None` if its issuer has no revocation endpoint.
-    pub(crate) fn grant_revocation(&self, credential: &Credential) -> Option<Revocation> {
-        self.revocation_of(credential)
-            .filter(|r| r.work().is_some_and(Work::has_endpoint))
-    }
-
-    /// Builds the revocation of a credential's grant and current token, whether or not there is an endpoint, and without storing
-    /// it. `None` if the credential has no refresh.
-    pub(crate) fn revocation_of(&self, credential: &Credential) -> Option<Revocation> {
-        let refresh = credential.refresh.as_ref()?;
-        let now = self.stamp.at;
-        let token = minted_value(credential).filter(|v| !v.is_expired(now));
-        let token = token.and_then(|v| v.outputs.get(&credential.id.key));
-
-        // If a mint is unfinished, the revocation `awaits` its ticket, so that `revoke_late` can add the tokens that it returns.
-        let (awaits, due_at) = match &credential.phase {
-            Phase::Idle => (None, now),
-            // A trial tests a newly supplied grant, so its result does not belong to this one.
-            Phase::Ticketed(_) if credential.is_on_trial() => (None, now),
-            // The request may still be running; its result arrives before the ticket expires.
-            Phase::Ticketed(ticket) => {
-                let ttl = Duration::from_millis(ticket.ttl_ms);
-                (Some(ticket.id), now + ttl)
-            }
-
-            // The lost response may never turn up, so the first attempt does not wait for it.
-            Phase::InDoubt(doubt) => (Some(doubt.ticket.id), now),
-        };
-
-        // With this feature, the result says when a valid token could not be included (`lacks_token`), and no request is sent if
-        // nothing valid is left to revoke (`needless_from`).
-        let counts_values = self.state.has(Feature::RevocationOfValues);
-        let is_live = credential.value.as_ref().map(|v| !v.is_expired(now));
-        // Without a lasting grant, only the token can be revoked.
-        let has_ended = is_live == Some(false)
-            && awaits.is_none()
-            && !refresh.config.strategy.has_lasting_grant();
-
-        let mut work = Work {
-            tokens: token.cloned().into_iter().collect(),
-            lacks_token: counts_values && is_live == Some(true) && token.is_none(),
-            awaits,
-            needless_from: (counts_values && has_ended).then_some(now),
-            ..self.new_work(&credential.id, refresh, due_at)
-        };
-
-        // This hash of the grant's token identifies other credentials that hold the same grant.
-        if self.state.has(Feature::SharedGrants) {
-            work.token = credential.lasting_token();
-        }
-
-        // Retries can outlast the access token, so its expiry is recorded. A derived credential has nothing else to revoke after
-        // that.
-        if work.is_lasting && token.is_some() {
-            work.token_ends_at = credential.value.as_ref().and_then(|v| v.expires_at);
-            work.needless_from = work
-                .token_ends_at
-                .filter(|_| credential.is_derived() && awaits.is_none());
-        }
-
-        let id = RevocationId {
-            credential: credential.id.clone(),
-            asked: self.stamp.position,
-        };
-        self.new_revocation(id, credential, Target::Grant, work)
-    }
-
-    /// Returns the work for a revocation at the issuer of `refresh`, without any tokens yet.
-    pub(super) fn new_work(&self, id: &CredentialId, refresh: &Refresh, due_at: UnixMs) -> Work {
-        // A *lasting* revocation is retried for days, whereas earlier releases gave up after a few attempts. This is unrelated to a
-        // lasting grant.
-        let is_lasting = self.state.has(Feature::LastingRevocations);
-        let mut work = Work {
-            config: refresh.config.as_ref().clone(),
-            material: self.revocation_material(id, refresh),
-            tokens: Vec::new(),
-            awaits: None,
-            needless_from: None,
-            due_at,
-            until: due_at,
-            tries: 0,
-            claim: None,
-            cause: String::new(),
-            lacks_token: false,
-            is_lasting,
-            is_held: false,
-            connector: refresh.connector().filter(|_| is_lasting),
-            token_ends_at: None,
-            account: refresh.account().map(str::to_owned),
-            token: None,
-            is_deferred: false,
-            pending_material: pending_material(refresh),
-        };
-        work.start_at(due_at);
-        work
-    }
-
-    /// Builds an open revocation without storing it; `None` if the credential's provider does not exist.
-    pub(super) fn new_revocation(
-        &self,
-        id: RevocationId,
-        credential: &Credential,
-        target: Target,
-        work: Work,
-    ) -> Option<Revocation> {
-        let provider = self.state.providers.get(&credential.id.provider)?;
-        Some(Revocation {
-            id,
-            workspace: credential.workspace.clone(),
-            provider: provider.name.clone(),
-            shard: credential.shard,
-            target,
-            asked_at: self.stamp.at,
-            user: provider.user().filter(|_| work.is_lasting).cloned(),
-            resumed: None,
-            stage: Stage::Open(Box::new(work)),
-        })
-    }
-
-    /// Returns copies of a stored revocation and of its work, if it is still open.
-    pub(crate) fn load_open_revocation(
-        &self,
-        id: &RevocationId,
-    ) -> Result<(Revocation, Box<Work>), Refusal> {
-        let known = self.state.revocations.get(id);
-        let revocation = known.ok_or(Refusal::NotFound(Kind::Revocation))?;
-        match &revocation.stage {
-            Stage::Open(work) => Ok((revocation.as_ref().clone(), work.clone())),
-            Stage::Ended(_) => Err(Refusal::RevocationNotDue),
-        }
-    }
-
-    /// Ends a revocation: drops its secrets, writes an audit record, and stores the result in place of the work. The result for a
-    /// derived credential is stored only if it is a failure.
-    pub(crate) fn end_revocation(
-        &mut self,
-        mut revocation: Revocation,
-        work: &Work,
-        end: End,
-    ) -> Outcome {
-        // Older log entries still contain the material, so the log must be purged, unless a parent still stores the same material.
-        let credential = &revocation.id.credential;
-        let is_derived = credential.key.is_derived();
-        let parent = derived::parent(self.state, credential).and_then(|p| p.refresh.as_ref());
-        let is_kept = |(name, sealed): (&String, &Sealed)| {
-            parent.is_some_and(|refresh| refresh.material.get(name) == Some(sealed))
-        };
-        if !is_derived || !work.material.iter().all(is_kept) {
-            self.require_log_purge();
-        }
-
-        self.audit_routine(AuditEvent::Revocation {
-            credential: revocation.id.credential.clone(),
-            target: revocation.target,
-            replica: work.claim.as_ref().map(|claim| claim.owner),
-            tries: work.tries,
-            end: end.clone(),
-        });
-
-        // Each short-lived sandbox can cause the revocation of a derived token. Storing these successes would displace the results
-        // that operators look for.
-        if is_derived && !matches!(end, End::NotRevoked(_)) {
-            self.remove_revocation(&revocation.id);
-            return Ok(Done::Settled);
-        }
-
-        // A user's id is not kept once their grant is revoked.
-        revocation.user.take_if(|_| end == End::Revoked);
-        let group = self.result_group(&end);
-        revocation.stage = Stage::Ended(Ended {
-            at: self.stamp.at,
-            position: self.stamp.position,
-            tries: work.tries,
-            end,
-        });
-        self.put_revocation(revocation);
-        self.forget_ended(group);
-        Ok(Done::Settled)
-    }
-
-    /// The group in which a result is counted. Earlier releases counted failures together with successes.
-    fn result_group(&self, end: &End) -> ResultGroup {
-        match end {
-            End::NotRevoked(_) if self.state.has(Feature::LastingRevocations) => {
-                ResultGroup::Failed
-            }
-            End::Kept(_) => ResultGroup::Kept,
-            End::NotRevoked(_) | End::Revoked | End::Expired => ResultGroup::Done,
-        }
-    }
-
-    /// Removes the oldest result of a group that has exceeded its limit.
-    fn forget_ended(&mut self, group: ResultGroup) {
-        let ended = self
-            .state
-            .revocations
-            .iter()
-            .filter_map(|(id, r)| match &r.stage {
-                Stage::Ended(ended) if self.result_group(&ended.end) == group => {
-                    Some((ended.position, id))
-                }
-                Stage::Ended(_) | Stage::Open(_) => None,
-            });
-        let limit = if group == ResultGroup::Done {
-            ENDED_MAX
-        } else {
-            UNREVOKED_MAX
-        };
-
-        let ended = Vec::from_iter(ended);
-        if let Some((_, oldest)) = ended.iter().min().filter(|_| ended.len() > limit) {
-            self.remove_revocation(&RevocationId::clone(oldest));
-        }
-    }
-
-    /// Refuses a command if `more` revocations would exceed the limit on running ones. The limit applies to the provider or
-    /// connector of `id`, and in earlier releases to the whole cluster. Held revocations and those of derived credentials do not
-    /// count.
-    pub(crate) fn check_revocation_limit(
-        &self,
-        id: &CredentialId,
-        more: usize,
-    ) -> Result<(), Refusal> {
-        let provider = self.state.providers.get(&id.provider);
-        let own = provider.filter(|_| self.state.has(Feature::LastingRevocations));
-        let limit = own.map_or(OPEN_MAX, |_| RUNNING_MAX);
-
-        // Avoids counting in the usual case.
-        if self.state.revocations.len() + more <= limit {
-            return Ok(());
-        }
-
-        let open = self.state.revocations.values().filter(|r| {
-            r.is_running()
-                && !r.id.credential.key.is_derived()
-                && own.is_none_or(|own| (&own.workspace, &own.name) == (&r.workspace, &r.provider))
-        });
-        crate::apply::provider::check_count("open revocations", open.count() + more, limit)
-    }
-
-    pub(crate) fn remove_revocation(&mut self, id: &RevocationId) {
-        self.state.revocations.remove(id);
-        self.touched.insert(Key::Revocation(id.clone()));
-    }
-
-    pub(crate) fn put_revocation(&mut self, revocation: Revocation) {
-        let id = revocation.id.clone();
-        self.touched.insert(Key::Revocation(id.clone()));
-        self.state.revocations.insert(id, Arc::new(revocation));
-    }
-}
-
-/// The credential's value, if its current refresh minted it. Any other value may come from another issuer, and must not be sent to
-/// this one.
-pub(super) fn minted_value(credential: &Credential) -> Option<&Value> {
-    let refresh = credential.refresh.as_ref()?;
-    let value = credential.value.as_ref();
-
-    // The epoch of a refresh is the log position at which it was configured.
-    value.filter(|v| v.position.0 > refresh.epoch.0)
 }
 
 /// Whether a retry would fail in the same way.
@@ -727,17 +385,4 @@ fn is_final(class: FailureClass, work: &Work) -> bool {
         | FailureClass::Throttled
         | FailureClass::Unclear => false,
     }
-}
-
-/// The secrets of the newest *amendment*, a change of the OAuth client that no mint has tested yet. The issuer may already expect
-/// them. Empty if they are meant for another client or endpoint.
-fn pending_material(refresh: &Refresh) -> BTreeMap<String, Sealed> {
-    let amendment = refresh.pending().and_then(|pending| pending.queue.last());
-    amendment
-        .filter(|new| {
-            new.config.has_client_of(&refresh.config)
-                && new.config.revoke_url == refresh.config.revoke_url
-        })
-        .map(|new| new.material.clone())
-        .unwrap_or_default()
 }
