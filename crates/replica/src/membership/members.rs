@@ -132,10 +132,14 @@ fn observe(
             failed_since.remove(id);
             heard
         };
+
+        // A replica with another state is about to be stopped. If it got a vote now, the new voters could lose their majority.
+        let has_same_state = !local.views.digests().is_different(*id);
         Contact {
             last_contact,
             caught_up: matches!(impairment, None | Some(Impairment::CannotSend))
-                && is_near(metrics, id.0),
+                && is_near(metrics, id.0)
+                && has_same_state,
         }
     };
 

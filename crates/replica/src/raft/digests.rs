@@ -60,6 +60,14 @@ impl Digests {
         self.own.back().copied()
     }
 
+    /// Whether the state of `replica` differed from this replica's at their last comparison.
+    pub(crate) fn is_different(&self, replica: ReplicaId) -> bool {
+        matches!(
+            self.compared.get(&replica),
+            Some(Compared::Different { .. })
+        )
+    }
+
     /// Compares the state of `from` with that of this replica, `me`. If they differ and a quorum of the `voters` is on one
     /// side, returns the other side.
     pub(crate) fn compare(
@@ -142,6 +150,19 @@ mod tests {
         );
         assert_eq!(leader.compare(ME, A, at(5, 1), &voters(3)), None);
         assert_eq!(leader.compare(ME, ReplicaId(5), at(5, 1), &voters(3)), None);
+    }
+
+    #[test]
+    fn a_replica_is_different_until_a_later_state_is_equal() {
+        let mut leader = leader();
+        assert!(!leader.is_different(A));
+
+        leader.compare(ME, A, at(5, 1), &voters(3));
+        assert!(leader.is_different(A));
+        assert!(!leader.is_different(B));
+
+        leader.compare(ME, A, at(9, 90), &voters(3));
+        assert!(!leader.is_different(A));
     }
 
     fn leader() -> Digests {
