@@ -295,6 +295,16 @@ impl World {
             return;
         }
 
+        // G25: the only voter stops for a member that it has never admitted, however little data that member has.
+        let is_stranger = |id: ReplicaId| id.0 >= own.state.meta.next_replica;
+        let has_stranger = self
+            .machines
+            .iter()
+            .any(|machine| machine.evidence.replica.is_some_and(is_stranger));
+        if own.voters.len() == 1 && has_stranger {
+            return;
+        }
+
         let opposes = |other: &Evidence| {
             other.loss.is_some()
                 || is_corrupt(&other.state)
