@@ -19,6 +19,10 @@ pub(crate) fn note_call(local: &Local, caller: ReplicaId) -> bool {
     let is_stranger = is_stranger(local, caller);
     if is_stranger {
         local.trust.note_stranger(caller);
+
+        // Raft elects a sole voter on its next tick, even while it follows the caller. It would then take the caller's commit index for
+        // that of its own, shorter log. `progress` allows elections again once this replica has caught up.
+        local.raft.runtime_config().elect(false);
     }
     is_stranger
 }

@@ -113,7 +113,8 @@ async fn watch_histories(local: &Local, configured: &[String]) -> Error {
         }
         ignore_opponents(local, &findings);
 
-        let unanswered = strangers
+        // This includes the strangers that have called during the survey.
+        let unanswered = callers::strangers(local)
             .into_iter()
             .filter(|id| !findings.histories.contains_key(id));
         findings.strangers.extend(unanswered.collect::<Vec<_>>());
