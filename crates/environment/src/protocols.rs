@@ -35,8 +35,7 @@ pub fn further_protocols(base_url: &str, provider_type: &str) -> &'static [&'sta
 
 /// Whether a route serves a protocol, or one that begins with this text.
 pub fn serves(route: Route<'_>, protocol: &str) -> bool {
-    let mut further = further(route).iter();
-    declares(route, protocol) || further.any(|p| p.starts_with(protocol))
+    declares(route, protocol) || further(route).iter().any(|p| p.starts_with(protocol))
 }
 
 /// The [further protocols](further_protocols) of a route.
@@ -55,7 +54,7 @@ pub fn declares(route: Route<'_>, protocol: &str) -> bool {
 
 /// Whether a base URL is that of Vertex AI's OpenAI-compatible API.
 fn is_vertex_openapi(base_url: &str) -> bool {
-    base_url.contains("/projects/")
+    base_url.ends_with("/endpoints/openapi")
+        && base_url.contains("/projects/")
         && base_url.contains("/locations/")
-        && base_url.ends_with("/endpoints/openapi")
 }

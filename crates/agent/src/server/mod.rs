@@ -328,9 +328,15 @@ impl AgentServer {
                 CONNECTION_WINDOW
             })
             .auto_date_header(adds_date);
+
+        // The requests share one server, because cloning it locks its cancellation tokens, which all connections use.
+        let shared = Arc::new((self, kind));
         let service = service_fn(move |request| {
-            let (server, kind) = (self.clone(), kind.clone());
-            async move { Ok::<_, Infallible>(Box::pin(server.answer(&kind, request)).await) }
+            let shared = Arc::clone(&shared);
+            async move {
+                let (server, kind) = &*shared;
+                Ok::<_, Infallible>(Box::pin(server.answer(kind, request)).await)
+            }
         });
         let connection = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);
         tokio::pin!(connection);

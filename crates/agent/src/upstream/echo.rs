@@ -32,6 +32,11 @@ const LENGTH_MIN: usize = 8;
 /// A secret in a request, and the name of its credential.
 pub(crate) type SentSecret = (String, Secret);
 
+/// Most headers are shorter than any token. Checking that first saves preparing a search.
+fn contains(text: &[u8], secret: &Secret) -> bool {
+    text.len() >= secret.len() && memmem::find(text, secret.expose()).is_some()
+}
+
 /// Looks for the secrets of one request in its response.
 pub(crate) struct EchoDetector {
     secrets: Vec<SentSecret>,
@@ -93,7 +98,7 @@ impl EchoDetector {
 
     pub(crate) fn is_in(&self, text: &[u8]) -> bool {
         let mut secrets = self.secrets.iter();
-        secrets.any(|(_, secret)| memmem::find(text, secret.expose()).is_some())
+        secrets.any(|(_, secret)| contains(text, secret))
     }
 
     /// # Errors
@@ -159,7 +164,7 @@ impl EchoDetector {
     /// # Errors
     /// [`EchoedToken`] if it has to be blocked.
     fn find(&mut self, text: &[u8]) -> Result<(), EchoedToken> {
-        let is_in_text = |(_, secret): &SentSecret| memmem::find(text, secret.expose()).is_some();
+        let is_in_text = |(_, secret): &SentSecret| contains(text, secret);
         while let Some(at) = self.secrets.iter().position(is_in_text) {
             let credential = self.secrets[at].0.clone();
             self.secrets.retain(|(other, _)| *other != credential);

@@ -62,12 +62,16 @@ pub(super) fn token_usage(usage: &Value) -> Option<TokenUsage> {
     sum.or_else(|| single_step(usage))
 }
 
+/// Unlike `Value::pointer`, this allocates nothing to undo escapes, which these pointers do not have. It runs about 30 times per call.
+fn count_at(usage: &Value, pointer: &str) -> Option<u64> {
+    let mut names = pointer.split('/').skip(1);
+    names
+        .try_fold(usage, |object, name| object.get(name))?
+        .as_u64()
+}
+
 fn single_step(usage: &Value) -> Option<TokenUsage> {
-    let find = |pointers: &[&str]| {
-        pointers
-            .iter()
-            .find_map(|pointer| usage.pointer(pointer)?.as_u64())
-    };
+    let find = |pointers: &[&str]| pointers.iter().find_map(|pointer| count_at(usage, pointer));
     let (prompt, output, total) = (find(&PROMPT), find(&OUTPUT), find(&TOTAL));
 
     // Some APIs for embeddings report only a total.
