@@ -187,19 +187,9 @@ where
     T: Into<std::ffi::OsString> + Clone,
 {
     let args: Vec<std::ffi::OsString> = args.into_iter().map(Into::into).collect();
-    let with_long_help = long_help::with_unwrapped_examples(command());
-    let matches = with_long_help
+    let matches = command()
         .try_get_matches_from(&args)
-        .map_err(|error| {
-            // `-h` and a command without its arguments get the short help, which takes a second parse with a shortened command.
-            let is_brief = match error.kind() {
-                ErrorKind::DisplayHelp => args.iter().any(|arg| arg == "-h"),
-                kind => kind == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand,
-            };
-            let brief = is_brief
-                .then(|| brief_help::shorten(command(), "evermint").try_get_matches_from(&args));
-            hide(brief.and_then(Result::err).unwrap_or(error))
-        })?;
+        .map_err(|error| hide(reformat_help(&args, error)))?;
     let mut cli = Cli::from_arg_matches(&matches)?;
     cli.given = GivenOptions::from_matches(&matches);
 
@@ -228,6 +218,22 @@ where
         .context
         .or_else(|| std::env::var("EVERMINT_CONTEXT").ok());
     Ok(cli)
+}
+
+/// If `error` is a help text, parses `args` again with a command that has our layout of that text. Other commands do not pay for
+/// preparing it. `-h` and a command without its arguments get the short help.
+fn reformat_help(args: &[std::ffi::OsString], error: clap::Error) -> clap::Error {
+    let reformatted = match error.kind() {
+        ErrorKind::DisplayHelp if !args.iter().any(|arg| arg == "-h") => {
+            long_help::with_unwrapped_examples(command())
+        }
+        ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
+            brief_help::shorten(command(), "evermint")
+        }
+        _ => return error,
+    };
+    let help = reformatted.try_get_matches_from(args).err();
+    help.unwrap_or(error)
 }
 
 /// Removes the value from an error about an option with `KEY=…`: it may be a misplaced secret.
