@@ -5,7 +5,7 @@ pub mod view;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, bail};
 use clap::Args;
 use evermint_process::duration::Time;
 use evermint_process::exit::{NO_OUTCOME, advised};
@@ -176,9 +176,13 @@ async fn list(
             provider: provider.to_owned(),
             position,
             page_size: crate::common::PAGE,
-            page_token: all.next_page_token,
+            page_token: all.next_page_token.clone(),
         };
         let mut page = client.gateways.read(request).await?;
+        if !page.next_page_token.is_empty() && page.next_page_token == all.next_page_token {
+            bail!("the gateway repeats a page of the list");
+        }
+
         all.revocations.append(&mut page.revocations);
         all = v1::ListRevocationsResponse {
             revocations: all.revocations,
