@@ -6,6 +6,9 @@
 //! It reverts dangerous settings, and *quarantines* new hooks and links: it renames them so that git ignores them.
 //!
 //! This file also keeps the command's `git worktree prune` from deleting the user's other worktrees, which the sandbox hides.
+//!
+//! The run's `Scope` says which paths concern the guard. A path is *writable* if it is in a directory that the command can write. The
+//! user *lifts* its protection by *naming* it with `--write`. The guard *covers* the paths that are writable and not lifted.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -108,7 +111,8 @@ impl Repositories {
         self.trusted
             .extend(hooks.chain(others).filter_map(|path| version(&path)));
 
-        // `git worktree prune` deletes the index and HEAD of a worktree whose `.git` it cannot find.
+        // `git worktree prune` deletes the index and HEAD of a worktree whose `.git` it cannot find. It only checks that the path exists,
+        // so an empty directory is enough.
         for (_, checkout) in worktrees(dir) {
             if !mounts.shows(&checkout) {
                 mounts.insert(checkout.join(".git"), Mount::Directory);
@@ -142,6 +146,8 @@ impl Repositories {
         mounts: &mut Mounts,
     ) -> io::Result<Vec<PathBuf>> {
         let mut links = Vec::new();
+
+        // A repository that the sandbox hides, or shows read-only, must not get the writable mount below.
         if !mounts.shows_writable(repository) || scope.is_lifted(repository) {
             return Ok(links);
         }
@@ -321,6 +327,7 @@ impl Repositories {
 
     /// Disables what was added to a git directory during the run and could run a program: a `commondir` file, hooks and settings.
     fn review(&mut self, dir: &Path, scope: &mut Scope) {
+        // The command may have planted a link to make the guard change a repository that the command itself cannot write.
         if !scope.covers(dir) || !resolve(dir).links.is_empty() {
             return;
         }
@@ -334,11 +341,14 @@ impl Repositories {
         let started = scope.started;
         let is_new = |path: &Path| {
             version(path).is_some_and(|found| {
-                !(self.trusted.contains(&found) || (trusts_old_files && found.1 < started))
+                let is_trusted =
+                    self.trusted.contains(&found) || (trusts_old_files && found.1 < started);
+                !is_trusted
             })
         };
 
-        // `commondir` makes git read the hooks and the configuration of another directory.
+        // `commondir` makes git read the hooks and the configuration of another directory. A new worktree may have git's usual one.
+        // An empty one leads nowhere: git refuses to use that worktree.
         let pointer = dir.join("commondir");
         if is_new(&pointer) {
             if git::common_directory(dir) == dir {
@@ -397,8 +407,9 @@ fn check_pending_rebase(git_dir: &Path, scope: &mut Scope) {
     }
 
     let is_exec = |line: &str| matches!(line.split_whitespace().next(), Some("exec" | "x"));
-    if !read_regular(&todo).is_ok_and(|steps| !String::from_utf8_lossy(&steps).lines().any(is_exec))
-    {
+    let is_harmless = read_regular(&todo)
+        .is_ok_and(|steps| !String::from_utf8_lossy(&steps).lines().any(is_exec));
+    if !is_harmless {
         scope.quarantine(&todo);
     }
 }

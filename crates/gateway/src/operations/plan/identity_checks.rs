@@ -1,4 +1,11 @@
 //! Refuses changes to an identity that would give sandboxes more, or less, than the operator intends.
+//!
+//! A credential's *refresh* says how its tokens are minted, and from which *material*, such as a key or the name of a role. In place of a
+//! key, it can use an *identity*: that of the *host*, which the cloud gives to the machine of a replica, or that of the cluster. A
+//! sandbox or client can get a *narrowed* token, which is minted from the same material with fewer permissions.
+//!
+//! The checks see the request (`change`), the provider and its credentials before it (`stored`, `credentials()`), and the provider and
+//! the changed refreshes after it (`draft`).
 
 use evermint_core::derived;
 use evermint_core::identity::Identity;
@@ -12,7 +19,7 @@ use crate::error::{self, Error};
 use crate::reason::Reason;
 use crate::validate::entry;
 
-/// The material with which a host acts as a narrower identity.
+/// The names of the material that makes a host act as a narrower identity. A profile maps its settings, such as `AWS_ROLE_ARN`, to these.
 const SELECTORS: [&str; 6] = [
     "role_arn",
     "service_account_email",
@@ -23,57 +30,45 @@ const SELECTORS: [&str; 6] = [
 ];
 
 impl Planner<'_> {
-    /// Refuses to serve the host's own identity if an unused value looks like an attempt to select a narrower one.
+    /// Refuses to serve the host's own identity if an unused value looks like an attempt to select a narrower one. An operator who
+    /// writes `ROLE_ARN` for `AWS_ROLE_ARN` would otherwise give sandboxes all of the host's permissions, without an error.
     pub(super) fn check_host_selection(&self, draft: &Draft) -> Result<(), Error> {
         let Some(profile) = self.profile else {
             return Ok(());
         };
-
-        // A misnamed setting changes no refresh, so the stored ones count too.
-        let untouched = self
-            .credentials()
-            .filter(|c| draft.refreshes.iter().all(|new| new.id != c.id));
-        let stored = untouched
-            .flat_map(|c| &c.refresh)
-            .map(|refresh| (&*refresh.config, Vec::from_iter(refresh.material.keys())));
-        let new = draft
-            .refreshes
-            .iter()
-            .map(|new| (&new.plan.config, Vec::from_iter(new.plan.secrets.keys())));
-        let Some((config, _)) = new.chain(stored).find(|(config, secrets)| {
-            let mut names = config.material.keys().chain(secrets.iter().copied());
-            config.identity() == Some(Identity::Host)
-                && !names.any(|name| SELECTORS.contains(&name.as_str()))
-        }) else {
+        let Some(strategy) = self.strategy_with_whole_host_identity(draft) else {
             return Ok(());
         };
 
+        // A setting that was stored beside the host's identity before must not block every later change of the provider.
         let had_host = self
             .credentials()
             .flat_map(|c| &c.refresh)
             .any(|refresh| refresh.config.identity() == Some(Identity::Host));
-        let settings = draft.provider.config.iter().filter(|(name, value)| {
+        let unknown_settings = draft.provider.config.iter().filter(|(name, value)| {
             let is_accepted = had_host
                 && self
                     .stored
                     .is_some_and(|old| old.config.get(*name) == Some(value));
             !is_accepted && !profile.config.iter().any(|key| key.is_called(name))
         });
-        let settings = settings.map(|(name, value)| ("config", name, value.as_str()));
-        let secrets = self
+
+        // The operator may also have passed the selector as a new credential.
+        let new_credentials = self
             .change
             .credentials
             .iter()
             .filter(|(name, _)| self.credentials().all(|c| c.id.key.as_str() != *name));
-        let secrets = secrets.map(|(name, value)| ("credentials", name, value.text()));
-        let Some((map, name, _)) = settings
-            .chain(secrets)
+
+        let Some((map, name, _)) = unknown_settings
+            .map(|(name, value)| ("config", name, value.as_str()))
+            .chain(new_credentials.map(|(name, value)| ("credentials", name, value.text())))
             .find(|(_, name, value)| names_an_identity(name, value))
         else {
             return Ok(());
         };
 
-        let selector = match config.strategy {
+        let selector = match strategy {
             Strategy::AwsStsAssumeRole => "AWS_ROLE_ARN",
             Strategy::GoogleExternalAccount => "service_account_email",
             Strategy::IbmIamApikey => "profile_id or profile_name",
@@ -84,6 +79,28 @@ impl Planner<'_> {
             profile.id
         );
         Err(error::invalid_field(&entry(map, name), &problem))
+    }
+
+    /// The strategy of the first refresh that, after the change, uses the host's identity without any of the [`SELECTORS`].
+    fn strategy_with_whole_host_identity(&self, draft: &Draft) -> Option<Strategy> {
+        // A request that only adds a misnamed setting has no refresh in its draft, so the stored refreshes are checked too.
+        let untouched = self
+            .credentials()
+            .filter(|c| draft.refreshes.iter().all(|new| new.id != c.id));
+        let stored = untouched
+            .flat_map(|c| &c.refresh)
+            .map(|refresh| (&*refresh.config, Vec::from_iter(refresh.material.keys())));
+        let new = draft
+            .refreshes
+            .iter()
+            .map(|new| (&new.plan.config, Vec::from_iter(new.plan.secrets.keys())));
+
+        let (config, _) = new.chain(stored).find(|(config, secrets)| {
+            let mut names = config.material.keys().chain(secrets.iter().copied());
+            config.identity() == Some(Identity::Host)
+                && !names.any(|name| SELECTORS.contains(&name.as_str()))
+        })?;
+        Some(config.strategy)
     }
 
     /// Refuses a change between a key and an identity that would leave narrowed sandboxes or clients without a token.
