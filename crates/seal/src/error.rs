@@ -52,8 +52,8 @@ pub enum Error {
     },
     /// The data key was wrapped with another KEK.
     #[error(
-        "data key {} was wrapped with KEK {expected}, but this replica has KEK {got}; start \
-         the replica with KEK {expected}, as its only KEK or, during a KEK rotation, as the \
+        "data key {} was wrapped with KEK {expected}, but this replica has KEK {got}; give \
+         it KEK {expected}, as its only KEK (kek_file, _env or _command) or, during a KEK rotation, as the \
          former one (kek_former_file, _env or _command)",
         data_key.0
     )]

@@ -1,32 +1,55 @@
 //! Checks of the cluster: its majority, replicas, backups and clocks.
 
+use std::collections::BTreeSet;
+use std::time::Duration;
+
 use evermint_proto::v1;
 use evermint_report::page::{span, wall_ms};
 use evermint_report::words::name;
+use futures::future::join_all;
+use tokio::time::timeout;
 
 use crate::common::context::ClientContext;
+use crate::common::gateways::Gateways;
 use crate::doctor::view::CheckResults;
 
 /// Accepted difference between clocks, in milliseconds.
 const CLOCK_OFFSET_MAX_MS: u64 = 1_000;
 
+/// How long to wait for the checks of each further replica. The cluster's status already reports a replica that does not respond.
+const FURTHER_REPLICA_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// Adds the findings about the cluster. Returns whether a replica responded.
 pub async fn check(client: &ClientContext, findings: &mut CheckResults) -> bool {
     let asked = wall_ms();
-    let request = v1::GetClusterStatusRequest {
-        checks: true,
-        ..Default::default()
-    };
-    let status = client.gateways.read(request).await;
+    let status = status_with_checks(&client.gateways).await;
     match &status {
         Ok(status) => {
             check_quorum(status, findings);
             check_clocks(status, (asked, wall_ms()), findings);
-            report_replica_checks(status, findings);
+            let further = further_statuses(&client.gateways).await;
+            report_replica_checks(status, &further, findings);
         }
         Err(error) => findings.error("quorum", error, "start the replicas, or set --gateway"),
     }
     status.is_ok()
+}
+
+async fn status_with_checks(gateways: &Gateways) -> anyhow::Result<v1::GetClusterStatusResponse> {
+    let request = v1::GetClusterStatusRequest {
+        checks: true,
+        ..Default::default()
+    };
+    gateways.read(request).await
+}
+
+/// Asks the other gateways too, because some checks are about one replica's own files.
+async fn further_statuses(gateways: &Gateways) -> Vec<v1::GetClusterStatusResponse> {
+    let calls = gateways.others().map(async |gateway| {
+        let status = timeout(FURTHER_REPLICA_TIMEOUT, status_with_checks(&gateway)).await;
+        status.ok()?.ok()
+    });
+    join_all(calls).await.into_iter().flatten().collect()
 }
 
 /// Reports how many voters may fail, and the replicas that are unhealthy, with the remedy that fits the cause.
@@ -140,25 +163,37 @@ fn check_quorum(status: &v1::GetClusterStatusResponse, findings: &mut CheckResul
             "replica {} cannot make backups: {}",
             replica.id, replica.backup_problem
         );
-        findings.problem("backups", finding, "correct its setting backup_directory");
+        let remedy = "a backup needs a majority of the voters; if there is one, check that replica's `backup.directory`";
+        findings.problem("backups", finding, remedy);
     }
 }
 
-/// Reports the results of the health checks that the responding replica runs in the background.
-fn report_replica_checks(status: &v1::GetClusterStatusResponse, findings: &mut CheckResults) {
-    let (passed, failed): (Vec<_>, Vec<_>) =
-        status.checks.iter().partition(|c| c.finding.is_empty());
-    for check in failed {
-        let finding = format!(
-            "replica {}, {}: {}",
-            status.replica, check.name, check.finding
-        );
-        if check.critical {
-            findings.problem("monitor", finding, &check.remedy);
-        } else {
-            findings.warning("monitor", finding, &check.remedy);
+/// Reports the health checks that replicas run in the background: all results of the replica that responded first, and the failures
+/// that only the `further` ones have.
+fn report_replica_checks(
+    status: &v1::GetClusterStatusResponse,
+    further: &[v1::GetClusterStatusResponse],
+    findings: &mut CheckResults,
+) {
+    let mut reported = BTreeSet::new();
+    for status in std::iter::once(status).chain(further) {
+        for check in status.checks.iter().filter(|c| !c.finding.is_empty()) {
+            if !reported.insert((&check.name, &check.finding)) {
+                continue;
+            }
+            let finding = format!(
+                "replica {}, {}: {}",
+                status.replica, check.name, check.finding
+            );
+            if check.critical {
+                findings.problem("monitor", finding, &check.remedy);
+            } else {
+                findings.warning("monitor", finding, &check.remedy);
+            }
         }
     }
+
+    let passed = Vec::from_iter(status.checks.iter().filter(|c| c.finding.is_empty()));
     if !passed.is_empty() {
         let names: Vec<_> = passed.iter().map(|check| check.name.as_str()).collect();
         findings.ok(

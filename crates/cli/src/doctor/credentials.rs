@@ -166,7 +166,10 @@ fn describe(refresh: &v1::RefreshStatus) -> String {
     };
     let (provider, key) = (&refresh.provider, &refresh.credential_key);
     let verdict = name(refresh.verdict());
-    format!("{provider}/{key}{place} is {verdict}: {}", refresh.cause)
+    match refresh.cause.as_str() {
+        "" => format!("{provider}/{key}{place} is {verdict}"),
+        cause => format!("{provider}/{key}{place} is {verdict}: {cause}"),
+    }
 }
 
 fn remedy(refresh: &v1::RefreshStatus) -> String {

@@ -185,7 +185,8 @@ fn show(settings: &Settings, restarted: &Restarted, out: OutputFormat) -> Result
             let text = format!(
                 "{subject} a single-use refresh token that may have been \
                  used since, so refresh is stopped. List such credentials with `evermint provider \
-                 refresh status --problems --all-workspaces`, and resume them with \
+                 refresh status --problems --all-workspaces`. The safe remedy is to authorize them \
+                 again. If you are sure that their tokens were not used, resume them with \
                  `evermint provider rotate --restored --all-workspaces`. For the users of a \
                  connector, run `evermint connector update NAME --resume`."
             );

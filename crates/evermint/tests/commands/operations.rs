@@ -218,6 +218,20 @@ fn a_cluster_that_starts_empty_keeps_and_reports_the_backups_of_the_lost_one() {
         told.contains("started empty") && told.contains(name),
         "{told}"
     );
+
+    // A replica reports only its own files, so `doctor` has to ask each gateway, also after one that is down.
+    let other = Host::new();
+    other.run("evermint cluster init --data-dir other --kek-out kek");
+    let _other = other.serve("--data-dir other");
+    let [with_backups, without] = [&host, &other].map(|host| host.run("printf $EVERMINT_GATEWAY"));
+    let down = format!("http://127.0.0.1:{}", free_port());
+    for gateways in [
+        format!("{without},{down},{with_backups}"),
+        format!("{down},{without},{with_backups},{down}"),
+    ] {
+        let told = host.refused(&format!("evermint doctor --problems --gateway {gateways}"));
+        assert_eq!(told.matches("started empty").count(), 1, "{told}");
+    }
     drop(empty);
 
     host.run("evermint cluster restore $(cat saved) --kek-file kek --data-dir restored");

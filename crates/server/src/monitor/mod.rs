@@ -139,12 +139,12 @@ impl Monitor {
         checks.push(critical(
             "backups",
             self.backup_problem(),
-            "check `backup.directory`, its permissions and its free space",
+            "a backup needs a majority of the voters; if there is one, check `backup.directory`, its permissions and its free space",
         ));
         checks.push(critical(
             "foreign-backups",
             self.foreign_backups.borrow().clone(),
-            "if that cluster's data was lost, restore its newest backup (docs/guides/operations.md); \
+            "if that cluster's data was lost, restore the newest backup that any replica has (docs/guides/operations.md); \
              otherwise, move its backups out of `backup.directory`",
         ));
         checks.push(critical(

@@ -64,6 +64,7 @@ pub struct Gateways {
     conflicts: Vec<Conflict>,
 }
 
+#[derive(Clone)]
 struct Gateway {
     url: String,
     endpoint: Endpoint,
@@ -293,6 +294,21 @@ impl Gateways {
     /// The number of gateways.
     pub fn count(&self) -> usize {
         self.endpoints.all().len()
+    }
+
+    /// A client for each gateway other than the [`first`](Self::first), whose calls go to that gateway only.
+    pub(crate) fn others(&self) -> impl Iterator<Item = Self> {
+        let all = self.endpoints.all().iter();
+        all.filter(|gateway| gateway.url != self.first())
+            .map(|gateway| Self {
+                endpoints: Rotation::new(vec![gateway.clone()]),
+                token_file: self.token_file.clone(),
+                written: AtomicU64::new(self.written.load(Ordering::Relaxed)),
+                context: self.context.clone(),
+                reports_cluster: self.reports_cluster,
+                reported: Mutex::default(),
+                conflicts: self.conflicts.clone(),
+            })
     }
 
     /// Sends the following calls to the next gateway.

@@ -220,6 +220,13 @@ pub(crate) fn refresh(
         None if health.cause.is_empty() => material_expiry::warning(&deadlines, state.date(now))
             .map(|(cause, remedy)| (cause, remedy.to_owned()))
             .unwrap_or_default(),
+        // The stored remedy is part of the replicated state, so it cannot change, and it does not name the provider.
+        None if refresh.is_restored() => (
+            health.cause.clone(),
+            format!(
+                "if nothing has refreshed this credential since, `evermint provider rotate {provider}` uses the token; otherwise authorize again"
+            ),
+        ),
         None => (
             health.cause.clone(),
             login_advice::with_provider(&health.remedy, &provider),
