@@ -96,6 +96,16 @@ impl MintOutcome {
     }
 }
 
+/// Whether a mint decides on the change at `position`, given the `status` in the response to it. A new grant, or a new request for the
+/// stored one, is given up if it does not mint. With a fast issuer, that can happen before the gateway has responded.
+pub(super) fn is_tested(status: &v1::RefreshStatus, position: u64) -> bool {
+    let mut rejected = status.rejected_change.iter();
+    status.on_trial
+        || status.change_pending
+        || status.wanted() == v1::Reason::Rotate
+        || rejected.any(|change| change.position == position)
+}
+
 /// Whether a ticket with another reason has taken the request over and has not minted yet. Its owner asked for it just
 /// before the request.
 fn is_taken_over(status: &v1::RefreshStatus, requested: &v1::RefreshStatus) -> bool {
@@ -250,5 +260,18 @@ mod tests {
             MintOutcome::from_status(&doubt, 7),
             Some(MintOutcome::InDoubt)
         );
+    }
+
+    #[test]
+    fn a_change_that_is_rejected_before_the_response_counts_as_tested() {
+        let status = v1::RefreshStatus {
+            rejected_change: Some(v1::RejectedChange {
+                position: 9,
+                ..v1::RejectedChange::default()
+            }),
+            ..v1::RefreshStatus::default()
+        };
+        assert!(is_tested(&status, 9));
+        assert!(!is_tested(&status, 10), "an earlier change was rejected");
     }
 }

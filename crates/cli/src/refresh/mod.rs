@@ -357,10 +357,7 @@ pub async fn configure(args: ConfigureArgs, client: &ClientContext) -> Result<Ex
         return Ok(ExitCode::SUCCESS);
     }
 
-    // A new grant, or a new request for the stored one, is given up if it does not mint.
-    let is_tested = view.refresh.on_trial
-        || view.refresh.change_pending
-        || view.refresh.wanted() == v1::Reason::Rotate;
+    let is_tested = mint_outcome::is_tested(&view.refresh, view.position);
     let wait = wait.or(is_tested.then_some(WAIT));
     let next = match (view.refresh.wanted(), wait) {
         // Only times have changed, or the operator gave the expiry of the current value.
