@@ -2,7 +2,7 @@
 //! follow from the table that the server uses.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use evermint_core::secret::Secret;
 use evermint_gateway::CallerRole::{self, Admin, Editor, Known, Maintainer, Reader};
@@ -79,8 +79,8 @@ fn requests() -> BTreeMap<String, DescriptorProto> {
 
 /// A valid request about something; `None` if the method has no such request.
 fn message(method: &MethodPolicy, about: About) -> Option<Vec<u8>> {
-    let requests = requests();
-    let fields = requests.get(method.path).map(|m| &m.field);
+    static REQUESTS: LazyLock<BTreeMap<String, DescriptorProto>> = LazyLock::new(requests);
+    let fields = REQUESTS.get(method.path).map(|m| &m.field);
     let number = |name: &str| {
         let field = fields?.iter().find(|f| f.name() == name);
         field.map(|f| u32::try_from(f.number()).unwrap())
