@@ -187,7 +187,10 @@ def test_an_oauth_client_is_narrowed_and_its_end_leaves_the_grant(sandbox, by):
     token = wait_for("a token", lambda: world.tokens.get(token := over_http("/crm", login)) and token)
     assert world.reach[token] == {"scopes": {"read"}, "audience": "crm", "resource": "https://crm.example.com/"}
     assert over_http("/crm/CRM_TOKEN", login) == token
-    assert world.grant.mints == (2 if by == "grant" else 1)
+    # After the first narrowed refresh, one more with all scopes checks that the issuer has not shrunk the grant.
+    mints = 3 if by == "grant" else 1
+    wait_for("the check of the grant", lambda: world.grant.mints >= mints)
+    assert world.grant.mints == mints
     run(sandbox, "client delete ci")
     run(sandbox, "provider refresh rotate crm --wait")
     assert world.grant.refresh_token
