@@ -1,4 +1,6 @@
 //! Advice for a credential whose login has expired or was revoked: the command that gets it a new one.
+//!
+//! `provider` is always the result of [`crate::suggestion::provider_arguments`].
 
 use evermint_core::credential::{Refresh, Verdict};
 use evermint_core::strategy::Strategy;

@@ -173,7 +173,13 @@ async fn one_command_of_the_remedy_revives_the_grants_of_all_workspaces_after_a_
     );
     assert_eq!(count("--problems -A"), 12);
 
-    assert_eq!(host.run(advised(&found[0])), "12 minted\n");
+    // The remedy of a single credential also works from another workspace.
+    let listed = host.run("evermint provider refresh status p1 --workspace w1 -o json");
+    let listed: Value = serde_json::from_str(&listed).unwrap();
+    host.run(&format!("{} --wait", advised(&listed["refreshes"][0])));
+    assert_eq!(count("--problems --workspace w1"), 3);
+
+    assert_eq!(host.run(advised(&found[0])), "11 minted\n");
     assert_eq!((count("--problems -A"), count("-A")), (0, 12));
     assert_eq!(doctor(&host, "", "credentials"), Vec::<Value>::new());
     assert_eq!(host.run(advised(&found[0])), "no credential is selected\n");

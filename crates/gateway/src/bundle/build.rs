@@ -26,6 +26,7 @@ use zeroize::{Zeroize as _, Zeroizing};
 use crate::bundle::{access, encode, service};
 use crate::login_advice::advice_for_programs;
 use crate::names;
+use crate::suggestion::provider_arguments;
 
 /// A bundle in encoded form.
 #[derive(Clone)]
@@ -100,7 +101,8 @@ fn with_reasons(
             if let Some(why) = &mut why
                 && let Some(refresh) = &credential.refresh
                 && attached.provider.is_plain()
-                && let Some(advice) = advice_for_programs(refresh, attached.provider.name.as_str())
+                && let Some(advice) =
+                    advice_for_programs(refresh, &provider_arguments(&attached.provider))
             {
                 why.cause = format!("{}; {advice}", why.cause).into();
             }

@@ -15,6 +15,7 @@ use super::Operations;
 use crate::auth::caller::{Call, Permit};
 use crate::error::{self, Error};
 use crate::reason::Reason;
+use crate::suggestion::provider_arguments;
 
 impl Call {
     /// Whoever chooses a destination can receive live tokens there, and therefore needs the permission to read them.
@@ -152,7 +153,8 @@ fn missing_url(route: &Route, provider: &Provider) -> Error {
     let problem = format!(
         "is missing, so route {} would send the key of a model gateway to the vendor; give the gateway's URL (--url), or \
          allow the vendor with `evermint provider update {} --config {ALLOW_VENDOR_HOSTS}=true`",
-        route.name, provider.name
+        route.name,
+        provider_arguments(provider)
     );
     error::invalid_field("url", &problem)
 }

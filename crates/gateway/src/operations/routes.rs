@@ -21,6 +21,7 @@ use crate::auth::caller::Call;
 use crate::auth::roles::Role;
 use crate::bundle::{build, encode};
 use crate::error::{self, Error};
+use crate::suggestion::provider_arguments;
 use crate::validate::{RequestValidator, entry};
 
 /// A route to set.
@@ -204,9 +205,10 @@ impl Operations {
                 let known = Vec::from_iter(provider.credentials.iter().map(CredentialKey::as_str))
                     .join(", ");
                 let problem = format!(
-                    "names a credential that provider {0} does not have (it has: {known}); add it with \
-                     `evermint provider update {0} --credential KEY=@FILE`",
-                    provider.name
+                    "names a credential that provider {} does not have (it has: {known}); add it with \
+                     `evermint provider update {} --credential KEY=@FILE`",
+                    provider.name,
+                    provider_arguments(provider)
                 );
                 fields.problem(entry("headers", name), problem);
             }

@@ -32,6 +32,7 @@ use crate::operations::plan::connector::ConnectorChange;
 use crate::operations::plan::grant::has_refresh_token;
 use crate::operations::{Operations, RETRY_EVERY, Written};
 use crate::reason::Reason;
+use crate::suggestion::provider_arguments;
 use crate::validate::{RequestValidator, entry};
 
 /// How long a confirmation waits for another login of the same user.
@@ -80,7 +81,7 @@ impl Operations {
                 let problem = format!(
                     "must be one of the connector's addresses [{}]; `evermint connector update {} --return-to URL` adds one",
                     listed.join(", "),
-                    connector.name
+                    provider_arguments(&connector)
                 );
                 return Err(error::invalid_field("return_to", &problem));
             }

@@ -22,6 +22,7 @@ use super::stages::{Draft, Merged, Requested};
 use crate::error::{self, Error};
 use crate::operations::login::address::web_address;
 use crate::reason::Reason;
+use crate::suggestion::provider_arguments;
 use crate::validate::entry;
 
 /// The settings for the login page: that of the browser flow, and that of the device flow.
@@ -331,7 +332,7 @@ impl Planner<'_> {
             Some((new, _)) if new.lacks_login() => {
                 warnings.push(format!(
                     "{NO_LOGIN}: run `evermint provider login {}`",
-                    provider.name
+                    provider_arguments(&provider)
                 ));
             }
             Some(_) | None => {}

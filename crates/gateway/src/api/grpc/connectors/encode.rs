@@ -18,6 +18,7 @@ use evermint_proto::v1;
 use crate::api::grpc::{Services, encode};
 use crate::bundle::encode::verdict;
 use crate::operations::connectors::tenants::tenancy;
+use crate::suggestion::provider_arguments;
 
 /// How the users of a connector log in.
 #[derive(Default)]
@@ -192,16 +193,8 @@ fn words(text: &str) -> Vec<String> {
 
 /// The remedy for a failing connection. Stored remedies name the commands for providers, so this replaces them where a
 /// connector needs other ones.
-fn remedy(
-    Provider {
-        name, workspace, ..
-    }: &Provider,
-    refresh: &Refresh,
-) -> String {
-    let name = match workspace.as_str() {
-        "default" => name.to_string(),
-        other => format!("{name} --workspace {other}"),
-    };
+fn remedy(connector: &Provider, refresh: &Refresh) -> String {
+    let name = provider_arguments(connector);
     match refresh.health.verdict {
         _ if refresh.is_restored() => format!(
             "if nothing has refreshed these grants since the state was saved, run `evermint connector update {name} --resume`"

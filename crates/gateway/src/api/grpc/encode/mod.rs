@@ -30,6 +30,7 @@ use super::sandboxes::attachment;
 use crate::bundle::encode::verdict;
 use crate::login_advice;
 use crate::ports::MemberRole;
+use crate::suggestion::provider_arguments;
 
 /// An optional value as text, which is empty without a value.
 pub(crate) fn text(value: Option<impl ToString>) -> String {
@@ -211,7 +212,8 @@ pub(crate) fn refresh(
     let health = &blocking.unwrap_or(refresh).health;
     let date = date(state);
     let push_due = credential.push_due();
-    let provider = provider_name(state, credential.id.provider);
+    let owner = state.providers.get(&credential.id.provider);
+    let arguments = owner.map_or_else(|| "NAME".to_owned(), |owner| provider_arguments(owner));
 
     let deadlines = material_expiry::deadlines(refresh);
     let login_expires_at = deadlines.get("refresh_token").copied();
@@ -224,12 +226,12 @@ pub(crate) fn refresh(
         None if refresh.is_restored() => (
             health.cause.clone(),
             format!(
-                "if nothing has refreshed this credential since, `evermint provider rotate {provider}` uses the token; otherwise authorize again"
+                "if nothing has refreshed this credential since, `evermint provider rotate {arguments}` uses the token; otherwise authorize again"
             ),
         ),
         None => (
             health.cause.clone(),
-            login_advice::with_provider(&health.remedy, &provider),
+            login_advice::with_provider(&health.remedy, &arguments),
         ),
     };
     let current = blocking.map_or_else(|| credential.verdict(now), |_| health.verdict);
@@ -240,19 +242,18 @@ pub(crate) fn refresh(
     });
     let needs_login =
         current == Verdict::NeedsReauthorization || (login_ends_soon && health.cause.is_empty());
-    if needs_login && let Some(command) = login_advice::login_command(config.strategy, &provider) {
+    if needs_login && let Some(command) = login_advice::login_command(config.strategy, &arguments) {
         remedy.push_str(&format!(" (`{command}`)"));
     }
     if refresh.pending().is_some() && !remedy.is_empty() {
         remedy.push_str(&format!("; {}", ChangeState::Pending.description()));
     }
 
-    let owner = state.providers.get(&credential.id.provider);
     let mut status = v1::RefreshStatus {
         workspace: credential.workspace.to_string(),
         provider_created_at_ms: owner.map_or(0, |provider| provider.created_at.0),
         stopped_by_restore: refresh.is_restored(),
-        provider,
+        provider: provider_name(state, credential.id.provider),
         credential_key: credential.id.key.to_string(),
         verdict: verdict(current).into(),
         cause,

@@ -6,6 +6,8 @@ use evermint_core::state::State;
 use evermint_core::strategy::ReplayPolicy;
 use evermint_proto::v1;
 
+use crate::suggestion::provider_arguments;
+
 /// Appends the warning to the cause and the remedy of `status`. A failure is more urgent, so it stays first. Returns
 /// `None` if there is nothing to warn about.
 pub(super) fn warn(
@@ -23,13 +25,10 @@ pub(super) fn warn(
          can invalidate the grant",
         provider.kind
     );
-    let workspace = match provider.workspace.as_str() {
-        "default" => String::new(),
-        name => format!(" --workspace {name}"),
-    };
     let remedy = format!(
-        "evermint provider refresh configure {}{workspace} --credential-key {} --replay-policy {corrected}",
-        provider.name, credential.id.key
+        "evermint provider refresh configure {} --credential-key {} --replay-policy {corrected}",
+        provider_arguments(provider),
+        credential.id.key
     );
     for (text, more) in [(&mut status.cause, cause), (&mut status.remedy, remedy)] {
         if !text.is_empty() {
