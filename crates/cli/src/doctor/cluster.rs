@@ -16,7 +16,7 @@ use crate::doctor::view::CheckResults;
 /// Accepted difference between clocks, in milliseconds.
 const CLOCK_OFFSET_MAX_MS: u64 = 1_000;
 
-/// How long to wait for the checks of each further replica. The cluster's status already reports a replica that does not respond.
+/// How long to wait for the checks of each further replica.
 const FURTHER_REPLICA_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Adds the findings about the cluster. Returns whether a replica responded.
@@ -27,7 +27,7 @@ pub async fn check(client: &ClientContext, findings: &mut CheckResults) -> bool 
         Ok(status) => {
             check_quorum(status, findings);
             check_clocks(status, (asked, wall_ms()), findings);
-            let further = further_statuses(&client.gateways).await;
+            let further = further_statuses(&client.gateways, findings).await;
             report_replica_checks(status, &further, findings);
         }
         Err(error) => findings.error("quorum", error, "start the replicas, or set --gateway"),
@@ -43,13 +43,29 @@ async fn status_with_checks(gateways: &Gateways) -> anyhow::Result<v1::GetCluste
     gateways.read(request).await
 }
 
-/// Asks the other gateways too, because some checks are about one replica's own files.
-async fn further_statuses(gateways: &Gateways) -> Vec<v1::GetClusterStatusResponse> {
+/// Asks the other gateways too, because some checks are about one replica's own files. Warns about those that do not
+/// respond, since their checks are then missing.
+async fn further_statuses(
+    gateways: &Gateways,
+    findings: &mut CheckResults,
+) -> Vec<v1::GetClusterStatusResponse> {
     let calls = gateways.others().map(async |gateway| {
         let status = timeout(FURTHER_REPLICA_TIMEOUT, status_with_checks(&gateway)).await;
-        status.ok()?.ok()
+        (gateway, status)
     });
-    join_all(calls).await.into_iter().flatten().collect()
+
+    let mut statuses = Vec::new();
+    for (gateway, status) in join_all(calls).await {
+        match status {
+            Ok(Ok(status)) => statuses.push(status),
+            Ok(Err(_)) | Err(_) => findings.warning(
+                "monitor",
+                format!("{} did not report its own checks", gateway.first()),
+                &format!("`evermint doctor --gateway {}` shows why", gateway.first()),
+            ),
+        }
+    }
+    statuses
 }
 
 /// Reports how many voters may fail, and the replicas that are unhealthy, with the remedy that fits the cause.

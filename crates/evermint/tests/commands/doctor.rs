@@ -10,7 +10,7 @@ use evermint_ports::free_port;
 use serde_json::{Value, json};
 
 use crate::operations::Host;
-use crate::site::Site;
+use crate::site::{Site, ran};
 
 /// The findings of a check that are problems.
 fn problems(output: &str, check: &str) -> Vec<Value> {
@@ -186,6 +186,21 @@ async fn one_command_of_the_remedy_revives_the_grants_of_all_workspaces_after_a_
     let all = host.run("evermint provider rotate --all --workspace w2 --wait");
     assert_eq!(all, "4 minted\n");
     issuer.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_further_gateway_that_does_not_respond_is_a_warning() {
+    let site = Site::start().await;
+    let stopped = format!("http://127.0.0.1:{}", free_port());
+    let mut command = site.command(&["doctor", "-o=json"]);
+    command.env("EVERMINT_GATEWAY", format!("{},{stopped}", site.url));
+
+    let findings: Value = serde_json::from_str(&ran(&mut command, "").out).unwrap();
+
+    let expected = format!("{stopped} did not report its own checks");
+    let mut findings = findings.as_array().unwrap().iter();
+    let found = findings.find(|finding| finding["finding"] == expected.as_str());
+    assert_eq!(found.unwrap()["level"], "warning");
 }
 
 /// An issuer of identity tokens. It answers 404 until `serves` is set, and like kube-apiserver, it refuses requests for its
