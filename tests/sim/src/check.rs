@@ -172,12 +172,8 @@ impl World {
         let lost = doubt.ticket.id;
         let slot = match self.issuer.fate(lost) {
             Some(Fate::Journalled(slot) | Fate::Delivered(slot)) => *slot,
-            Some(Fate::Issued) => {
-                return self
-                    .issuer
-                    .mark(lost, Fate::Lost("its answer came too late"));
-            }
-            Some(Fate::Committed | Fate::Lost(_)) | None => return,
+            Some(Fate::Issued) | None => return self.issuer.give_up_on(lost),
+            Some(Fate::Committed | Fate::Lost(_)) => return,
         };
         let replica = &self.replicas[slot];
         let cut = self.cuts.keys().any(|(a, b)| *a == slot || *b == slot);

@@ -54,6 +54,8 @@ pub(crate) enum Fate {
     Lost(&'static str),
 }
 
+const TOO_LATE: Fate = Fate::Lost("its answer came too late");
+
 /// An exchange that rotated the refresh token.
 #[derive(Clone, Debug)]
 pub(crate) struct Rotation {
@@ -127,6 +129,8 @@ pub(crate) struct Issuer {
     pub words: BTreeSet<(RevocationId, u32)>,
     /// Every revocation request that succeeded.
     pub told: BTreeSet<(RevocationId, u32)>,
+    /// The tickets whose response had reached no replica when the cluster stopped waiting for it.
+    given_up: BTreeSet<TicketId>,
     /// The issuer refuses connections until then.
     pub down_until: Time,
     next: u64,
@@ -186,13 +190,12 @@ impl Issuer {
         self.next += 1;
         self.tokens.insert(ticket, self.next);
         if let Some(token) = rotated {
-            self.rotations.insert(
-                token,
-                Rotation {
-                    ticket,
-                    fate: Fate::Issued,
-                },
-            );
+            let fate = if self.given_up.contains(&ticket) {
+                TOO_LATE
+            } else {
+                Fate::Issued
+            };
+            self.rotations.insert(token, Rotation { ticket, fate });
         }
         Verdict::Token(self.next, rotated)
     }
@@ -224,6 +227,13 @@ impl Issuer {
                 return;
             }
         }
+    }
+
+    /// Records that the response for `ticket` comes too late. The issuer may not even have handled the request yet, because
+    /// a stopped process keeps its connection open.
+    pub(crate) fn give_up_on(&mut self, ticket: TicketId) {
+        self.given_up.insert(ticket);
+        self.mark(ticket, TOO_LATE);
     }
 
     /// Returns where the refresh token is that was issued for `ticket`, if there is one.
