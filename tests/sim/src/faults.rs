@@ -83,7 +83,7 @@ impl World {
                 replica.paused_at = replica.hardware.read(now);
                 if suspended {
                     self.coverage.note("machines suspended");
-                    self.replicas[slot].hardware.suspended += length;
+                    self.replicas[slot].hardware.suspend(now, length);
                 }
                 self.after(length, EventKind::Global(Global::Resume(slot)));
             }
@@ -221,6 +221,7 @@ impl World {
             return;
         }
         replica.paused = false;
+        replica.hardware.wake(self.now);
         replica.well_since = self.now;
         let deferred = std::mem::take(&mut replica.deferred);
         self.note(|| format!("replica {slot} continues"));

@@ -20,6 +20,8 @@ pub struct Hardware {
     pub booted: u64,
     /// Total duration of its suspensions, during which the monotonic clock stopped.
     pub suspended: u64,
+    /// When its last suspension ends.
+    pub suspended_until: Time,
     /// Error of its wall clock.
     pub wall_off: i64,
 }
@@ -32,6 +34,18 @@ impl Hardware {
             boot: MonoMs(self.ticks(now)),
             wall: UnixMs((EPOCH + now).saturating_add_signed(self.wall_off)),
         }
+    }
+
+    /// Stops the monotonic clock for `length`. The clock is right only once the machine is awake again.
+    pub fn suspend(&mut self, now: Time, length: u64) {
+        self.suspended += length;
+        self.suspended_until = now + length;
+    }
+
+    /// Ends a suspension, perhaps early. The monotonic clock continues from where it stopped.
+    pub fn wake(&mut self, now: Time) {
+        self.suspended -= self.suspended_until.saturating_sub(now);
+        self.suspended_until = now;
     }
 
     /// Returns when the monotonic clock will show `mono`, without further suspensions.

@@ -45,6 +45,7 @@ impl World {
                 drift_ppm,
                 booted: self.rng.range(0, 1_000_000),
                 suspended: 0,
+                suspended_until: 0,
                 wall_off: self.rng.range(0, 200) as i64 - 100,
             };
             let installation = InstallationId(self.rng.id());

@@ -296,6 +296,7 @@ impl World {
         let replica = &mut self.replicas[slot];
         replica.up = false;
         replica.paused = false;
+        replica.hardware.wake(self.now);
         replica.deferred.clear();
         replica.shells.clear();
         replica.outgoing.clear();
