@@ -189,6 +189,30 @@ async fn one_command_of_the_remedy_revives_the_grants_of_all_workspaces_after_a_
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_remedy_for_a_provider_without_a_login_page_takes_a_new_refresh_token() {
+    let site = Site::start().await;
+    let [old, new] = [(); 2].map(|()| site.handle().seed(Client::new("app")));
+    site.write("old-token", old.refresh_token.expose());
+    site.write("new-token", new.refresh_token.expose());
+    let create = format!(
+        "provider create p --workspace team --type generic-oauth2 --credential-key TOKEN --token-url {} \
+         --config client_id=app --credential refresh_token=@old-token",
+        site.issuer.token_url()
+    );
+    site.done(&Vec::from_iter(create.split_whitespace()));
+
+    assert!(site.handle().revoke(&old.grant_id));
+    site.done(&["provider", "rotate", "p", "--workspace", "team"]);
+    let status = ["provider", "refresh", "status", "-A", "-o=json"];
+    let failed = site.until(&status, |ran| ran.out.contains("provider update"));
+    let failed: Value = serde_json::from_str(&failed.await.out).unwrap();
+    let command = advised(&failed["refreshes"][0]).replace("FILE", "new-token");
+    site.done(&Vec::from_iter(command.split_whitespace().skip(1)));
+
+    site.done(&["provider", "rotate", "p", "--workspace", "team", "--wait"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_further_gateway_that_does_not_respond_is_a_warning() {
     let site = Site::start().await;
     let stopped = format!("http://127.0.0.1:{}", free_port());

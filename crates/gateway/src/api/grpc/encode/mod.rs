@@ -242,7 +242,9 @@ pub(crate) fn refresh(
     });
     let needs_login =
         current == Verdict::NeedsReauthorization || (login_ends_soon && health.cause.is_empty());
-    if needs_login && let Some(command) = login_advice::login_command(config.strategy, &arguments) {
+    if needs_login
+        && let Some(command) = login_advice::renewal_command(state, catalog, credential, &arguments)
+    {
         remedy.push_str(&format!(" (`{command}`)"));
     }
     if refresh.pending().is_some() && !remedy.is_empty() {
