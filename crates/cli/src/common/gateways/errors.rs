@@ -67,7 +67,7 @@ fn remedy(url: &str, code: Code, reason: &str) -> Option<&'static str> {
              retried"
         }
         (_, "not-revocable") => {
-            "configure the refresh with --revoke-url, or leave out --revoke and revoke at the issuer yourself"
+            "configure the refresh with --revoke-url and new secret material, or leave out --revoke and revoke at the issuer yourself"
         }
         (_, "grant-at-stake") => {
             "rotate without --revoke: the old token will expire; `refresh delete --revoke` revokes the whole grant"
