@@ -92,6 +92,10 @@ class GoldenCase(unittest.TestCase):
             self.assertIn("fenced.example.com", replica.call("sandbox get fenced -o json").stdout)
             # Release 0.1.4 has stopped this reusable grant after one refusal.
             eventually("the retry of the refused grant", lambda: replica.refresh("blocked")["verdict"] == "fresh")
+        # Releases before 0.1.5 do not keep a token that new material has replaced.
+        if "successor" in self.expected["mints"]:
+            replica.call("provider rotate replaced --wait")
+            self.assertGreater(self.issuer.mints["successor"], self.expected["mints"]["successor"])
 
         replica.call("audit verify")
         records = [json.loads(line) for line in replica.call("audit export").stdout.splitlines()]

@@ -102,6 +102,10 @@ def fill(replica: Replica, deletes: bool) -> None:
         replica.issuer.refused.add("blocked")
         replica.add_grant("blocked", wait="", replay="reusable")
         eventually("the block", lambda: replica.refresh("blocked")["verdict"] == "needs-reauthorization")
+    if replica.keeps_replaced_tokens:
+        replica.add_grant("replaced")
+        replica.call("provider update replaced --credential refresh_token=successor-0")
+        eventually("the new grant", lambda: "successor" in replica.issuer.mints)
     if deletes:
         replica.add_grant("revoked")
         replica.call("provider delete revoked --revoke --wait")
