@@ -9,7 +9,7 @@
 /// or a stored field.
 ///
 /// The feature `next-version` of this crate pretends to be the next version, for tests of upgrades.
-pub const FEATURE_LEVEL: u32 = if cfg!(feature = "next-version") { 7 } else { 6 };
+pub const FEATURE_LEVEL: u32 = if cfg!(feature = "next-version") { 8 } else { 7 };
 
 /// From this level on, replicas store audit records and answers in groups.
 pub const GROUPED_RECORDS: u32 = 2;
@@ -25,6 +25,9 @@ pub const LEVEL_5: u32 = 5;
 
 /// The level of release 0.1.5.
 pub const LEVEL_6: u32 = 6;
+
+/// The level of release 0.1.6.
+pub const LEVEL_7: u32 = 7;
 
 /// A command, stored field or rule that replicas of an earlier release do not know.
 ///

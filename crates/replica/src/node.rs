@@ -181,7 +181,6 @@ impl Node {
         rejoin::before_start(&survey, &views.state(), &voters, &configured).await?;
 
         let network = Network {
-            log: disk.log.reader.clone(),
             views: views.clone(),
             progress: Arc::default(),
             leases: leases.clone(),
@@ -239,7 +238,6 @@ impl Node {
         let taken = state.local.set(local.clone());
         debug_assert!(taken.is_ok(), "set once");
 
-        node.spawn(leadership::send_heartbeats(local.clone()));
         node.spawn(rejoin::run(
             local.clone(),
             node.0.peer_address.clone(),

@@ -140,7 +140,7 @@ pub(crate) fn collect(local: &Local, disk_bytes: u64) -> Status {
             purged: metrics.purged.map(|id| id.index),
         },
         voters: membership.voter_ids().map(ReplicaId).collect(),
-        learners: membership.learner_ids().map(ReplicaId).collect(),
+        learners: membership.non_write_voter_ids().map(ReplicaId).collect(),
         tolerated_failures: tolerated_failures(&voters, &health),
         health,
         shards,

@@ -10,8 +10,10 @@ use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
-use tokio_rustls::rustls::ServerConfig;
+use tokio_rustls::rustls::crypto::aws_lc_rs::default_provider;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use tokio_rustls::rustls::server::WantsServerCert;
+use tokio_rustls::rustls::{ConfigBuilder, ServerConfig};
 
 use crate::support::{Deadline, EndsAtWrite, Issuer, Reply, json, minter, refresh};
 
@@ -30,8 +32,7 @@ fn authority(name: &str) -> (String, TlsAcceptor) {
     let certificate = params.signed_by(&key, &issuer).expect("a certificate");
     let chain = vec![CertificateDer::from(certificate.der().to_vec())];
     let key = PrivateKeyDer::try_from(key.serialize_der()).expect("a key");
-    let config = ServerConfig::builder()
-        .with_no_client_auth()
+    let config = server_builder()
         .with_single_cert(chain, key)
         .expect("they fit");
     (ca, TlsAcceptor::from(Arc::new(config)))
@@ -76,7 +77,7 @@ async fn a_self_signed_issuer_is_used_once_the_remedy_is_followed() {
     let key = KeyPair::generate().expect("a key");
     let own = params.self_signed(&key).expect("a certificate");
     let key = PrivateKeyDer::try_from(key.serialize_der()).expect("a key");
-    let config = ServerConfig::builder().with_no_client_auth();
+    let config = server_builder();
     let config = config.with_single_cert(vec![own.der().clone()], key);
     let tls = TlsAcceptor::from(Arc::new(config.expect("they fit")));
     let issuer = Issuer::start_tls(Reply::Raw(json(200, TOKEN)), tls).await;
@@ -186,4 +187,11 @@ async fn an_issuer_is_reached_through_a_proxy_that_sees_only_its_name() {
         assert!(!failure.cause.contains("hunter2"), "{}", failure.cause);
     }
     assert_eq!(seen.lock().expect("no panic").len(), 1);
+}
+
+fn server_builder() -> ConfigBuilder<ServerConfig, WantsServerCert> {
+    ServerConfig::builder_with_provider(Arc::new(default_provider()))
+        .with_safe_default_protocol_versions()
+        .expect("the default provider supports the default versions")
+        .with_no_client_auth()
 }

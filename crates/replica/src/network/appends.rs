@@ -13,7 +13,7 @@ use evermint_proto::replica::v1 as wire;
 use evermint_proto::replica::v1::append_response::Result as Appended;
 use futures::stream::{self, BoxStream, StreamExt as _};
 use openraft::async_runtime::WatchReceiver as _;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendResult};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
 use openraft::type_config::alias::WatchReceiverOf;
 use tokio::sync::mpsc;
 use tokio::time::error::Elapsed;
@@ -29,7 +29,7 @@ use crate::raft::stored::{
 };
 use crate::raft::{LogId, Metrics, TypeConfig, Vote};
 use crate::storage::activity::DiskActivity;
-use crate::storage::log::{LogReader, has_gap};
+use crate::storage::log::has_gap;
 use crate::storage::view::Views;
 
 /// Timeout of an append, which a slow disk or connection may delay.
@@ -56,7 +56,6 @@ pub(crate) struct AppendLink {
     pub(crate) peer_status: Arc<PeerStatus>,
     pub(crate) leases: Arc<LeaseBook>,
     pub(crate) disk: DiskActivity,
-    pub(crate) log: LogReader,
     pub(crate) views: Arc<Views>,
     pub(crate) progress: Progress,
     /// A leader stops sending once a write to its disk has been pending for this long.
@@ -80,12 +79,6 @@ impl AppendLink {
             return Err(Status::unavailable("the leader's disk does not answer"));
         }
 
-        // openraft reads the commit index after it has checked that it still leads, so the index may be that of a later leader.
-        if self.log.has_vote_after(&request.vote) {
-            return Err(Status::unavailable(
-                "this replica no longer leads in that term",
-            ));
-        }
         let entries = request.entries.iter().map(|entry| wire::Entry {
             id: Some(to_wire(entry.log_id)),
             payload: payload_bytes(entry),
@@ -109,20 +102,22 @@ impl AppendLink {
         matched.filter(|_| metrics.vote == *vote)
     }
 
-    /// The result in a response.
+    /// The result in the response to the append with this range.
     pub(crate) fn decode(
         &self,
         response: wire::AppendResponse,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, Status> {
+        (previous, last): Range,
+    ) -> Result<AppendResult<TypeConfig>, Status> {
         self.leases.answered(self.to, response.receipt);
         match response.result {
-            Some(Appended::Stored(_)) => Ok(AppendEntriesResponse::Success),
-            Some(Appended::Partly(partly)) => Ok(AppendEntriesResponse::PartialSuccess(
-                partly.last.map(from_wire),
-            )),
-            Some(Appended::Conflict(_)) => Ok(AppendEntriesResponse::Conflict),
+            Some(Appended::Stored(_)) => Ok(Ok(last)),
+            Some(Appended::Partly(partly)) => Ok(Ok(partly.last.map(from_wire))),
+            Some(Appended::Conflict(_)) => match previous {
+                Some(log_id) => Ok(Err(AppendError::Conflict { log_id, hint: None })),
+                None => Err(Status::internal("a conflict before the first entry")),
+            },
             Some(Appended::HigherVote(vote)) => {
-                Ok(AppendEntriesResponse::HigherVote(vote_from_wire(vote)))
+                Ok(Err(AppendError::HigherVote(vote_from_wire(vote))))
             }
             None => Err(Status::internal("the append response contains no result")),
         }
@@ -149,7 +144,7 @@ impl AppendStream {
     pub(crate) fn send(
         self,
         input: BoxStream<'static, Append>,
-    ) -> BoxStream<'static, Result<StreamAppendResult<TypeConfig>, Status>> {
+    ) -> BoxStream<'static, Result<AppendResult<TypeConfig>, Status>> {
         let (sent, in_flight) = mpsc::channel(IN_FLIGHT_MAX);
         let sending = tokio::spawn(send_all(self.link.clone(), input, self.requests, sent));
         let results = Results {
@@ -190,9 +185,8 @@ async fn send_all(
             message.history = encode(&History::from_state(&link.views.state())).into();
         }
 
-        let previous = append.prev_log_id;
-        let last = append.entries.last().map(|entry| entry.log_id).or(previous);
-        if sent.send(Ok((previous, last))).await.is_err() || requests.send(message).await.is_err() {
+        let range = (append.prev_log_id, append.last_log_id());
+        if sent.send(Ok(range)).await.is_err() || requests.send(message).await.is_err() {
             return;
         }
     }
@@ -210,17 +204,12 @@ impl Results {
     async fn receive(
         &mut self,
         sent: Result<Range, Status>,
-    ) -> Result<StreamAppendResult<TypeConfig>, Status> {
-        let (previous, last) = sent?;
+    ) -> Result<AppendResult<TypeConfig>, Status> {
+        let range = sent?;
         let response = timeout(APPEND_DEADLINE, self.responses.message()).await;
         let response = response.map_err(late)??;
         let response = response.ok_or_else(|| Status::aborted("the peer has ended the stream"))?;
-        match self.link.decode(response)? {
-            AppendEntriesResponse::Conflict if previous.is_none() => {
-                Err(Status::internal("a conflict before the first entry"))
-            }
-            result => Ok(result.into_stream_result(previous, last)),
-        }
+        self.link.decode(response, range)
     }
 }
 
@@ -256,17 +245,14 @@ pub(crate) fn received(message: wire::AppendRequest) -> Result<Append, Status> {
 
 /// On a follower, the response to an append.
 pub(crate) fn response(
-    result: AppendEntriesResponse<TypeConfig>,
+    result: AppendResult<TypeConfig>,
     wall_ms: u64,
     receipt: wire::Receipt,
 ) -> wire::AppendResponse {
     let result = Some(match result {
-        AppendEntriesResponse::Success => Appended::Stored(wire::Empty {}),
-        AppendEntriesResponse::PartialSuccess(last) => Appended::Partly(wire::PartlyStored {
-            last: last.map(to_wire),
-        }),
-        AppendEntriesResponse::Conflict => Appended::Conflict(wire::Empty {}),
-        AppendEntriesResponse::HigherVote(vote) => Appended::HigherVote(vote_to_wire(vote)),
+        Ok(_) => Appended::Stored(wire::Empty {}),
+        Err(AppendError::Conflict { .. }) => Appended::Conflict(wire::Empty {}),
+        Err(AppendError::HigherVote(vote)) => Appended::HigherVote(vote_to_wire(vote)),
     });
     wire::AppendResponse {
         result,

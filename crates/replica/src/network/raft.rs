@@ -18,8 +18,8 @@ use openraft::network::{
     Backoff, RPCOption, RaftNetworkFactory, RaftNetworkV2, stream_append_sequential,
 };
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use tokio::time::timeout;
 use tonic::{Code, Status};
@@ -31,7 +31,6 @@ use crate::network::peers::{PeerClient, PeerClients, TrafficClass};
 use crate::raft::stored::{Members, from_wire, to_wire, vote_from_wire, vote_to_wire};
 use crate::raft::{Peer, Snapshot, TypeConfig, Vote};
 use crate::storage::activity::DiskActivity;
-use crate::storage::log::LogReader;
 use crate::storage::snapshot::{self, SnapshotData};
 use crate::storage::view::Views;
 
@@ -44,7 +43,6 @@ pub(crate) struct Network {
     pub(crate) peer_status: Arc<PeerStatus>,
     pub(crate) leases: Arc<LeaseBook>,
     pub(crate) disk: DiskActivity,
-    pub(crate) log: LogReader,
     pub(crate) views: Arc<Views>,
     pub(crate) progress: Progress,
     /// Time after which a leader whose disk does not answer stops sending, so that another replica is elected.
@@ -100,7 +98,6 @@ impl PeerLink {
             peer_status: self.network.peer_status.clone(),
             leases: self.network.leases.clone(),
             disk: self.network.disk.clone(),
-            log: self.network.log.clone(),
             views: self.network.views.clone(),
             progress: self.network.progress.clone(),
             disk_timeout: self.network.disk_timeout,
@@ -110,7 +107,7 @@ impl PeerLink {
     async fn try_append(
         &self,
         request: AppendEntriesRequest<TypeConfig>,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, Status> {
+    ) -> Result<AppendResult<TypeConfig>, Status> {
         let link = self.appends();
         let message = link.encode(&request)?;
         let mut client = self.client(TrafficClass::Raft)?;
@@ -121,7 +118,7 @@ impl PeerLink {
         self.network
             .peer_status
             .set_wall(self.to, response.wall_ms, sent_at);
-        link.decode(response)
+        link.decode(response, (request.prev_log_id, request.last_log_id()))
     }
 
     async fn try_vote(
@@ -133,21 +130,17 @@ impl PeerLink {
             envelope: self.network.peer_status.envelope(self.to),
             vote: Some(vote_to_wire(request.vote)),
             last: request.last_log_id.map(to_wire),
-            is_transfer: request.leadership_transfer,
+            is_transfer: request.leadership_transfer_from.is_some(),
+            transfer_from: request.leadership_transfer_from.map(vote_to_wire),
         };
         let mut client = self.client(TrafficClass::Raft)?;
         let sent_at = self.network.peer_status.now();
 
-        // A first connection to a distant peer takes longer than openraft waits. A separate task lets it complete, so that the next round
-        // of the election can use it.
-        let asking = tokio::spawn(timeout(APPEND_DEADLINE, async move {
-            match is_pre_vote {
-                true => client.pre_vote(message).await,
-                false => client.vote(message).await,
-            }
-        }));
-
-        let answer = asking.await.map_err(|e| Status::internal(e.to_string()))?;
+        let answer = if is_pre_vote {
+            timeout(APPEND_DEADLINE, client.pre_vote(message)).await
+        } else {
+            timeout(APPEND_DEADLINE, client.vote(message)).await
+        };
         let response = match answer.map_err(appends::late)? {
             // A replica of release 0.1.1 has no pre-vote. Count it as granted; that replica decides in the election itself.
             Err(status) if is_pre_vote && status.code() == Code::Unimplemented => {
@@ -224,7 +217,7 @@ impl RaftNetworkV2<TypeConfig> for PeerLink {
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         _option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RpcError> {
+    ) -> Result<AppendResult<TypeConfig>, RpcError> {
         self.try_append(rpc).await.map_err(failed)
     }
 
@@ -232,10 +225,7 @@ impl RaftNetworkV2<TypeConfig> for PeerLink {
         &'s mut self,
         input: S,
         option: RPCOption,
-    ) -> BoxFuture<
-        's,
-        Result<BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RpcError>>, RpcError>,
-    >
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult<TypeConfig>, RpcError>>, RpcError>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
@@ -284,7 +274,11 @@ impl RaftNetworkV2<TypeConfig> for PeerLink {
         rpc: TransferLeaderRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RpcError> {
-        self.try_transfer(rpc).await.map(Ok).map_err(failed)
+        let sent = timeout(APPEND_DEADLINE, self.try_transfer(rpc)).await;
+        sent.map_err(appends::late)
+            .flatten()
+            .map(Ok)
+            .map_err(failed)
     }
 
     async fn full_snapshot(

@@ -24,10 +24,7 @@ pub(crate) fn config(timing: &RaftTiming, may_lead: bool) -> Result<openraft::Co
     let (min, max) = (timing.election_timeout_min, timing.election_timeout_max);
     let raft = openraft::Config {
         cluster_name: "evermint".to_owned(),
-        // openraft drops the response to a heartbeat that takes longer than this interval, so it is set as high as openraft allows. The
-        // heartbeats themselves are sent more often, by `leadership`.
-        heartbeat_interval: millis(min) - 1,
-        enable_heartbeat: false,
+        heartbeat_interval: millis(timing.heartbeat),
         election_timeout_min: millis(min),
         election_timeout_max: millis(max),
         install_snapshot_timeout: millis(timing.snapshot),
@@ -37,7 +34,7 @@ pub(crate) fn config(timing: &RaftTiming, may_lead: bool) -> Result<openraft::Co
         enable_pre_vote: Some(true),
         // Check-quorum: a leader without a majority stops sending for long enough that the others can elect a new one.
         quorum_loss_probe_interval: Some(millis(max * 2)),
-        // A restarted leader may have lost entries that it had sent. In its old term, it would reuse their ids.
+        // A restarted leader would stand for election immediately, even if it has lost data.
         enable_leader_restore: Some(false),
         enable_elect: may_lead,
         // A follower that has lost entries gets them again. `storage::trust` keeps it from voting meanwhile.

@@ -1,6 +1,5 @@
-//! Keeps the leadership with heartbeats, and transfers it before the leader stops.
+//! Transfers the leadership when the leader is impaired or about to stop.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use evermint_core::id::ReplicaId;
@@ -15,18 +14,10 @@ use crate::raft::Vote;
 /// Interval between checks of the other logs.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Sends Raft's heartbeats while this replica leads, until it stops.
-pub(crate) async fn send_heartbeats(local: Arc<Local>) {
-    loop {
-        tokio::time::sleep(local.timing.heartbeat).await;
-        if local.leads() && local.raft.trigger().heartbeat().await.is_err() {
-            return;
-        }
-    }
-}
-
-/// Transfers the leadership to `next`, and steps down if that does not succeed in time. openraft has no timeout for a transfer, and would
-/// refuse writes forever.
+/// Transfers the leadership to `next`, and steps down if that does not succeed in time.
+///
+/// openraft ends a failed transfer by standing for election. An impaired replica may have its
+/// elections switched off, and would then remain a leader that refuses all writes.
 pub(crate) async fn hand_over(local: &Local, next: ReplicaId) {
     let (before, bound) = (local.metrics().vote, local.timing.election_timeout_max * 2);
     let transfer = async {
@@ -46,7 +37,7 @@ pub(crate) async fn hand_over(local: &Local, next: ReplicaId) {
     let nobody = VoteRequest {
         vote,
         last_log_id: Some(openraft::LogId::new(vote.leader_id, 0)),
-        leadership_transfer: true,
+        leadership_transfer_from: Some(before),
     };
     drop(timeout(bound, local.raft.vote(nobody)).await);
 }

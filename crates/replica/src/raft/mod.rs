@@ -30,13 +30,14 @@ openraft::declare_raft_types!(
 );
 
 type Leader = LeaderId<u64, u64>;
-pub(crate) type Entry = openraft::Entry<Leader, EntryPayload<EncodedBatch, u64, Peer>>;
+type Membership = openraft::Membership<u64, Peer>;
+pub(crate) type Entry = openraft::Entry<Leader, EntryPayload<EncodedBatch, Membership>>;
 pub(crate) type LogId = openraft::LogId<Leader>;
 pub(crate) type Vote = openraft::Vote<Leader>;
 pub(crate) type Metrics = openraft::RaftMetrics<TypeConfig>;
-pub(crate) type Snapshot = openraft::Snapshot<Leader, u64, Peer, SnapshotData>;
-pub(crate) type SnapshotMeta = openraft::SnapshotMeta<Leader, u64, Peer>;
-pub(crate) type StoredMembership = openraft::StoredMembership<Leader, u64, Peer>;
+pub(crate) type Snapshot = openraft::Snapshot<Leader, Membership, SnapshotData>;
+pub(crate) type SnapshotMeta = openraft::SnapshotMeta<Leader, Membership>;
+pub(crate) type StoredMembership = openraft::StoredMembership<Leader, Membership>;
 
 /// A member of the Raft cluster, as its membership records it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

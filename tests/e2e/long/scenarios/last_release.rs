@@ -15,7 +15,7 @@ const BOUND: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn replicas_of_the_last_release_are_replaced_without_a_failed_read_or_a_lost_grant() {
-    upgrade_from("f7eee6a").await;
+    upgrade_from("32a09ef").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]

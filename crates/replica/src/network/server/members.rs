@@ -76,7 +76,7 @@ impl Replica for ServerState {
         let responses = local.raft.stream_append(accepted).map(move |result| {
             let result = result.map_err(stopped)?;
             let (wall, receipt) = (follower.clock.wall(), follower.receipt());
-            Ok(appends::response(result.into(), wall.0, receipt))
+            Ok(appends::response(result, wall.0, receipt))
         });
         let refused =
             stream::poll_fn(move |_| std::task::Poll::Ready(refusal.try_recv().ok().map(Err)));
@@ -168,8 +168,7 @@ impl Replica for ServerState {
         let installed = local.raft.install_full_snapshot(vote, snapshot).await;
         let installed = installed.map_err(stopped)?;
 
-        // openraft skips a snapshot whose entries are in the log, and answers before they are on the disk. A snapshot that
-        // it installs becomes the end of the log only in its next step.
+        // An installed snapshot becomes the end of the log only in openraft's next step.
         wait_until_flushed(local).await?;
         let vote = Some(vote_to_wire(installed.vote));
         Ok(Response::new(wire::InstallSnapshotResponse { vote }))
@@ -360,13 +359,10 @@ impl ServerState {
             return Err(lacks_data());
         }
 
-        // A successor of release 0.1.1 does not mark its request as a leadership transfer, so assume one while this leader is shutting
-        // down.
-        let hands_over = local.leads() && local.draining.load(Ordering::Relaxed);
         let vote = VoteRequest {
             vote: vote_from_wire(present(request.vote, "vote")?),
             last_log_id: request.last.map(from_wire),
-            leadership_transfer: request.is_transfer || hands_over,
+            leadership_transfer_from: transferring_leader(local, &request),
         };
 
         let response = match is_pre_vote {
@@ -381,6 +377,19 @@ impl ServerState {
             wall_ms: local.clock.wall().0,
         }))
     }
+}
+
+/// The vote of the leader that has chosen this candidate as its successor, if one has.
+fn transferring_leader(local: &Local, request: &wire::VoteRequest) -> Option<Vote> {
+    if let Some(leader) = request.transfer_from {
+        return Some(vote_from_wire(leader));
+    }
+
+    // A successor before release 0.1.6 does not name the leader, so assume the one that this
+    // replica follows. One of release 0.1.1 does not even mark its request, so assume a transfer
+    // while this leader is shutting down.
+    let hands_over = local.leads() && local.draining.load(Ordering::Relaxed);
+    (request.is_transfer || hands_over).then(|| local.metrics().vote)
 }
 
 /// Waits until everything that Raft has accepted so far is on the disk.
@@ -438,7 +447,7 @@ async fn discard_superseded_entries(local: &Local, vote: Vote, end: LogId) -> Re
         entries: Vec::new(),
         leader_commit: None,
     };
-    local.raft.append_entries(mismatch).await.map_err(stopped)?;
+    let _conflict = local.raft.append_entries(mismatch).await.map_err(stopped)?;
     Ok(())
 }
 
