@@ -69,8 +69,8 @@ fn built(name: &str, feature: Option<&str>) -> PathBuf {
 
 /// Whether the program is newer than all of its sources.
 ///
-/// Cargo cannot be asked: `cargo test` writes no dependency file for the program, and `cargo build` would compile it again,
-/// without the features that the tests enable.
+/// Cargo cannot be asked: `cargo test` writes no dependency file for the program, and `cargo build`
+/// would wait for any other build.
 fn is_current(binary: &Path) -> bool {
     let Ok(built_at) = fs::metadata(binary).and_then(|file| file.modified()) else {
         return false;
@@ -100,9 +100,15 @@ fn build(profile_dir: &Path, name: &str, feature: Option<&str>) {
     };
     let target_dir = profile_dir.parent().expect("target/PROFILE");
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
+
     // With the features of the whole workspace, the libraries of `cargo test` are used again.
+    // Benchmarks have to measure the program that users install, which lacks the test features.
+    let packages = match profile {
+        "release" | "dist" => "--package=evermint",
+        _ => "--workspace",
+    };
     let status = Command::new(cargo)
-        .args(["build", "--workspace", "--bin", name])
+        .args(["build", packages, "--bin", name])
         .args(feature.iter().flat_map(|feature| ["--features", feature]))
         .args(["--profile", profile, "--target-dir"])
         .arg(target_dir)
