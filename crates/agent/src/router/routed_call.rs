@@ -110,7 +110,7 @@ impl CallBody {
         limits: &UpstreamLimits,
     ) -> Result<Self, ErrorResponse> {
         let bytes = body::read(body, limits.body_max).await.map_err(unread)?;
-        let members = JsonObject::parse(&bytes).map_err(|problem| {
+        let members = JsonObject::from_bytes(&bytes).map_err(|problem| {
             ErrorResponse::new(
                 StatusCode::BAD_REQUEST,
                 "bad-body",

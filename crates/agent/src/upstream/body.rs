@@ -19,6 +19,9 @@ use http_body_util::{BodyExt, Empty, Full};
 
 use crate::upstream::request_body::RequestBody;
 
+/// Most bytes that are allocated for a body on the strength of its announced length.
+const PREALLOCATED_MAX: usize = 1 << 20;
+
 pub(crate) type Body = UnsyncBoxBody<Bytes, BoxError>;
 
 pub(crate) fn empty() -> Body {
@@ -59,7 +62,7 @@ pub(crate) async fn read(mut body: RequestBody, max: usize) -> Result<Bytes, Bod
     if hint.lower() > max as u64 {
         return Err(BodyError::TooLarge(max));
     }
-    // Allocate for received data only, not for the announced length.
+
     let mut read = BytesMut::new();
     while let Some(frame) = body.frame().await {
         let Ok(data) = frame.map_err(BodyError::Broken)?.into_data() else {
@@ -69,6 +72,11 @@ pub(crate) async fn read(mut body: RequestBody, max: usize) -> Result<Bytes, Bod
             return Err(BodyError::TooLarge(max));
         }
         body.reserve(data.len()).ok_or(BodyError::OverQuota)?;
+
+        // Growing step by step would copy a large prompt several times.
+        if read.is_empty() {
+            read.reserve((hint.lower() as usize).min(PREALLOCATED_MAX));
+        }
         read.extend_from_slice(&data);
     }
     Ok(read.freeze())

@@ -1,55 +1,62 @@
 //! Translates the usage object in a model's response, which each vendor spells differently, into common counts of input and output
 //! tokens.
 //!
-//! Each constant lists the JSON pointers to one count in the APIs of OpenAI, Anthropic, Google, Bedrock and compatible vendors.
+//! Each constant lists the paths to one count in the APIs of OpenAI, Anthropic, Google, Bedrock and compatible vendors.
 
 use evermint_client::TokenUsage;
 use serde_json::Value;
 
+/// The names that lead to a member.
+type Path = &'static [&'static str];
+
 /// The input without cached tokens, except in OpenAI's Responses API.
-const INPUT: [&str; 4] = [
-    "/input_tokens",
-    "/inputTokens",
-    "/inputTokenCount",
-    "/billed_units/input_tokens",
+const INPUT: [Path; 4] = [
+    &["input_tokens"],
+    &["inputTokens"],
+    &["inputTokenCount"],
+    &["billed_units", "input_tokens"],
 ];
 /// The input including cached tokens.
-const PROMPT: [&str; 3] = ["/prompt_tokens", "/promptTokenCount", "/total_input_tokens"];
+const PROMPT: [Path; 3] = [
+    &["prompt_tokens"],
+    &["promptTokenCount"],
+    &["total_input_tokens"],
+];
 /// Google reports the results of its built-in tools apart from the prompt.
-const TOOL_INPUT: [&str; 2] = ["/toolUsePromptTokenCount", "/total_tool_use_tokens"];
+const TOOL_INPUT: [Path; 2] = [&["toolUsePromptTokenCount"], &["total_tool_use_tokens"]];
 
-const OUTPUT: [&str; 7] = [
-    "/output_tokens",
-    "/completion_tokens",
-    "/candidatesTokenCount",
-    "/outputTokens",
-    "/outputTokenCount",
-    "/total_output_tokens",
-    "/billed_units/output_tokens",
+const OUTPUT: [Path; 7] = [
+    &["output_tokens"],
+    &["completion_tokens"],
+    &["candidatesTokenCount"],
+    &["outputTokens"],
+    &["outputTokenCount"],
+    &["total_output_tokens"],
+    &["billed_units", "output_tokens"],
 ];
 /// Google reports reasoning apart from the output.
-const THOUGHTS: [&str; 2] = ["/thoughtsTokenCount", "/total_thought_tokens"];
+const THOUGHTS: [Path; 2] = [&["thoughtsTokenCount"], &["total_thought_tokens"]];
 
-const CACHE_READ: [&str; 9] = [
-    "/cache_read_input_tokens",
-    "/input_tokens_details/cached_tokens",
-    "/prompt_tokens_details/cached_tokens",
-    "/cachedContentTokenCount",
-    "/cacheReadInputTokens",
-    "/cacheReadInputTokenCount",
-    "/total_cached_tokens",
-    "/num_cached_tokens",
-    "/prompt_cache_hit_tokens",
+const CACHE_READ: [Path; 9] = [
+    &["cache_read_input_tokens"],
+    &["input_tokens_details", "cached_tokens"],
+    &["prompt_tokens_details", "cached_tokens"],
+    &["cachedContentTokenCount"],
+    &["cacheReadInputTokens"],
+    &["cacheReadInputTokenCount"],
+    &["total_cached_tokens"],
+    &["num_cached_tokens"],
+    &["prompt_cache_hit_tokens"],
 ];
-const CACHE_WRITE: [&str; 5] = [
-    "/cache_creation_input_tokens",
-    "/input_tokens_details/cache_write_tokens",
-    "/prompt_tokens_details/cache_write_tokens",
-    "/cacheWriteInputTokens",
-    "/cacheWriteInputTokenCount",
+const CACHE_WRITE: [Path; 5] = [
+    &["cache_creation_input_tokens"],
+    &["input_tokens_details", "cache_write_tokens"],
+    &["prompt_tokens_details", "cache_write_tokens"],
+    &["cacheWriteInputTokens"],
+    &["cacheWriteInputTokenCount"],
 ];
 
-const TOTAL: [&str; 2] = ["/total_tokens", "/totalTokenCount"];
+const TOTAL: [Path; 2] = [&["total_tokens"], &["totalTokenCount"]];
 
 /// `None` if the object has no token counts.
 pub(super) fn token_usage(usage: &Value) -> Option<TokenUsage> {
@@ -62,16 +69,14 @@ pub(super) fn token_usage(usage: &Value) -> Option<TokenUsage> {
     sum.or_else(|| single_step(usage))
 }
 
-/// Unlike `Value::pointer`, this allocates nothing to undo escapes, which these pointers do not have. It runs about 30 times per call.
-fn count_at(usage: &Value, pointer: &str) -> Option<u64> {
-    let mut names = pointer.split('/').skip(1);
-    names
+fn count_at(usage: &Value, path: Path) -> Option<u64> {
+    path.iter()
         .try_fold(usage, |object, name| object.get(name))?
         .as_u64()
 }
 
 fn single_step(usage: &Value) -> Option<TokenUsage> {
-    let find = |pointers: &[&str]| pointers.iter().find_map(|pointer| count_at(usage, pointer));
+    let find = |paths: &[Path]| paths.iter().find_map(|path| count_at(usage, path));
     let (prompt, output, total) = (find(&PROMPT), find(&OUTPUT), find(&TOTAL));
 
     // Some APIs for embeddings report only a total.

@@ -2,8 +2,7 @@
 //!
 //! The input may be one document, a sequence of documents, or server-sent events: text outside of objects is skipped.
 
-use memchr::memchr3;
-use serde_json::Value;
+use crate::model_api::json_block::{BLOCK_SIZE, Block, in_strings, positions, up_to};
 
 /// Longest name that is recognized, in bytes.
 const NAME_MAX: usize = 40;
@@ -16,117 +15,193 @@ pub(super) trait MemberSink {
     type Member: Copy;
 
     /// `depth` is the number of objects around the member: 1 in a document's own object. Arrays do not count.
-    fn select(name: &[u8], depth: usize) -> Option<Self::Member>;
+    fn select(&self, name: &[u8], depth: usize) -> Option<Self::Member>;
 
-    fn receive(&mut self, member: Self::Member, value: Value);
+    /// `json` is the text of the value, and may be invalid. Null values may be left out.
+    fn receive(&mut self, member: Self::Member, json: &[u8]);
 }
 
 pub(super) struct MemberScanner<M> {
-    position: Position,
+    is_in_string: bool,
+    next_is_escaped: bool,
     /// The number of open objects.
     depth: usize,
-    /// The beginning of the last string, which is a name if a colon follows.
-    last_string: Vec<u8>,
+    /// The beginning of the last string of the earlier pieces, which is a name if a colon follows.
+    earlier_string: Vec<u8>,
     selected: Option<Selected<M>>,
-}
-
-#[derive(Clone, Copy)]
-enum Position {
-    BetweenStrings,
-    InString,
-    AfterBackslash,
+    /// The part of the selected value that was in earlier pieces.
+    earlier_value: Vec<u8>,
 }
 
 /// A member whose value is being read.
 struct Selected<M> {
     member: M,
     depth: usize,
-    text: Vec<u8>,
+    /// Where the value begins or continues in the current piece.
+    start: usize,
+}
+
+/// The last quotes so far in the current piece.
+#[derive(Clone, Copy, Default)]
+struct LastString {
+    /// The position after the opening quote; 0 if that was in an earlier piece.
+    start: usize,
+    /// The position of the closing quote; 0 if there was none.
+    end: usize,
+}
+
+impl LastString {
+    /// Takes in the opening and closing quotes of the block at `offset`.
+    fn after(self, offset: usize, opening: u64, closing: u64) -> Self {
+        let last = |quotes: u64| Some(offset + quotes.checked_ilog2()? as usize);
+        Self {
+            start: last(opening).map_or(self.start, |quote| quote + 1),
+            end: last(closing).unwrap_or(self.end),
+        }
+    }
 }
 
 impl<M> Default for MemberScanner<M> {
     fn default() -> Self {
         Self {
-            position: Position::BetweenStrings,
+            is_in_string: false,
+            next_is_escaped: false,
             depth: 0,
-            last_string: Vec::new(),
+            earlier_string: Vec::new(),
             selected: None,
+            earlier_value: Vec::new(),
         }
     }
 }
 
 impl<M: Copy> MemberScanner<M> {
-    pub(super) fn feed(&mut self, mut data: &[u8], sink: &mut impl MemberSink<Member = M>) {
-        while let Some((&byte, rest)) = data.split_first() {
-            data = match self.position {
-                Position::InString => self.read_string(data),
-                Position::AfterBackslash => {
-                    self.keep(&[byte]);
-                    self.position = Position::InString;
-                    rest
-                }
-                Position::BetweenStrings => {
-                    self.read_structure(byte, sink);
-                    rest
-                }
-            };
+    pub(super) fn feed(&mut self, mut piece: &[u8], sink: &mut impl MemberSink<Member = M>) {
+        // No JSON string contains a line break, so such a line was something else, such as a
+        // comment between events.
+        while let Some(line_break) = self.scan(piece, sink) {
+            *self = Self::default();
+            piece = &piece[line_break + 1..];
         }
     }
 
-    /// Reads up to the next byte with a meaning, and returns the data after it.
-    fn read_string<'d>(&mut self, data: &'d [u8]) -> &'d [u8] {
-        let found = memchr3(b'"', b'\\', b'\n', data);
-        let text = &data[..found.unwrap_or(data.len())];
-        let room = (NAME_MAX + 1).saturating_sub(self.last_string.len());
-        self.last_string
-            .extend_from_slice(&text[..text.len().min(room)]);
+    /// Reads a piece. Stops at a line break inside a string, and returns its position.
+    fn scan(&mut self, piece: &[u8], sink: &mut impl MemberSink<Member = M>) -> Option<usize> {
+        let mut last_string = LastString::default();
+        for offset in (0..piece.len()).step_by(BLOCK_SIZE) {
+            let block = Block::at_start_of(&piece[offset..]);
+            let quotes = block.find(b'"') & !block.escaped(&mut self.next_is_escaped);
+            let inside = in_strings(quotes, self.is_in_string);
+            let (opening, closing) = (quotes & inside, quotes & !inside);
 
-        let (read, rest) = data.split_at(found.map_or(data.len(), |at| at + 1));
-        self.keep(read);
-        match found.map(|at| data[at]) {
-            Some(b'"') => self.position = Position::BetweenStrings,
-            Some(b'\\') => self.position = Position::AfterBackslash,
-            // No JSON string contains a line break, so this line was something else, such as a comment between events.
-            Some(_) => *self = Self::default(),
-            None => {}
+            let line_break = positions(block.find(b'\n') & inside).next();
+            let outside = !inside & line_break.map_or(u64::MAX, up_to);
+            let punctuation =
+                block.find(b'{') | block.find(b'}') | block.find(b':') | block.find(b',');
+
+            for bit in positions(punctuation & outside) {
+                let position = offset + bit;
+                let byte = piece[position];
+                if self.selected.is_some() {
+                    if matches!(byte, b',' | b'}') {
+                        self.end_value(&piece[..position], sink);
+                    }
+                } else if byte == b':' && self.depth > 0 {
+                    let name =
+                        last_string.after(offset, opening & up_to(bit), closing & up_to(bit));
+                    self.begin_value(piece, name, position + 1, sink);
+                }
+
+                self.depth += usize::from(byte == b'{');
+                self.depth = self.depth.saturating_sub(usize::from(byte == b'}'));
+            }
+
+            if let Some(bit) = line_break {
+                return Some(offset + bit);
+            }
+            last_string = last_string.after(offset, opening, closing);
+            self.is_in_string = inside >> (BLOCK_SIZE - 1) == 1;
         }
-        rest
+
+        self.keep_unfinished(piece, last_string);
+        None
     }
 
-    fn read_structure<S: MemberSink<Member = M>>(&mut self, byte: u8, sink: &mut S) {
-        let depth = self.depth;
-        if matches!(byte, b',' | b'}')
-            && let Some(selected) = self.selected.take_if(|selected| selected.depth == depth)
-            && let Ok(value) = serde_json::from_slice(&selected.text)
+    /// Asks the sink whether it wants the value that begins at `start`.
+    #[inline(always)]
+    fn begin_value(
+        &mut self,
+        piece: &[u8],
+        name: LastString,
+        start: usize,
+        sink: &impl MemberSink<Member = M>,
+    ) {
+        let member = if name.start == 0 {
+            self.keep_string(&piece[..name.end]);
+            sink.select(&self.earlier_string, self.depth)
+        } else {
+            sink.select(&piece[name.start..name.end], self.depth)
+        };
+
+        // Most events of a stream have null for their usage and their stop reason.
+        if let Some(member) = member
+            && !piece[start..].trim_ascii_start().starts_with(b"null")
         {
-            sink.receive(selected.member, value);
-        }
-        self.keep(&[byte]);
-
-        match byte {
-            b'"' => {
-                self.last_string.clear();
-                self.position = Position::InString;
-            }
-            b'{' => self.depth += 1,
-            b'}' => self.depth = depth.saturating_sub(1),
-            b':' if depth > 0 && self.selected.is_none() => {
-                self.selected = S::select(&self.last_string, depth).map(|member| Selected {
-                    member,
-                    depth,
-                    text: Vec::new(),
-                });
-            }
-            _ => {}
+            self.earlier_value.clear();
+            self.selected = Some(Selected {
+                member,
+                depth: self.depth,
+                start,
+            });
         }
     }
 
-    /// Adds bytes to the selected value, or gives it up if it is too long.
-    fn keep(&mut self, bytes: &[u8]) {
-        match &mut self.selected {
-            Some(selected) if selected.text.len() + bytes.len() > VALUE_MAX => self.selected = None,
-            Some(selected) => selected.text.extend_from_slice(bytes),
-            None => {}
+    /// Passes on the selected value, unless `text` ends inside of it.
+    fn end_value(&mut self, text: &[u8], sink: &mut impl MemberSink<Member = M>) {
+        let Some(selected) = self
+            .selected
+            .take_if(|selected| selected.depth == self.depth)
+        else {
+            return;
+        };
+        if self.keep_value(&text[selected.start..]) {
+            sink.receive(selected.member, &self.earlier_value);
         }
+    }
+
+    /// Saves the name and the value that the next piece may continue.
+    fn keep_unfinished(&mut self, piece: &[u8], last_string: LastString) {
+        if last_string.start > 0 {
+            self.earlier_string.clear();
+        }
+        let end = if self.is_in_string {
+            piece.len()
+        } else {
+            last_string.end
+        };
+        self.keep_string(&piece[last_string.start..end]);
+
+        if let Some(selected) = self.selected.take()
+            && self.keep_value(&piece[selected.start..])
+        {
+            self.selected = Some(Selected {
+                start: 0,
+                ..selected
+            });
+        }
+    }
+
+    fn keep_string(&mut self, text: &[u8]) {
+        let room = (NAME_MAX + 1).saturating_sub(self.earlier_string.len());
+        self.earlier_string
+            .extend_from_slice(&text[..text.len().min(room)]);
+    }
+
+    /// Adds text to the selected value. Returns false if that would make it too long.
+    fn keep_value(&mut self, text: &[u8]) -> bool {
+        let fits = self.earlier_value.len() + text.len() <= VALUE_MAX;
+        if fits {
+            self.earlier_value.extend_from_slice(text);
+        }
+        fits
     }
 }

@@ -83,10 +83,10 @@ impl Report {
 
     pub(super) fn finish(self, has_ended: bool) -> ScannedUsage {
         // If a guardrail blocks the output, only Bedrock's own counts include it.
-        let reported = [self.bedrock_metrics, self.usage].map(|usage| token_usage(&usage.into()));
-        let tokens = reported
+        let tokens = [self.bedrock_metrics, self.usage]
             .into_iter()
-            .flatten()
+            .filter(|usage| !usage.is_empty())
+            .filter_map(|usage| token_usage(&usage.into()))
             .max_by_key(|usage| usage.total_input_tokens.saturating_add(usage.output_tokens));
         let tokens =
             tokens.or_else(|| token_usage(&json!({"input_tokens": self.embedded_tokens?})));
@@ -116,7 +116,8 @@ impl Report {
 impl MemberSink for Report {
     type Member = Member;
 
-    fn select(name: &[u8], depth: usize) -> Option<Member> {
+    #[inline(always)]
+    fn select(&self, name: &[u8], depth: usize) -> Option<Member> {
         Some(match (name, depth) {
             // Streams wrap it in `message` (Anthropic), `response` (OpenAI) or `metadata` (Amazon Nova).
             (b"usage" | b"usageMetadata", 1..=2) => Member::Usage,
@@ -131,7 +132,9 @@ impl MemberSink for Report {
             (b"eval_count", 1) => Member::Count("output_tokens"),
             // Cohere's first API: `meta.billed_units`
             (b"billed_units", 2) => Member::Usage,
-            (b"model" | b"model_id" | b"modelVersion", 1..=2) => Member::Model,
+            (b"model" | b"model_id" | b"modelVersion", 1..=2) if self.model.is_none() => {
+                Member::Model
+            }
             (b"finish_reason" | b"finishReason" | b"stop_reason" | b"stopReason", 1..=2) => {
                 Member::StopReason
             }
@@ -140,7 +143,23 @@ impl MemberSink for Report {
         })
     }
 
-    fn receive(&mut self, member: Member, value: Value) {
+    fn receive(&mut self, member: Member, json: &[u8]) {
+        // Every event of some streams has a type, so it is compared without being parsed.
+        if let Member::EventType = member {
+            match json.trim_ascii() {
+                br#""message_start""# => self.progress = Progress::Started,
+                br#""message_delta""#
+                | br#""response.completed""#
+                | br#""response.incomplete""#
+                | br#""response.failed""# => self.progress = Progress::Stopped,
+                _ => {}
+            }
+            return;
+        }
+
+        let Ok(value) = serde_json::from_slice(json) else {
+            return;
+        };
         match (member, value) {
             (Member::Usage, Value::Object(usage)) => {
                 for (name, value) in usage {
@@ -170,16 +189,6 @@ impl MemberSink for Report {
             {
                 self.progress = Progress::Stopped;
             }
-            (Member::EventType, Value::String(event)) => match event.as_str() {
-                "message_start" => self.progress = Progress::Started,
-                "message_delta"
-                | "response.completed"
-                | "response.incomplete"
-                | "response.failed" => {
-                    self.progress = Progress::Stopped;
-                }
-                _ => {}
-            },
             _ => {}
         }
     }
