@@ -20,6 +20,9 @@ use crate::upstream::body::Body;
 /// Marks the agent's own responses, in contrast to those of an upstream, with a stable reason code.
 pub(crate) const REASON: HeaderName = HeaderName::from_static("x-evermint-reason");
 
+/// Overrides the retry rules of OpenAI's and Anthropic's SDKs, which otherwise retry every 5xx.
+const SHOULD_RETRY: HeaderName = HeaderName::from_static("x-should-retry");
+
 /// The fields of a required login as a query string, for protocols whose errors have no place for them.
 const LOGIN: HeaderName = HeaderName::from_static("x-evermint-login");
 /// What is escaped in the values of that header.
@@ -39,8 +42,8 @@ pub(crate) struct ErrorResponse {
     /// Set if the sandbox's user first has to log in at an OAuth app, with the details that an application needs to start that
     /// login.
     login: Option<Box<LoginRequired>>,
-    /// Whether the call fails until somebody authorizes the provider again.
-    needs_reauthorization: bool,
+    /// Whether the call fails until a person logs in again or corrects the provider.
+    needs_person: bool,
 }
 
 impl ErrorResponse {
@@ -55,7 +58,7 @@ impl ErrorResponse {
             message: message.into(),
             retry_after: None,
             login: None,
-            needs_reauthorization: false,
+            needs_person: false,
         }
     }
 
@@ -69,13 +72,21 @@ impl ErrorResponse {
 
     /// A credential has no valid token. `why` decides the type of the error, and should be part of the message.
     pub(crate) fn no_token(message: String, why: Option<&Unusable>) -> Self {
+        Self::temporary("no-token", message).caused_by(why)
+    }
+
+    /// Tells SDKs not to retry if a token is unusable until a person acts.
+    pub(crate) fn caused_by(self, why: Option<&Unusable>) -> Self {
         let verdict = match why {
             Some(Unusable::Unavailable(unavailable)) => unavailable.verdict,
             _ => None,
         };
         Self {
-            needs_reauthorization: verdict == Some(Verdict::NeedsReauthorization),
-            ..Self::temporary("no-token", message)
+            needs_person: matches!(
+                verdict,
+                Some(Verdict::NeedsReauthorization | Verdict::Misconfigured)
+            ),
+            ..self
         }
     }
 
@@ -90,6 +101,10 @@ impl ErrorResponse {
     /// Adds the headers that a response with this error has in every format.
     pub(crate) fn mark(&self, headers: &mut HeaderMap) {
         headers.insert(REASON, HeaderValue::from_static(self.reason));
+        if self.needs_person {
+            headers.insert(SHOULD_RETRY, HeaderValue::from_static("false"));
+        }
+
         let pair = |(name, value)| format!("{name}={}", utf8_percent_encode(value, RESERVED));
         let pairs: Vec<_> = self.details().map(pair).collect();
         if !pairs.is_empty() {
@@ -136,7 +151,7 @@ impl ErrorResponse {
         let message = &self.message;
         let (anthropic_type, google_status) = match self.status.as_u16() {
             // Claude Code shows only "Overloaded" for the usual type of 503, and hides the remedy.
-            _ if self.needs_reauthorization => ("authentication_error", "UNAUTHENTICATED"),
+            _ if self.needs_person => ("authentication_error", "UNAUTHENTICATED"),
             400 | 415 => ("invalid_request_error", "INVALID_ARGUMENT"),
             401 => ("authentication_error", "UNAUTHENTICATED"),
             403 => ("permission_error", "PERMISSION_DENIED"),

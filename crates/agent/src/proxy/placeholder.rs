@@ -111,7 +111,9 @@ impl OriginalRequest {
         }
 
         let members = match &whole {
-            Some(json) if is_checked && !is_form(head.headers()) => JsonObject::parse(json).ok(),
+            Some(json) if is_checked && !is_form(head.headers()) => {
+                JsonObject::from_bytes(json).ok()
+            }
             _ => None,
         };
         Ok(Self {
@@ -311,19 +313,21 @@ pub(super) fn refusal(snapshot: &Snapshot, error: ResolveError) -> ErrorResponse
     let credential = snapshot.credentials().find(has_variable);
 
     let is_unresolved = matches!(error, ResolveError::Unresolved { .. });
+    let mut unusable = None;
     let hint = match credential {
         Some(credential) if is_unresolved => {
             if let Some(login) = credential.login_required() {
                 return ErrorResponse::login_required(login);
             }
-            credential.token().usable().err().map(|why| why.to_string())
+            unusable = credential.token().usable().err();
+            unusable.as_ref().map(ToString::to_string)
         }
         Some(credential) => Some(hints::endpoints(credential)),
         None if is_unresolved => None,
         None => Some("its provider is not attached".to_owned()),
     };
 
-    let mut response = ErrorResponse::from(error);
+    let mut response = ErrorResponse::from(error).caused_by(unusable.as_ref());
     if let Some(hint) = hint {
         response.message = format!("{}: {hint}", response.message);
     }
