@@ -33,6 +33,7 @@ mod local;
 mod metadata;
 mod model_api;
 mod namespace;
+mod open_files;
 mod program;
 mod proxy;
 mod quota;

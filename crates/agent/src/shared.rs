@@ -8,13 +8,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use evermint_client::SharedClients;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::callers::Served;
 use crate::callers::readiness::Readiness;
 use crate::callers::sandboxes::Sandboxes;
 use crate::config::Config;
 use crate::error::Error;
+use crate::open_files;
 use crate::proxy::destination::Inner;
 use crate::server::{AgentServer, ConnectionKind, bind};
 use crate::state::Common;
@@ -107,14 +107,5 @@ impl SharedAgent {
 
 /// Raises the limit of open files as far as it may, and leaves half of them for upstreams.
 fn connections_max() -> usize {
-    let maximum = getrlimit(Resource::Nofile).maximum;
-    let _ = setrlimit(
-        Resource::Nofile,
-        Rlimit {
-            current: maximum,
-            maximum,
-        },
-    );
-    let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-    (files / 2).min(CONNECTIONS_MAX) as usize
+    (open_files::raise_limit() / 2).min(CONNECTIONS_MAX) as usize
 }

@@ -229,8 +229,8 @@ async fn look_up_owner(state: &AgentState, installation: Credential<'_>) -> Opti
         .map(str::to_owned)
 }
 
-/// The host and port of the installation's GitHub Enterprise Server, if it has one. Such a token is allowed at github.com too, but
-/// the agent must not send it there by itself.
+/// The host and port of the installation's GitHub Enterprise Server, if it has one. Replicas up to
+/// 0.1.5 allow such a token at github.com too, but the agent must not send it there by itself.
 fn enterprise_server(installation: Credential<'_>) -> Option<String> {
     let server = installation
         .endpoints()

@@ -59,6 +59,10 @@ use crate::upstream::{PlainConnection, Protocol, UpstreamFailure, body, lease};
 /// How long a tunnel stays open after its binding is removed, so that running calls get their errors.
 const UNBOUND_GRACE: Duration = Duration::from_millis(500);
 
+const HTTPS_WITHOUT_CONNECT: &str = "the program sent an https:// URL to the proxy, which needs a \
+    CONNECT tunnel for it. axios before 1.16.1 does this: upgrade axios, or set `proxy: false` in \
+    its options, so that Node opens the tunnel";
+
 /// Whether a credential is bound to the endpoint, so that the agent has to see the requests to it.
 fn is_bound(state: &AgentState, endpoint: &ProxyTarget) -> bool {
     let snapshot = state.client.snapshot();
@@ -200,6 +204,12 @@ pub(crate) async fn absolute(
     request: Request<RequestBody>,
 ) -> Response<Body> {
     let uri = request.uri();
+    if uri.scheme() == Some(&Scheme::HTTPS) {
+        // axios shows only the status, so the remedy also goes to the log.
+        tracing::warn!("{HTTPS_WITHOUT_CONNECT}");
+        return refuse(&bad_request(HTTPS_WITHOUT_CONNECT));
+    }
+
     let endpoint = if uri.scheme() == Some(&Scheme::HTTP) {
         uri.authority()
             .and_then(|a| ProxyTarget::from_authority(a, Some(80)))
@@ -389,6 +399,6 @@ fn upstream_protocol(head: &Parts, scheme: &Scheme) -> Protocol {
         // Without TLS there is no ALPN to negotiate with, and gRPC requires HTTP/2.
         Version::HTTP_2 if *scheme == Scheme::HTTP || is_grpc(&head.headers) => Protocol::Http2,
         Version::HTTP_2 => Protocol::Negotiated,
-        _ => Protocol::Http1,
+        _ => Protocol::Http1Verbatim,
     }
 }

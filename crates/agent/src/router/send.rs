@@ -5,7 +5,7 @@
 
 use evermint_client::Route;
 use http::header::SET_COOKIE;
-use http::{Request, Response, StatusCode};
+use http::{Request, Response, StatusCode, Version};
 
 use crate::access::Content;
 use crate::error_response::ErrorResponse;
@@ -25,19 +25,17 @@ pub(super) async fn send_to_route(
     streamed: Option<&Recording>,
 ) -> Result<Option<Response<Body>>, ErrorResponse> {
     let token = route.token();
-    let bearer = request
-        .headers()
-        .get(http::header::AUTHORIZATION)
-        .and_then(|v| v.to_str().ok()?.strip_prefix("Bearer "));
     // For Bedrock, the secret in the request is a key that the agent has derived from the token.
-    let sent = bearer
-        .filter(|sent| sent.starts_with(bedrock::KEY_PREFIX))
+    let sent = bedrock::key_in(request.headers())
         .map(Into::into)
         .or_else(|| token.value().cloned());
     let secret = sent.map(|value| (token.key().to_owned(), value));
     let attempt = Attempt {
         request,
-        protocol: Protocol::Negotiated,
+        protocol: match exchange.version() {
+            Version::HTTP_2 => Protocol::Negotiated,
+            _ => Protocol::Http1,
+        },
         tokens: &[SentToken::Route(route)],
         secrets: secret
             .into_iter()
@@ -50,7 +48,7 @@ pub(super) async fn send_to_route(
     let failed = |failure: &UpstreamFailure| {
         let text = format!("the upstream of route {:?}: {failure}", route.name());
         match failure {
-            UpstreamFailure::Unreachable(_) => {
+            UpstreamFailure::Unreachable(_) | UpstreamFailure::Unprocessed(_) => {
                 ErrorResponse::temporary("upstream-unreachable", text)
             }
             _ => ErrorResponse::new(StatusCode::BAD_GATEWAY, "upstream-broken", text),

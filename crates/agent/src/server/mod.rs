@@ -11,7 +11,7 @@ mod dispatch;
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use http::uri::Scheme;
@@ -35,8 +35,8 @@ use crate::local::LocalEndpoints;
 use crate::proxy::ca::{HostCertificate, OWN_HOSTS};
 use crate::proxy::target::ProxyTarget;
 use crate::state::{AgentState, Common};
-use crate::system;
 use crate::upstream::{CONNECTION_WINDOW, HEADER_LIST_MAX, HEADERS_MAX};
+use crate::{open_files, system};
 
 /// Maximum number of connections that wait in the kernel's queue.
 const BACKLOG: u32 = 1024;
@@ -54,8 +54,8 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 const LINGER: Duration = Duration::from_secs(1);
 /// Delay after a failed `accept`, for example without free file descriptors.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
-/// Time between the pings that find a dead peer on the network.
-const PING_INTERVAL: Duration = Duration::from_secs(20);
+/// Idle time after which TCP begins to probe a peer on the network.
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(20);
 /// The first byte of a TLS connection.
 const TLS: u8 = 0x16;
 
@@ -94,7 +94,7 @@ pub(crate) struct AgentServer {
     closing: CancellationToken,
     /// Limits the number of open connections.
     connections: Arc<Semaphore>,
-    /// Whether the program is on another machine. One on this machine gets no pings: it may be paused, or busy.
+    /// Whether the program is on another machine.
     is_remote: bool,
 }
 
@@ -150,6 +150,7 @@ impl AgentServer {
                     let permit = Arc::clone(&server.connections).acquire_owned().await;
                     match listener.accept().await {
                         Ok((stream, _)) => {
+                            raise_file_limit();
                             let connection = server.clone().visit(stream, kind.clone());
                             server.spawn(async move {
                                 Box::pin(connection).await;
@@ -206,7 +207,7 @@ impl AgentServer {
             let is_own = tokio::task::spawn_blocking(move || system::is_own_user(peer, own));
             self.is_stranger = !is_own.await.unwrap_or(false);
         }
-        if self.lobby.is_some() {
+        if self.lobby.is_some() || kind == ConnectionKind::ProxyOnNetwork {
             keep_alive(&stream);
         }
         self.visitor = self.lobby.as_ref().map(|lobby| Arc::new(lobby.enter()));
@@ -319,7 +320,6 @@ impl AgentServer {
         builder
             .http2()
             .timer(TokioTimer::new())
-            .keep_alive_interval(self.is_remote.then_some(PING_INTERVAL))
             .max_concurrent_streams(256)
             .max_header_list_size(HEADER_LIST_MAX)
             .initial_connection_window_size(if self.lobby.is_some() {
@@ -349,10 +349,19 @@ impl AgentServer {
     }
 }
 
+/// Raises the limit of open files at the first connection. If that happened at the start, the
+/// agent's command would inherit the limit, and programs that use `select` need the usual one.
+fn raise_file_limit() {
+    static RAISED: Once = Once::new();
+    RAISED.call_once(|| {
+        open_files::raise_limit();
+    });
+}
+
 /// Lets TCP find the connections of a container that is gone. Unlike pings, its probes are answered for a paused one.
 fn keep_alive(stream: &TcpStream) {
     let _ = sockopt::set_socket_keepalive(stream, true);
-    let _ = sockopt::set_tcp_keepidle(stream, PING_INTERVAL);
+    let _ = sockopt::set_tcp_keepidle(stream, KEEPALIVE_IDLE);
 }
 
 /// Opens a listener, and returns its address.

@@ -13,13 +13,13 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use evermint_client::{Call, Token};
 use evermint_core::time::millis;
-use http::{Method, Response};
+use http::{Method, Response, StatusCode};
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use http_body_util::BodyExt as _;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use crate::error_response::REASON;
-use crate::telemetry::recorder::Recorder;
+use crate::telemetry::recorder::{Outcome, Recorder};
 use crate::telemetry::usage::{ScannedUsage, UsageScanner};
 use crate::upstream::body::{Body, BoxError};
 use crate::upstream::echo::SentSecret;
@@ -30,12 +30,22 @@ const TEXT_MAX: usize = 512;
 /// Goes to the recorder when it is dropped. Does nothing if calls are not recorded.
 pub(crate) struct CallRecord(Option<Running>);
 
+/// How far the last attempt of a call got.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Delivery {
+    NotSent,
+    /// The upstream may have the request.
+    Unanswered,
+    Answered(StatusCode),
+}
+
 struct Running {
     recorder: Arc<Recorder>,
     call: Call,
     /// Lets a shutdown wait until this call is recorded.
     _running: TaskTrackerToken,
     began: Instant,
+    delivery: Delivery,
     /// Whether the request makes a model use tokens.
     uses_tokens: bool,
     /// Reads the usage from the response while it passes.
@@ -54,6 +64,7 @@ impl CallRecord {
                 ..Call::default()
             },
             began: Instant::now(),
+            delivery: Delivery::NotSent,
             uses_tokens: false,
             has_ended: false,
             scanner: None,
@@ -92,6 +103,12 @@ impl CallRecord {
         if let Some(running) = &mut self.0 {
             running.call.provider = cut(provider);
             running.call.generation = token.generation().map_or(0, |generation| generation.0);
+        }
+    }
+
+    pub(crate) fn set_delivery(&mut self, delivery: Delivery) {
+        if let Some(running) = &mut self.0 {
+            running.delivery = delivery;
         }
     }
 
@@ -145,7 +162,7 @@ impl Drop for Running {
         call.time_ms = millis(now.saturating_sub(duration));
         call.duration_ms = millis(duration);
 
-        if self.uses_tokens && may_be_billed(&call) {
+        if self.uses_tokens && self.delivery.may_be_billed() {
             let scanned = self
                 .scanner
                 .take()
@@ -161,15 +178,32 @@ impl Drop for Running {
                 call.model = cut(&model.unwrap_or_default());
             }
         }
-        self.recorder.add(call);
+
+        let outcome = outcome(&call, self.delivery);
+        self.recorder.add(call, outcome);
     }
 }
 
-/// Whether the model may have worked: it has answered, or the call ended while the agent was waiting for it.
-fn may_be_billed(call: &Call) -> bool {
-    match call.reason.as_str() {
-        "" => call.status < 300,
-        reason => matches!(reason, "upstream-late" | "upstream-broken"),
+impl Delivery {
+    /// Whether the model may have worked on the call.
+    fn may_be_billed(self) -> bool {
+        match self {
+            Self::NotSent => false,
+            Self::Unanswered => true,
+            Self::Answered(status) => status.as_u16() < 300,
+        }
+    }
+}
+
+fn outcome(call: &Call, delivery: Delivery) -> Outcome {
+    match (call.status, call.reason.as_str()) {
+        // A call that was cut after it was sent gets the same response as a refused one.
+        _ if delivery == Delivery::Unanswered => Outcome::Failed,
+        // gRPC calls are refused with status 200.
+        (_, "rule-refused") => Outcome::Refused,
+        (403, reason) if !reason.is_empty() => Outcome::Refused,
+        (1..400, "") => Outcome::Succeeded,
+        _ => Outcome::Failed,
     }
 }
 

@@ -33,10 +33,19 @@ const REPORTED_CALLS_MAX: usize = 200;
 /// Maximum number of providers with totals in a report.
 const REPORTED_TOTALS_MAX: usize = 64;
 
+/// How a call counts in the totals.
+#[derive(Clone, Copy)]
+pub(crate) enum Outcome {
+    Succeeded,
+    /// The agent did not let it reach the upstream.
+    Refused,
+    Failed,
+}
+
 /// Takes the records of ended calls.
 #[derive(Default)]
 pub(crate) struct Recorder {
-    ended: Mutex<Vec<Call>>,
+    ended: Mutex<Vec<(Call, Outcome)>>,
     has_ended: Notify,
     /// Counts the calls that are not recorded yet.
     pub(super) running: TaskTracker,
@@ -75,9 +84,9 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Recorder {
-    pub(crate) fn add(&self, call: Call) {
+    pub(crate) fn add(&self, call: Call, outcome: Outcome) {
         let mut ended = lock(&self.ended);
-        ended.push(call);
+        ended.push((call, outcome));
         let is_first = ended.len() == 1;
         drop(ended);
         if is_first {
@@ -203,7 +212,8 @@ impl Outputs {
 
     /// Moves the records of ended calls into the next report, and sends them to the call log.
     fn pass_on(&self) {
-        let mut calls = std::mem::take(&mut *lock(&self.recorder.ended));
+        let ended = std::mem::take(&mut *lock(&self.recorder.ended));
+        let (mut calls, outcomes): (Vec<_>, Vec<_>) = ended.into_iter().unzip();
         if calls.is_empty() {
             return;
         }
@@ -215,7 +225,7 @@ impl Outputs {
             }
         }
 
-        add(&mut lock(&self.report), &calls);
+        add(&mut lock(&self.report), &calls, &outcomes);
         self.has_unreported.notify_one();
         let count = calls.len() as u64;
         if self.log.is_some() {
@@ -268,9 +278,9 @@ impl Outputs {
 }
 
 /// Adds calls to the totals of their providers, and keeps the newest of them.
-fn add(report: &mut CallReport, calls: &[Call]) {
+fn add(report: &mut CallReport, calls: &[Call], outcomes: &[Outcome]) {
     report.count += calls.len() as u64;
-    for call in calls {
+    for (call, outcome) in calls.iter().zip(outcomes) {
         let known = report
             .totals
             .iter()
@@ -287,12 +297,10 @@ fn add(report: &mut CallReport, calls: &[Call]) {
         });
         let totals = &mut report.totals[at];
         totals.calls += 1;
-        // gRPC calls are refused with status 200.
-        match (call.status, call.reason.as_str()) {
-            (_, "rule-refused") => totals.refused += 1,
-            (403, reason) if !reason.is_empty() => totals.refused += 1,
-            (1..400, "") => {}
-            _ => totals.failed += 1,
+        match outcome {
+            Outcome::Succeeded => {}
+            Outcome::Refused => totals.refused += 1,
+            Outcome::Failed => totals.failed += 1,
         }
         totals.usage_incomplete += u64::from(call.usage_incomplete);
         if let Some(usage) = &call.usage {

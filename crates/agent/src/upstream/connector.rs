@@ -1,22 +1,55 @@
-//! Opens the agent's TCP connections to APIs, directly or through an outbound HTTP proxy.
+//! Opens the agent's TCP and TLS connections to APIs, directly or through an outbound HTTP proxy.
 
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use evermint_core::proxy::{Proxies, Proxy};
 use http::uri::Scheme;
 use http::{HeaderValue, Uri};
+use hyper_rustls::{HttpsConnector, MaybeHttpsStream};
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::connect::proxy::Tunnel;
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
+use tokio::time::timeout;
 use tower_service::Service;
 
 use crate::upstream::body::BoxError;
+
+/// Opens connections, with TLS if the URL asks for it.
+#[derive(Clone, Debug)]
+pub(super) struct TlsConnector {
+    pub(super) https: HttpsConnector<TcpConnector>,
+    /// Covers TCP, the tunnel of a proxy, and the TLS handshake.
+    pub(super) timeout: Duration,
+}
+
+impl Service<Uri> for TlsConnector {
+    type Response = MaybeHttpsStream<TokioIo<TcpStream>>;
+    type Error = BoxError;
+    type Future = Pin<Box<dyn Future<Output = Result<Self::Response, BoxError>> + Send>>;
+
+    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
+        self.https.poll_ready(cx)
+    }
+
+    fn call(&mut self, uri: Uri) -> Self::Future {
+        let limit = self.timeout;
+        let connecting = timeout(limit, self.https.call(uri));
+        Box::pin(async move {
+            connecting.await.map_err(|_| {
+                format!(
+                    "no connection within {limit:?}; the agent's --connect-timeout sets this limit"
+                )
+            })?
+        })
+    }
+}
 
 /// Opens TCP connections. Those for https go through the proxy of their host, if there is one.
 #[derive(Clone, Debug)]

@@ -24,7 +24,7 @@ use crate::config::EchoedTokens;
 use crate::error_response::ErrorResponse;
 use crate::quota::Slot;
 use crate::state::AgentState;
-use crate::telemetry::call_record::CallRecord;
+use crate::telemetry::call_record::{CallRecord, Delivery};
 use crate::telemetry::call_span::CallSpan;
 use crate::telemetry::usage::uses_tokens;
 use crate::upstream::body::{Body, Recording};
@@ -44,6 +44,9 @@ use crate::vendor::anthropic;
 /// The pause before a *young* token is sent again: one that an API may have refused only because it does not know it yet.
 const YOUNG_TOKEN_PAUSE: Duration = Duration::from_secs(1);
 
+/// How often a request is sent again after a server has refused its stream.
+const UNPROCESSED_RETRIES_MAX: u8 = 3;
+
 /// One request of a program, with its attempts.
 pub(crate) struct Exchange<'a> {
     state: &'a Arc<AgentState>,
@@ -55,8 +58,8 @@ pub(crate) struct Exchange<'a> {
     running: Option<(Counted, CallSpan)>,
     /// Whether a new token has been requested for this call already.
     was_refused: bool,
-    /// Whether a failed connection has been retried already.
-    was_unreachable: bool,
+    /// How often the request was sent again because it did not reach the API.
+    transport_retries: u8,
 }
 
 /// A request with live tokens and without hop-by-hop headers.
@@ -133,13 +136,18 @@ impl<'a> Exchange<'a> {
             limits: TimeLimits::begin(&state.limits, route_timeout),
             running: Some((Counted::new(&state.metrics.in_flight), span)),
             was_refused: false,
-            was_unreachable: false,
+            transport_retries: 0,
         }
     }
 
     /// The headers as the program sent them.
     pub(crate) fn request_headers(&self) -> &HeaderMap {
         &self.head.headers
+    }
+
+    /// The program's version of HTTP.
+    pub(crate) fn version(&self) -> Version {
+        self.head.version
     }
 
     /// Reads the program's body within the time of the call.
@@ -212,34 +220,31 @@ impl<'a> Exchange<'a> {
         let hides_lfs_logins = treatment == EchoedTokens::Block
             && !tokens.is_empty()
             && read_code::is_lfs_batch(uri.path());
-        let calling = async {
-            match attempt.connection {
-                Some(connection) => Box::pin(upstream::call_over(connection, request)).await,
-                None => state.upstream.call(request, None).await,
+        let answer = {
+            let calling = std::pin::pin!(async {
+                self.record.set_delivery(Delivery::Unanswered);
+                match attempt.connection {
+                    Some(connection) => Box::pin(upstream::call_over(connection, request)).await,
+                    None => state.upstream.call(request, None).await,
+                }
+            });
+            tokio::select! {
+                biased;
+                ended = lease::ended(lease.as_ref()) => return Err(ended),
+                answer = self.limits.within(calling) => answer,
             }
-        };
-        let calling = std::pin::pin!(calling);
-        let answer = tokio::select! {
-            biased;
-            ended = lease::ended(lease.as_ref()) => return Err(ended),
-            answer = self.limits.within(calling) => answer,
         };
         if let Some((_, span)) = &mut self.running {
             span.answered(answer.as_ref().ok().and_then(|answer| answer.as_ref().ok()));
         }
         let mut answer = match answer {
-            Ok(Ok(answer)) => answer.map(|body| ResponseBody::new(body, uri, self.limits)),
-            // The request was not sent, so another attempt cannot repeat an action.
-            Ok(Err(UpstreamFailure::Unreachable(_)))
-                if matches!(tokens, [SentToken::Route(_)])
-                    && !self.was_unreachable
-                    && streamed.is_none_or(Recording::rewind) =>
-            {
-                self.was_unreachable = true;
-                state.metrics.retried.inc();
-                return Ok(None);
-            }
+            Ok(Ok(answer)) => ResponseBody::wrap(answer, uri, self.limits),
             Ok(Err(failure)) => {
+                if self.retries_after(&failure, tokens) && streamed.is_none_or(Recording::rewind) {
+                    state.metrics.retried.inc();
+                    return Ok(None);
+                }
+
                 let mut error = failed(&failure);
                 if let UpstreamFailure::Unreachable(_) = failure {
                     error.message += state.destinations.proxy_hint();
@@ -252,6 +257,8 @@ impl<'a> Exchange<'a> {
                 return Err(ErrorResponse::new(status, "upstream-late", text));
             }
         };
+        self.record
+            .set_delivery(Delivery::Answered(answer.status()));
         if tokens.is_empty() && answer.status() == StatusCode::UNAUTHORIZED {
             warn_of_own_git_login(&self.head.headers, echoes.host());
         }
@@ -270,6 +277,21 @@ impl<'a> Exchange<'a> {
         state.metrics.answered.inc();
         self.respond(answer, tokens, upgrade, echoes, lease)
             .map(Some)
+    }
+
+    /// Records a failed attempt, and returns whether to make another. Only a request that
+    /// certainly had no effect is sent again.
+    fn retries_after(&mut self, failure: &UpstreamFailure, tokens: &[SentToken<'_>]) -> bool {
+        let retries_max = match failure {
+            UpstreamFailure::Broken(_) | UpstreamFailure::ResponseTimeout => return false,
+            UpstreamFailure::Unprocessed(_) => UNPROCESSED_RETRIES_MAX,
+            UpstreamFailure::Unreachable(_) if matches!(tokens, [SentToken::Route(_)]) => 1,
+            UpstreamFailure::Unreachable(_) => 0,
+        };
+
+        self.record.set_delivery(Delivery::NotSent);
+        self.transport_retries += 1;
+        self.transport_retries <= retries_max
     }
 
     /// Notes the host, the path, the provider and the model of an attempt in the record of the call.
@@ -345,7 +367,7 @@ impl<'a> Exchange<'a> {
         protocol: Protocol,
         upgrade: Option<&Upgrade>,
     ) -> Request<Body> {
-        let protocol = upgrade.map_or(protocol, |_| Protocol::Http1);
+        let protocol = upgrade.map_or(protocol, |_| Protocol::Http1Verbatim);
         request.extensions_mut().insert(protocol);
         anthropic::fit(&mut request);
         let length = request.body().size_hint().exact();
@@ -355,7 +377,7 @@ impl<'a> Exchange<'a> {
         }
         if sent.contains_key(TRANSFER_ENCODING) {
             headers.remove(CONTENT_LENGTH);
-            if protocol == Protocol::Http1 {
+            if protocol == Protocol::Http1Verbatim {
                 for coding in sent.get_all(TRANSFER_ENCODING) {
                     headers.append(TRANSFER_ENCODING, coding.clone());
                 }
@@ -364,8 +386,8 @@ impl<'a> Exchange<'a> {
             headers.insert(CONTENT_LENGTH, length.into());
         }
         match protocol {
-            Protocol::Http1 => expect::wait_for_continue(request),
-            Protocol::Negotiated | Protocol::Http2 => request,
+            Protocol::Http1Verbatim => expect::wait_for_continue(request),
+            Protocol::Http1 | Protocol::Negotiated | Protocol::Http2 => request,
         }
     }
 

@@ -8,6 +8,7 @@ pub(crate) mod echo;
 pub(crate) mod exchange;
 pub(crate) mod expect;
 pub(crate) mod first_token;
+mod http2_pool;
 pub(crate) mod lease;
 mod lfs;
 pub(crate) mod plain_http;
@@ -20,6 +21,7 @@ pub(crate) mod time_limits;
 pub(crate) mod trust;
 pub(crate) mod upgrade;
 
+use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,21 +31,22 @@ use http::header::{HOST, PROXY_AUTHORIZATION};
 use http::{HeaderValue, Request, Response, Uri};
 use hyper::body::Incoming;
 use hyper::client::conn::http1;
-use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
-use hyper_util::client::legacy::Client;
+use hyper_rustls::HttpsConnectorBuilder;
 use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::client::legacy::{self, Client};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use rustls::ClientConfig;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
 
 use crate::upstream::body::Body;
-use crate::upstream::connector::TcpConnector;
+use crate::upstream::connector::{TcpConnector, TlsConnector};
+use crate::upstream::http2_pool::{Http2Pool, HttpClient};
 
 /// Limits of calls to upstreams.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct UpstreamLimits {
-    /// Timeout of a TCP connection.
+    /// Timeout for opening a connection, including its TLS handshake.
     pub connect: Duration,
     /// How long a response may send nothing while the caller reads; zero for no limit.
     pub idle: Duration,
@@ -75,7 +78,8 @@ const POOL_IDLE: Duration = Duration::from_secs(60);
 /// Maximum number of idle connections for each host.
 const POOL_MAX: usize = 64;
 
-/// Time between TCP's keep-alive probes, and their number. They find a dead upstream of a silent stream.
+/// Time between TCP's keep-alive probes, and their number. They find a dead upstream of a silent
+/// stream. HTTP/2 pings are not used, because they would cut calls during a short network pause.
 const KEEPALIVE: (Duration, u32) = (Duration::from_secs(30), 3);
 /// Maximum number of header lines in HTTP/1.1.
 pub(crate) const HEADERS_MAX: usize = 512;
@@ -85,25 +89,25 @@ pub(crate) const HEADER_LIST_MAX: u32 = 256 << 10;
 /// memory, so a stream that nobody reads does not stop the others.
 pub(crate) const CONNECTION_WINDOW: u32 = 1 << 30;
 
-type Pool = Client<HttpsConnector<TcpConnector>, Body>;
-
 /// The version of HTTP for an upstream, as an extension of a request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Protocol {
-    /// HTTP/2 if the upstream offers it with TLS.
     #[default]
-    Negotiated,
     Http1,
-    /// Also without TLS, and without pings, for which gRPC servers close connections.
+    /// HTTP/1.1 with the program's own framing, and with header names in their original case.
+    Http1Verbatim,
+    /// HTTP/2 if the upstream offers it with TLS.
+    Negotiated,
+    /// Always HTTP/2, even without TLS. Calls share one connection, as those of a gRPC channel do.
     Http2,
 }
 
 /// One connection pool for each `Protocol`.
-#[derive(Clone, Debug)]
 pub(crate) struct UpstreamClient {
-    negotiated: Pool,
-    http1: Pool,
-    http2: Pool,
+    http1: HttpClient,
+    http1_verbatim: HttpClient,
+    negotiated: Arc<Http2Pool>,
+    http2: HttpClient,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -111,6 +115,9 @@ pub(crate) enum UpstreamFailure {
     /// The request was not sent.
     #[error("cannot connect: {0}")]
     Unreachable(String),
+    /// The protocol guarantees that the upstream has not processed the request.
+    #[error("the server did not accept the request: {0}")]
+    Unprocessed(String),
     /// The upstream may have processed the request.
     #[error("the connection broke: {0}")]
     Broken(String),
@@ -121,9 +128,9 @@ pub(crate) enum UpstreamFailure {
 
 /// Opens connections for each [`Protocol`].
 pub(crate) struct Connectors {
-    negotiated: HttpsConnector<TcpConnector>,
-    http1: HttpsConnector<TcpConnector>,
-    http2: HttpsConnector<TcpConnector>,
+    negotiated: TlsConnector,
+    http1: TlsConnector,
+    http2: TlsConnector,
 }
 
 impl Connectors {
@@ -140,10 +147,14 @@ impl Connectors {
             let builder = HttpsConnectorBuilder::new().with_tls_config(tls.clone());
             builder.https_or_http()
         };
+        let with_timeout = |https| TlsConnector {
+            https,
+            timeout: connect,
+        };
         Self {
-            negotiated: https().enable_all_versions().wrap_connector(tcp.clone()),
-            http1: https().enable_http1().wrap_connector(tcp.clone()),
-            http2: https().enable_http2().wrap_connector(tcp),
+            negotiated: with_timeout(https().enable_all_versions().wrap_connector(tcp.clone())),
+            http1: with_timeout(https().enable_http1().wrap_connector(tcp.clone())),
+            http2: with_timeout(https().enable_http2().wrap_connector(tcp)),
         }
     }
 
@@ -159,11 +170,9 @@ impl Connectors {
             .http2_max_header_list_size(HEADER_LIST_MAX)
             .http2_initial_connection_window_size(CONNECTION_WINDOW);
         UpstreamClient {
-            negotiated: pool
-                .clone()
-                .http2_keep_alive_interval(Duration::from_secs(20))
-                .build(self.negotiated.clone()),
-            http1: pool
+            negotiated: Arc::new(Http2Pool::new(pool.clone(), self.negotiated.clone())),
+            http1: pool.build(self.http1.clone()),
+            http1_verbatim: pool
                 .clone()
                 .http1_preserve_header_case(true)
                 .http1_max_headers(HEADERS_MAX)
@@ -192,8 +201,10 @@ impl UpstreamClient {
         }
 
         let protocol = request.extensions().get::<Protocol>();
+        let mut borrowed = None;
         let pool = match protocol.copied().unwrap_or_default() {
-            Protocol::Negotiated => &self.negotiated,
+            Protocol::Negotiated => &borrowed.insert(self.negotiated.borrow()).client,
+            Protocol::Http1Verbatim => &self.http1_verbatim,
             Protocol::Http1 => &self.http1,
             Protocol::Http2 => &self.http2,
         };
@@ -203,14 +214,49 @@ impl UpstreamClient {
             None => Ok(calling.await),
         };
         match answer {
-            Ok(Ok(response)) => Ok(response),
+            Ok(Ok(mut response)) => {
+                // `ResponseBody` gives the client back.
+                if let Some(borrowed) = borrowed {
+                    response.extensions_mut().insert(borrowed);
+                }
+                Ok(response)
+            }
             Ok(Err(error)) if error.is_connect() => {
                 Err(UpstreamFailure::Unreachable(root_cause(&error)))
+            }
+            Ok(Err(error)) if is_unprocessed(&error) => {
+                // A server that is reloading closes its other connections too.
+                self.negotiated.close_idle();
+                Err(UpstreamFailure::Unprocessed(root_cause(&error)))
             }
             Ok(Err(error)) => Err(UpstreamFailure::Broken(root_cause(&error))),
             Err(_) => Err(UpstreamFailure::ResponseTimeout),
         }
     }
+}
+
+/// Whether a failed request certainly had no effect
+/// ([RFC 9113 §8.7](https://www.rfc-editor.org/rfc/rfc9113#section-8.7)).
+fn is_unprocessed(error: &legacy::Error) -> bool {
+    let Some(error) = cause::<hyper::Error>(error) else {
+        return false;
+    };
+
+    // The connection closed before hyper began to write the request.
+    if error.is_canceled() {
+        return true;
+    }
+
+    // h2 reports the server's GOAWAY only to the streams after the last one that it has accepted.
+    cause::<h2::Error>(error).is_some_and(|error| {
+        error.is_remote()
+            && (error.is_go_away() || error.reason() == Some(h2::Reason::REFUSED_STREAM))
+    })
+}
+
+/// The direct cause of an error. Deeper ones can come from the program's side of the call.
+fn cause<E: Error + 'static>(error: &dyn Error) -> Option<&E> {
+    error.source()?.downcast_ref()
 }
 
 /// A connection for one `http://` URL.

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use evermint_core::cause::root_cause;
-use http::{HeaderMap, Uri};
+use http::{HeaderMap, Response, Uri};
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
@@ -18,6 +18,7 @@ use tokio::time::timeout;
 
 use crate::upstream::body;
 use crate::upstream::body::BoxError;
+use crate::upstream::http2_pool::BorrowedClient;
 use crate::upstream::lease::{Cut, Lease};
 use crate::upstream::time_limits::{Exceeded, TimeLimits, log_cut};
 
@@ -36,6 +37,8 @@ pub(crate) struct ResponseBody {
     rest: Incoming,
     /// Whether `rest` has nothing more.
     ended: bool,
+    /// The client whose connection this response occupies.
+    borrowed: Option<BorrowedClient>,
     upstream: Uri,
     limits: TimeLimits,
     /// Completes at the deadline of the call.
@@ -52,8 +55,14 @@ pub(crate) struct ResponseBody {
 }
 
 impl ResponseBody {
-    pub(crate) fn new(rest: Incoming, upstream: Uri, limits: TimeLimits) -> Self {
-        Self {
+    pub(crate) fn wrap(
+        mut response: Response<Incoming>,
+        upstream: Uri,
+        limits: TimeLimits,
+    ) -> Response<Self> {
+        let borrowed = response.extensions_mut().remove();
+        response.map(|rest| Self {
+            borrowed,
             ahead: VecDeque::new(),
             rest,
             ended: false,
@@ -65,7 +74,7 @@ impl ResponseBody {
             on_trailers: None,
             failure: None,
             kept: None,
-        }
+        })
     }
 
     /// Aborts the body when `lease` ends, that is, when the sandbox loses its access.
@@ -137,6 +146,7 @@ impl ResponseBody {
         if let Poll::Ready(frame) = Pin::new(&mut self.rest).poll_frame(cx) {
             // The idle time counts only while the program reads: a slow reader is not the upstream's fault.
             self.silence = None;
+            self.ended = frame.is_none();
             return Poll::Ready(frame.map(|f| f.map_err(BoxError::from)));
         }
         let limits = self.limits;
@@ -148,6 +158,15 @@ impl ResponseBody {
             .get_or_insert_with(|| Box::pin(limits.silence()));
         let why = ready!(silence.as_mut().poll(cx));
         Poll::Ready(Some(Err(why.into())))
+    }
+}
+
+impl Drop for ResponseBody {
+    fn drop(&mut self) {
+        let is_complete = self.ended || self.rest.is_end_stream();
+        if is_complete && let Some(borrowed) = self.borrowed.take() {
+            borrowed.give_back();
+        }
     }
 }
 
@@ -183,6 +202,9 @@ impl HttpBody for ResponseBody {
                     }
                     None => log_cut(host, &failure),
                 }
+
+                // The connection may be dead, so no other call gets it.
+                this.borrowed = None;
 
                 // hyper discards its unsent data when a body fails. Returning `Pending` once lets it flush first.
                 (this.ended, this.failure) = (true, Some(failure));

@@ -7,6 +7,8 @@ use evermint_mocks::{Api, Gateway, Running, bundle, credential, route, token, wi
 use evermint_ports::free_address;
 use evermint_proto::v1;
 use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
 
 async fn ask(running: &Running, path: &str) -> (u16, Option<String>, Value) {
     let request = reqwest::Client::new().post(running.url(path)).body("{}");
@@ -170,4 +172,63 @@ async fn health_and_readiness_are_told_on_loopback_and_metrics_where_they_are_as
             "{path} is off unless it is asked for"
         );
     }
+}
+
+#[tokio::test]
+async fn sdks_are_told_not_to_retry_only_if_a_person_has_to_act() {
+    let gateway = Gateway::start().await;
+    let running = Running::begin(&gateway, Config::default()).await;
+    let rows = [
+        (v1::Verdict::NeedsReauthorization, Some("false")),
+        (v1::Verdict::Misconfigured, Some("false")),
+        (v1::Verdict::Retrying, None),
+        (v1::Verdict::Throttled, None),
+        (v1::Verdict::Expired, None),
+    ];
+
+    for (generation, (verdict, expected)) in (1..).zip(rows) {
+        let routed = v1::ResolvedRoute {
+            token: None,
+            unavailable: Some(v1::Unavailable {
+                verdict: verdict.into(),
+                cause: "no token".to_owned(),
+            }),
+            ..route(
+                "inference.local",
+                "https://localhost",
+                token("KEY", "", 1, None),
+            )
+        };
+        gateway.serve(bundle(generation, vec![routed], Vec::new()));
+        running.has(generation).await;
+
+        let request = reqwest::Client::new().post(running.url("/v1/messages"));
+        let response = request.body("{}").send().await.unwrap();
+        let header = response.headers().get("x-should-retry");
+        assert_eq!(response.status(), 503);
+        assert_eq!(
+            header.map(|value| value.to_str().unwrap()),
+            expected,
+            "{verdict:?}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn an_https_url_without_connect_is_refused_with_a_remedy() {
+    let gateway = Gateway::start().await;
+    let running = Running::begin(&gateway, Config::default()).await;
+
+    let mut proxy = TcpStream::connect(running.agent.address()).await.unwrap();
+    let request = "GET https://localhost/ HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n";
+    proxy.write_all(request.as_bytes()).await.unwrap();
+    let mut response = String::new();
+    within("a response", proxy.read_to_string(&mut response))
+        .await
+        .unwrap();
+
+    assert!(
+        response.starts_with("HTTP/1.1 400") && response.contains("upgrade axios"),
+        "{response}"
+    );
 }

@@ -15,4 +15,5 @@ mod rules;
 mod streams;
 mod tls;
 mod transparent;
+mod transport;
 mod wire;

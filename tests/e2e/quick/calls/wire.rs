@@ -149,15 +149,7 @@ impl World {
             seen.lock().unwrap().push(bearer(request.headers()));
             answer(request).boxed()
         });
-        let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
-        let mut tls = ServerConfig::builder_with_provider(provider())
-            .with_safe_default_protocol_versions()
-            .unwrap()
-            .with_no_client_auth()
-            .with_single_cert(vec![made.cert.der().clone()], made.signing_key.into())
-            .unwrap();
-        tls.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-        let tls = TlsAcceptor::from(Arc::new(tls));
+        let (tls, authorities) = tls_for_localhost();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let api = listener.local_addr().unwrap();
         let mut server = JoinSet::new();
@@ -169,7 +161,6 @@ impl World {
         let gateway = Gateway::start().await;
         let credentials = vec![minted("test", "API_TOKEN", 1, api.port())];
         gateway.serve(bundle(1, Vec::new(), credentials));
-        let authorities = made.cert.pem().into_bytes();
         let config = Config {
             authorities,
             ..config
@@ -286,6 +277,20 @@ impl World {
         let name = "localhost".try_into().unwrap();
         Box::new(tls.connect(name, stream).await.unwrap())
     }
+}
+
+/// Accepts TLS for both versions of HTTP. Also returns the certificate, in PEM.
+pub(crate) fn tls_for_localhost() -> (TlsAcceptor, Vec<u8>) {
+    let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+    let mut tls = ServerConfig::builder_with_provider(provider())
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_no_client_auth()
+        .with_single_cert(vec![made.cert.der().clone()], made.signing_key.into())
+        .unwrap();
+    tls.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    let tls = TlsAcceptor::from(Arc::new(tls));
+    (tls, made.cert.pem().into_bytes())
 }
 
 fn provider() -> Arc<rustls::crypto::CryptoProvider> {
