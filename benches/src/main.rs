@@ -1,6 +1,7 @@
 //! Benchmarks: each figure stands beside something named that was measured in the same run, on the same machine, by the
 //! same loop. Ratios are what to quote; single figures are the machine's.
 
+mod agent;
 mod apply;
 mod bare;
 mod baseline;
@@ -18,7 +19,9 @@ mod isolation;
 mod keyless;
 mod measure;
 mod mints;
+mod model_calls;
 mod narrowings;
+mod nginx;
 mod outage;
 mod process;
 mod reads;
@@ -79,7 +82,8 @@ struct Args {
     /// Requests per second from one replica to one issuer, in `outage` and `soak`.
     #[arg(long, default_value_t = 100)]
     issuer_rate: usize,
-    /// The `evermint` program that stands beside this one in `baseline`, `deletions` and `shared-agent`.
+    /// Another `evermint` program, usually the previous release, as a peer in `baseline`, `writes`,
+    /// `calls`, `deletions` and `shared-agent`.
     #[arg(long)]
     baseline: Option<std::path::PathBuf>,
     /// Duration of `soak`.
@@ -128,7 +132,7 @@ enum Which {
     Deletions,
     /// Retries, CPU time and memory of `--connections` grants that their issuer keeps refusing, over 20 minutes.
     DeadGrants,
-    /// Calls through the agent, beside calls to the API itself and through a bare proxy; what rules and records add; its memory with large bodies.
+    /// Calls through the agent, beside nginx and `--baseline`; what rules and records add; its memory with large bodies.
     Calls,
     /// One agent for 1,000 and 10,000 sandboxes, beside an agent for one.
     SharedAgent,
@@ -166,6 +170,7 @@ async fn run(args: &Args) -> anyhow::Result<()> {
         isolation::run().await?;
     }
     if wanted(Which::Calls) {
+        model_calls::run(repeated.0, repeated.1, args.baseline.as_deref()).await?;
         calls::run(repeated.0, repeated.1).await?;
         streams::run().await?;
     }

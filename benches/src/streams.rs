@@ -2,9 +2,8 @@
 
 use std::convert::Infallible;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::time::Duration;
 
-use anyhow::{Context as _, ensure};
+use anyhow::ensure;
 use axum::Router;
 use axum::body::Body;
 use bytes::Bytes;
@@ -18,10 +17,10 @@ use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::calls::{TOKEN, client};
-use crate::cluster::free;
+use crate::agent::Agent;
+use crate::calls::TOKEN;
+use crate::cluster::evermint;
 use crate::measure::say;
-use crate::process::{Process, own};
 
 const MB: usize = 1_000_000;
 /// Size in bytes of the parts in which a body is written.
@@ -46,32 +45,11 @@ pub(crate) async fn run() -> anyhow::Result<()> {
     );
     say("   body   before the call   after the call");
     for size in [20 * MB, 200 * MB] {
-        let dir = tempfile::tempdir()?;
-        let (listen, local) = (free()?, free()?);
-        let mut command = own("evermint")?;
-        command
-            .args([
-                "--gateway",
-                &gateway.url(),
-                "agent",
-                "serve",
-                "--sandbox",
-                "agent-7",
-            ])
-            .args([
-                "--listen",
-                &listen.to_string(),
-                "--local-listen",
-                &local.to_string(),
-            ])
-            .arg("--state-dir")
-            .arg(dir.path().join("state"));
-        let agent = Process::start(&mut command, &dir.path().join("agent.log"));
-        until_ready(local).await?;
-        let before = agent.peak_memory()?;
-        call(listen, api, size).await?;
+        let agent = Agent::start(evermint()?, &gateway).await?;
+        let before = agent.process.peak_memory()?;
+        call(agent.address, api, size).await?;
         let mb = |bytes: u64| format!("{:.1} MB", bytes as f64 / MB as f64);
-        let (before, after) = (mb(before), mb(agent.peak_memory()?));
+        let (before, after) = (mb(before), mb(agent.process.peak_memory()?));
         say(format_args!(
             "{:>4} MB  {before:>16}  {after:>15}",
             size / MB
@@ -91,7 +69,12 @@ async fn answer(request: Request<Body>) -> Result<Body, StatusCode> {
 }
 
 fn streamed(size: usize) -> Body {
-    let part = Ok::<_, Infallible>(Bytes::from(vec![b'x'; PART]));
+    // The agent looks for usage in these events.
+    let event = format!(
+        "{:<98}\n\n",
+        r#"data: {"choices":[{"delta":{"content":"word"}}],"usage":null}"#
+    );
+    let part = Ok::<_, Infallible>(Bytes::from(event.repeat(PART / event.len())));
     Body::from_stream(stream::repeat(part).take(size / PART))
 }
 
@@ -107,22 +90,11 @@ async fn call(agent: SocketAddr, api: SocketAddr, size: usize) -> anyhow::Result
     let connection = TokioIo::new(TcpStream::connect(agent).await?);
     let (mut sender, driver) = http1::handshake(connection).await?;
     tokio::spawn(driver);
-    let request = Request::post(format!("http://{api}/")).header(AUTHORIZATION, PLACEHOLDER);
+    let request = Request::post(format!("http://{api}/v1/chat/completions"))
+        .header(AUTHORIZATION, PLACEHOLDER);
     let answer = sender.send_request(request.body(streamed(size))?).await?;
     ensure!(answer.status() == StatusCode::OK, "{}", answer.status());
     let returned = count(Body::new(answer.into_body())).await?;
     ensure!(returned == size, "{returned} of {size} bytes came back");
     Ok(())
-}
-
-async fn until_ready(local: SocketAddr) -> anyhow::Result<()> {
-    let (client, url) = (client::<Body>(), format!("http://{local}/readyz").parse()?);
-    let waiting = async {
-        let url: &http::Uri = &url;
-        while !(client.get(url.clone()).await).is_ok_and(|answer| answer.status().is_success()) {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    let ready = tokio::time::timeout(Duration::from_secs(30), waiting).await;
-    ready.context("the agent does not become ready")
 }

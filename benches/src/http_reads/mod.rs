@@ -4,7 +4,6 @@ pub(crate) mod connection;
 mod vault;
 
 use std::path::Path;
-use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -18,6 +17,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::cluster::{Cluster, MEMBERS, free};
 use crate::measure::{Sample, closed_loop, median, ms, say};
+use crate::nginx;
 use crate::process::Process;
 use crate::sandbox::{PROVIDER, Sandbox, TOKEN_BYTES};
 use connection::{Connection, request};
@@ -212,26 +212,14 @@ pub(crate) async fn targets(cluster: &Cluster) -> anyhow::Result<Vec<Target>> {
 
 /// One process of nginx that answers each request with a constant token; `None` if it is not installed.
 async fn nginx(dir: &Path) -> anyhow::Result<Option<(Process, Target)>> {
-    if Command::new("nginx").arg("-v").output().is_err() {
+    if !nginx::is_installed() {
         return Ok(None);
     }
-    let (address, token, at) = (free()?, "x".repeat(TOKEN_BYTES), dir.display());
-    let temporary = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"];
-    let temporary = temporary
-        .map(|kind| format!("{kind}_temp_path {at};"))
-        .concat();
-    let config = format!(
-        "daemon off; master_process off; user root root; pid {at}/nginx.pid; events {{}}
-         http {{ access_log off; keepalive_requests 1000000000; {temporary}
-                 server {{ listen {address}; return 200 {token}; }} }}"
-    );
-    let file = dir.join("nginx.conf");
-    std::fs::write(&file, config)?;
-    let mut command = Command::new("nginx");
-    command.args(["-e", "stderr", "-c"]).arg(file);
-    let process = Process::start(&mut command, &dir.join("nginx.log"));
+    let address = free()?;
+    let token = "x".repeat(TOKEN_BYTES);
+    let server = format!("server {{ listen {address}; return 200 {token}; }}");
+    let process = nginx::start(dir, address, &server).await?;
     let target = Target::new(&format!("http://{address}"), "/", "authorization: none");
-    retry(GIVE_UP, async || Connection::open(&target.url).await).await?;
     Ok(Some((process, target)))
 }
 
