@@ -37,6 +37,7 @@ use std::time::Duration;
 
 pub use bubblewrap::{Unavailable, check_isolation};
 use clone::PrivateClone;
+pub use clone::store::{CloneName, InvalidCloneName};
 use guard::Guard;
 use guard::standby::Standby;
 pub use guard::standby::clean_up;
@@ -66,8 +67,10 @@ pub struct Isolation {
     pub read: Vec<PathBuf>,
     /// Paths that it can change.
     pub write: Vec<PathBuf>,
-    /// Whether it works in a private clone, and cannot change the checkout.
-    pub uses_clone: bool,
+    /// The private clone in which it works instead of the checkout. It is created if necessary.
+    pub clone: Option<CloneName>,
+    /// Tells the user, before the command starts, what that clone contains.
+    pub announce: Option<fn(&str)>,
     /// Where its home directory is stored.
     pub home: Home,
     /// Additional environment variables.
@@ -84,8 +87,10 @@ pub struct Isolation {
 pub struct Finished {
     /// Its exit status, or 128 plus the number of the signal that ended it.
     pub status: i32,
-    /// The new branches in the user's repository with the commits from its clone.
+    /// The branches in the user's repository with the commits from its clone.
     pub branches: Vec<String>,
+    /// Tells the user where the clone is, and how to continue in it or delete it.
+    pub clone_directions: Option<String>,
 }
 
 impl Isolation {
@@ -120,7 +125,12 @@ impl Isolation {
             mut launch,
             guard,
             clone,
+            clone_lock,
         } = Plan::new(self, agent, &files, entry, command, warn)?;
+        if let (Some(clone), Some(announce)) = (&clone, self.announce) {
+            announce(&clone.introduction());
+        }
+        let clone_directions = clone.as_ref().map(PrivateClone::directions);
 
         // The first process in the sandbox opens a listener for each of these addresses: the agent's two, and the allowed services
         // of the host.
@@ -150,7 +160,8 @@ impl Isolation {
         let program = sandbox.program;
         let standby = Standby::start(
             &guard,
-            clone.as_ref().map(PrivateClone::directory),
+            clone_directions.as_deref(),
+            clone_lock.as_ref(),
             program,
             scratch.path(),
             entry,
@@ -181,7 +192,11 @@ impl Isolation {
         let status = supervise_guarded(child, program, signals, &guard).await;
         standby.finish(guard, warn);
         let branches = clone.map_or_else(Vec::new, |clone| clone.fetch_back(warn));
-        Ok(Finished { status, branches })
+        Ok(Finished {
+            status,
+            branches,
+            clone_directions,
+        })
     }
 }
 

@@ -77,6 +77,14 @@ pub(crate) fn entries(dir: &Path) -> impl Iterator<Item = fs::DirEntry> + use<> 
         .map_while(Result::ok)
 }
 
+/// Creates a directory and its parents, unless a symbolic link is on the way to it.
+pub(crate) fn create_real_dir(dir: &Path) -> io::Result<()> {
+    match resolve(dir).links.first() {
+        Some((link, _)) => Err(io::Error::other(format!("{link:?} is a link"))),
+        None => fs::create_dir_all(dir),
+    }
+}
+
 /// Reads a regular file. Fails for a symbolic link, and does not wait on a FIFO.
 pub(crate) fn read_regular(path: &Path) -> io::Result<Vec<u8>> {
     let mut content = Vec::new();
@@ -140,6 +148,11 @@ impl Entry {
 
     pub(crate) fn read(&self) -> io::Result<Vec<u8>> {
         read_regular(&self.path)
+    }
+
+    /// Opens a regular file of any size for reading.
+    pub(crate) fn open(&self) -> io::Result<File> {
+        open_regular(&self.path, OFlags::RDONLY)
     }
 
     /// Fails if the entry exists.

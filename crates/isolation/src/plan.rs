@@ -4,11 +4,12 @@
 //! protects the files that could later run outside the sandbox.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::bubblewrap::FirstProgram;
-use crate::clone::PrivateClone;
+use crate::clone::{PrivateClone, store};
 use crate::error::Error;
 use crate::git::{self, ActiveSetting, Git};
 use crate::guard::Guard;
@@ -42,6 +43,8 @@ pub(crate) struct Plan {
     pub(crate) guard: Guard,
     /// The clone in which the command works under `--clone`.
     pub(crate) clone: Option<PrivateClone>,
+    /// Keeps other runs out of that clone, or out of the one in which the user has started this run.
+    pub(crate) clone_lock: Option<File>,
 }
 
 impl Plan {
@@ -64,7 +67,7 @@ impl Plan {
             program: tools::find_trusted("git", &mounts),
             scratch: scratch.to_owned(),
         };
-        if options.uses_clone {
+        if options.clone.is_some() {
             project.check_clonable(&git, &mounts)?;
             // It has to exist to be hidden.
             home::create(&home::all_clones(&mounts.home))?;
@@ -104,14 +107,23 @@ impl Plan {
         mounts.hide(scratch, Path::new(UNREADABLE));
 
         let mut clone = None;
-        if options.uses_clone {
-            clone = Some(PrivateClone::create(
+        let mut clone_lock = None;
+        if let Some(name) = &options.clone {
+            let variables = &instructions.variables;
+            let (mut opened, lock) = PrivateClone::open(
+                name,
                 &project,
                 &git,
                 &settings,
-                &instructions.variables,
+                variables,
                 &mut mounts,
-            )?);
+                warn,
+            )?;
+            opened.show_to_export(&files.dir);
+            clone = Some(opened);
+            clone_lock = Some(lock);
+        } else if let Some(dir) = store::enclosing(&project.root, &mounts.home) {
+            clone_lock = Some(store::lock(dir)?);
         }
 
         let guard = Guard::new(&project, &git, &settings, &mut mounts, warn).map_err(failed)?;
@@ -140,6 +152,7 @@ impl Plan {
             launch,
             guard,
             clone,
+            clone_lock,
         })
     }
 }

@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
 use evermint_isolation::{
-    Error, Finished, Home, Isolation, PublishedPort, clean_up, connect_published_ports, enter,
+    CloneName, Error, Finished, Home, Isolation, PublishedPort, clean_up, connect_published_ports,
+    enter,
 };
 use evermint_process::exit::advised;
 use evermint_process::stdio::note;
@@ -27,9 +28,10 @@ pub(super) struct IsolationArgs {
     #[arg(long)]
     isolate: bool,
     /// Let the isolated command work in a private clone of the project. When it exits, its commits and uncommitted changes
-    /// are fetched into branches named isolated/…, and your checkout is unchanged.
-    #[arg(long, requires = "isolate")]
-    clone: bool,
+    /// are fetched into branches named isolated/…, and your checkout is unchanged. The clone is kept:
+    /// give the same NAME again to continue in it. Without NAME, each run starts in a fresh clone.
+    #[arg(long, requires = "isolate", value_name = "NAME")]
+    clone: Option<Option<CloneName>>,
     /// Keep the isolated command's home directory between runs in this project.
     #[arg(long, requires = "isolate", conflicts_with = "home")]
     keep_home: bool,
@@ -109,6 +111,9 @@ pub(super) fn report(finished: Finished) -> i32 {
     for branch in &finished.branches {
         note(&format!("the command's work is in the branch {branch}"));
     }
+    if let Some(directions) = &finished.clone_directions {
+        note(directions);
+    }
     finished.status
 }
 
@@ -137,7 +142,11 @@ impl IsolationArgs {
         Some(Isolation {
             read: self.read.clone(),
             write: self.write.clone(),
-            uses_clone: self.clone,
+            clone: self
+                .clone
+                .clone()
+                .map(|name| name.unwrap_or_else(CloneName::random)),
+            announce: Some(note),
             home,
             variables: variables.collect(),
             published: self.publish.clone(),

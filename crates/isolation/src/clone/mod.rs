@@ -1,221 +1,214 @@
-//! Implements `--clone`: lets an isolated command work in a private git clone of the project, so that it cannot change the user's
-//! checkout, and fetches its commits when it has exited.
+//! Implements `--clone`: lets an isolated command work in a private git clone of the project, so
+//! that it cannot change the user's checkout, and fetches its commits when it has exited.
 //!
-//! The command can change everything in the clone, including configuration and hooks that make git run programs. So after the
-//! start, git runs there only in a sandbox. The commits leave it as a git bundle, which contains no configuration and no paths.
+//! The command can change everything in the clone, including configuration and hooks that make git
+//! run programs. So once a clone exists, git runs there only in a sandbox. Only the user deletes a
+//! clone, because nothing can tell whether it holds the only copy of some work.
+
+mod export;
+mod ignore;
+mod lfs;
+mod origin;
+mod populate;
+pub(crate) mod store;
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::io::{self, Write as _};
+use std::fs::File;
+use std::io;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
+use std::process::Command;
 
+use self::origin::Origin;
+use self::store::CloneName;
 use crate::bubblewrap::{self, FirstProgram};
 use crate::error::Error;
-use crate::git::{self, ActiveSetting, Git, settings};
-use crate::mounts::Mounts;
+use crate::git::{ActiveSetting, Git};
+use crate::mounts::{Mount, Mounts};
+use crate::paths::{Entry, create_real_dir, resolve};
 use crate::project::Project;
 use crate::{Warn, failed, home};
 
-/// Runs in the clone after the command: commits what is uncommitted, and writes a bundle of the new commits to standard output.
-const EXPORT_SCRIPT: &str = include_str!("export.sh");
-/// The exit status of the script if the clone has work that is in no branch.
-const HAS_OTHER_WORK: i32 = 3;
 /// The variables that git needs to find itself and the user's preferences.
-const EXPORT_VARIABLES: [&str; 3] = ["GIT_CONFIG_SYSTEM", "HOME", "PATH"];
-
-/// How long the export may take. The command may have left a filter that never finishes.
-const EXPORT_TIMEOUT: Duration = Duration::from_secs(300);
-const EXPORT_POLL_INTERVAL: Duration = Duration::from_millis(5);
+const EXPORT_VARIABLES: [&str; 5] = [
+    "GIT_CONFIG_GLOBAL",
+    "GIT_CONFIG_SYSTEM",
+    "HOME",
+    "PATH",
+    "XDG_CONFIG_HOME",
+];
 
 pub(crate) struct PrivateClone {
-    git: Git,
-    /// The user's checkout.
-    root: PathBuf,
-    /// Where the clone is stored. The command sees it at `root`.
+    name: CloneName,
+    /// Where the clone is stored. The command sees it in place of the user's checkout.
     dir: PathBuf,
-    /// Distinguishes the directory and the branches of this run.
-    id: String,
-    /// The commits that the user has already, as arguments of `git rev-list --stdin`.
-    known_commits: String,
-    /// Runs [`EXPORT_SCRIPT`] in a sandbox.
-    export: Command,
+    is_new: bool,
+    origin: Origin,
+    /// What the export sees, and its environment.
+    export_mounts: Mounts,
+    export_variables: BTreeMap<String, String>,
+    kept_home: Option<PathBuf>,
 }
 
 impl PrivateClone {
-    /// Clones the project, and mounts the clone in its place. `variables` are those of the command.
-    pub(crate) fn create(
+    /// Creates the clone unless it exists, and mounts it in place of the project. Also returns its
+    /// [lock](store::lock). `variables` are those of the command.
+    pub(crate) fn open(
+        name: &CloneName,
         project: &Project,
         git: &Git,
         settings: &[ActiveSetting],
         variables: &BTreeMap<String, String>,
         mounts: &mut Mounts,
-    ) -> Result<Self, Error> {
+        warn: Warn,
+    ) -> Result<(Self, File), Error> {
         let root = &project.root;
-        check_options(project)?;
+        check_options(project, mounts)?;
+        let origin = Origin::at(root, git, settings)
+            .ok_or_else(|| failed("--clone needs a git checkout; start the command in one"))?;
 
-        let clones = home::all_clones(&mounts.home);
-        let name = root.file_name().unwrap_or_default().to_string_lossy();
-        let prefix = format!("{name:.40}-");
-        let dir = tempfile::Builder::new()
-            .prefix(&prefix)
-            .tempdir_in(&clones)
+        let clones = home::all_clones(&mounts.home)
+            .canonicalize()
             .map_err(failed)?;
-
-        let cannot_clone = |error| failed(format!("cannot clone the project: {error}"));
-        let known_commits = populate(dir.path(), project, git, settings).map_err(cannot_clone)?;
-        mounts.replace_project(
-            root,
-            &dir.path().canonicalize().map_err(failed)?,
-            &project.read,
-        );
-
-        let restricted = mounts.read_only_except(root);
-        let mut export =
-            bubblewrap::command(&restricted, root, &git.scratch, FirstProgram::Unprivileged)
-                .map_err(failed)?;
-        for (name, value) in EXPORT_VARIABLES
-            .iter()
-            .filter_map(|name| variables.get_key_value(*name))
-        {
-            export.args(["--setenv", name, value]);
+        let dir = name.directory(root, &clones);
+        let lock = store::lock(&dir)?;
+        let is_new = !dir.exists();
+        if is_new {
+            populate::create(&dir, &origin, settings)
+                .map_err(|error| failed(format!("cannot clone the project: {error}")))?;
         }
-        export.args(["/bin/sh", "-c", EXPORT_SCRIPT]);
 
-        // From here on the directory may hold the only copy of the command's work.
-        let dir = dir.keep();
-        let id = dir.file_name().unwrap_or_default().to_string_lossy();
-        Ok(Self {
-            git: git.clone(),
-            root: root.clone(),
-            id: id.trim_start_matches(&prefix).to_lowercase(),
+        prepare(&dir, project)?;
+        let rules = ignore::users_rules(&origin, project, settings, mounts, warn);
+        ignore::add_rules(&dir, &rules).map_err(|error| {
+            failed(format!(
+                "cannot write {}/.git/info/exclude: {error}; repair that path, or give --clone another name",
+                dir.display()
+            ))
+        })?;
+        mounts.replace_project(root, &dir, &project.read);
+
+        // The export does not see the paths of `--read` in the project, which are not the command's work.
+        let mut export_mounts = mounts.read_only_except(root);
+        export_mounts.replace_project(root, &dir, &[]);
+        let mut export_variables = variables.clone();
+        export_variables.retain(|name, _| EXPORT_VARIABLES.contains(&name.as_str()));
+
+        let clone = Self {
+            name: name.clone(),
             dir,
-            known_commits,
-            export,
+            is_new,
+            origin,
+            export_mounts,
+            export_variables,
+            kept_home: project.kept_home.clone(),
+        };
+        Ok((clone, lock))
+    }
+
+    /// Lets the export read the directory that has the user's git preferences.
+    pub(crate) fn show_to_export(&mut self, dir: &Path) {
+        self.export_mounts.bind(dir, Mount::Read);
+    }
+
+    /// What the user has to know before the command starts.
+    pub(crate) fn introduction(&self) -> String {
+        let name = &self.name;
+        if self.is_new {
+            format!(
+                "the new clone {name} starts at your last commit; uncommitted changes and ignored files are not in it"
+            )
+        } else {
+            format!(
+                "continuing in the clone {name}; your uncommitted changes and later commits are not in it"
+            )
+        }
+    }
+
+    /// Where the clone is, and what the user can do with it.
+    pub(crate) fn directions(&self) -> String {
+        let dir = self.dir.display().to_string();
+        format!(
+            "the clone is kept in {dir}\n  \
+             to continue in it: repeat the command with --clone {}\n  \
+             to delete it:      rm -rf '{}'\n  \
+             do not use git or an editor there outside the sandbox: they would run what the command has configured",
+            self.name,
+            dir.replace('\'', r"'\''")
+        )
+    }
+
+    /// Fetches the command's work into branches of the user's repository, and returns their names.
+    pub(crate) fn fetch_back(mut self, warn: Warn) -> Vec<String> {
+        let delivered = self.export_sandbox().and_then(|sandbox| {
+            export::deliver(&self.name, &self.dir, &self.origin, sandbox, warn)
+        });
+        delivered.unwrap_or_else(|error| {
+            warn(&format!(
+                "the command's work could not be fetched, and is only in the clone: {error}"
+            ));
+            Vec::new()
         })
     }
 
-    pub(crate) fn directory(&self) -> &Path {
-        &self.dir
-    }
-
-    /// Fetches the command's work into new branches of the user's repository, and returns their names. The clone is deleted
-    /// only if it has nothing else.
-    pub(crate) fn fetch_back(mut self, warn: Warn) -> Vec<String> {
-        let bundle = self.git.scratch.join("commits.bundle");
-        let fetched = self
-            .export_to(&bundle)
-            .and_then(|exported| Ok((exported, self.fetch(&bundle)?)));
-
-        match fetched {
-            Ok((Exported::Everything, branches)) => {
-                if let Err(error) = fs::remove_dir_all(&self.dir) {
-                    warn(&format!(
-                        "cannot delete the clone in {}: {error}",
-                        self.dir.display()
-                    ));
-                }
-                branches
-            }
-            Ok((Exported::OnlyBranches, branches)) => {
-                warn_of_kept_clone(
-                    &self.dir,
-                    "it has a new tag, a stash, a worktree or a nested repository",
-                    warn,
-                );
-                branches
-            }
-            Err(error) => {
-                warn_of_kept_clone(
-                    &self.dir,
-                    &format!("its commits could not be fetched ({error})"),
-                    warn,
-                );
-                Vec::new()
-            }
-        }
-    }
-
-    /// Writes the bundle, or an empty file if there are no new commits.
-    fn export_to(&mut self, bundle: &Path) -> io::Result<Exported> {
-        let known_commits = self.git.scratch.join("known-commits");
-        fs::write(&known_commits, &self.known_commits)?;
-        let mut sandbox = self
-            .export
-            .stdin(File::open(known_commits)?)
-            .stdout(File::create(bundle)?)
-            .stderr(Stdio::null())
-            .spawn()?;
-
-        let began = Instant::now();
-        let status = loop {
-            if let Some(status) = sandbox.try_wait()? {
-                break status;
-            }
-            if began.elapsed() > EXPORT_TIMEOUT {
-                sandbox.kill()?;
-            }
-            std::thread::sleep(EXPORT_POLL_INTERVAL);
-        };
-        match status.code() {
-            Some(0) => Ok(Exported::Everything),
-            Some(HAS_OTHER_WORK) => Ok(Exported::OnlyBranches),
-            _ => Err(io::Error::other(format!(
-                "git failed in the clone, {status}"
-            ))),
-        }
-    }
-
-    /// Fetches the branches in the bundle as `isolated/ID/…`, and returns their names.
-    fn fetch(&self, bundle: &Path) -> io::Result<Vec<String>> {
-        if bundle.metadata()?.len() == 0 {
-            return Ok(Vec::new());
+    fn export_sandbox(&mut self) -> io::Result<Command> {
+        let mounts = &mut self.export_mounts;
+        if let Some(dir) = &self.kept_home {
+            home::clear_mount_points(dir, mounts).map_err(io::Error::other)?;
         }
 
-        let branches = format!("refs/heads/isolated/{}", self.id);
-        git::output(
-            self.git
-                .command(&self.root)?
-                .args([
-                    "-c",
-                    "fetch.fsckObjects=true",
-                    "fetch",
-                    "--quiet",
-                    "--no-tags",
-                    "--no-prune",
-                ])
-                .args([
-                    "--no-recurse-submodules",
-                    "--no-write-fetch-head",
-                    "--no-auto-gc",
-                ])
-                .arg(bundle)
-                .arg(format!("refs/heads/*:{branches}/*")),
-        )?;
-
-        let list = ["for-each-ref", "--format=%(refname:lstrip=2)", &branches];
-        let names = git::output(self.git.command(&self.root)?.args(list))?;
-        Ok(names.lines().map(str::to_owned).collect())
+        let Origin { root, git, .. } = &self.origin;
+        let mut sandbox =
+            bubblewrap::command(mounts, root, &git.scratch, FirstProgram::Unprivileged)
+                .map_err(io::Error::other)?;
+        for (name, value) in &self.export_variables {
+            sandbox.args(["--setenv", name, value]);
+        }
+        Ok(sandbox)
     }
 }
 
-/// Whether the bundle has all of the command's work. If not, the clone is kept.
-enum Exported {
-    Everything,
-    OnlyBranches,
-}
+/// Makes the clone in `dir` ready for a run, whatever an earlier command has left in it.
+fn prepare(dir: &Path, project: &Project) -> Result<(), Error> {
+    // bubblewrap would follow a link, and create the mount point somewhere else.
+    for path in project
+        .read
+        .iter()
+        .flat_map(|path| path.strip_prefix(&project.root))
+    {
+        if let Some((link, _)) = resolve(&dir.join(path)).links.first() {
+            return Err(failed(format!(
+                "{link:?} is a link, so --read cannot add {} to the clone; remove the link, or leave out the option",
+                path.display()
+            )));
+        }
+    }
 
-pub(crate) fn warn_of_kept_clone(dir: &Path, reason: &str, warn: Warn) {
-    warn(&format!(
-        "the command's clone is kept in {}, because {reason}; copy the files that you need, but run git there only with --isolate",
-        dir.display()
-    ));
+    // The working directory may be untracked.
+    if let Ok(subdirectory) = project.working_dir.strip_prefix(&project.root) {
+        create_real_dir(&dir.join(subdirectory)).map_err(|error| {
+            failed(format!(
+                "cannot use {} in the clone: {error}; start at the top of the project",
+                subdirectory.display()
+            ))
+        })?;
+    }
+
+    // This file exists only if git was killed, because no other run is using the clone.
+    let _ = Entry::at(&dir.join(".git/index.lock")).and_then(|lock| lock.remove());
+    Ok(())
 }
 
 /// Refuses the options that contradict `--clone`.
-fn check_options(project: &Project) -> Result<(), Error> {
+fn check_options(project: &Project, mounts: &Mounts) -> Result<(), Error> {
     let root = &project.root;
+
+    // The fetch into it would run its hooks outside the sandbox.
+    if store::enclosing(root, &mounts.home).is_some() {
+        return Err(failed(
+            "this directory is a clone already; to continue in it, use --clone NAME in your own checkout",
+        ));
+    }
+
     let mut writable = project.write.iter().chain(&project.kept_home);
     if let Some(path) = writable.find(|path| path.starts_with(root) || root.starts_with(path)) {
         return Err(failed(format!(
@@ -229,83 +222,4 @@ fn check_options(project: &Project) -> Result<(), Error> {
         ));
     }
     Ok(())
-}
-
-/// Fills `dir` with the user's branches, remotes and current commit. Returns [`PrivateClone::known_commits`].
-fn populate(
-    dir: &Path,
-    project: &Project,
-    git: &Git,
-    settings: &[ActiveSetting],
-) -> io::Result<String> {
-    // `--no-local` copies the objects. With hard links, the command could overwrite the user's.
-    let git_dir = dir.join(".git");
-    git::output(
-        git.command(Path::new("/"))?
-            .args([
-                "clone",
-                "--quiet",
-                "--mirror",
-                "--no-local",
-                "--origin=origin",
-                "--",
-            ])
-            .args([&project.root, &git_dir]),
-    )?;
-
-    let in_clone = |arguments: &[&str]| git::output(git.command(dir)?.args(arguments));
-    in_clone(&["config", "--file=.git/config", "core.bare", "false"])?;
-    in_clone(&["config", "--remove-section", "remote.origin"])?;
-    in_clone(&["update-ref", "-d", "refs/stash"])?;
-
-    let local = settings
-        .iter()
-        .filter(|active| active.is_local)
-        .map(|active| &active.setting);
-    let copied = local
-        .filter(|setting| setting.is_any(&["branch.*", "remote.*", "user.email", "user.name"]));
-    let mut config = File::options().append(true).open(git_dir.join("config"))?;
-    config.write_all(settings::format(copied).as_bytes())?;
-
-    exclude_read_paths(&git_dir, project)?;
-
-    in_clone(&["reset", "--quiet", "--hard"])?;
-    if let Ok(subdirectory) = project.working_dir.strip_prefix(&project.root) {
-        // It may be untracked. A tracked link on the way must not lead out of the clone.
-        let working_dir = dir.canonicalize()?.join(subdirectory);
-        if crate::paths::resolve(&working_dir).links.is_empty() {
-            fs::create_dir_all(working_dir)?;
-        }
-    }
-
-    // The export compares the tags with this list, because it fetches only branches.
-    fs::write(
-        git_dir.join("evermint-tags"),
-        in_clone(&["for-each-ref", "refs/tags"])?,
-    )?;
-
-    let tips = in_clone(&["rev-list", "--no-walk", "--all"])?;
-    Ok(tips.lines().map(|commit| format!("^{commit}\n")).collect())
-}
-
-/// Keeps the paths of `--read` in the project out of the command's commits. They often hold settings with secrets.
-fn exclude_read_paths(git_dir: &Path, project: &Project) -> io::Result<()> {
-    let mut patterns = String::new();
-    for path in project
-        .read
-        .iter()
-        .flat_map(|path| path.strip_prefix(&project.root))
-    {
-        patterns.push('/');
-        for character in path.to_string_lossy().chars() {
-            if "\\*?[ ".contains(character) {
-                patterns.push('\\');
-            }
-            patterns.push(character);
-        }
-        patterns.push('\n');
-    }
-
-    fs::create_dir_all(git_dir.join("info"))?;
-    fs::write(git_dir.join("info/exclude"), patterns)
 }

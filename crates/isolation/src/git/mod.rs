@@ -19,6 +19,10 @@ use tempfile::NamedTempFile;
 
 use crate::paths::{read_regular, resolve};
 
+/// How much of git's error output is shown: its last lines, and the first characters of each.
+const MESSAGE_LINES_MAX: usize = 10;
+const MESSAGE_LENGTH_MAX: usize = 400;
+
 /// The installed git, if there is one. It parses all configuration, so that a file cannot mean one thing to Evermint and
 /// another to git.
 #[derive(Clone, Deserialize, Serialize)]
@@ -143,8 +147,47 @@ impl Git {
     }
 }
 
-/// Runs git, and returns its standard output. Its messages are left out, because they may quote a secret or terminal escapes.
-pub(crate) fn output(command: &mut Command) -> io::Result<String> {
+/// Runs git, and returns its standard output. An error includes git's messages.
+pub(crate) fn run(command: &mut Command) -> io::Result<String> {
+    let output = command.output()?;
+    if !output.status.success() {
+        let messages = quote_messages(&output.stderr);
+        return Err(io::Error::other(format!(
+            "git failed ({}){messages}",
+            output.status
+        )));
+    }
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+/// The end of git's error output as indented lines, each of which begins with a line break.
+pub(crate) fn quote_messages(errors: &[u8]) -> String {
+    let errors = String::from_utf8_lossy(errors);
+    let lines = Vec::from_iter(errors.lines().filter(|line| !line.trim().is_empty()));
+    let last = &lines[lines.len().saturating_sub(MESSAGE_LINES_MAX)..];
+    String::from_iter(
+        last.iter()
+            .map(|line| format!("\n    {:.MESSAGE_LENGTH_MAX$}", printable(line))),
+    )
+}
+
+/// A line from git without terminal escapes, and without the credentials in its URLs.
+pub(crate) fn printable(line: &str) -> String {
+    let words = line.split(' ').map(|word| {
+        if let Some((scheme, rest)) = word.split_once("://")
+            && let Some((_, address)) = rest.rsplit_once('@')
+        {
+            return format!("{scheme}://{address}");
+        }
+        word.to_owned()
+    });
+    Vec::from_iter(words)
+        .join(" ")
+        .replace(char::is_control, " ")
+}
+
+/// Like [`run`], but without git's messages, which may quote a secret from a configuration file.
+fn output(command: &mut Command) -> io::Result<String> {
     let output = command.output()?;
     if !output.status.success() {
         return Err(io::Error::other(format!("git failed ({})", output.status)));
@@ -201,4 +244,17 @@ pub(crate) fn read_pointer(file: &Path, prefix: &str) -> Option<PathBuf> {
         path = rest;
     }
     Some(OsStr::from_bytes(path).into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn quoted_messages_have_no_password_and_no_terminal_escape() {
+        assert_eq!(
+            quote_messages(b"fatal: 'https://me:p@ss@example.com/a.git' failed\n\n\x1b[2J\n"),
+            "\n    fatal: 'https://example.com/a.git' failed\n     [2J"
+        );
+    }
 }

@@ -104,9 +104,13 @@ impl Setting {
         let is_plain_word =
             |word: &str| word.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
         let is_abbreviation = self.is_any(&["alias.*"]) && is_plain_word(&self.value);
-        let is_lfs = self.is_any(&["filter.lfs.*"]) && LFS_FILTER.contains(&self.value.as_str());
 
-        self.is_any(PREFERENCES) || is_abbreviation || is_lfs
+        self.is_any(PREFERENCES) || is_abbreviation || self.is_lfs_filter()
+    }
+
+    /// Whether `git lfs install` writes this setting.
+    pub(crate) fn is_lfs_filter(&self) -> bool {
+        self.is_any(&["filter.lfs.*"]) && LFS_FILTER.contains(&self.value.as_str())
     }
 
     /// Whether the setting cannot make git run a command. `all` are the settings of its file.
@@ -126,6 +130,11 @@ impl Setting {
         // A push to a path runs the hooks there.
         if self.names_remote() {
             return true;
+        }
+
+        // It only makes git fail without the filter.
+        if self.is_any(&["filter.*.required"]) && self.value == "true" {
+            return false;
         }
 
         let is_switch = ["true", "false"].contains(&self.value.as_str());

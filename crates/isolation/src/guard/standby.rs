@@ -9,10 +9,10 @@
 //! - Normally the agent runs the check itself and then writes a line to the pipe. The shell exits.
 //! - If the agent is killed, the pipe closes without a line. The shell then executes the `evermint` binary, which calls `clean_up`.
 
-use std::fs;
+use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::os::unix::process::CommandExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -20,9 +20,8 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::Guard;
 use crate::Warn;
-use crate::clone::warn_of_kept_clone;
 
-/// The file in the run's temporary directory from which `clean_up` reads what it needs: the `Guard`, the path of the private clone,
+/// The file in the run's temporary directory from which `clean_up` reads what it needs: the `Guard`, the directions to the clone,
 /// and the id of the sandbox's init process.
 const STATE: &str = "guard.json";
 
@@ -51,13 +50,15 @@ pub(crate) struct Standby {
 impl Standby {
     /// Saves the state for `clean_up`, and starts the shell.
     /// - `guard` knows what the project looked like before the run.
-    /// - `clone` is the private clone in which the command works under `--clone`.
+    /// - `clone` tells the user where the private clone is, under `--clone`.
+    /// - `clone_lock` stays open in the shell, so that no other run starts before the sandbox is empty.
     /// - `program` is the process in the sandbox that will execute the command. It must still be waiting for permission to do so.
     /// - `dir` is the run's temporary directory. The command cannot write the saved state in it.
     /// - `entry` are the arguments that select the hidden subcommand for isolation in the `evermint` binary.
     pub(crate) fn start(
         guard: &Guard,
-        clone: Option<&Path>,
+        clone: Option<&str>,
+        clone_lock: Option<&File>,
         program: Pid,
         dir: &Path,
         entry: &[&str],
@@ -75,6 +76,10 @@ impl Standby {
             )),
         }
 
+        let output = match clone_lock {
+            Some(lock) => lock.try_clone()?.into(),
+            None => Stdio::null(),
+        };
         let shell = Command::new("/bin/sh")
             .args(["-c", SCRIPT])
             .arg(std::env::current_exe()?)
@@ -84,7 +89,7 @@ impl Standby {
             .env_clear()
             .current_dir("/")
             .stdin(Stdio::piped())
-            .stdout(Stdio::null())
+            .stdout(output)
             .process_group(0)
             .spawn()?;
         Ok(Self { shell, init })
@@ -109,12 +114,14 @@ impl Standby {
 /// # Errors
 /// If `dir` does not hold the state of a run.
 pub fn clean_up(dir: &Path, warn: Warn) -> io::Result<()> {
-    let (guard, clone, init): (Guard, Option<PathBuf>, String) =
+    let (guard, clone, init): (Guard, Option<String>, String) =
         serde_json::from_slice(&fs::read(dir.join(STATE))?)?;
     wait_for_teardown(&init);
     guard.finish(warn);
     if let Some(clone) = clone {
-        warn_of_kept_clone(&clone, "the agent was killed", warn);
+        warn(&format!(
+            "the agent was killed, so the next run in its clone will fetch the work; {clone}"
+        ));
     }
     fs::remove_dir_all(dir)
 }
