@@ -72,6 +72,18 @@ def test_a_new_address_for_a_remote_is_reported_after_the_user_has_replaced_the_
     assert "remote.origin.url in .git/config changed" in capfd.readouterr().err
 
 
+@pytest.mark.parametrize("setup", ["git-crypt init", "git config filter.git-crypt.clean base64"])
+def test_git_fails_instead_of_committing_plain_text_after_the_users_filter_was_reverted(laptop, setup):
+    laptop.run("echo '*.secret filter=git-crypt' > .gitattributes")
+    with paused(laptop, "", ""):
+        laptop.run(setup)
+
+    added = laptop.attempt("echo plain > db.secret; git add db.secret")
+    assert added.returncode != 0
+    assert "git-crypt" in added.stderr
+    laptop.run("mv .git/config.quarantined-* .git/config; git add db.secret; ! git cat-file -p :db.secret | grep -q plain")
+
+
 def test_a_protected_file_that_the_user_has_saved_is_reported_and_kept(laptop, capfd):
     laptop.run("touch .envrc .mcp.json")
     with paused(laptop, "", ""):

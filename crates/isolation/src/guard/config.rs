@@ -7,7 +7,7 @@
 //!
 //! A repository that is nested or new has no such copy. Its configuration is *reviewed* in place instead.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
 use std::os::unix::fs::symlink;
@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use super::Scope;
 use super::config_changes::{Changes, list};
 use crate::git::Git;
+use crate::git::settings::Setting;
 use crate::mounts::{Mount, Mounts};
 use crate::paths::{Entry, read_regular};
 
@@ -185,8 +186,15 @@ impl Configs {
                 content: accepted,
                 reverted: Some(format!("changes that could not be checked ({error})")),
                 reported: None,
+                required: None,
             });
 
+        if let Some(keys) = review.required {
+            scope.warn(format!(
+                "{shown} now has {keys}, so git fails instead of storing files without that \
+                 filter; restore the filter if it was yours, or else unset this setting"
+            ));
+        }
         if let Some(keys) = review.reported {
             scope.warn(format!(
                 "{keys} in {shown} changed during the run; if you did not do that, correct it before you use git"
@@ -225,23 +233,32 @@ impl Configs {
                 content,
                 reverted: None,
                 reported: None,
+                required: None,
             });
         }
 
         let before = self.git.parse(accepted)?;
         let after = self.git.parse(&content)?;
         let changes = Changes::between(&before, &after, path, scope);
-        let reported = [changes.redirects, changes.unknown].concat();
+        let required = required_filters(&changes.commands, &before);
+        let required_keys = Vec::from_iter(required.iter().map(String::as_str));
+        let mut reported = [changes.redirects, changes.unknown].concat();
+        reported.retain(|key| !required_keys.contains(key));
         let mut review = Review {
             content,
             reverted: None,
             reported: (!reported.is_empty()).then(|| list(&reported)),
+            required: (!required.is_empty()).then(|| list(&required_keys)),
         };
 
         if !changes.commands.is_empty() {
             review.content = self
                 .git
                 .update(&review.content, &changes.commands, &before)?;
+            let switches = Vec::from_iter(required.iter().map(|key| Setting::new(key, "true")));
+            review.content = self
+                .git
+                .update(&review.content, &required_keys, &switches)?;
             review.reverted = Some(format!("changes to {}", list(&changes.commands)));
 
             // The text may end in a way that changes the meaning of the lines that were appended.
@@ -265,6 +282,27 @@ struct Review {
     reverted: Option<String>,
     /// The keys that the user should look at.
     reported: Option<String>,
+    /// The keys from [`required_filters`].
+    required: Option<String>,
+}
+
+/// The key `filter.NAME.required` of each filter that is gone once the keys in `reverted` have their
+/// values from `before`. git silently skips a missing filter unless it is required, and would commit
+/// in plain text what the user's git-crypt should encrypt.
+fn required_filters(reverted: &[&str], before: &[Setting]) -> BTreeSet<String> {
+    let mut required = BTreeSet::new();
+    for key in reverted {
+        let existed = before
+            .iter()
+            .any(|old| old.key == *key && !old.value.is_empty());
+        if let Some((filter, "clean" | "process")) = key.rsplit_once('.')
+            && filter.starts_with("filter.")
+            && !existed
+        {
+            required.insert(format!("{filter}.required"));
+        }
+    }
+    required
 }
 
 /// If the command has copied a repository, the copy has the link too. This turns it back into an ordinary file.
