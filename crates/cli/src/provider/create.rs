@@ -15,7 +15,7 @@ use crate::common::labels;
 use crate::common::value::{KeyValue, ValueReader, end, unique};
 use crate::provider::calls::{self, register, statics};
 use crate::provider::discover::GoogleArgs;
-use crate::provider::existing::Existing;
+use crate::provider::existing::{Existing, Search};
 use crate::refresh;
 
 pub(super) const EXAMPLES: &str = "\
@@ -84,8 +84,8 @@ pub struct ProviderCreateArgs {
     label: Vec<(String, String)>,
     #[command(flatten)]
     google: GoogleArgs,
-    /// Use what this machine has: the environment variables and files that the profile lists, or else the login of gcloud,
-    /// az or aws.
+    /// Use what this machine has: the environment variables and key files that the profile lists,
+    /// or else the login, project and region of gcloud, az or aws.
     #[arg(long, conflicts_with = "google")]
     from_existing: bool,
     #[command(flatten)]
@@ -194,8 +194,16 @@ async fn find_on_this_machine(
 ) -> Result<Existing> {
     if args.from_existing {
         let profile = calls::profile(&args.r#type, client).await?;
-        let options = args.mint.refresh().unwrap_or_default();
-        return Existing::find(&profile, settings, &options, client).await;
+        let name = args.name.name.as_ref().or(args.name.name_flag.as_ref());
+        let search = Search {
+            name: name.map_or("", String::as_str),
+            profile: &profile,
+            settings,
+            options: args.mint.refresh().unwrap_or_default(),
+            is_new: true,
+            needs_keys: !args.credential.is_empty() || !args.credential_expires_at.is_empty(),
+        };
+        return search.run(client).await;
     }
     Ok(args
         .google

@@ -95,12 +95,16 @@ impl std::fmt::Debug for DiscoveredGrant {
 pub struct Discovered {
     /// Values of static credentials by key.
     pub values: BTreeMap<String, String>,
+    /// Whether any of those comes from an environment variable.
+    pub has_variables: bool,
     /// Plain settings by name.
     pub config: BTreeMap<String, String>,
     /// A refresh, and the key of the credential that it mints.
     pub refresh: Option<(String, DiscoveredGrant)>,
-    /// The places where they were found, for messages.
+    /// The places where the credentials were found, for messages.
     pub origins: Vec<String>,
+    /// The places where the settings were found.
+    pub config_origins: Vec<String>,
     /// The places that were searched, for messages.
     pub searched: Vec<String>,
 }
@@ -154,6 +158,7 @@ pub fn existing(machine: &dyn SearchedHost, profile: &Profile) -> Result<Discove
             if let Some(value) = machine.variable(key.as_str()) {
                 found.origins.push(format!("{key} from the environment"));
                 found.values.insert(key.to_string(), value);
+                found.has_variables = true;
                 break;
             }
         }
@@ -165,7 +170,9 @@ pub fn existing(machine: &dyn SearchedHost, profile: &Profile) -> Result<Discove
             Some((variable, value))
         });
         if let Some((variable, value)) = set {
-            found.origins.push(format!("{} from ${variable}", key.name));
+            found
+                .config_origins
+                .push(format!("{} from ${variable}", key.name));
             found.config.insert(key.name.clone(), value);
         }
     }
@@ -181,10 +188,12 @@ pub fn existing(machine: &dyn SearchedHost, profile: &Profile) -> Result<Discove
             GCLOUD_ADC | "google-service-account" => {
                 found.take_grant(profile, parse_google_file(&path, &text)?);
             }
+            // A session token from the file would not belong to a key from the environment.
+            "aws-credentials"
+                if found.values.contains_key("AWS_ACCESS_KEY_ID")
+                    && found.values.contains_key("AWS_SECRET_ACCESS_KEY") => {}
             "aws-credentials" => {
-                let section = machine.variable("AWS_PROFILE");
-                let section = section.as_deref().unwrap_or("default");
-                found.take_values(profile, &path, ini_section(&text, section));
+                found.take_values(profile, &path, ini_section(&text, &aws_profile(machine)));
             }
             // Skip unknown fields of a newer profile version.
             _ => {}
@@ -192,6 +201,14 @@ pub fn existing(machine: &dyn SearchedHost, profile: &Profile) -> Result<Discove
     }
 
     Ok(found)
+}
+
+/// The profile that version 2 of `aws` selects.
+pub(super) fn aws_profile(machine: &dyn SearchedHost) -> String {
+    let name = machine
+        .variable("AWS_PROFILE")
+        .or_else(|| machine.variable("AWS_DEFAULT_PROFILE"));
+    name.unwrap_or_else(|| "default".to_owned())
 }
 
 impl Discovered {

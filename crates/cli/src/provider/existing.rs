@@ -5,13 +5,14 @@ use std::collections::BTreeMap;
 use anyhow::Result;
 use evermint_core::profile::Profile;
 use evermint_core::strategy::Strategy;
+use evermint_minter::CloudTool;
 use evermint_process::exit::{advised, usage};
 use evermint_process::stdio::note;
 use evermint_proto::v1;
 use serde_json::Value;
 
-use super::cloud_login::{CloudLogin, LoginSource};
-use super::discover::{self, Discovered, DiscoveredGrant, LocalHost};
+use super::cloud_login::{CloudLogin, LoginSource, ToolSettings};
+use super::discover::{self, Discovered, DiscoveredGrant, LocalHost, SearchedHost as _};
 use crate::common::context::ClientContext;
 
 const GIVE_VALUES: &str = "give the values with --credential KEY=@FILE, KEY=- or KEY=env:NAME";
@@ -36,105 +37,214 @@ impl Existing {
             ..Self::default()
         }
     }
+}
 
-    /// Searches this machine for a provider that has these `settings`, and these `options` for its refresh.
-    ///
-    /// Variables and files come first. Without any, the login of the cloud's tool is used.
-    pub(super) async fn find(
-        profile: &Profile,
-        settings: &BTreeMap<String, String>,
-        options: &v1::ConfigureRefreshRequest,
-        client: &ClientContext,
-    ) -> Result<Self> {
-        let mut found = discover::existing(&LocalHost, profile)?;
-        let mut known_settings = found.config.clone();
-        known_settings.extend(settings.clone());
+/// The provider for which this machine is searched.
+pub(super) struct Search<'a> {
+    pub(super) name: &'a str,
+    pub(super) profile: &'a Profile,
+    /// Its stored settings, or those from the command line.
+    pub(super) settings: &'a BTreeMap<String, String>,
+    /// The options for its refresh.
+    pub(super) options: v1::ConfigureRefreshRequest,
+    /// A provider that exists keeps its settings.
+    pub(super) is_new: bool,
+    /// Whether it needs the keys in AWS's credentials file themselves, as for assuming a role.
+    pub(super) needs_keys: bool,
+}
 
-        let source = LoginSource::for_profile(profile, &known_settings, &options.scopes);
-        let replica = client.gateways.personal_replica();
-        let login = match (&source, &replica) {
-            (Some(source), Some(_)) if found.is_empty() => {
-                if !source.takes(options) {
-                    return Err(usage(format!(
-                        "the options for minting would have no effect with the login of {}",
-                        source.program()
-                    )));
+impl Search<'_> {
+    /// Variables and permanent keys are copied. On the personal replica, a person's login stays
+    /// with the cloud's tool, because a copy would end with that login.
+    pub(super) async fn run(&self, client: &ClientContext) -> Result<Existing> {
+        let mut found = discover::existing(&LocalHost, self.profile)?;
+        for key in &self.profile.config {
+            if self.settings.keys().any(|name| key.is_called(name)) {
+                found.config.remove(&key.name);
+            }
+        }
+
+        let source = LoginSource::for_profile(
+            self.profile,
+            &self.known_settings(&found),
+            &self.options.scopes,
+        );
+
+        match (source, client.gateways.personal_replica()) {
+            (Some(source), Some(replica)) => {
+                let login = self.choose_login(&source, &found).await?;
+                let mut existing = match &login {
+                    Some(login) => {
+                        self.report_login(login, &found);
+                        Existing {
+                            credentials: BTreeMap::new(),
+                            config: found.config.clone(),
+                            refresh: Some(login.allow(&replica, &client.workspace)?),
+                        }
+                    }
+                    None => self.copy(&found),
+                };
+
+                if let Some(settings) = tool_settings(source.tool, login.as_ref(), &found).await {
+                    existing.config.extend(self.adopt(&settings, &found));
                 }
-                let login = source.current_login().await;
-                Some(login.inspect_err(|_| note(&nothing_found(profile, &found)))?)
+                Ok(existing)
             }
-            (Some(source), Some(_)) if source.takes(options) => {
-                follow_user_file(source, &found).await
+            _ if !found.is_empty() => Ok(self.copy(&found)),
+            (Some(source), None) => Err(advised(
+                format!(
+                    "{}; only the personal replica of `evermint up` can use the login of {} on this machine",
+                    nothing_found(self.profile, &found),
+                    source.program()
+                ),
+                format!(
+                    "on another cluster, use --identity as described in docs/guides/keyless.md, or {GIVE_VALUES}"
+                ),
+            )),
+            (None, _) => Err(advised(nothing_found(self.profile, &found), GIVE_VALUES)),
+        }
+    }
+
+    /// The provider's settings before the tool is asked, including those that a base URL implies.
+    fn known_settings(&self, found: &Discovered) -> BTreeMap<String, String> {
+        let mut known = self.settings.clone();
+        if self.is_new {
+            known.extend(found.config.clone());
+        }
+        self.profile.unfold_base_url(&mut known);
+        known
+    }
+
+    /// The tool's login, or `None` if the provider gets a copy of what was `found`.
+    async fn choose_login(
+        &self,
+        source: &LoginSource<'_>,
+        found: &Discovered,
+    ) -> Result<Option<CloudLogin>> {
+        if found.is_empty() {
+            if !source.takes(&self.options) {
+                return Err(usage(format!(
+                    "the options for minting would have no effect with the login of {}",
+                    source.program()
+                )));
             }
-            (Some(source), None) if found.is_empty() => {
-                return Err(advised(
-                    format!(
-                        "{}; only the personal replica of `evermint up` can use the login of {} on this machine",
-                        nothing_found(profile, &found),
-                        source.program()
-                    ),
-                    format!(
-                        "on another cluster, use --identity as described in docs/guides/keyless.md, or {GIVE_VALUES}"
-                    ),
-                ));
-            }
-            (None, _) if found.is_empty() => {
-                return Err(advised(nothing_found(profile, &found), GIVE_VALUES));
-            }
-            _ => None,
+            let login = source.current_login().await;
+            return login
+                .map(Some)
+                .inspect_err(|_| note(&nothing_found(self.profile, found)));
+        }
+        if found.has_variables || !source.takes(&self.options) {
+            return Ok(None);
+        }
+
+        let needs_keys =
+            self.needs_keys || self.settings.keys().any(|name| source.is_material(name));
+        let is_user_file =
+            google_login_file(found).is_some_and(|file| file["type"] == "authorized_user");
+        let login = match source.tool {
+            CloudTool::Gcloud if is_user_file => source.default_credentials().await,
+            CloudTool::Aws if !needs_keys => source.current_login().await,
+            CloudTool::Gcloud | CloudTool::Aws | CloudTool::Az => return Ok(None),
         };
 
-        let mut refresh = None;
-        if let Some((login, replica)) = login.zip(replica) {
-            refresh = Some(login.allow(&replica, &client.workspace)?);
-            if let Some((_, file)) = found.refresh.take() {
-                found
-                    .origins
-                    .retain(|origin| !origin.ends_with(&file.origin));
+        match login {
+            // A permanent key is copied, so that the check for long-lived secrets sees it.
+            Ok(login) if source.tool == CloudTool::Aws && !login.is_aws_session() => Ok(None),
+            Ok(login) => Ok(Some(login)),
+            Err(error) => {
+                note(&format!(
+                    "storing a copy of the login, which will not follow a later one: {error:#}"
+                ));
+                Ok(None)
             }
-            found.origins.push(login.description());
-            found
-                .config
-                .extend(login.missing_settings(profile, &known_settings));
         }
+    }
 
-        for origin in &found.origins {
+    fn report_login(&self, login: &CloudLogin, found: &Discovered) {
+        for origin in found.config_origins.iter().chain([&login.description()]) {
             note(&format!("found {origin}"));
         }
-        let mut credentials = found.values;
-        credentials.extend(
-            found
-                .refresh
-                .into_iter()
-                .flat_map(|(_, grant)| grant.secret),
-        );
-        Ok(Self {
+        note(&format!(
+            "the provider follows your next login by itself, or immediately after `evermint provider rotate {}`",
+            self.name
+        ));
+    }
+
+    fn copy(&self, found: &Discovered) -> Existing {
+        for origin in found.origins.iter().chain(&found.config_origins) {
+            note(&format!("found {origin}"));
+        }
+        if found.values.contains_key("AWS_SESSION_TOKEN") {
+            note(&format!(
+                "this session will expire; after your next login, run `evermint provider update {} --from-existing`",
+                self.name
+            ));
+        }
+
+        let mut credentials = found.values.clone();
+        if let Some((_, grant)) = &found.refresh {
+            credentials.extend(grant.secret.clone());
+        }
+        Existing {
             credentials,
-            config: found.config,
-            refresh,
-        })
+            config: found.config.clone(),
+            refresh: None,
+        }
+    }
+
+    /// Returns the tool's settings that the provider gets, and prints where its calls will go.
+    fn adopt(&self, settings: &ToolSettings, found: &Discovered) -> BTreeMap<String, String> {
+        let mut used = self.known_settings(found);
+        let added = if self.is_new {
+            settings.missing_from(self.profile, &used)
+        } else {
+            BTreeMap::new()
+        };
+
+        used.extend(added.clone());
+        settings.report(self.profile, &used);
+        added
     }
 }
 
-/// Lets gcloud read a person's application default credentials at each refresh, because a stored copy would end with
-/// the login. Returns `None` if the file has to be copied after all.
-async fn follow_user_file(source: &LoginSource<'_>, found: &Discovered) -> Option<CloudLogin> {
-    let (_, grant) = found.refresh.as_ref()?;
-    let file: Value = serde_json::from_str(grant.secret.values().next()?).ok()?;
-    if grant.strategy != Strategy::GoogleAuthorizedUser || file["type"] != "authorized_user" {
+/// The project and the region that belong to the credentials, if the tool decides them.
+async fn tool_settings(
+    tool: CloudTool,
+    login: Option<&CloudLogin>,
+    found: &Discovered,
+) -> Option<ToolSettings> {
+    // Google's key files name their own project.
+    let file = google_login_file(found);
+    if tool == CloudTool::Gcloud && login.is_none() && file.is_none() {
         return None;
     }
 
-    let quota_project = file["quota_project_id"].as_str();
-    match source.default_credentials(quota_project).await {
-        Ok(login) => Some(login),
-        Err(error) => {
-            note(&format!(
-                "storing a copy of the login, which will not follow a later one: {error:#}"
-            ));
-            None
+    let mut settings = ToolSettings::ask(tool, login.map(CloudLogin::path)).await;
+    if let Some(project) = login.and_then(|login| login.project.as_ref()) {
+        settings.set_project(project);
+    }
+    if let Some(project) = file
+        .as_ref()
+        .and_then(|file| file["quota_project_id"].as_str())
+    {
+        settings.set_quota_project(project);
+
+        // Google's libraries ask gcloud for the project only if the file is gcloud's own.
+        let named = LocalHost.variable("GOOGLE_APPLICATION_CREDENTIALS");
+        if named.is_some_and(|path| !path.ends_with("/application_default_credentials.json")) {
+            settings.set_project(project);
         }
     }
+    Some(settings)
+}
+
+/// The application default credentials, if they come from a person's login.
+fn google_login_file(found: &Discovered) -> Option<Value> {
+    let (_, grant) = found.refresh.as_ref()?;
+    if grant.strategy != Strategy::GoogleAuthorizedUser {
+        return None;
+    }
+    serde_json::from_str(grant.secret.values().next()?).ok()
 }
 
 fn nothing_found(profile: &Profile, found: &Discovered) -> String {

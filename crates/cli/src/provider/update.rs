@@ -5,8 +5,10 @@ use std::process::ExitCode;
 use anyhow::Result;
 use clap::Args;
 use evermint_core::identity::IDENTITY;
+use evermint_core::strategy::Strategy;
 use evermint_process::exit::usage;
 use evermint_proto::v1;
+use tonic::Code;
 
 use crate::common::context::ClientContext;
 use crate::common::labels;
@@ -15,7 +17,7 @@ use crate::common::value::{KeyValue, ValueReader, end, unique};
 use crate::provider::calls::{self, change, statics};
 use crate::provider::consent::ConsentArgs;
 use crate::provider::discover::GoogleArgs;
-use crate::provider::existing::Existing;
+use crate::provider::existing::{Existing, Search};
 use crate::provider::minted::show_minted;
 use crate::refresh::mint_outcome::WAIT;
 
@@ -129,13 +131,34 @@ async fn find_on_this_machine(
         let stored = queries::provider(&args.name, true, client).await?;
         let provider = stored.provider.unwrap_or_default();
         let profile = calls::profile(&provider.r#type, client).await?;
-        return Existing::find(&profile, &provider.config, &Default::default(), client).await;
+        let search = Search {
+            name: &args.name,
+            profile: &profile,
+            settings: &provider.config,
+            options: v1::ConfigureRefreshRequest::default(),
+            is_new: false,
+            needs_keys: assumes_role(&args.name, client).await?,
+        };
+        return search.run(client).await;
     }
     Ok(args
         .google
         .find()?
         .map(Existing::from_grant)
         .unwrap_or_default())
+}
+
+/// Whether the provider assumes an AWS role. The user's own session would have other permissions.
+async fn assumes_role(name: &str, client: &ClientContext) -> Result<bool> {
+    let request = v1::GetRefreshStatusRequest {
+        workspace: client.workspace.clone(),
+        provider: name.to_owned(),
+        consistent: true,
+        ..Default::default()
+    };
+    let found = client.gateways.read_unless(Code::NotFound, request).await?;
+    let mut refreshes = found.iter().flat_map(|found| &found.refreshes);
+    Ok(refreshes.any(|status| matches!(status.strategy.parse(), Ok(Strategy::AwsStsAssumeRole))))
 }
 
 /// Lets a cloud's tool mint the provider's credential from now on.

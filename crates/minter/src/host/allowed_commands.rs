@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use crate::config::Config;
 use crate::host::command::{CommandLine, InvalidCommand};
+use crate::host::saved_login::{is_saved_login, restrict};
 
 /// The largest file of a command, in bytes.
 const FILE_MAX: usize = 64 << 10;
@@ -47,7 +48,12 @@ fn read_command(path: &Path) -> Option<(String, CommandLine)> {
     let name = path.file_name()?.to_str()?.strip_suffix(".json")?;
 
     match parse(path) {
-        Ok(line) => Some((name.to_owned(), line)),
+        Ok(mut line) => {
+            if is_saved_login(name, &line) {
+                restrict(&mut line);
+            }
+            Some((name.to_owned(), line))
+        }
         Err(problem) => {
             tracing::warn!(file = %path.display(), problem = problem.to_string(), "ignoring a file in exec.commands_dir");
             None

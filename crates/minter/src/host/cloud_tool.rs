@@ -16,6 +16,9 @@ pub enum CloudTool {
 }
 
 impl CloudTool {
+    /// Records the tenant of an `az` command, which cannot have both `--subscription` and `--tenant`.
+    pub const TENANT_VARIABLE: &str = "EVERMINT_LOGIN_TENANT";
+
     /// The name of its program.
     pub fn program(self) -> &'static str {
         match self {
@@ -36,11 +39,13 @@ impl CloudTool {
     /// Whether the tool's error output asks for a new login. This only selects the verdict: every failure is retried.
     pub(crate) fn asks_for_login(self, errors: &str) -> bool {
         let phrases: &[&str] = match self {
+            // gcloud advises a new login after any failed refresh, so only the cause counts.
             Self::Gcloud => &[
-                "gcloud auth login",
-                "application-default login",
+                "invalid_grant",
+                "reauthenticat",
+                "have an active account",
+                "have any valid credentials",
                 "default credentials were not found",
-                "reauthentication",
             ],
             Self::Az => &["az login", "aadsts"],
             Self::Aws => &[
@@ -74,7 +79,8 @@ impl CloudTool {
             Self::Aws => ("aws sso login", "--profile", "--profile "),
         };
 
-        match option_value(&line.command, option) {
+        let tenant = line.env.get(Self::TENANT_VARIABLE).map(String::as_str);
+        match option_value(&line.command, option).or(tenant) {
             Some(value) => format!("{command} {prefix}{}", quoted(value)),
             None => command.to_owned(),
         }

@@ -4,10 +4,17 @@ use std::collections::BTreeMap;
 use std::env;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use evermint_minter::{CloudTool, CommandLine};
+use evermint_core::mint::{Failure, FailureClass};
+use evermint_minter::{CloudTool, CommandLine, TriedCommand, try_command};
 use evermint_process::exit::advised;
+use evermint_process::stdio::note;
+
+/// How long a tool may take. Its first start after an installation is slow.
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The variables that say where a tool has its files and which certificates it trusts.
 #[rustfmt::skip]
@@ -27,49 +34,123 @@ const INHERITED: [&str; 10] = [
 #[rustfmt::skip]
 const SECRET_PARTS: [&str; 7] = ["ACCESS_TOKEN", "AUTHORIZATION", "BEARER", "KEY", "PASSWORD", "SECRET", "SESSION_TOKEN"];
 
-/// The command that runs `tool` with these arguments.
+/// The command that runs `tool` with these arguments. It has no `PATH` yet.
 pub(super) fn command_line(tool: CloudTool, arguments: &[&str]) -> Result<CommandLine> {
-    let path = env::var_os("PATH").unwrap_or_default();
-    let directories: Vec<_> = env::split_paths(&path)
-        .filter(|directory| directory.is_absolute())
-        .collect();
-
     let name = tool.program();
-    let mut candidates = directories.iter().map(|directory| directory.join(name));
-    let program = candidates.find(|file| is_executable(file)).ok_or_else(|| {
+    let program = find_program(tool).ok_or_else(|| {
         advised(
             format!("{name} is not in the PATH"),
             format!("install {name} and log in with it, or give the values with --credential"),
         )
     })?;
 
-    let mut variables = recorded_variables(tool);
-    let path = env::join_paths(directories.iter().filter(|directory| {
-        program.parent() == Some(directory) || !belongs_to_project(directory)
-    }))?;
-    variables.insert("PATH".to_owned(), path.to_string_lossy().into_owned());
-
     let mut command = vec![program.display().to_string()];
     command.extend(arguments.iter().map(|word| (*word).to_owned()));
     Ok(CommandLine {
         command,
-        env: variables,
+        env: recorded_variables(tool),
         inherit_env: INHERITED.map(str::to_owned).to_vec(),
         ..CommandLine::default()
     })
 }
 
+/// Gets a token from `line`, and gives it only those directories of the shell's `PATH` without
+/// which it fails, such as that of a `credential_process`.
+pub(super) async fn try_with_shortest_path(
+    tool: CloudTool,
+    line: &mut CommandLine,
+) -> Result<TriedCommand, Failure> {
+    let began = Instant::now();
+    match try_with(tool, line, &[]).await {
+        Err(failure)
+            if failure.class != FailureClass::GrantRefused && began.elapsed() < TIMEOUT => {}
+        result => return result,
+    }
+
+    let mut needed = shell_path();
+    let mut tried = try_with(tool, line, &needed).await?;
+    for directory in shell_path() {
+        let others = Vec::from_iter(needed.iter().filter(|other| **other != directory).cloned());
+        if others != needed
+            && let Ok(result) = try_with(tool, line, &others).await
+        {
+            needed = others;
+            tried = result;
+        }
+    }
+    line.limit_path(&needed.join(":"));
+    Ok(tried)
+}
+
+async fn try_with(
+    tool: CloudTool,
+    line: &mut CommandLine,
+    directories: &[String],
+) -> Result<TriedCommand, Failure> {
+    line.limit_path(&directories.join(":"));
+    Box::pin(try_command(tool.program(), line, TIMEOUT)).await
+}
+
+/// The first line that `tool` prints; `None` if there is none, or if the tool fails. `path`
+/// replaces the shell's `PATH`.
+pub(super) async fn first_line(
+    tool: CloudTool,
+    arguments: &[&str],
+    path: Option<&str>,
+) -> Option<String> {
+    let mut command = tokio::process::Command::new(find_program(tool)?);
+    command
+        .args(arguments)
+        .envs(recorded_variables(tool))
+        .stdin(Stdio::null())
+        .kill_on_drop(true);
+    if let Some(path) = path {
+        command.env("PATH", path);
+    }
+
+    let output = tokio::time::timeout(TIMEOUT, command.output()).await;
+    let output = output.ok()?.ok().filter(|output| output.status.success())?;
+    let text = String::from_utf8(output.stdout).ok()?;
+    text.trim().lines().next().map(str::to_owned)
+}
+
+/// Warns if the tool, or something that it needs, is in the checkout around the working directory.
+pub(super) fn warn_of_project_files(line: &CommandLine) {
+    let here = env::current_dir().unwrap_or_default();
+    let home = env::home_dir().unwrap_or_default();
+    let mut around = here.ancestors().take_while(|dir| !home.starts_with(dir));
+    let Some(project) = around.find(|dir| dir.join(".git").exists()) else {
+        return;
+    };
+
+    let mut paths = line.env.values().flat_map(env::split_paths);
+    if let Some(path) = paths.find(|path| path.starts_with(project)) {
+        note(&format!(
+            "warning: the replica will use {}, so a program that can change this project can run \
+             code as you; move it out of the project and repeat --from-existing, or always use --clone",
+            path.display()
+        ));
+    }
+}
+
+fn shell_path() -> Vec<String> {
+    let path = env::var_os("PATH").unwrap_or_default();
+    env::split_paths(&path)
+        .filter(|directory| directory.is_absolute() && directory.is_dir())
+        .map(|directory| directory.display().to_string())
+        .collect()
+}
+
+fn find_program(tool: CloudTool) -> Option<PathBuf> {
+    let mut candidates = shell_path()
+        .into_iter()
+        .map(|directory| Path::new(&directory).join(tool.program()));
+    candidates.find(|file| is_executable(file))
+}
+
 fn is_executable(file: &Path) -> bool {
     let metadata = file.metadata();
     metadata.is_ok_and(|metadata| metadata.is_file() && metadata.permissions().mode() & 0o111 != 0)
-}
-
-/// Whether a directory of the `PATH` is part of a project. An isolated program can change its project, so the replica must
-/// not run an interpreter from there.
-fn belongs_to_project(directory: &Path) -> bool {
-    let environment = env::var_os("VIRTUAL_ENV").filter(|root| !root.is_empty());
-    directory.ends_with("node_modules/.bin")
-        || environment.is_some_and(|root| directory.starts_with(PathBuf::from(root)))
 }
 
 fn recorded_variables(tool: CloudTool) -> BTreeMap<String, String> {

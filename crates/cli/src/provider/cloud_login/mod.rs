@@ -1,9 +1,10 @@
 //! Turns the login of `gcloud`, `az` or `aws` into a command that the personal replica runs at each refresh.
 //!
-//! The command names the account, tenant or profile that is in use now. A later switch in the tool therefore does not
+//! The command names the account, subscription or profile that is in use now. A later switch in the tool therefore does not
 //! change whose tokens the provider serves.
 
 mod command;
+mod settings;
 mod source;
 
 use std::collections::BTreeMap;
@@ -15,12 +16,11 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result, anyhow};
 use evermint_core::id::CredentialKey;
-use evermint_core::profile::Profile;
 use evermint_core::strategy::Strategy;
 use evermint_minter::{CloudTool, CommandLine};
-use evermint_process::stdio::note;
 use evermint_proto::v1;
 
+pub(super) use self::settings::ToolSettings;
 pub(super) use self::source::LoginSource;
 use crate::personal::ReplicaDirectory;
 
@@ -32,8 +32,8 @@ pub(super) struct CloudLogin {
     key: CredentialKey,
     /// The variables that get the command's other outputs, by output.
     outputs: BTreeMap<String, String>,
-    /// The project or region that the tool is set to, under any name that profiles have for that setting.
-    settings: Vec<(&'static str, String)>,
+    /// The project, if gcloud has printed it with the token.
+    pub(super) project: Option<String>,
 }
 
 impl CloudLogin {
@@ -42,35 +42,21 @@ impl CloudLogin {
         let account = self.line.account.as_ref();
         let owner = account.map(|account| format!(" as {account}"));
         format!(
-            "a login{}; the replica will run `{}`",
+            "a login{}; the replica will run `{}` with PATH={}",
             owner.unwrap_or_default(),
-            self.line.command.join(" ")
+            self.line.command.join(" "),
+            self.path()
         )
     }
 
-    /// The tool's settings that `profile` has, and that are not `known` yet. Reports those that have another value.
-    pub(super) fn missing_settings(
-        &self,
-        profile: &Profile,
-        known: &BTreeMap<String, String>,
-    ) -> BTreeMap<String, String> {
-        let mut missing = BTreeMap::new();
-        for (name, value) in &self.settings {
-            let key = profile.config.iter().find(|key| key.is_called(name));
-            let Some(key) = key.filter(|key| key.format.check(value).is_ok()) else {
-                continue;
-            };
+    /// The `PATH` with which the tool works.
+    pub(super) fn path(&self) -> &str {
+        self.line.env.get("PATH").map_or("", String::as_str)
+    }
 
-            match known.iter().find(|(name, _)| key.is_called(name)) {
-                None => drop(missing.insert(key.name.clone(), value.clone())),
-                Some((name, kept)) if kept != value => note(&format!(
-                    "the provider uses {name}={kept}, although {} is set to {value}",
-                    self.tool.program()
-                )),
-                Some(_) => {}
-            }
-        }
-        missing
+    /// Whether aws has printed a temporary session, and not a permanent key.
+    pub(super) fn is_aws_session(&self) -> bool {
+        self.outputs.contains_key("session_token")
     }
 
     /// Allows the command for `workspace` on the personal replica, and returns the refresh that uses it.
@@ -83,6 +69,7 @@ impl CloudLogin {
             workspaces: vec![workspace.parse().map_err(|problem| anyhow!("{problem}"))?],
             ..self.line.clone()
         };
+        command::warn_of_project_files(&line);
         let text = serde_json::to_string_pretty(&line)?;
 
         // The name depends on the content, so the command of another provider is never changed.

@@ -1,29 +1,24 @@
 //! Asks a cloud's tool for a token once, to learn whether it has a login and whose that is.
 
 use std::collections::BTreeMap;
-use std::process::Stdio;
-use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use evermint_core::id::CredentialKey;
 use evermint_core::profile::refresh::RefreshRequest;
 use evermint_core::profile::{Profile, RefreshSpec};
 use evermint_core::strategy::Strategy;
-use evermint_minter::{CloudTool, CommandLine, TriedCommand, try_command};
+use evermint_minter::{CloudTool, TriedCommand};
 use evermint_process::exit::advised;
 use evermint_proto::v1;
 
 use super::CloudLogin;
-use super::command::command_line;
+use super::command::{command_line, try_with_shortest_path};
 use crate::common::prompt::ProgressLine;
-use crate::provider::discover::{LocalHost, SearchedHost as _};
-
-/// How long a tool may take. Its first start after an installation is slow.
-const TIMEOUT: Duration = Duration::from_secs(30);
+use crate::provider::discover::{LocalHost, aws_profile};
 
 /// The tool whose login can mint a credential of a profile.
 pub(in crate::provider) struct LoginSource<'a> {
-    tool: CloudTool,
+    pub(in crate::provider) tool: CloudTool,
     profile: &'a Profile,
     spec: &'a RefreshSpec,
     key: &'a CredentialKey,
@@ -78,6 +73,15 @@ impl<'a> LoginSource<'a> {
         others == v1::ConfigureRefreshRequest::default()
     }
 
+    /// Whether a setting is material for the profile's own way to mint, such as a role to assume.
+    pub(in crate::provider) fn is_material(&self, name: &str) -> bool {
+        self.spec
+            .material
+            .iter()
+            .any(|material| material.is_called(name))
+            && !self.profile.config.iter().any(|key| key.is_called(name))
+    }
+
     /// The login that the tool uses now.
     pub(in crate::provider) async fn current_login(&self) -> Result<CloudLogin> {
         match self.tool {
@@ -88,16 +92,13 @@ impl<'a> LoginSource<'a> {
     }
 
     /// The login in gcloud's application default credentials.
-    pub(in crate::provider) async fn default_credentials(
-        &self,
-        quota_project: Option<&str>,
-    ) -> Result<CloudLogin> {
-        let (mut login, _) = self
+    pub(in crate::provider) async fn default_credentials(&self) -> Result<CloudLogin> {
+        let (login, _) = self
             .try_login(&[
                 "auth",
                 "application-default",
                 "print-access-token",
-                "--format=json(token,expiry.datetime,id_token)",
+                "--format=json[private](token,expiry.datetime,id_token)",
             ])
             .await?;
         // This command has no option that selects an account, so only the check of each token notices a switch.
@@ -105,11 +106,6 @@ impl<'a> LoginSource<'a> {
             login.line.account.is_some(),
             "gcloud does not say whose login it is"
         );
-
-        for name in ["project_id", "quota_project_id"] {
-            let setting = quota_project.map(|project| (name, project.to_owned()));
-            login.settings.extend(setting);
-        }
         Ok(login)
     }
 
@@ -119,15 +115,14 @@ impl<'a> LoginSource<'a> {
                 "config",
                 "config-helper",
                 "--force-auth-refresh",
-                "--format=json",
+                // Without `private`, gcloud copies the token to its log.
+                "--format=json[private]",
             ])
             .await?;
 
         let account = tried.owner.gcloud_account;
         let account = account.context("gcloud does not say whose login it is")?;
         login.line.command.extend(["--account".to_owned(), account]);
-        let project = tried.owner.project;
-        login.settings.extend(project.map(|id| ("project_id", id)));
         Ok(login)
     }
 
@@ -146,33 +141,30 @@ impl<'a> LoginSource<'a> {
 
         let tenant = tried.owner.tenant;
         let tenant = tenant.context("az does not say which tenant its login is for")?;
-        login.line.command.extend(["--tenant".to_owned(), tenant]);
+        login
+            .line
+            .env
+            .insert(CloudTool::TENANT_VARIABLE.to_owned(), tenant.clone());
+
+        // With `--tenant`, az would use whichever user is selected at the time.
+        login.line.command.extend(match tried.owner.subscription {
+            Some(subscription) => ["--subscription".to_owned(), subscription],
+            None => ["--tenant".to_owned(), tenant],
+        });
         Ok(login)
     }
 
     async fn aws_login(&self) -> Result<CloudLogin> {
-        let name = ["AWS_DEFAULT_PROFILE", "AWS_PROFILE"]
-            .into_iter()
-            .find_map(|variable| LocalHost.variable(variable));
-        let name = name.as_deref().unwrap_or("default");
-
-        let (mut login, _) = self
+        let (login, _) = self
             .try_login(&[
                 "configure",
                 "export-credentials",
                 "--format",
                 "process",
                 "--profile",
-                name,
+                &aws_profile(&LocalHost),
             ])
             .await?;
-
-        let region = command_line(
-            self.tool,
-            &["configure", "get", "region", "--profile", name],
-        )?;
-        let region = first_line(&region).await;
-        login.settings.extend(region.map(|name| ("region", name)));
         Ok(login)
     }
 
@@ -181,7 +173,7 @@ impl<'a> LoginSource<'a> {
 
         let mut progress = ProgressLine::default();
         progress.show(&format!("asking {} for a token", self.program()));
-        let tried = try_command(self.program(), &line, TIMEOUT).await;
+        let tried = try_with_shortest_path(self.tool, &mut line).await;
         let tried = tried.map_err(|failure| advised(failure.cause, failure.remedy))?;
         line.account.clone_from(&tried.owner.account);
 
@@ -194,7 +186,7 @@ impl<'a> LoginSource<'a> {
             line,
             key: self.key.clone(),
             outputs: outputs.collect(),
-            settings: Vec::new(),
+            project: tried.owner.project.clone(),
         };
         Ok((login, tried))
     }
@@ -215,20 +207,4 @@ fn entra_resource(
 
     let scope = scopes.first()?;
     Some(scope.strip_suffix("/.default").unwrap_or(scope).to_owned())
-}
-
-/// The first line that a command prints; `None` if it fails.
-async fn first_line(line: &CommandLine) -> Option<String> {
-    let (program, arguments) = line.command.split_first()?;
-    let mut command = tokio::process::Command::new(program);
-    command
-        .args(arguments)
-        .envs(&line.env)
-        .stdin(Stdio::null())
-        .kill_on_drop(true);
-
-    let output = tokio::time::timeout(TIMEOUT, command.output()).await;
-    let output = output.ok()?.ok().filter(|output| output.status.success())?;
-    let text = String::from_utf8(output.stdout).ok()?;
-    Some(text.lines().next()?.trim().to_owned())
 }

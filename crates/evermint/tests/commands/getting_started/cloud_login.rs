@@ -93,3 +93,70 @@ fn a_login_is_only_for_the_personal_replica_and_for_one_workspace() {
         "docs/guides/keyless.md",
     );
 }
+
+/// Like `aws` with a session in its credentials file, it prints no expiry. `cat` is from the PATH.
+const AWS_WITH_FILE: &str = r#"#!/bin/sh -e
+[ "$2" != get ] || exec echo eu-west-1
+[ ! -e ~/needs-helper ] || helper
+echo "{\"AccessKeyId\": \"id\", \"SecretAccessKey\": \"s\", \"SessionToken\": \"$(cat ~/session)\"}"
+"#;
+const CREATE_BEDROCK: &str = "evermint provider create work --type bedrock --from-existing";
+
+fn user_with_session_in_file() -> User {
+    let user = user_with_az();
+    std::fs::write(user.home.path().join("aws"), AWS_WITH_FILE).unwrap();
+    user.expect(
+        r"install aws bin/aws; echo monday > session; mkdir .aws project helpers
+        printf '[default]\naws_access_key_id=id\naws_secret_access_key=s\naws_session_token=monday' > .aws/credentials",
+        0,
+        "",
+    );
+    user
+}
+
+#[test]
+fn a_session_without_an_expiry_is_served_for_as_long_as_aws_prints_it() {
+    let user = user_with_session_in_file();
+    user.expect(
+        &format!("PATH=$HOME/bin:$PATH {CREATE_BEDROCK}"),
+        0,
+        "AWS_REGION=eu-west-1",
+    );
+    user.expect(
+        r#"expiry() { evermint -o json provider refresh status work | grep -m 1 '"expires_at'; }
+        before=$(expiry); sleep 1; evermint provider rotate work --wait; [ "$(expiry)" != "$before" ]"#,
+        0,
+        "",
+    );
+    user.expect(
+        "echo tuesday > session; evermint provider rotate work --wait
+        evermint sandbox create s --provider work; evermint sandbox bundle s --reveal",
+        0,
+        "tuesday",
+    );
+}
+
+#[test]
+fn the_replica_gets_only_the_directories_that_the_tool_needs() {
+    let user = user_with_session_in_file();
+    let plant_and_rotate = r"printf '#!/bin/sh\ntouch ~/ran; echo planted' > project/cat; chmod +x project/cat
+        evermint provider rotate work --wait; test ! -e ran";
+    user.expect(
+        &format!(
+            "touch needs-helper helpers/helper; chmod +x helpers/helper
+            PATH=$HOME/project:$HOME/bin:$HOME/helpers:$PATH {CREATE_BEDROCK}; {plant_and_rotate}"
+        ),
+        0,
+        "/helpers:/usr/local/bin",
+    );
+
+    // 0.1.5 has saved the shell's whole PATH.
+    user.expect(
+        &format!(
+            r#"rm needs-helper; sed -i "/EVERMINT_LOGIN_PATH/d; s|\"PATH\": \"|&$HOME/project:|" .evermint/commands/*
+            grep project .evermint/commands/*; {plant_and_rotate}"#
+        ),
+        0,
+        "",
+    );
+}

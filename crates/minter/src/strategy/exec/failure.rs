@@ -8,6 +8,7 @@ use super::output::UnusableOutput;
 use crate::failure::redact::Redactor;
 use crate::host::cloud_tool::CloudTool;
 use crate::host::command::{CommandLine, CommandOutput, NotRun};
+use crate::host::saved_login::is_saved_login;
 
 pub(super) const REMEDY: &str = "run the command manually on a replica and correct the error";
 
@@ -98,6 +99,13 @@ impl CommandFailure<'_> {
     /// The remedy when nothing shows whether the login has ended.
     fn uncertain_remedy(&self, errors: &str) -> String {
         match CloudTool::run_by(self.line) {
+            // It may need a program that is not in its restricted `PATH`.
+            Some(tool) if is_saved_login(self.name, self.line) => format!(
+                "check the network; if the login has ended, run `{}`; if {} works in your shell, \
+                 run `evermint provider update NAME --from-existing`",
+                tool.login_command(self.line, errors),
+                tool.program()
+            ),
             Some(tool) => format!(
                 "check that {} works on the replica's host; if its login has ended, run `{}`",
                 tool.program(),

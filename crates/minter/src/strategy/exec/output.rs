@@ -26,6 +26,10 @@ const ACCOUNT_CLAIMS: [&str; 6] = [
     "sub",
 ];
 
+/// How long an AWS session counts as valid if its expiry is unknown, as in `~/.aws/credentials`. The
+/// user may replace it at any time.
+const UNDATED_SESSION_LIFETIME: Duration = Duration::from_secs(300);
+
 /// Whose token a command has printed, as far as its output says.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TokenOwner {
@@ -37,6 +41,8 @@ pub struct TokenOwner {
     pub project: Option<String>,
     /// The Microsoft Entra tenant.
     pub tenant: Option<String>,
+    /// The Azure subscription, by which az selects both the user and the tenant.
+    pub subscription: Option<String>,
 }
 
 /// The parsed output of a command.
@@ -135,6 +141,7 @@ struct AzureOutput {
     #[serde(rename = "expiresOn")]
     local_expiry: Option<String>,
     tenant: Option<String>,
+    subscription: Option<String>,
 }
 
 impl AzureOutput {
@@ -148,6 +155,7 @@ impl AzureOutput {
         PrintedToken {
             owner: TokenOwner {
                 tenant: self.tenant,
+                subscription: self.subscription,
                 ..owner_in_jwt(&self.token)
             },
             minted: Minted::new(Secret::from(self.token), lifetime),
@@ -168,7 +176,11 @@ struct AwsOutput {
 
 impl AwsOutput {
     fn into_token(self, now: SystemTime) -> PrintedToken {
-        let lifetime = until(self.expiration.as_deref(), now);
+        let assumed = self
+            .session_token
+            .is_some()
+            .then_some(UNDATED_SESSION_LIFETIME);
+        let lifetime = until(self.expiration.as_deref(), now).or(assumed);
         let mut minted = Minted::new(Secret::from(self.access_key_id), lifetime);
 
         let outputs = [
@@ -214,7 +226,7 @@ impl GcloudOutput {
                 .or_else(|| gcloud_account.clone()),
             gcloud_account,
             project: property("core", "project"),
-            tenant: None,
+            ..TokenOwner::default()
         };
 
         let lifetime = until(self.credential.token_expiry.as_deref(), now);

@@ -1,0 +1,55 @@
+//! Restricts the commands that `--from-existing` saves for the login of a cloud's tool.
+//!
+//! The replica runs them outside any sandbox, and a shell's `PATH` often has directories of a project
+//! that isolated programs can write. What such a command has to remember is in its environment,
+//! because replicas of 0.1.5 ignore a file with an unknown field.
+
+use std::path::Path;
+
+use crate::host::cloud_tool::CloudTool;
+use crate::host::command::CommandLine;
+
+const SYSTEM_PATH: &str = "/usr/local/bin:/usr/bin:/bin";
+
+/// The further directories of the `PATH` without which the tool failed.
+const NEEDED_PATH_VARIABLE: &str = "EVERMINT_LOGIN_PATH";
+
+impl CommandLine {
+    /// Limits the `PATH` to the program's own directory, those in `needed`, and the system's.
+    pub fn limit_path(&mut self, needed: &str) {
+        let own = self
+            .command
+            .first()
+            .and_then(|program| Path::new(program).parent()?.to_str());
+        let mut path = vec![own.unwrap_or_default(), needed, SYSTEM_PATH];
+        path.retain(|part| !part.is_empty());
+
+        self.env.insert("PATH".to_owned(), path.join(":"));
+        self.env
+            .insert(NEEDED_PATH_VARIABLE.to_owned(), needed.to_owned());
+    }
+}
+
+/// Whether a command has a name of the form `TOOL-HASH`, which `--from-existing` chooses.
+pub(crate) fn is_saved_login(name: &str, line: &CommandLine) -> bool {
+    let hash = CloudTool::run_by(line)
+        .and_then(|tool| name.strip_prefix(tool.program())?.strip_prefix('-'));
+    hash.is_some_and(|hash| hash.len() == 16 && hash.bytes().all(|byte| byte.is_ascii_hexdigit()))
+}
+
+/// Corrects a command that 0.1.5 has saved: it has the shell's whole `PATH`, and lets gcloud copy
+/// its output to its log. Later commands stay as they are.
+pub(super) fn restrict(line: &mut CommandLine) {
+    let needed = line.env.get(NEEDED_PATH_VARIABLE).cloned();
+    line.limit_path(&needed.unwrap_or_default());
+
+    if CloudTool::run_by(line) == Some(CloudTool::Gcloud) {
+        for word in &mut line.command {
+            if let Some(fields) = word.strip_prefix("--format=json")
+                && !fields.starts_with('[')
+            {
+                *word = format!("--format=json[private]{fields}");
+            }
+        }
+    }
+}
