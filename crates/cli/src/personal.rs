@@ -79,6 +79,18 @@ impl ReplicaDirectory {
     }
 }
 
+/// How to replace the running personal replica with the installed program.
+pub const RESTART_REMEDY: &str = "restart it with `evermint down && evermint up`, or with \
+    `systemctl --user restart evermint` if it runs as a service";
+
+/// Names both versions, if that of the `running` personal replica is not this program's.
+pub fn version_mismatch(running: &str) -> Option<String> {
+    let installed = env!("CARGO_PKG_VERSION");
+    (running != installed).then(|| {
+        format!("the local replica runs version {running}, but this program is version {installed}")
+    })
+}
+
 /// Whether a process holds an exclusive lock on a file or directory.
 pub fn is_locked(path: &Path) -> bool {
     File::open(path)

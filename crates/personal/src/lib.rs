@@ -16,7 +16,7 @@ use anyhow::{Context as _, Result};
 use evermint_cli::common::gateways::ClientArgs;
 use evermint_cli::common::out::OutputFormat;
 use evermint_cli::context::{GivenOptions, personal as context};
-use evermint_cli::personal::ReplicaDirectory;
+use evermint_cli::personal::{RESTART_REMEDY, ReplicaDirectory, version_mismatch};
 use evermint_process::exit::advised;
 use evermint_process::stdio::note;
 use evermint_replica::Node;
@@ -88,6 +88,11 @@ impl UpArgs {
             && let Some(addresses) = process::wait_for_running(&replica, &wanted).await?
         {
             report(&replica, "is already running", &addresses, client.output)?;
+            if let Ok(version) = process::running_version(&replica, &addresses).await
+                && let Some(mismatch) = version_mismatch(&version)
+            {
+                note(&format!("warning: {mismatch}; {RESTART_REMEDY}"));
+            }
         } else {
             let outcome = if replica.is_running() {
                 "restarted with the new settings"

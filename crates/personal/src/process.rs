@@ -216,14 +216,27 @@ async fn wait_until_ready(
     ))
 }
 
-/// Succeeds if the replica is healthy and serves a read with the admin token.
-async fn check_ready(replica: &ReplicaDirectory, addresses: &Addresses) -> Result<()> {
-    let gateways = Gateways::new(&ClientArgs {
+fn connect(replica: &ReplicaDirectory, addresses: &Addresses) -> Result<Gateways> {
+    Gateways::new(&ClientArgs {
         gateway: vec![addresses.gateway.clone()],
         admin_token_file: Some(replica.admin_token_file()),
         deadline: Time::secs(5),
         ..ClientArgs::default()
-    })?;
+    })
+}
+
+/// The version of the program that the replica was started from.
+pub(super) async fn running_version(
+    replica: &ReplicaDirectory,
+    addresses: &Addresses,
+) -> Result<String> {
+    let request = v1::GetClusterStatusRequest::default();
+    Ok(connect(replica, addresses)?.read(request).await?.version)
+}
+
+/// Succeeds if the replica is healthy and serves a read with the admin token.
+async fn check_ready(replica: &ReplicaDirectory, addresses: &Addresses) -> Result<()> {
+    let gateways = connect(replica, addresses)?;
     evermint_cli::cluster::health::check(&gateways, String::new()).await?;
 
     let request = v1::ListProvidersRequest {

@@ -3,6 +3,7 @@
 pub mod cluster;
 pub(crate) mod connectors;
 pub mod credentials;
+pub mod personal;
 pub mod view;
 
 use std::time::Duration;

@@ -23,6 +23,36 @@ async fn an_upgrade_may_skip_a_release() {
     upgrade_from("8c0609e").await;
 }
 
+#[test]
+fn up_and_doctor_report_a_personal_replica_of_the_last_release_until_it_is_restarted() {
+    let home = tempfile::tempdir().unwrap();
+    let script = r#"exec 2>&1; trap '"$new" down' EXIT
+        "$old" up --api-listen 127.0.0.1:$port --peer-listen 127.0.0.1:0 --admin-listen 127.0.0.1:0
+        "$new" up; "$new" doctor
+        "$new" down; "$new" up; "$new" up; "$new" doctor"#;
+    let done = std::process::Command::new("/bin/sh")
+        .args(["-ec", script])
+        .env_clear()
+        .env("HOME", home.path())
+        .env("old", release("32a09ef"))
+        .env("new", evermint())
+        .env("port", evermint_ports::free_port().to_string())
+        .output()
+        .unwrap();
+
+    let output = String::from_utf8_lossy(&done.stdout);
+    assert!(done.status.success(), "{output}");
+    let (before, after) = output.split_once("local replica stopped").unwrap();
+    let versions = concat!(
+        "0.1.5, but this program is version ",
+        env!("CARGO_PKG_VERSION")
+    );
+    for words in [versions, "evermint down && evermint up"] {
+        assert_eq!(before.matches(words).count(), 2, "{output}");
+        assert!(!after.contains(words), "{output}");
+    }
+}
+
 async fn upgrade_from(commit: &str) {
     let old = release(commit);
     let idp = Idp::built_in(ACCESS_TTL).await;

@@ -10,7 +10,7 @@ use anyhow::Result;
 use evermint_cli::common::ListArgs;
 use evermint_cli::common::context::ClientContext;
 use evermint_cli::doctor::view::{CheckLevel, CheckResults};
-use evermint_cli::doctor::{cluster, credentials, workspaces};
+use evermint_cli::doctor::{cluster, credentials, personal, workspaces};
 use evermint_process::proxies;
 use evermint_server::serve;
 use evermint_server::settings::{KEK_VARIABLE, Settings};
@@ -90,6 +90,7 @@ pub(crate) async fn examine(
         Err(error) => findings.error("configuration", &error, "correct the settings"),
     }
     if cluster::check(client, &mut findings).await {
+        personal::check_version(client, &mut findings).await;
         credentials::check(workspaces, &proxies, &overrides, client, &mut findings).await;
     }
     findings
