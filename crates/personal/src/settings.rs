@@ -60,13 +60,12 @@ pub(super) fn load(replica: &ReplicaDirectory, args: ServeArgs) -> Result<Settin
     let file = Some(replica.settings_file()).filter(|file| file.exists());
     refuse_other_replica(replica, &Settings::load(Layer::default(), file.as_deref())?)?;
 
-    let mut settings = with_fixed(replica, args.settings_over(file.as_deref())?);
+    let settings = with_fixed(replica, args.settings_over(file.as_deref())?);
     if !settings.api_listen.ip().is_loopback() {
         return Err(usage(
             "the personal replica listens only on loopback; use `evermint serve` with TLS for other machines",
         ));
     }
-    settings.require_peer_tls();
     settings.check()?;
     Ok(settings)
 }
@@ -81,6 +80,7 @@ fn with_fixed(replica: &ReplicaDirectory, settings: Settings) -> Settings {
         admin_token_file: Some(replica.admin_token_file()),
         api_tls_cert: None,
         api_tls_key: None,
+        peer_tls_required: true,
         insecure_loopback: true,
         insecure_network: false,
         peers: Vec::new(),

@@ -116,7 +116,7 @@ macro_rules! settings {
 
             /// Returns these settings, completed with the defaults.
             fn resolve(self) -> Settings {
-                Settings { $($name: setting!(@resolve $kind self.$name, $default),)* former: self.former }
+                Settings { $($name: setting!(@resolve $kind self.$name, $default),)* former: self.former, peer_tls_required: false }
             }
         }
 
@@ -127,6 +127,10 @@ macro_rules! settings {
             $(pub $name: setting!(@type $kind $type),)*
             #[serde(skip)]
             pub former: Former,
+            /// Keeps mutual TLS on the peer port, which `insecure_loopback` would otherwise open to
+            /// every local user.
+            #[serde(skip)]
+            pub peer_tls_required: bool,
         }
 
         impl Default for Settings {
@@ -530,7 +534,7 @@ impl Settings {
     /// Authentication between replicas.
     pub fn peer_tls(&self) -> PeerTls {
         let insecure = self.insecure_loopback || self.insecure_network;
-        if let Some(chosen) = self.former.peer_tls {
+        let configured = if let Some(chosen) = self.former.peer_tls {
             chosen
         } else if self.peer_tls_ca.is_some() {
             PeerTls::Files
@@ -538,13 +542,12 @@ impl Settings {
             PeerTls::Off
         } else {
             PeerTls::BuiltIn
-        }
-    }
+        };
 
-    /// Keeps mutual TLS on the peer port, which `insecure_loopback` would otherwise open to every local user.
-    pub fn require_peer_tls(&mut self) {
-        if self.peer_tls() == PeerTls::Off {
-            self.former.peer_tls = Some(PeerTls::BuiltIn);
+        if configured == PeerTls::Off && self.peer_tls_required {
+            PeerTls::BuiltIn
+        } else {
+            configured
         }
     }
 
