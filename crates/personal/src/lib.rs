@@ -26,7 +26,7 @@ use evermint_server::{key_file, new_cluster};
 use process::Addresses;
 use serde_json::json;
 use settings::SettingsChange;
-pub use settings::adjust_help;
+pub use settings::{adjust_help, effective_settings};
 
 /// The text after the options in the help of `up`.
 pub const HELP: &str = "\

@@ -70,6 +70,24 @@ pub(super) fn load(replica: &ReplicaDirectory, args: ServeArgs) -> Result<Settin
     Ok(settings)
 }
 
+/// The settings of the replica that `args` describe. The personal replica's file lacks those that
+/// `up` fixes, such as the paths of its key and data.
+pub fn effective_settings(args: ServeArgs) -> Result<Settings> {
+    let file = args.config_file().and_then(|file| file.canonicalize().ok());
+    let settings = args.settings()?;
+
+    if let Some(replica) = ReplicaDirectory::personal()
+        && replica
+            .settings_file()
+            .canonicalize()
+            .is_ok_and(|own| Some(own) == file)
+        && refuse_other_replica(&replica, &settings).is_ok()
+    {
+        return Ok(with_fixed(&replica, settings));
+    }
+    Ok(settings)
+}
+
 /// Overrides the settings that are fixed for a personal replica, because the environment may hold them for another cluster.
 fn with_fixed(replica: &ReplicaDirectory, settings: Settings) -> Settings {
     Settings {

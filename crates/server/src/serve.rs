@@ -38,6 +38,11 @@ pub struct ServeArgs {
 }
 
 impl ServeArgs {
+    /// The file that `--config` names.
+    pub fn config_file(&self) -> Option<&Path> {
+        self.config.as_deref()
+    }
+
     /// Reads the settings from the arguments, the environment and the file.
     pub fn settings(self) -> Result<Settings> {
         Settings::load(self.layer, self.config.as_deref())

@@ -99,7 +99,7 @@ impl SupportBundleArgs {
     async fn collect(self, client: &ClientContext) -> Result<Vec<u8>> {
         let encoder = GzEncoder::new(Vec::new(), Compression::default());
         let mut archive = Archive(tar::Builder::new(encoder));
-        let settings = self.serve.settings();
+        let settings = evermint_personal::effective_settings(self.serve);
         let metrics = match &settings {
             Ok(settings) => metrics(settings).await,
             Err(_) => metrics(&Settings::default()).await,

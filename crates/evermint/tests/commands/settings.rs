@@ -37,11 +37,20 @@ fn names(text: &str) -> Vec<String> {
 }
 
 #[test]
-fn the_example_file_is_the_defaults() {
-    assert_eq!(
-        Settings::from_toml(&example()).unwrap(),
-        Settings::default()
-    );
+fn the_example_file_is_the_defaults_with_the_paths_of_the_systemd_unit() {
+    let unit = include_str!("../../../../deploy/evermint.service");
+    let path_after = |flag: &str| {
+        unit.split_whitespace()
+            .skip_while(|word| *word != flag)
+            .nth(1)
+            .unwrap()
+    };
+    let expected = Settings {
+        data_dir: path_after("--data-dir").into(),
+        kek_file: Some(path_after("--kek-file").into()),
+        ..Settings::default()
+    };
+    assert_eq!(Settings::from_toml(&example()).unwrap(), expected);
 }
 
 #[test]

@@ -44,7 +44,12 @@ impl DoctorArgs {
     pub async fn run(self, client: &ClientContext) -> Result<ExitCode> {
         let mut workspaces = workspaces(client).await;
         workspaces.all_workspaces |= self.all_workspaces;
-        let mut findings = examine(self.serve.settings(), &workspaces, client).await;
+        let mut findings = examine(
+            evermint_personal::effective_settings(self.serve),
+            &workspaces,
+            client,
+        )
+        .await;
         if self.problems {
             findings.0.retain(|finding| finding.level != CheckLevel::Ok);
         }

@@ -16,6 +16,10 @@ use evermint_server::wire;
 const WRONG_KEY: &str = "give this replica the key of the cluster: copy it from another replica or from your backup; \
                          while it is being replaced, give the old one as --kek-former-file";
 
+/// The remedy for settings that name no key.
+const NO_KEY: &str = "give doctor the same key and data directory as the replica; if its service \
+                      passes --kek-file and --data-dir, add both to the settings file";
+
 /// Checks the store, and tries the key on its data keys. If they cannot be read, as while the replica runs, it asks the cluster
 /// which key it uses.
 pub(super) async fn check(
@@ -33,6 +37,9 @@ pub(super) async fn check(
     }
     let keyring = match wire::check_key(settings).await {
         Ok(keyring) => keyring,
+        Err(error) if settings.kek_file.is_none() && settings.kek_command.is_empty() => {
+            return findings.error("key", &error, NO_KEY);
+        }
         Err(error) => return findings.error("key", &error, "restore the key from your backup"),
     };
     match inspection {

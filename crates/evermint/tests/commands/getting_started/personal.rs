@@ -84,6 +84,11 @@ fn up_is_safe_to_repeat_and_brings_a_killed_replica_back() {
         "authorization",
     );
     assert!(!user.read("replica.log").contains("no mutual TLS"));
+    user.expect(
+        "evermint doctor --config .evermint/evermint.toml | grep -A 1 store:",
+        0,
+        "a replica is running",
+    );
 
     user.expect(
         &format!(
