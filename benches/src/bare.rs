@@ -132,6 +132,7 @@ impl Bundles for Service {
         Ok(Response::new(encoded::GetBundleResponse {
             bundle: Some(self.bundle.clone()),
             staleness_ms: 0,
+            no_leader: false,
             server_time_ms: 0,
             expiring: Vec::new(),
         }))
@@ -161,6 +162,7 @@ impl Bundles for Service {
             Ok(encoded::WatchBundleResponse {
                 bundle: Some(bundle.as_ref().clone()),
                 staleness_ms: 0,
+                no_leader: false,
                 server_time_ms: 0,
                 generation,
             })

@@ -342,6 +342,8 @@ impl Builder {
             active_endpoint: None,
             reported: false,
             refused_login: None,
+            lacks_leader: false,
+            has_access_ended: false,
         };
         tasks.spawn_on(driver.run(), &runtime);
         Ok(Client::new(state, progress, tasks))

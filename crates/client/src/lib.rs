@@ -70,7 +70,7 @@
 //! The sandbox authenticates with a token of its own. [`Builder::sandbox_token`] and
 //! [`Builder::sandbox_token_file`] renew a token that the cluster issued. [`Builder::token_source`]
 //! accepts any other, such as a [`TokenFile`] that a sidecar renews. Counters are in
-//! [`Client::metrics`] and [`Client::prometheus`]; events go to `tracing`. `examples/` has two programs.
+//! [`Client::metrics`] and [`Client::prometheus`]; events go to `tracing`. `examples/` has complete programs.
 //!
 //! Guarantees:
 //! * **Reads never block.** [`Client::snapshot`] is one atomic load, and a snapshot does not change.
@@ -82,8 +82,10 @@
 //!   wall clock.
 //! * **Failover.** The client leaves a replica that cannot serve immediately, a replica that does not
 //!   answer calls after [`Timing::connect`] and [`Timing::attempt`] (4 s), and a replica that
-//!   freezes during a stream after [`Timing::keepalive`] and [`Timing::keepalive_timeout`] (15 s).
+//!   freezes during a stream after [`Timing::keepalive`] and [`Timing::keepalive_timeout`] (4.5 s).
 //!   Where a proxy cuts streams, the client polls.
+//! * **Current replicas first.** If its replica loses contact with the leader, the client moves to
+//!   one that has contact. If there is none, it stays and keeps its bundle.
 //! * **No secrets in child processes.** [`Snapshot::child_environment`] contains [placeholders], which
 //!   [`Snapshot::resolver`] replaces only in requests to the endpoints of the secret.
 //!
@@ -95,6 +97,8 @@
 
 mod builder;
 mod bundle;
+#[doc(hidden)]
+pub mod choice;
 mod client;
 mod deprecated;
 mod error;

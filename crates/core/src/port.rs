@@ -55,6 +55,17 @@ pub enum ProposeError {
     Unknown(String),
 }
 
+/// Whether a replica exchanges messages, in both directions, with a leader that has a quorum.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LeaderContact {
+    /// It does, and its state is recent.
+    Current,
+    /// It does not, but an ordinary election could be the reason.
+    Interrupted,
+    /// It has not for longer than an election takes. The other replicas may still have a leader.
+    Lost,
+}
+
 /// The applied state of this replica.
 #[async_trait]
 pub trait StateView: Send + Sync + 'static {
@@ -92,6 +103,11 @@ pub trait StateView: Send + Sync + 'static {
     /// process starts this time again.
     fn without_leader(&self) -> Duration {
         self.staleness().unwrap_or_default()
+    }
+
+    /// Whether this replica is in contact with a leader. Clients prefer replicas that are.
+    fn leader_contact(&self) -> LeaderContact {
+        LeaderContact::Current
     }
 
     /// Whether this replica has been failing for several seconds to apply entries that it knows to be committed.

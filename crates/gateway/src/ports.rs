@@ -255,6 +255,10 @@ pub struct MemberStatus {
     pub keks: Vec<String>,
     /// How many milliseconds its wall clock is ahead of the cluster clock.
     pub clock_ahead_ms: Option<i64>,
+    /// The version of its program; empty if unknown.
+    pub version: String,
+    /// The newest feature level that its program supports; 0 if unknown.
+    pub feature_level: u32,
     /// Date of its newest scheduled backup.
     pub last_backup: Option<CalendarMs>,
     /// Why its last scheduled backup failed; empty if it did not.

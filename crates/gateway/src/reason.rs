@@ -142,8 +142,8 @@ reasons! {
         "The replica has not loaded the data key yet.",
         "Ask another replica. If it lasts, look at the log.";
     NoLeader "no-leader" Unavailable:
-        "The cluster has no leader. Nothing was changed.",
-        "Repeat the call. If it lasts, look at `evermint cluster status`.";
+        "The replica is not in contact with a leader. Nothing was changed.",
+        "Repeat the call, at another replica if you can. If it lasts, look at `evermint cluster status`.";
     NoLiveToken "no-live-token" Unavailable:
         "The credential has no usable token now.",
         "Look for the cause with `evermint explain`.";

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use evermint_core::id::{Position, ReplicaId};
-use evermint_core::port::StateView;
+use evermint_core::port::{LeaderContact, ProposeError, StateView};
 use evermint_core::state::State;
 use evermint_core::time::{CalendarMs, UnixMs};
 use evermint_failpoint::{Defect, has_defect};
@@ -28,6 +28,12 @@ const BRIEF_CATCH_UP: Duration = Duration::from_secs(1);
 
 /// Interval between checks of the contact with the leader while a read waits.
 const CONTACT_CHECK: Duration = Duration::from_millis(20);
+
+/// Longest time for which a write is held back while the contact with the leader is interrupted.
+const WRITE_HOLD_MAX: Duration = Duration::from_secs(5);
+
+/// Time that a linearizable read gets even without a leader, because a quorum can confirm it too.
+const QUORUM_READ_WAIT: Duration = Duration::from_millis(500);
 
 /// Allowance for the rounding of the staleness, which is measured in whole milliseconds.
 const ROUNDING_ERROR: Duration = Duration::from_millis(2);
@@ -60,8 +66,9 @@ impl Default for ReadLimits {
 pub(crate) struct ReplicaState {
     pub(crate) view: Arc<dyn StateView>,
     pub(crate) limits: ReadLimits,
-    /// Wakes the watchers of bundles when this replica falls too far behind to serve them.
-    pub(crate) unfit: Notify,
+    /// Wakes the readers that wait for a change, when this replica falls too far behind to serve
+    /// them, loses its leader, or regains it.
+    pub(crate) health_changed: Notify,
     read_index: Arc<ReadIndexBarrier>,
 }
 
@@ -71,7 +78,7 @@ impl ReplicaState {
             read_index: ReadIndexBarrier::new(Arc::clone(&view)),
             view,
             limits,
-            unfit: Notify::new(),
+            health_changed: Notify::new(),
         }
     }
 
@@ -106,8 +113,55 @@ impl ReplicaState {
 
     /// Waits until this replica has applied everything that was committed when the call began.
     pub(crate) async fn catch_up(&self) -> Result<(), Error> {
-        let position = self.read_index.position().await?;
-        self.reach(position).await
+        let position = tokio::select! {
+            biased;
+            position = self.read_index.position() => position,
+            () = self.until_leader_is_lost() => Err(no_leader()),
+        };
+
+        // A read changes nothing, so its outcome is never unknown.
+        match position {
+            Ok(position) => self.reach(position).await,
+            Err(ProposeError::Unavailable(cause) | ProposeError::Unknown(cause)) => {
+                Err(ProposeError::Unavailable(cause).into())
+            }
+        }
+    }
+
+    async fn until_leader_is_lost(&self) {
+        tokio::time::sleep(QUORUM_READ_WAIT).await;
+        while !self.has_lost_leader() {
+            tokio::time::sleep(CONTACT_CHECK).await;
+        }
+    }
+
+    /// Whether clients should prefer another replica.
+    pub(crate) fn lacks_leader(&self) -> bool {
+        self.view.leader_contact() != LeaderContact::Current
+    }
+
+    /// Whether this replica has lacked a leader for longer than an election takes.
+    pub(crate) fn has_lost_leader(&self) -> bool {
+        self.view.leader_contact() == LeaderContact::Lost
+    }
+
+    /// Holds a write back until there is a leader to send it to. Once it was sent into a partition,
+    /// nobody could tell the caller whether it was applied.
+    ///
+    /// # Errors
+    /// `no-leader`, after which the caller can safely send the write to another replica.
+    pub(crate) async fn admit_writer(&self) -> Result<(), Error> {
+        let began = Instant::now();
+        loop {
+            match self.view.leader_contact() {
+                LeaderContact::Lost => return Err(no_leader().into()),
+                LeaderContact::Interrupted if began.elapsed() < WRITE_HOLD_MAX => {
+                    tokio::time::sleep(CONTACT_CHECK).await;
+                }
+                // If the contact is not lost by now, messages still arrive, although slowly.
+                LeaderContact::Interrupted | LeaderContact::Current => return Ok(()),
+            }
+        }
     }
 
     /// Like [`catch_up`](Self::catch_up), for reads of operators that also have to work without a leader. It gives up after
@@ -234,4 +288,8 @@ impl ReplicaState {
         self.catch_up().await?;
         Ok(look_up(&self.latest()))
     }
+}
+
+fn no_leader() -> ProposeError {
+    ProposeError::Unavailable("this replica is cut off, or the cluster has no majority".to_owned())
 }

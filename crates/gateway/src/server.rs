@@ -185,7 +185,8 @@ async fn run(
         .reporting(Arc::new(move |reason| {
             dropped.with_label_values(&[reason]).inc()
         }));
-    if !config.balancers.is_empty() {
+    let is_behind_balancer = !config.balancers.is_empty();
+    if is_behind_balancer {
         let balancers = config.balancers;
         let is_balancer = move |ip| balancers.iter().any(|network| network.contains(ip));
         incoming = incoming.behind(Arc::new(is_balancer));
@@ -195,9 +196,9 @@ async fn run(
         match tls {
             Some(configs) => {
                 let incoming = evermint_tls::incoming(incoming, configs);
-                connections::serve(incoming, routes, &bounds, stop).await;
+                connections::serve(incoming, routes, &bounds, is_behind_balancer, stop).await;
             }
-            None => connections::serve(incoming, routes, &bounds, stop).await,
+            None => connections::serve(incoming, routes, &bounds, is_behind_balancer, stop).await,
         }
     };
     let is_serving = health::start(&replica, &reporter).await;

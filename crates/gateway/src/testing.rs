@@ -78,6 +78,8 @@ impl ClusterControl for FakeCluster {
         let (replica, session) = self.identity();
         let applied = self.state().meta.position.0;
         let own = MemberStatus {
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            feature_level: evermint_core::version::FEATURE_LEVEL,
             session: Some(session),
             lag: Some(0),
             last_contact: Some(Duration::ZERO),

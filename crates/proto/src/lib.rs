@@ -13,6 +13,8 @@ pub mod metadata {
     pub const MIN_POSITION: &str = "evermint-min-position";
     /// In a response: the position of the replica after the call.
     pub const POSITION: &str = "evermint-position";
+    /// In any response, also over HTTP: the replica is not in contact with a leader.
+    pub const NO_LEADER: &str = "evermint-no-leader";
     /// In the response to a health check: opaque ids of the cluster's replicas, separated by commas.
     pub const MEMBERS: &str = "evermint-members";
 }

@@ -109,6 +109,7 @@ fn a_bundle_sent_ready_is_read_as_a_bundle() {
     let ready = v1::encoded::GetBundleResponse {
         bundle: Some(Bytes::from(bundle().encode_to_vec())),
         staleness_ms: 1,
+        no_leader: false,
         server_time_ms: 2,
         expiring: vec![v1::CredentialRef {
             provider: "p".to_owned(),

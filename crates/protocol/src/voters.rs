@@ -108,6 +108,27 @@ pub fn next_voters(
     (next != *voters && tolerated_failures(&next, members).is_some()).then_some(next)
 }
 
+/// Whether the voters will stay as they are, if the `running` members keep running and the others
+/// never return. Until then, the cluster tolerates fewer failures than its size suggests.
+pub fn are_final(
+    leader: ReplicaId,
+    voters: &BTreeSet<ReplicaId>,
+    members: impl IntoIterator<Item = ReplicaId>,
+    running: &BTreeSet<ReplicaId>,
+) -> bool {
+    let eventual_health = |id| {
+        if running.contains(&id) {
+            (id, VoterHealth::Stable)
+        } else {
+            (id, VoterHealth::Lost)
+        }
+    };
+    let members = members.into_iter().map(eventual_health).collect();
+
+    tolerated_failures(voters, &members).is_some()
+        && next_voters(leader, voters, &members).is_none()
+}
+
 /// Returns the voters that an operator chose, if they can replace `voters` now. Like [`next_voters`], it
 /// never loses a majority.
 pub fn chosen_voters(
@@ -437,5 +458,24 @@ mod tests {
         assert_eq!(assess(1_280, Some(1_150), true), Lost);
         // This process was stopped: the missed time does not count as the replica's silence.
         assert_eq!(assess(9_000, Some(1_150), true), Silent);
+    }
+
+    #[test]
+    fn the_voters_are_final_once_no_running_replica_can_improve_them() {
+        let check = |voters: &[u64], members: &[u64], running: &[u64]| {
+            let set = |ids: &[u64]| BTreeSet::from_iter(ids.iter().copied().map(ReplicaId));
+            are_final(ReplicaId(1), &set(voters), set(members), &set(running))
+        };
+
+        // Replica 4 replaces replica 3.
+        assert!(!check(&[1, 2, 3], &[1, 2, 3, 4], &[1, 2, 4]));
+        assert!(check(&[1, 2, 4], &[1, 2, 3, 4], &[1, 2, 4]));
+        // Replica 3 was removed first, which left a single voter.
+        assert!(!check(&[1], &[1, 2, 4], &[1, 2, 4]));
+        // A second or a fourth replica remains a standby.
+        assert!(check(&[1], &[1, 2], &[1, 2]));
+        assert!(check(&[1, 2, 3], &[1, 2, 3, 4], &[1, 2, 3, 4]));
+        // Nothing is known about the voters yet.
+        assert!(!check(&[1, 2, 3], &[1, 2, 3, 4], &[4]));
     }
 }

@@ -16,12 +16,13 @@ use std::time::Duration;
 
 use evermint_core::command::{Answer, Command, Proposal};
 use evermint_core::id::{Position, ReplicaId, RequestId, SessionId};
+use evermint_core::port::LeaderContact;
 use evermint_core::time::{MonoMs, UnixMs};
 use evermint_core::version::FEATURE_LEVEL;
 use evermint_failpoint::{Defect, has_defect};
 use evermint_proto::replica::v1 as wire;
 use evermint_protocol::progress::{DiskWatch, Impairment, STALL};
-use evermint_protocol::reader::Freshness;
+use evermint_protocol::reader::{Freshness, RECENT};
 use evermint_protocol::voters::{RegisteredReplicas, VoterHealth};
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::{ReadPolicy, ServerState};
@@ -33,7 +34,7 @@ use crate::error::Error;
 use crate::membership::refused::RefusedJoins;
 use crate::mutex::lock;
 use crate::network::leases::{LeaderId, LeaseBook};
-use crate::network::peer_status::{BackupStatus, HeartbeatReport, PeerStatus};
+use crate::network::peer_status::{BackupStatus, HeartbeatReport, PeerStatus, VERSION};
 use crate::network::peers::{PeerClient, PeerClients, PeerError, TrafficClass};
 use crate::raft::Metrics;
 use crate::raft::batch::{Batcher, SubmitError};
@@ -82,7 +83,7 @@ pub(crate) struct Local {
     pub(crate) wanted: watch::Sender<Position>,
     /// When the last append arrived, or on the leader, when a quorum last confirmed it. In boot time.
     pub(crate) appended: Mutex<MonoMs>,
-    /// When the leader last responded to a heartbeat, in boot time.
+    /// When the leader last responded to a heartbeat, or this replica last led. In boot time.
     pub(crate) reported: Mutex<MonoMs>,
     pub(crate) disk: Arc<Mutex<DiskWatch>>,
     /// Whether committed entries in this replica's log have not been applied for seconds.
@@ -94,6 +95,8 @@ pub(crate) struct Local {
     pub(crate) erase_up_to: watch::Sender<Position>,
     /// Whether the actors cannot write their journal.
     pub(crate) journal_fails: AtomicBool,
+    /// Whether this process has stopped waiting for a change of the voters before it is ready.
+    pub(crate) has_awaited_voters: AtomicBool,
 }
 
 /// Moves a watched position forward to `to`, unless it is already there or beyond.
@@ -170,6 +173,7 @@ impl Local {
             disk: Arc::default(),
             stuck: AtomicBool::new(false),
             journal_fails: AtomicBool::new(false),
+            has_awaited_voters: AtomicBool::new(false),
         }
     }
 
@@ -198,6 +202,7 @@ impl Local {
             purged: self.purged(),
             keks: self.keks.clone(),
             feature_level: FEATURE_LEVEL,
+            version: VERSION.to_owned(),
             backups: self.backups(),
             impairment: self.impairment(),
         }
@@ -433,6 +438,32 @@ impl Local {
 
     pub(crate) fn without_leader(&self) -> Duration {
         lock(&self.freshness).without_leader(self.clock.boot())
+    }
+
+    /// Judges the contact with the leader. Both directions count: a replica that only receives
+    /// cannot forward a write, and one that only sends does not learn of changes.
+    pub(crate) fn leader_contact(&self) -> LeaderContact {
+        let now = self.clock.boot();
+        let staleness = lock(&self.freshness).staleness(now);
+        let received = *lock(&self.appended);
+        let sent = *lock(&self.reported);
+        let silence = staleness
+            .unwrap_or(Duration::MAX)
+            .max(now.since(received.min(sent)));
+
+        let election = self.timing.election_timeout_max;
+        if silence <= RECENT.max(election) {
+            return LeaderContact::Current;
+        }
+
+        // An election takes up to two timeouts, and longer if votes are split. The time for which
+        // this process was paused says nothing about the leader.
+        let is_overdue = silence.min(self.awake_for()) >= STALL.max(election * 4);
+        if is_overdue && self.views.state().replicas.len() > 1 {
+            LeaderContact::Lost
+        } else {
+            LeaderContact::Interrupted
+        }
     }
 
     pub(crate) fn awake_for(&self) -> Duration {

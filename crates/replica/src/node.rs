@@ -14,7 +14,7 @@ use async_trait::async_trait;
 use evermint_core::audit::Origin;
 use evermint_core::command::{Answer, ChooseVoters, Command, Done, Kind, Refusal, RemoveReplica};
 use evermint_core::id::{Position, ReplicaId, SessionId, TicketId};
-use evermint_core::port::{Change, ProposeError, Proposer, StateView};
+use evermint_core::port::{Change, LeaderContact, ProposeError, Proposer, StateView};
 use evermint_core::state::State;
 use evermint_core::time::{CalendarMs, UnixMs};
 use evermint_core::version::Feature;
@@ -31,7 +31,8 @@ use crate::error::Error;
 use crate::local::{Local, raise};
 use crate::membership::survey::{START_TIMEOUT, Survey};
 use crate::membership::{
-    callers, certificates, drain, join, members, progress, refused_audit, rejoin, upgrade,
+    callers, certificates, drain, join, members, progress, readiness, refused_audit, rejoin,
+    upgrade,
 };
 use crate::metrics::Metrics;
 use crate::mutex::lock;
@@ -545,12 +546,16 @@ impl StateView for Node {
         self.0.local.without_leader()
     }
 
+    fn leader_contact(&self) -> LeaderContact {
+        self.0.local.leader_contact()
+    }
+
     fn is_behind(&self) -> bool {
         self.0.local.is_behind()
     }
 
     fn wants_traffic(&self) -> bool {
-        progress::wants_traffic(&self.0.local)
+        !readiness::awaits_voters(&self.0.local) && progress::wants_traffic(&self.0.local)
     }
 
     fn started_with(&self, ticket: TicketId) -> bool {

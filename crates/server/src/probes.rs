@@ -2,7 +2,7 @@
 //!
 //! - `/livez` succeeds as long as the process runs.
 //! - `/readyz` succeeds if the replica should get requests for tokens.
-//! - `/healthz` also requires that the cluster accepts writes.
+//! - `/healthz` also requires that the replica has a leader and accepts writes.
 //!
 //! The listener has no TLS. Probes and metrics need no authentication, and contain no secrets.
 
@@ -17,7 +17,7 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use evermint_console::TlsFiles;
-use evermint_core::port::StateView as _;
+use evermint_core::port::{LeaderContact, StateView as _};
 use evermint_gateway::RaftStatus;
 use evermint_minter::HttpMinter;
 use evermint_process::exit::advised;
@@ -194,6 +194,9 @@ impl Observed {
                 staleness.as_secs(),
                 self.max_staleness.as_secs()
             )),
+            Some(_) if !self.node.wants_traffic() => {
+                Err("waiting for the voters to change; do not stop another replica yet".to_owned())
+            }
             Some(_) => Ok(()),
         }
     }
@@ -212,6 +215,9 @@ impl Observed {
 
         let raft = self.raft.borrow();
         match (raft.leader, raft.tolerated_failures) {
+            (Some(_), Some(_)) if self.node.leader_contact() == LeaderContact::Lost => {
+                Err("this replica is cut off from the leader".to_owned())
+            }
             (Some(_), Some(_)) => Ok(()),
             (None, _) => Err("there is no leader: tokens are served, but not renewed".to_owned()),
             (Some(_), None) => {

@@ -19,7 +19,7 @@ pub struct HealthArgs {
 impl HealthArgs {
     /// Asks the first reachable gateway.
     pub async fn run(self, client: &ClientArgs) -> Result<()> {
-        let gateways = Gateways::new(client)?;
+        let gateways = Gateways::new(client)?.without_probes();
         check(&gateways, self.service.unwrap_or_default()).await?;
         stdio::write(&format!("{} is serving\n", gateways.first()))
     }

@@ -4,10 +4,12 @@ pub mod backup;
 pub mod health;
 pub mod identity;
 pub mod settings;
+pub(crate) mod survey;
 pub mod view;
 pub mod voters;
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use anyhow::Result;
 use backup::{BackupArgs, backup};
@@ -18,6 +20,7 @@ use evermint_process::stdio::note;
 use evermint_proto::v1;
 use evermint_report::page::{Cell, Tone};
 use serde_json::json;
+use survey::{Report, Survey};
 
 use crate::common::ReadArgs;
 use crate::common::context::ClientContext;
@@ -30,9 +33,12 @@ use crate::sandbox::token::view::IssuedToken;
 /// calls together outlast the longest ticket.
 const REMOVE_CALLS_MAX: u32 = 42;
 
+/// How long `cluster status` waits for the other gateways, if the first one reports a problem.
+const SURVEY_WAIT: Duration = Duration::from_millis(1_500);
+
 #[derive(Debug, Subcommand)]
 pub enum ClusterCommand {
-    /// Show members, leader, shard owners and log positions, as one replica reports them.
+    /// Show members, leader, shard owners and log positions, as the majority sees them.
     Status(ClusterStatusArgs),
     /// Remove a replica permanently, after it has finished its mints: its id and its data directory cannot be used again.
     Remove(RemoveArgs),
@@ -106,9 +112,16 @@ async fn status(args: ClusterStatusArgs, client: &ClientContext) -> Result<()> {
         state_hash: args.state_hash,
         ..Default::default()
     };
-    let status = client.gateways.read(request).await?;
+    let mut report = Report::fetch(&client.gateways, request).await?;
+    if !report.is_complete() {
+        report = Survey::complete(report, &client.gateways, request, SURVEY_WAIT)
+            .await
+            .majority;
+    }
+
+    let status = report.status;
     let mut answer = serde_json::to_value(&status)?;
-    answer["gateway"] = client.gateways.first().into();
+    answer["gateway"] = report.gateway.into();
     client.out.show_as(&answer, |page| status.render(page))
 }
 

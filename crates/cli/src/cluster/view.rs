@@ -23,7 +23,16 @@ fn replica_row(status: &v1::GetClusterStatusResponse, replica: &v1::Replica) -> 
         ("HEARTBEAT", heartbeat.into()),
         ("API", text_cell(&replica.api_address)),
         ("PEER", text_cell(&replica.peer_address)),
+        ("VERSION", text_cell(&version(replica))),
     ]
+}
+
+/// A replica before release 0.1.6 reports only the feature level that it supports.
+fn version(replica: &v1::Replica) -> String {
+    if replica.version.is_empty() && replica.feature_level > 0 {
+        return format!("level {}", replica.feature_level);
+    }
+    replica.version.clone()
 }
 
 /// The number of voters that can fail without stopping writes.
@@ -80,6 +89,9 @@ impl Render for v1::GetClusterStatusResponse {
             ("log", log.into()),
             ("objects", objects.into()),
         ]);
+        if self.feature_level > 0 {
+            page.fields(&[("feature level", u64::from(self.feature_level).into())]);
+        }
         if !self.state_hash.is_empty() {
             page.fields(&[("state hash", self.state_hash.as_str().into())]);
         }
@@ -137,6 +149,8 @@ mod tests {
             api_address: format!("https://10.0.0.{id}:7443"),
             voter: id != 3,
             shards: 85,
+            version: if id == 3 { "" } else { "0.1.6" }.to_owned(),
+            feature_level: if id == 3 { 6 } else { 7 },
             lag: Some(lag),
             last_heard_ms: Some(120),
             clock_ahead_ms: (id == 3).then_some(-7_200_000),
@@ -187,10 +201,10 @@ mod tests {
              `evermint cluster voters auto`\n\
              replica 3 is a standby: it has just joined\n\
              \n\
-             REPLICA  ROLE     SHARDS  LAG  HEARTBEAT   API                    PEER\n\
-             1        leader   85      0    120 ms ago  https://10.0.0.1:7443  10.0.0.1:7444\n\
-             2        voter    85      0    120 ms ago  https://10.0.0.2:7443  10.0.0.2:7444\n\
-             3        standby  85      7    120 ms ago  https://10.0.0.3:7443  10.0.0.3:7444\n"
+             REPLICA  ROLE     SHARDS  LAG  HEARTBEAT   API                    PEER           VERSION\n\
+             1        leader   85      0    120 ms ago  https://10.0.0.1:7443  10.0.0.1:7444  0.1.6\n\
+             2        voter    85      0    120 ms ago  https://10.0.0.2:7443  10.0.0.2:7444  0.1.6\n\
+             3        standby  85      7    120 ms ago  https://10.0.0.3:7443  10.0.0.3:7444  level 6\n"
         );
     }
 }

@@ -1,7 +1,8 @@
 //! The order in which a command tries the replicas of a cluster.
 //!
-//! A command stays with one replica until that replica fails, and then moves to the next one, in the order of
-//! `--gateway`. The gRPC calls and the credential helpers share this order. Each of them decides for itself which
+//! A command stays with one replica until that replica fails or loses its leader, and then tries
+//! the others in the order of `--gateway`.
+//! The gRPC calls and the credential helpers share this order. Each of them decides for itself which
 //! failures to retry, and for how long.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -9,7 +10,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 /// A list of replicas, one of which is current. Concurrent calls share the position.
 pub(crate) struct Rotation<T> {
     replicas: Vec<T>,
-    /// The number of calls to [`advance`](Self::advance) so far.
+    /// The index of the current replica, modulo the number of replicas.
     position: AtomicUsize,
 }
 
@@ -33,6 +34,18 @@ impl<T> Rotation<T> {
     /// Makes the next replica the current one. The first follows the last.
     pub(crate) fn advance(&self) {
         self.position.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// The indexes of all replicas, starting with the current one.
+    pub(crate) fn order(&self) -> Vec<usize> {
+        let first = self.position.load(Ordering::Relaxed);
+        let count = self.replicas.len();
+        (first..first + count).map(|index| index % count).collect()
+    }
+
+    /// Makes the replica with this index the current one.
+    pub(crate) fn select(&self, index: usize) {
+        self.position.store(index, Ordering::Relaxed);
     }
 
     /// All replicas, in their original order.

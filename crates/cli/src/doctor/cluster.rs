@@ -4,13 +4,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use evermint_proto::v1;
-use evermint_report::page::{span, wall_ms};
+use evermint_report::page::span;
 use evermint_report::words::name;
-use futures::future::join_all;
-use tokio::time::timeout;
 
+use crate::cluster::survey::{Report, Survey};
 use crate::common::context::ClientContext;
-use crate::common::gateways::Gateways;
 use crate::doctor::view::CheckResults;
 
 /// Accepted difference between clocks, in milliseconds.
@@ -21,51 +19,60 @@ const FURTHER_REPLICA_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Adds the findings about the cluster. Returns whether a replica responded.
 pub async fn check(client: &ClientContext, findings: &mut CheckResults) -> bool {
-    let asked = wall_ms();
-    let status = status_with_checks(&client.gateways).await;
-    match &status {
-        Ok(status) => {
-            check_quorum(status, findings);
-            check_clocks(status, (asked, wall_ms()), findings);
-            let further = further_statuses(&client.gateways, findings).await;
-            report_replica_checks(status, &further, findings);
-        }
-        Err(error) => findings.error("quorum", error, "start the replicas, or set --gateway"),
-    }
-    status.is_ok()
-}
-
-async fn status_with_checks(gateways: &Gateways) -> anyhow::Result<v1::GetClusterStatusResponse> {
     let request = v1::GetClusterStatusRequest {
         checks: true,
         ..Default::default()
     };
-    gateways.read(request).await
+    let first = match Report::fetch(&client.gateways, request).await {
+        Ok(report) => report,
+        Err(error) => {
+            findings.error("quorum", &error, "start the replicas, or set --gateway");
+            return false;
+        }
+    };
+
+    // Every gateway is asked, because some checks are about one replica's own files.
+    let survey = Survey::complete(first, &client.gateways, request, FURTHER_REPLICA_TIMEOUT).await;
+    let status = &survey.majority.status;
+    check_view(status, client.gateways.count(), findings);
+    check_quorum(status, findings);
+    check_clocks(status, survey.majority.asked, findings);
+
+    for gateway in &survey.silent {
+        findings.warning(
+            "monitor",
+            format!("{gateway} did not report its own checks"),
+            &format!("`evermint doctor --gateway {gateway}` shows why"),
+        );
+    }
+    let further = Vec::from_iter(survey.others.into_iter().map(|report| report.status));
+    report_replica_checks(status, &further, findings);
+    true
 }
 
-/// Asks the other gateways too, because some checks are about one replica's own files. Warns about those that do not
-/// respond, since their checks are then missing.
-async fn further_statuses(
-    gateways: &Gateways,
-    findings: &mut CheckResults,
-) -> Vec<v1::GetClusterStatusResponse> {
-    let calls = gateways.others().map(async |gateway| {
-        let status = timeout(FURTHER_REPLICA_TIMEOUT, status_with_checks(&gateway)).await;
-        (gateway, status)
-    });
-
-    let mut statuses = Vec::new();
-    for (gateway, status) in join_all(calls).await {
-        match status {
-            Ok(Ok(status)) => statuses.push(status),
-            Ok(Err(_)) | Err(_) => findings.warning(
-                "monitor",
-                format!("{} did not report its own checks", gateway.first()),
-                &format!("`evermint doctor --gateway {}` shows why", gateway.first()),
-            ),
-        }
+/// Warns if the loss of the majority may only be the view of a replica that is cut off.
+fn check_view(status: &v1::GetClusterStatusResponse, gateways: usize, findings: &mut CheckResults) {
+    if status.tolerated_failures.is_some() || gateways >= status.replicas.len() {
+        return;
     }
-    statuses
+
+    let addresses = Vec::from_iter(
+        status
+            .replicas
+            .iter()
+            .map(|replica| replica.api_address.as_str()),
+    );
+    findings.warning(
+        "peers",
+        format!(
+            "replica {} may be cut off from a healthy majority, which was not asked",
+            status.replica
+        ),
+        &format!(
+            "before you recover anything, run this command again with --gateway {}",
+            addresses.join(",")
+        ),
+    );
 }
 
 /// Reports how many voters may fail, and the replicas that are unhealthy, with the remedy that fits the cause.

@@ -3,13 +3,16 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 use derive_more::Display;
+use evermint_client::choice::{Probed, STALE_WAIT, find_current};
 use evermint_core::network::is_loopback;
 use evermint_core::secret::Secret;
 use evermint_process::exit::{advised, usage};
+use evermint_proto::metadata::NO_LEADER;
 use jiff::Timestamp;
 use reqwest::header::{ACCEPT, ETAG, HeaderValue, IF_NONE_MATCH};
 use reqwest::{RequestBuilder, Response, StatusCode, Url};
@@ -27,6 +30,10 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The first pause after a round in which no replica had a token. It doubles up to [`BACKOFF_MAX`].
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
+/// The longest wait for a change at a replica without a leader. The others are probed after each.
+const STALE_POLL_MAX: Duration = Duration::from_secs(3);
+/// A path that replicas of all releases with helpers serve immediately, and without credentials.
+const PROBE_PATH: &str = "/.well-known/oauth-authorization-server";
 /// The largest response body, in bytes.
 const RESPONSE_MAX: usize = 256 << 10;
 
@@ -81,6 +88,8 @@ pub struct TokenReader {
     http: reqwest::Client,
     /// The address of the credential on each replica.
     urls: Rotation<Url>,
+    /// Whether the last response came from a replica without a leader.
+    lacks_leader: AtomicBool,
     login: TokenLogin,
     /// Time for all attempts of one [`read`](Self::read).
     deadline: Duration,
@@ -199,6 +208,8 @@ impl TokenReader {
 
         let mut http = reqwest::Client::builder()
             .no_proxy()
+            // A load balancer can move only a new connection away from a replica that is cut off.
+            .pool_max_idle_per_host(0)
             .redirect(reqwest::redirect::Policy::none())
             .connect_timeout(CONNECT_TIMEOUT);
         if urls.iter().any(|url| url.scheme() == "https") {
@@ -209,6 +220,7 @@ impl TokenReader {
         Ok(Self {
             http: http.build().context("cannot set up HTTP")?,
             urls: Rotation::new(urls),
+            lacks_leader: AtomicBool::new(false),
             login,
             deadline: args.deadline.get(),
         })
@@ -225,7 +237,7 @@ impl TokenReader {
             for _ in self.urls.all() {
                 let left = deadline.saturating_duration_since(Instant::now());
                 match self
-                    .request_token(None, Duration::ZERO, left.min(ATTEMPT_TIMEOUT))
+                    .request_from_best(None, Duration::ZERO, left.min(ATTEMPT_TIMEOUT))
                     .await
                 {
                     Ok(Some(token)) => return Ok(token),
@@ -273,8 +285,13 @@ impl TokenReader {
         last: &FetchedToken,
         wait: Duration,
     ) -> Result<Option<FetchedToken>, TokenReadError> {
+        let wait = if self.lacks_leader.load(Ordering::Relaxed) {
+            wait.min(STALE_POLL_MAX)
+        } else {
+            wait
+        };
         let answer = self
-            .request_token(Some(last), wait, wait + ATTEMPT_TIMEOUT)
+            .request_from_best(Some(last), wait, wait + ATTEMPT_TIMEOUT)
             .await;
         if answer.is_err() {
             self.advance();
@@ -305,6 +322,50 @@ impl TokenReader {
     /// Sends the following requests to the next replica.
     pub fn advance(&self) {
         self.urls.advance();
+    }
+
+    /// Like [`request_token`](Self::request_token), but uses the response of a replica without a
+    /// leader only if no better replica responds. A better replica's refusal counts too: the client
+    /// may have been deleted, or the token revoked.
+    async fn request_from_best(
+        &self,
+        last: Option<&FetchedToken>,
+        wait: Duration,
+        timeout: Duration,
+    ) -> Result<Option<FetchedToken>, TokenReadError> {
+        let response = self.request_token(last, wait, timeout).await;
+        if !self.lacks_leader.load(Ordering::Relaxed) {
+            return response;
+        }
+
+        let others = self.urls.order().into_iter().skip(1);
+        let probes = others.map(|index| self.probe(index)).collect();
+        let Some(current) = find_current(probes, STALE_WAIT).await else {
+            return response;
+        };
+
+        self.urls.select(current);
+        match self
+            .request_token(last, Duration::ZERO, ATTEMPT_TIMEOUT)
+            .await
+        {
+            Err(failure) if !failure.is_refusal() && failure.reason != "no-live-token" => response,
+            better => better,
+        }
+    }
+
+    /// Asks the replica with this index whether it has a leader.
+    async fn probe(&self, index: usize) -> Result<Probed<usize>, reqwest::Error> {
+        let mut url = self.urls.all()[index].clone();
+        url.set_path(PROBE_PATH);
+        url.set_query(None);
+
+        let response = self.http.get(url).send().await?;
+        if response.status().is_server_error() || response.headers().contains_key(NO_LEADER) {
+            Ok(Probed::Stale(index))
+        } else {
+            Ok(Probed::Current(index))
+        }
     }
 
     /// Sends one request to the current replica. Returns `None` if its token is still `last`.
@@ -345,7 +406,13 @@ impl TokenReader {
         })?;
 
         let network_failure = |error: reqwest::Error| failure(None, root_cause(&error));
-        let response = request.send().await.map_err(network_failure)?;
+        let response = request.send().await;
+        let lacks_leader = response
+            .as_ref()
+            .is_ok_and(|response| response.headers().contains_key(NO_LEADER));
+        self.lacks_leader.store(lacks_leader, Ordering::Relaxed);
+
+        let response = response.map_err(network_failure)?;
         let status = response.status();
         if status == StatusCode::NOT_MODIFIED {
             return Ok(None);

@@ -464,8 +464,8 @@ async fn show_unread_response(args: ResponseArgs, client: &ClientContext) -> Res
         provider: args.name.provider,
     };
     let mut last_error = None;
-    for _ in 0..client.gateways.count() {
-        match client.gateways.read(request.clone()).await {
+    for gateway in client.gateways.each() {
+        match gateway.read(request.clone()).await {
             Ok(answer) => {
                 let (ticket, length) = (answer.ticket, answer.body.len());
                 let response = String::from_utf8_lossy(&answer.body);
@@ -478,7 +478,6 @@ async fn show_unread_response(args: ResponseArgs, client: &ClientContext) -> Res
             }
             Err(error) => last_error = Some(error),
         }
-        client.gateways.advance();
     }
     let last_error = last_error.unwrap_or_else(|| anyhow!("no gateway answers"));
     Err(advised(

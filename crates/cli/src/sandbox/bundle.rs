@@ -85,6 +85,7 @@ impl Serialize for Bundle {
             add(&mut json["credentials"][i], &credential.token);
         }
         json["expiring"] = json!(self.answer.expiring);
+        json["no_leader"] = json!(self.answer.no_leader);
         json["staleness_ms"] = json!(self.answer.staleness_ms);
         json["server_time"] = json!(Date(self.answer.server_time_ms));
         json.serialize(serializer)
@@ -274,6 +275,7 @@ mod tests {
         let answer = v1::GetBundleResponse {
             bundle: Some(bundle),
             staleness_ms: 12,
+            no_leader: false,
             server_time_ms: NOW,
             expiring,
         };

@@ -388,6 +388,11 @@ async fn watch(args: WatchArgs, client: &ClientContext) -> Result<()> {
                 Err(status) => break Some(status),
             };
             last_message_at = Some(Instant::now());
+
+            // The first message comes from the best gateway that could be found.
+            if received && answer.no_leader && client.gateways.count() > 1 {
+                break Some(tonic::Status::unavailable("the replica has no leader"));
+            }
             received = true;
             request.min_generation = request.min_generation.max(answer.generation);
             let Some(bundle) = answer.bundle else {
@@ -398,6 +403,7 @@ async fn watch(args: WatchArgs, client: &ClientContext) -> Result<()> {
             let answer = v1::GetBundleResponse {
                 bundle: Some(bundle),
                 staleness_ms: answer.staleness_ms,
+                no_leader: answer.no_leader,
                 server_time_ms: answer.server_time_ms,
                 expiring: Vec::new(),
             };

@@ -27,6 +27,8 @@ pub(crate) struct ReceivedUpdate {
     pub(crate) server_time: UnixMs,
     /// How long ago that replica last knew that its state was current.
     pub(crate) staleness: Duration,
+    /// Whether that replica is out of contact with the leader.
+    pub(crate) lacks_leader: bool,
 }
 
 /// No call takes longer than this unless the machine was suspended: call timeouts do not count
@@ -35,6 +37,9 @@ const RESPONSE_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// Replicas that are in contact with the leader agree on the cluster time to within this.
 const CLOCK_TOLERANCE: Duration = Duration::from_secs(5);
+
+/// A replica before release 0.1.6 does not say that it lacks a leader, but this staleness shows it.
+const CUT_OFF_STALENESS_MS: u64 = 3_000;
 
 /// When an update arrived, on this machine's clock.
 #[derive(Clone, Copy, Debug)]
@@ -55,6 +60,9 @@ pub(crate) enum RejectedUpdate {
     /// expire hours early.
     #[error("the machine was suspended while it waited for the response")]
     Suspended,
+    /// A replica that is cut off cannot know that the sandbox was deleted or its token revoked.
+    #[error("the replica has no leader, and another one has refused the sandbox")]
+    AccessEnded,
     /// A heartbeat without a bundle before it.
     #[error("the response has no bundle")]
     NoBundle,
@@ -189,6 +197,7 @@ impl ReceivedUpdate {
             content: Some(BundleContent::new(bundle, enforcement)),
             server_time: UnixMs(answer.server_time_ms),
             staleness: Duration::from_millis(answer.staleness_ms),
+            lacks_leader: answer.no_leader || answer.staleness_ms > CUT_OFF_STALENESS_MS,
         })
     }
 
@@ -200,6 +209,7 @@ impl ReceivedUpdate {
             content: message.bundle.map(|b| BundleContent::new(b, enforcement)),
             server_time: UnixMs(message.server_time_ms),
             staleness: Duration::from_millis(message.staleness_ms),
+            lacks_leader: message.no_leader || message.staleness_ms > CUT_OFF_STALENESS_MS,
         }
     }
 }
@@ -226,6 +236,7 @@ mod tests {
             generation: Position(generation),
             server_time: UnixMs(START),
             staleness: Duration::ZERO,
+            lacks_leader: false,
         }
     }
 

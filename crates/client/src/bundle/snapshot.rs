@@ -744,6 +744,7 @@ mod tests {
             generation: Position(7),
             server_time: UnixMs(START),
             staleness: Duration::ZERO,
+            lacks_leader: false,
         };
         let arrival = Arrival::Answer {
             sent: MonoMs(0),

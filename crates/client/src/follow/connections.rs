@@ -29,6 +29,9 @@ use crate::timing::Timing;
 /// Maximum size of a bundle in bytes.
 const BUNDLE_MAX: usize = 16 << 20;
 
+/// For this long, the clients of a group share the result of [`Connections::new_channel`].
+const NEW_CHANNEL_AGE: Duration = Duration::from_secs(2);
+
 /// One connection for each endpoint, opened at first use.
 pub(crate) struct Connections {
     pub(crate) urls: Vec<Url>,
@@ -60,14 +63,8 @@ impl Connections {
         request: v1::GetBundleRequest,
     ) -> Result<(MonoMs, v1::GetBundleResponse), CallFailure> {
         let bound = self.timing.attempt;
-        let mut client = self.client(target)?;
-        let attempt = async {
-            let request = authenticated(self.source.as_deref(), request).await?;
-            let sent = self.clock.read().boot;
-            let answer = client.get_bundle(request).await;
-            let message = answer.map_err(|s| CallFailure::from_call(&s))?.into_inner();
-            Ok((sent, message))
-        };
+        let channel = self.channel(target)?;
+        let attempt = self.call_on(channel, request);
         let outcome = timeout(bound, attempt).await;
         outcome.unwrap_or_else(|_| {
             self.channels.remove(&target);
@@ -77,6 +74,23 @@ impl Connections {
         })
     }
 
+    /// Like [`call`](Self::call), but on a given channel and without a timeout.
+    pub(crate) fn call_on(
+        &self,
+        channel: Channel,
+        request: v1::GetBundleRequest,
+    ) -> impl Future<Output = Result<(MonoMs, v1::GetBundleResponse), CallFailure>> + use<> {
+        let source = self.source.clone();
+        let clock = Arc::clone(&self.clock);
+        async move {
+            let request = authenticated(source.as_deref(), request).await?;
+            let sent = clock.read().boot;
+            let answer = bundles_client(channel).get_bundle(request).await;
+            let message = answer.map_err(|s| CallFailure::from_call(&s))?.into_inner();
+            Ok((sent, message))
+        }
+    }
+
     /// Opens a stream, and waits for its first message. After a timeout, as in `call`, this client forgets the connection.
     pub(crate) async fn watch(
         &mut self,
@@ -84,7 +98,7 @@ impl Connections {
         request: v1::WatchBundleRequest,
     ) -> Result<OpenStream, CallFailure> {
         let bound = self.timing.attempt;
-        let mut client = self.client(target)?;
+        let mut client = bundles_client(self.channel(target)?);
         let attempt = async {
             let request = authenticated(self.source.as_deref(), request).await?;
             let sent = self.clock.read().boot;
@@ -102,9 +116,12 @@ impl Connections {
         })
     }
 
-    fn client(&mut self, target: EndpointAddress) -> Result<BundlesClient<Channel>, CallFailure> {
-        let client = BundlesClient::new(self.channel(target)?);
-        Ok(client.max_decoding_message_size(BUNDLE_MAX))
+    /// Another connection to an endpoint. Behind a load balancer, it may reach another replica.
+    pub(crate) fn new_channel(&self, target: EndpointAddress) -> Result<Channel, CallFailure> {
+        match &self.group {
+            Some(group) => group.channel(target, NEW_CHANNEL_AGE, || self.connect(target)),
+            None => self.connect(target),
+        }
     }
 
     /// The connection to an endpoint. It is created if necessary, and connects at its first request.
@@ -113,7 +130,7 @@ impl Connections {
             return Ok(channel.clone());
         }
         let channel = match &self.group {
-            Some(group) => group.channel(target, || self.connect(target))?,
+            Some(group) => group.channel(target, Duration::MAX, || self.connect(target))?,
             None => self.connect(target)?,
         };
         self.channels.insert(target, channel.clone());
@@ -144,6 +161,10 @@ impl Connections {
         let configs = configs.map_err(CallFailure::transient)?;
         Ok(endpoint.connect_with_connector_lazy(Connector::new(configs, name)))
     }
+}
+
+fn bundles_client(channel: Channel) -> BundlesClient<Channel> {
+    BundlesClient::new(channel).max_decoding_message_size(BUNDLE_MAX)
 }
 
 /// Adds the sandbox's token to a request.

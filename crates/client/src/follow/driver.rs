@@ -10,6 +10,7 @@ use std::time::Duration;
 use evermint_core::port::Clock;
 use evermint_core::time::{MonoMs, millis};
 use evermint_proto::v1;
+use futures::future::{BoxFuture, Fuse, FusedFuture as _, FutureExt as _};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 use tonic::{Code, Streaming};
@@ -17,6 +18,7 @@ use tonic::{Code, Streaming};
 use crate::bundle::cache::{Arrival, CacheChange, NewestBundle, ReceivedUpdate, RejectedUpdate};
 use crate::bundle::content::Enforcement;
 use crate::bundle::snapshot::Snapshot;
+use crate::choice::STALE_WAIT;
 use crate::follow::connections;
 use crate::follow::connections::Connections;
 use crate::follow::endpoints::{EndpointAddress, Endpoints, Selection};
@@ -24,6 +26,7 @@ use crate::follow::failure::{CallFailure, CallFailureKind};
 use crate::follow::lookup::Addresses;
 use crate::follow::report::ActiveEndpoint;
 use crate::follow::scheduler::{Scheduler, SchedulerStep};
+use crate::follow::search::{Found, Search};
 use crate::login::sandbox_token::CurrentToken;
 use crate::names;
 use crate::placeholder::Placeholders;
@@ -66,6 +69,11 @@ pub(crate) struct Driver {
     /// Why an endpoint rejected the credentials since the last update. The bundle is dropped unless
     /// another endpoint accepts them.
     pub(crate) refused_login: Option<String>,
+    /// Whether the last update came from a replica without a leader.
+    pub(crate) lacks_leader: bool,
+    /// Whether a replica has reported, since the last update, that the sandbox was deleted or its
+    /// token revoked.
+    pub(crate) has_access_ended: bool,
 }
 
 impl Driver {
@@ -90,7 +98,7 @@ impl Driver {
         }
     }
 
-    /// Switches back to the preferred endpoint if it responds. Returns whether it did.
+    /// Switches back to the preferred endpoint if it responds and has a leader. Returns whether it did.
     async fn fail_back(&mut self) -> bool {
         if Instant::now() < self.next_failback {
             return false;
@@ -100,7 +108,12 @@ impl Driver {
         let Some(target) = self.endpoints.better(self.now()) else {
             return false;
         };
-        match self.fetch(target).await {
+        let updated = match self.fetch(target).await {
+            Ok((_, update)) if update.lacks_leader => return false,
+            Ok((sent, update)) => self.update(target, update, Some(sent)),
+            Err(failure) => Err(failure),
+        };
+        match updated {
             Ok(()) => {
                 self.state.counters.calls_answered.inc();
                 self.state.counters.failbacks.inc();
@@ -121,27 +134,89 @@ impl Driver {
         }
     }
 
-    /// Requests the bundle once and stores the response.
-    async fn fetch(&mut self, target: EndpointAddress) -> Result<(), CallFailure> {
-        let request = v1::GetBundleRequest {
+    fn bundle_request(&self) -> v1::GetBundleRequest {
+        v1::GetBundleRequest {
             sandbox: self.sandbox.clone(),
             workspace: self.workspace.clone(),
             min_generation: self.cache.newest_generation().0,
             ..v1::GetBundleRequest::default()
-        };
+        }
+    }
+
+    /// Requests the bundle once. Also returns the time of the request.
+    async fn fetch(
+        &mut self,
+        target: EndpointAddress,
+    ) -> Result<(MonoMs, ReceivedUpdate), CallFailure> {
+        let request = self.bundle_request();
         let (sent, answer) = self.connections.call(target, request).await?;
 
         let update = ReceivedUpdate::answer(answer, self.enforcement);
         let update = update.ok_or_else(|| CallFailure::transient(RejectedUpdate::NoBundle))?;
-        self.update(target, update, Some(sent))
+        Ok((sent, update))
+    }
+
+    /// Stores the bundle of `target`, or that of a better replica if `target` has no leader.
+    async fn update_from_best(&mut self, target: EndpointAddress) -> Result<(), CallFailure> {
+        let (sent, update) = self.fetch(target).await?;
+        if update.lacks_leader
+            && let Some(found) = self.search(target, STALE_WAIT).await
+            && self.move_to(found)
+        {
+            return Ok(());
+        }
+
+        self.update(target, update, Some(sent))?;
+        self.endpoints.succeeded(target);
+        Ok(())
+    }
+
+    /// Starts to look for a better replica than the one at `stale`.
+    fn search(
+        &mut self,
+        stale: EndpointAddress,
+        wait: Duration,
+    ) -> BoxFuture<'static, Option<Found>> {
+        let search = Search {
+            stale,
+            others: self.endpoints.others(stale),
+            request: self.bundle_request(),
+            enforcement: self.enforcement,
+        };
+        search.start(&mut self.connections, wait)
+    }
+
+    /// Acts on the response that a search has found. Returns whether that replica serves from now on.
+    fn move_to(&mut self, found: Found) -> bool {
+        let target = found.target;
+        self.connections.channels.insert(target, found.channel);
+        let has_same_address = self.active_endpoint == Some(target);
+
+        let mut moved = found
+            .response
+            .and_then(|(sent, update)| self.update(target, update, Some(sent)));
+        if moved.is_ok() && has_same_address {
+            // Reports and renewals have to use the new connection too.
+            moved = self.switch_to(target);
+        }
+
+        match moved {
+            Ok(()) => {
+                self.endpoints.succeeded(target);
+                true
+            }
+            Err(failure) => {
+                self.on_endpoint_failure(target, failure);
+                false
+            }
+        }
     }
 
     /// Makes a single request, and records its outcome for the endpoint and the scheduler.
     async fn call(&mut self, target: EndpointAddress) {
-        match self.fetch(target).await {
+        match self.update_from_best(target).await {
             Ok(()) => {
                 self.state.counters.calls_answered.inc();
-                self.endpoints.succeeded(target);
 
                 let was_polling = self.scheduler.is_polling();
                 self.scheduler.answered(self.now());
@@ -222,7 +297,7 @@ impl Driver {
     }
 
     /// Reads a stream until it fails. Returns `None` if it ended because its token expired or
-    /// because the preferred endpoint serves again.
+    /// because the client has moved to a better endpoint.
     async fn follow(
         &mut self,
         target: EndpointAddress,
@@ -233,6 +308,9 @@ impl Driver {
 
         let silence = self.connections.timing.silence;
         let mut arrival = Instant::now();
+        let mut search = Fuse::terminated();
+        let mut searches = 0;
+        let mut next_search = Instant::now();
         loop {
             let left = silence.saturating_sub(arrival.elapsed());
             let message = tokio::select! {
@@ -241,6 +319,18 @@ impl Driver {
                     if self.fail_back().await {
                         return None;
                     }
+                    continue;
+                }
+                () = sleep_until(next_search), if self.lacks_leader && search.is_terminated() => {
+                    search = self.search(target, self.connections.timing.attempt).fuse();
+                    continue;
+                }
+                found = &mut search => {
+                    if let Some(found) = found && self.move_to(found) {
+                        return None;
+                    }
+                    searches += 1;
+                    next_search = Instant::now() + self.endpoints.search_backoff(searches);
                     continue;
                 }
             };
@@ -261,6 +351,11 @@ impl Driver {
                 return Some(failure);
             }
             self.endpoints.succeeded(target);
+            if !self.lacks_leader {
+                search = Fuse::terminated();
+                searches = 0;
+                next_search = arrival;
+            }
         }
     }
 
@@ -271,6 +366,11 @@ impl Driver {
         update: ReceivedUpdate,
         sent: Option<MonoMs>,
     ) -> Result<(), CallFailure> {
+        let lacks_leader = update.lacks_leader;
+        if lacks_leader && self.has_access_ended {
+            return Err(CallFailure::transient(RejectedUpdate::AccessEnded));
+        }
+
         let received = self.clock.read().boot;
         let arrival = match sent {
             Some(sent) => Arrival::Answer { sent, received },
@@ -288,6 +388,8 @@ impl Driver {
         })?;
 
         self.refused_login = None;
+        self.has_access_ended = false;
+        self.lacks_leader = lacks_leader;
         if self.active_endpoint != Some(target) {
             self.switch_to(target)?;
         }
@@ -372,6 +474,7 @@ impl Driver {
         }
 
         if let Some(end) = failure.kind.end_of_access() {
+            self.has_access_ended = true;
             self.end_access(&end.message);
         } else if let Some(token) = &self.replaceable
             && failure.kind.is_end_of_token()

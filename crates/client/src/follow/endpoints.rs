@@ -39,6 +39,14 @@ pub(crate) struct Backoff {
     pub(crate) cap: Duration,
 }
 
+impl Backoff {
+    fn after(self, failures: u32) -> Duration {
+        self.base
+            .saturating_mul(1 << failures.min(20))
+            .min(self.cap)
+    }
+}
+
 /// All endpoints and their recent failures.
 #[derive(Debug)]
 pub(crate) struct Endpoints {
@@ -98,6 +106,20 @@ impl Endpoints {
         self.known.iter().any(|k| k.target == target)
     }
 
+    /// All endpoints except `target`.
+    pub(crate) fn others(&self, target: EndpointAddress) -> Vec<EndpointAddress> {
+        self.known
+            .iter()
+            .map(|k| k.target)
+            .filter(|other| *other != target)
+            .collect()
+    }
+
+    /// The pause after this many searches that have found no replica with a leader.
+    pub(crate) fn search_backoff(&mut self, searches: u32) -> Duration {
+        self.jitter.backoff(self.backoff.after(searches))
+    }
+
     /// Selects the endpoint for a request at `now`.
     pub(crate) fn pick(&self, now: MonoMs) -> Selection {
         // Among the endpoints without a running backoff, prefer few failures, then the current one, then the preferred
@@ -146,6 +168,7 @@ impl Endpoints {
         self.serves(target);
         if let Some(known) = self.find(target) {
             known.failures = 0;
+            known.backoff_until = MonoMs(0);
         }
     }
 
@@ -157,10 +180,8 @@ impl Endpoints {
         refusal: Option<PermanentError>,
         pushback: Option<Duration>,
     ) {
-        let Backoff { base, cap } = self.backoff;
         if let Some(known) = self.known.iter_mut().find(|k| k.target == target) {
-            let doubled = base.saturating_mul(1 << known.failures.min(20));
-            let backoff = self.jitter.backoff(doubled.min(cap));
+            let backoff = self.jitter.backoff(self.backoff.after(known.failures));
             known.failures = known.failures.saturating_add(1);
             known.backoff_until = now + backoff.max(pushback.unwrap_or_default());
             known.refusal = refusal;

@@ -2,7 +2,8 @@
 //!
 //! [`driver`] is the background task. It lets [`endpoints`] choose a replica, and [`scheduler`] choose between
 //! streaming and polling, and sends the requests through [`connections`]. [`failure`] classifies the errors. An
-//! *endpoint* is one IP address of one configured URL; [`lookup`] finds these addresses.
+//! *endpoint* is one IP address of one configured URL; [`lookup`] finds these addresses. [`search`]
+//! looks for another replica while the one in use has no leader.
 
 pub(crate) mod check_in;
 pub(crate) mod connections;
@@ -15,4 +16,5 @@ pub(crate) mod pool;
 pub(crate) mod report;
 pub(crate) mod resolve;
 pub(crate) mod scheduler;
+pub(crate) mod search;
 pub(crate) mod url;

@@ -38,7 +38,7 @@ pub(crate) struct Pool {
 
 /// One connection to each endpoint. They close with the last client of the group.
 #[derive(Default)]
-pub(crate) struct Group(Mutex<HashMap<EndpointAddress, Channel>>);
+pub(crate) struct Group(Mutex<HashMap<EndpointAddress, (Instant, Channel)>>);
 
 impl Pool {
     /// Returns a group with room for one more client. Each client holds one `Arc`, so the strong count is its size.
@@ -55,18 +55,25 @@ impl Pool {
 }
 
 impl Group {
-    /// Returns the group's channel to `target`, and creates it at first use. A channel is never replaced, because its
-    /// keep-alive pings detect a broken connection, and it then reconnects by itself.
+    /// Returns the group's channel to `target`, and creates it at first use. It is replaced only
+    /// if it is older than `age_max`: its keep-alive pings detect a broken connection, and it then
+    /// reconnects by itself. Clients that use the previous channel keep it.
     pub(crate) fn channel(
         &self,
         target: EndpointAddress,
+        age_max: Duration,
         connect: impl FnOnce() -> Result<Channel, CallFailure>,
     ) -> Result<Channel, CallFailure> {
         let mut channels = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(channel) = channels.get(&target) {
+        if let Some((created, channel)) = channels.get(&target)
+            && created.elapsed() <= age_max
+        {
             return Ok(channel.clone());
         }
-        Ok(channels.entry(target).or_insert(connect()?).clone())
+
+        let channel = connect()?;
+        channels.insert(target, (Instant::now(), channel.clone()));
+        Ok(channel)
     }
 }
 

@@ -4,6 +4,8 @@
 mod endpoint;
 mod failover;
 mod follow;
+mod gateway;
+mod no_leader;
 mod own_token;
 mod placeholder;
 mod support;

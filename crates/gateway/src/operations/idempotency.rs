@@ -73,6 +73,7 @@ impl Operations {
             return self.repeat(&keyed, &used);
         }
 
+        self.replica.admit_writer().await?;
         let attempt = Uuid::new_v4().as_u128();
         let command = Command::ClaimIdempotencyKey(ClaimIdempotencyKey {
             id,

@@ -203,6 +203,7 @@ impl Operations {
 
     /// Proposes a command, and leaves a refusal by the state machine to the caller.
     async fn try_propose(&self, permit: &Permit, command: Command) -> Result<Answer, Error> {
+        self.replica.admit_writer().await?;
         quotas::check(&self.quotas, &self.state(), &command)?;
         let proposer = &self.ports.proposer;
         Ok(proposer.propose_for(Some(permit.origin()), command).await?)

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use axum::extract::Request;
+use axum::http::Version;
 use futures::{FutureExt as _, Stream, StreamExt as _};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
@@ -21,6 +22,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::server::Connected;
 
 use crate::limits::bounds::Bounds;
+use crate::transport::freshness;
 use crate::transport::routes::Routes;
 
 /// Bytes that a connection of HTTP/1.1 buffers, and so the limit of its headers. The longest token has half of it.
@@ -31,6 +33,7 @@ pub(crate) async fn serve<C>(
     incoming: impl Stream<Item = io::Result<C>>,
     routes: Arc<Routes>,
     bounds: &Bounds,
+    is_behind_balancer: bool,
     shutdown: CancellationToken,
 ) where
     C: AsyncRead + AsyncWrite + Connected + Unpin + Send + 'static,
@@ -54,8 +57,14 @@ pub(crate) async fn serve<C>(
             let routes = routes.clone();
             let answer = service_fn(move |mut request: Request<Incoming>| {
                 request.extensions_mut().insert(client.clone());
+                let may_close = is_behind_balancer && request.version() == Version::HTTP_11;
+                let replica = Arc::clone(&routes.server.operations.replica);
+
                 let answer = routes.clone().answer(request.map(Body::new));
-                answer.map(Ok::<_, Infallible>)
+                answer.map(move |mut response| {
+                    freshness::report_contact(&replica, response.headers_mut(), may_close);
+                    Ok::<_, Infallible>(response)
+                })
             });
             let connection = server.serve_connection(TokioIo::new(connection), answer);
             let connection = running.watch(connection.into_owned());

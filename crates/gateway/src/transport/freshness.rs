@@ -1,8 +1,9 @@
-//! Read-your-writes for operators whose calls reach different replicas, such as behind a load balancer.
+//! Headers about the freshness of this replica's state. They let clients avoid a replica without a
+//! leader, and give read-your-writes to operators whose calls reach different replicas.
 
-use axum::http::{HeaderMap, HeaderValue};
+use axum::http::{HeaderMap, HeaderValue, header};
 use evermint_core::id::Position;
-use evermint_proto::metadata::{CATCH_UP, MIN_POSITION, POSITION};
+use evermint_proto::metadata::{CATCH_UP, MIN_POSITION, NO_LEADER, POSITION};
 
 use crate::auth::caller::Caller;
 use crate::auth::policy::{AllowedCallers, MethodPolicy};
@@ -34,4 +35,19 @@ pub(super) async fn wait(replica: &ReplicaState, request: &HeaderMap) -> Result<
 pub(super) fn report(replica: &ReplicaState, response: &mut HeaderMap) {
     let position = replica.latest().meta.position;
     response.insert(POSITION, HeaderValue::from(position.0));
+}
+
+/// Marks the response of a replica that is not in contact with a leader.
+///
+/// A TCP load balancer can move only new connections. With `may_close`, a replica that has lost its
+/// leader therefore also asks the client to reconnect.
+pub(super) fn report_contact(replica: &ReplicaState, response: &mut HeaderMap, may_close: bool) {
+    if !replica.lacks_leader() {
+        return;
+    }
+
+    response.insert(NO_LEADER, HeaderValue::from_static("1"));
+    if may_close && replica.has_lost_leader() {
+        response.insert(header::CONNECTION, HeaderValue::from_static("close"));
+    }
 }

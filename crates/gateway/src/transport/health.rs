@@ -39,6 +39,7 @@ pub(crate) async fn report(
     mut is_serving: bool,
     shutdown: CancellationToken,
 ) {
+    let mut had_lost_leader = false;
     loop {
         tokio::select! {
             () = shutdown.cancelled() => break,
@@ -49,9 +50,12 @@ pub(crate) async fn report(
             is_serving = !is_serving;
             set(reporter, &SERVICES_NEEDING_CLUSTER, is_serving).await;
         }
-        if !is_serving && replica.view.is_behind() {
-            replica.unfit.notify_waiters();
+
+        let has_lost_leader = replica.has_lost_leader();
+        if has_lost_leader != had_lost_leader || !is_serving && replica.view.is_behind() {
+            replica.health_changed.notify_waiters();
         }
+        had_lost_leader = has_lost_leader;
     }
     set(reporter, &SERVICES_NEEDING_CLUSTER, false).await;
     set(reporter, &LOCAL_SERVICES, false).await;

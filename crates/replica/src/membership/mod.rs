@@ -8,6 +8,7 @@ pub(crate) mod join;
 pub(crate) mod join_limiter;
 pub(crate) mod members;
 pub(crate) mod progress;
+pub(crate) mod readiness;
 pub(crate) mod refused;
 pub(crate) mod refused_audit;
 pub(crate) mod rejoin;

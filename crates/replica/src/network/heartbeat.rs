@@ -25,8 +25,8 @@ use crate::local::{Local, raise};
 use crate::membership::{members, progress, rejoin};
 use crate::mutex::lock;
 use crate::network::peer_status::{
-    BackupStatus, HeartbeatReport, health_from_wire, health_to_wire, impairment_from_wire,
-    impairment_to_wire, known_to_all, names,
+    BackupStatus, HeartbeatReport, VERSION, health_from_wire, health_to_wire, impairment_from_wire,
+    impairment_to_wire, known_to_all, names, version_from_wire,
 };
 use crate::network::peers::{PeerError, TrafficClass};
 use crate::raft::digests::{Differs, StateDigest};
@@ -100,6 +100,7 @@ pub(crate) async fn send_status(local: &Local) -> Result<(), PeerError> {
         return Ok(());
     };
     if leader == local.me.replica {
+        *lock(&local.reported) = local.clock.boot();
         local.peer_status.set_report(leader, local.report());
         let eligible = is_eligible(local, leader, local.draining.load(Ordering::Relaxed));
         let now = local.clock.mono();
@@ -192,6 +193,7 @@ fn request(local: &Local, to: ReplicaId) -> wire::HeartbeatRequest {
         purged: local.purged().0,
         keks: local.keks.clone(),
         feature_level: FEATURE_LEVEL,
+        version: VERSION.to_owned(),
         digest_index: digest.index,
         digest: digest.sum,
         backups: Some(local.backups().to_wire()),
@@ -249,6 +251,7 @@ fn result(local: &Local, from: ReplicaId, request: &wire::HeartbeatRequest) -> H
             purged: Position(request.purged),
             keks: names(request.keks.clone()),
             feature_level: request.feature_level,
+            version: version_from_wire(&request.version),
             backups: BackupStatus::from_wire(request.backups.clone()),
             impairment,
         };

@@ -66,6 +66,7 @@ pub(crate) struct HeartbeatReport {
     pub(crate) keks: Vec<String>,
     /// The newest feature level that its version knows.
     pub(crate) feature_level: u32,
+    pub(crate) version: String,
     pub(crate) backups: BackupStatus,
     /// The impairment that it reports, or that the leader has detected.
     pub(crate) impairment: Option<Impairment>,
@@ -82,6 +83,21 @@ pub struct BackupStatus {
 
 /// Maximum length of a problem with a backup, in characters.
 const PROBLEM_MAX: usize = 300;
+
+/// The version of this program.
+pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
+
+/// Maximum length of a peer's version, in characters.
+const VERSION_MAX: usize = 40;
+
+/// A peer's version, in a form that is safe to print.
+pub(crate) fn version_from_wire(version: &str) -> String {
+    version
+        .chars()
+        .filter(char::is_ascii_graphic)
+        .take(VERSION_MAX)
+        .collect()
+}
 
 impl BackupStatus {
     pub(crate) fn to_wire(&self) -> wire::Backups {
@@ -115,6 +131,10 @@ pub struct ReplicaStatus {
     pub keks: Vec<String>,
     /// The difference between its wall clock and real time in milliseconds.
     pub ahead_ms: i64,
+    /// The version of its program; empty if unknown.
+    pub version: String,
+    /// The newest feature level that its program supports.
+    pub feature_level: u32,
     /// Its scheduled backups.
     pub backups: BackupStatus,
     /// Why it makes no progress.
@@ -231,6 +251,7 @@ impl PeerStatus {
                 applied: Position(report.applied),
                 purged: Position(report.purged),
                 keks: names(report.keks),
+                version: version_from_wire(&report.version),
                 feature_level: report.feature_level,
                 backups: BackupStatus::from_wire(report.backups),
             };
@@ -265,6 +286,7 @@ impl PeerStatus {
             wall_ms: verified_wall(*replica, report).unwrap_or(report.wall).0,
             wall_is_unverified: verified_wall(*replica, report).is_none(),
             feature_level: report.feature_level,
+            version: report.version.clone(),
             backups: Some(report.backups.to_wire()),
             impairment: impairment_to_wire(report.impairment).into(),
         });
@@ -303,6 +325,8 @@ impl PeerStatus {
                 .0
                 .cast_signed()
                 .saturating_sub(date.0.cast_signed()),
+            version: report.version.clone(),
+            feature_level: report.feature_level,
             backups: report.backups.clone(),
             impairment: report.impairment,
         })
@@ -447,6 +471,7 @@ mod tests {
             purged: Position(30),
             keks: vec!["k".to_owned()],
             feature_level: 1,
+            version: VERSION.to_owned(),
             impairment: Some(Impairment::DiskHangs),
             backups: BackupStatus {
                 newest: Some(CalendarMs(6_000_000)),

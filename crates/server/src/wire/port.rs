@@ -213,6 +213,8 @@ pub(super) fn raft_status(status: Status) -> RaftStatus {
         peer.applied = Some(report.applied);
         peer.purged = Some(report.purged);
         peer.keks = report.keks;
+        peer.version = report.version;
+        peer.feature_level = report.feature_level;
         peer.clock_ahead_ms = Some(report.ahead_ms);
         peer.last_backup = report.backups.newest;
         peer.impairment = report.impairment;

@@ -1,5 +1,6 @@
 //! Replicas that fail in part, or are far apart: G6, G7 and G14 with the default times of the product.
 
+mod clients;
 mod disks;
 mod distance;
 mod network;

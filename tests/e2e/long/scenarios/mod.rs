@@ -22,6 +22,7 @@ mod paused_owner;
 mod planted;
 mod procedures;
 mod race;
+mod readiness;
 mod removal;
 mod resize;
 mod rolling_restart;

@@ -16,7 +16,7 @@ use evermint_core::id::{
     ShardId, Workspace,
 };
 use evermint_core::invariant;
-use evermint_core::port::{Change, Clock as _, ProposeError, Proposer, StateView, Touched};
+use evermint_core::port::{self, Change, Clock as _, ProposeError, Proposer, StateView, Touched};
 use evermint_core::record::Key;
 use evermint_core::settings::Settings;
 use evermint_core::state::State;
@@ -444,6 +444,14 @@ impl StateView for FakeCluster {
         match self.lock().contact {
             LeaderContact::Connected | LeaderContact::Never => Duration::ZERO,
             LeaderContact::LostAt(since) => since.elapsed(),
+        }
+    }
+
+    fn leader_contact(&self) -> port::LeaderContact {
+        if self.is_connected() {
+            port::LeaderContact::Current
+        } else {
+            port::LeaderContact::Lost
         }
     }
 

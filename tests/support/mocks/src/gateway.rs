@@ -164,6 +164,7 @@ impl Bundles for Service {
                 generation: now.generation,
                 bundle: changed.then_some(now),
                 staleness_ms: 0,
+                no_leader: false,
                 server_time_ms: now_ms(),
             };
             Some((Ok(message), bundle))

@@ -1,4 +1,4 @@
-//! Sends calls to the cluster, trying one gateway after another until one responds.
+//! Sends calls to the cluster, preferring a gateway that is in contact with a leader.
 //!
 //! A *gateway* is the API server of one replica. Commands call [`Gateways::read`] or [`Gateways::write`], or one of
 //! their variants. They differ in one point: after a connection breaks, an idempotent call is retried at the next
@@ -6,6 +6,7 @@
 //! command, whichever replica serves it.
 
 mod args;
+mod connection;
 mod errors;
 
 use std::collections::BTreeSet;
@@ -15,30 +16,33 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use evermint_client::choice::{Probed, choose};
 use evermint_core::field::FieldError;
-use evermint_core::network::is_loopback;
 use evermint_process::exit::usage;
 use evermint_proto::{Method, metadata};
-use evermint_tls::Connector;
-use rustls::pki_types::ServerName;
+use tokio::time::{Instant, sleep, timeout};
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
-use tonic::transport::{Channel, Endpoint, Uri};
+use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 use tonic_prost::ProstCodec;
 
 use self::args::refuse_conflicts;
 pub use self::args::{ClientArgs, Conflict, absolute};
+use self::connection::{CONNECT_TIMEOUT, Gateway, is_private, parse_gateway};
 pub use self::errors::{AFTER_THE_MINT, explain};
-use self::errors::{REASON, connection_failure, field_errors, no_gateway_error};
+use self::errors::{REASON, field_errors, no_gateway_error};
 use crate::common::rotation::Rotation;
 use crate::personal;
 
-/// Time to connect to one gateway.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a call is retried while the gateways that respond have no leader.
+const LEADER_WAIT: Duration = Duration::from_secs(10);
+
+/// The pause between those retries.
+const LEADER_RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Extra attempts after a replica has responded that it lags behind. Even with a single URL they help, because a load
 /// balancer may send the next connection to another replica.
@@ -50,6 +54,10 @@ pub type GatewayConnection = InterceptedService<Channel, CallMetadata>;
 /// The gateways of one cluster.
 pub struct Gateways {
     endpoints: Rotation<Gateway>,
+    /// Whether a gateway has to respond to a probe before it gets a call.
+    uses_probes: bool,
+    /// The timeout of one call.
+    deadline: Duration,
     /// The file with the operator's token. It is read for each call, because another process may renew it.
     token_file: Option<PathBuf>,
     /// The log position of this command's newest write, which its later calls have to see.
@@ -64,12 +72,8 @@ pub struct Gateways {
     conflicts: Vec<Conflict>,
 }
 
-#[derive(Clone)]
-struct Gateway {
-    url: String,
-    endpoint: Endpoint,
-    tls: Option<Connector>,
-}
+/// The gateways that did not carry out a call, by index, each with the reason.
+type Failures = Vec<(usize, Status)>;
 
 /// When a failed call may be sent to another gateway.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -155,6 +159,8 @@ impl Gateways {
         }
 
         Ok(Self {
+            uses_probes: endpoints.len() > 1,
+            deadline: args.deadline.get(),
             endpoints: Rotation::new(endpoints),
             token_file: args.admin_token_file.clone(),
             written: AtomicU64::new(0),
@@ -163,6 +169,14 @@ impl Gateways {
             reported: Mutex::default(),
             conflicts: args.conflicts.clone(),
         })
+    }
+
+    /// Sends calls to the first gateway that accepts a connection, even if it is unhealthy.
+    pub(crate) fn without_probes(self) -> Self {
+        Self {
+            uses_probes: false,
+            ..self
+        }
     }
 
     /// Makes a call that changes something. Tries another gateway only if the call certainly had no effect.
@@ -296,19 +310,20 @@ impl Gateways {
         self.endpoints.all().len()
     }
 
-    /// A client for each gateway other than the [`first`](Self::first), whose calls go to that gateway only.
-    pub(crate) fn others(&self) -> impl Iterator<Item = Self> {
-        let all = self.endpoints.all().iter();
-        all.filter(|gateway| gateway.url != self.first())
-            .map(|gateway| Self {
-                endpoints: Rotation::new(vec![gateway.clone()]),
-                token_file: self.token_file.clone(),
-                written: AtomicU64::new(self.written.load(Ordering::Relaxed)),
-                context: self.context.clone(),
-                reports_cluster: self.reports_cluster,
-                reported: Mutex::default(),
-                conflicts: self.conflicts.clone(),
-            })
+    /// A client for each gateway, starting with the [`first`](Self::first), whose calls go to that
+    /// gateway only.
+    pub(crate) fn each(&self) -> impl Iterator<Item = Self> {
+        self.endpoints.order().into_iter().map(|index| Self {
+            endpoints: Rotation::new(vec![self.endpoints.all()[index].clone()]),
+            uses_probes: false,
+            deadline: self.deadline,
+            token_file: self.token_file.clone(),
+            written: AtomicU64::new(self.written.load(Ordering::Relaxed)),
+            context: self.context.clone(),
+            reports_cluster: self.reports_cluster,
+            reported: Mutex::default(),
+            conflicts: self.conflicts.clone(),
+        })
     }
 
     /// Sends the following calls to the next gateway.
@@ -316,56 +331,125 @@ impl Gateways {
         self.endpoints.advance();
     }
 
-    /// Tries each gateway once, starting with the current one, until a call succeeds or must not be retried.
+    /// Makes a call, and tries again for a while if the replicas lag behind or have no leader.
     async fn call_with_failover<T>(
         &self,
         retry: Retry,
         call: impl AsyncFn(GatewayConnection) -> Result<Response<T>, Status>,
     ) -> Result<T> {
-        let mut failures = Vec::new();
-        let mut attempts = self.count();
+        let give_up_at = Instant::now() + LEADER_WAIT.min(self.deadline);
+        let mut attempts = 0;
 
-        while failures.len() < attempts {
-            let gateway = self.endpoints.current();
-            let channel = match &gateway.tls {
-                Some(tls) => gateway.endpoint.connect_with_connector(tls.clone()).await,
-                None => gateway.endpoint.connect().await,
+        loop {
+            let failures = match self.try_each_gateway(retry, &call).await? {
+                Ok(response) => return Ok(response),
+                Err(failures) => failures,
             };
+            attempts += failures.len();
 
-            let status = match channel {
-                Err(error) => connection_failure(error),
-                Ok(channel) => {
-                    let unreadable =
-                        |e| explain(&gateway.url, &Status::unauthenticated(format!("{e}")));
-                    let bearer = Bearer::read(self.token_file.as_deref()).map_err(unreadable)?;
-                    let call_metadata = CallMetadata {
-                        bearer,
-                        min_position: self.written.load(Ordering::Relaxed),
-                    };
-                    match call(InterceptedService::new(channel, call_metadata)).await {
-                        Ok(response) => return Ok(response.into_inner()),
-                        Err(status) if may_retry_elsewhere(&status, retry) => status,
-                        Err(status) => return Err(explain(&gateway.url, &status)),
-                    }
+            if has_reason(&failures, "behind") && attempts < self.count() + BEHIND_RETRIES {
+                continue;
+            }
+            if !has_reason(&failures, "no-leader") || Instant::now() >= give_up_at {
+                return Err(self.explain_failures(failures));
+            }
+            sleep(LEADER_RETRY_INTERVAL).await;
+        }
+    }
+
+    /// Tries each gateway at most once. The outer error is that of a call that must not be retried.
+    async fn try_each_gateway<T>(
+        &self,
+        retry: Retry,
+        call: &impl AsyncFn(GatewayConnection) -> Result<Response<T>, Status>,
+    ) -> Result<Result<T, Failures>> {
+        let mut failures = Failures::new();
+
+        while failures.len() < self.count() {
+            let (index, channel) = match Box::pin(self.connect_to_best(&failures)).await {
+                Ok(connected) => connected,
+                Err(unreachable) => {
+                    failures.extend(unreachable);
+                    continue;
                 }
             };
+            self.endpoints.select(index);
 
-            if status.metadata().get(REASON).is_some_and(|r| r == "behind") {
-                attempts = self.count() + BEHIND_RETRIES;
+            let url = &self.endpoints.all()[index].url;
+            let unreadable = |e| explain(url, &Status::unauthenticated(format!("{e}")));
+            let call_metadata = CallMetadata {
+                bearer: Bearer::read(self.token_file.as_deref()).map_err(unreadable)?,
+                min_position: self.written.load(Ordering::Relaxed),
+            };
+            match call(InterceptedService::new(channel, call_metadata)).await {
+                Ok(response) => return Ok(Ok(response.into_inner())),
+                Err(status) if may_retry_elsewhere(&status, retry) => {
+                    failures.push((index, status))
+                }
+                Err(status) => return Err(explain(url, &status)),
             }
-            failures.push((gateway.url.as_str(), status));
-            self.advance();
         }
+        Ok(Err(failures))
+    }
+
+    /// Connects to the best gateway that has not failed yet, and returns its index too.
+    async fn connect_to_best(&self, failures: &Failures) -> Result<(usize, Channel), Failures> {
+        let gateways = self.endpoints.all();
+        let mut candidates = self.endpoints.order();
+        candidates.retain(|index| failures.iter().all(|(failed, _)| failed != index));
+
+        if !self.uses_probes {
+            let index = candidates[0];
+            return match gateways[index].connect().await {
+                Ok(channel) => Ok((index, channel)),
+                Err(status) => Err(vec![(index, status)]),
+            };
+        }
+
+        // Once a gateway has responded, a frozen one must not hold up the next attempt for long.
+        let wait = if failures.is_empty() {
+            self.deadline
+        } else {
+            CONNECT_TIMEOUT
+        };
+        let probes = candidates.into_iter().map(|index| async move {
+            match timeout(wait, gateways[index].probe()).await {
+                Ok(Ok(Probed::Current(channel))) => Ok(Probed::Current((index, channel))),
+                Ok(Ok(Probed::Stale(channel))) => Ok(Probed::Stale((index, channel))),
+                Ok(Err(status)) => Err((index, status)),
+                Err(_) => Err((index, Status::unavailable("no response in time"))),
+            }
+        });
+        choose(probes).await
+    }
+
+    fn explain_failures(&self, mut failures: Failures) -> anyhow::Error {
+        failures.sort_by_key(|(index, _)| *index);
+        let gateways = self.endpoints.all();
+        let failures: Vec<_> = failures
+            .into_iter()
+            .map(|(index, status)| (gateways[index].url.as_str(), status))
+            .collect();
 
         // If the only gateway is the personal replica, say that it is stopped instead of showing a network error.
         if let [(url, status)] = failures.as_slice()
             && !status.metadata().contains_key(REASON)
             && let Some(stopped) = personal::stopped(url, self.token_file.as_deref())
         {
-            return Err(stopped);
+            return stopped;
         }
-        Err(no_gateway_error(&failures))
+        no_gateway_error(&failures)
     }
+}
+
+/// Whether any gateway has given this reason.
+fn has_reason(failures: &Failures, reason: &str) -> bool {
+    failures.iter().any(|(_, status)| {
+        status
+            .metadata()
+            .get(REASON)
+            .is_some_and(|given| given == reason)
+    })
 }
 
 /// Whether the method at this path deletes an object or withdraws access.
@@ -400,43 +484,6 @@ async fn call_unary<M: Method>(
     let path = PathAndQuery::from_static(M::PATH);
     grpc.unary(Request::new(request), path, ProstCodec::default())
         .await
-}
-
-/// Prepares the connection settings for one `--gateway` URL, without connecting.
-fn parse_gateway(url: &str, args: &ClientArgs) -> Result<Gateway> {
-    let wrong = || {
-        usage(format!(
-            "{url:?} is not the URL of a gateway: expected http://HOST:PORT or https://HOST:PORT"
-        ))
-    };
-    let uri: Uri = url.parse().map_err(|_| wrong())?;
-    let host = uri.host().ok_or_else(wrong)?;
-    let (address, tls) = match uri.scheme_str() {
-        Some("http") => (url.to_owned(), None),
-        Some("https") => {
-            let name = host.trim_start_matches('[').trim_end_matches(']');
-            let name = ServerName::try_from(name.to_owned()).map_err(|_| wrong())?;
-            // The connector does TLS, so tonic sees a plain connection.
-            let address = format!("http://{host}:{}", uri.port_u16().unwrap_or(443));
-            (address, Some(Connector::new(args.tls()?, name)))
-        }
-        Some(_) | None => return Err(wrong()),
-    };
-
-    let endpoint = Endpoint::from_shared(address).map_err(|_| wrong())?;
-    Ok(Gateway {
-        url: url.to_owned(),
-        endpoint: endpoint
-            .origin(uri)
-            .connect_timeout(CONNECT_TIMEOUT)
-            .timeout(args.deadline.get()),
-        tls,
-    })
-}
-
-/// Whether the connection is encrypted or local, so that secrets can be sent.
-fn is_private(gateway: &Gateway) -> bool {
-    gateway.tls.is_some() || gateway.endpoint.uri().host().is_some_and(is_loopback)
 }
 
 #[cfg(test)]

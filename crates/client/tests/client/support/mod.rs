@@ -97,6 +97,7 @@ struct State {
     mood: Mood,
     bundle: Option<v1::Bundle>,
     staleness_ms: u64,
+    no_leader: bool,
 }
 
 pub struct Replica {
@@ -125,6 +126,7 @@ impl Replica {
             mood: Mood::Well,
             bundle: Some(bundle),
             staleness_ms: 0,
+            no_leader: false,
         };
         let mut replica = Self {
             address: free_address(),
@@ -201,6 +203,14 @@ impl Replica {
 
     pub fn staleness(&self, ms: u64) {
         self.state.send_modify(|state| state.staleness_ms = ms);
+    }
+
+    pub fn lose_leader(&self) {
+        self.state.send_modify(|state| state.no_leader = true);
+    }
+
+    pub fn regain_leader(&self) {
+        self.state.send_modify(|state| state.no_leader = false);
     }
 
     pub fn asked(&self) -> Vec<Asked> {
@@ -281,6 +291,7 @@ impl Service {
             generation: bundle.generation,
             bundle: (!held).then_some(bundle),
             staleness_ms: state.staleness_ms,
+            no_leader: state.no_leader,
             server_time_ms: self.clock.now(),
         }
     }
@@ -313,6 +324,7 @@ impl Bundles for Service {
         Ok(Response::new(v1::GetBundleResponse {
             bundle: state.bundle,
             staleness_ms: state.staleness_ms,
+            no_leader: state.no_leader,
             server_time_ms: self.clock.now(),
             expiring: Vec::new(),
         }))

@@ -188,6 +188,8 @@ fn encode_status(status: &ClusterStatus, replica: &ReplicaState) -> v1::GetClust
             voter: raft.voters.contains(&member.id),
             session: encode::text(peer.session),
             lag: peer.lag,
+            version: peer.version.clone(),
+            feature_level: peer.feature_level,
             last_heard_ms: peer.last_contact.map(millis),
             shards: shard_counts.get(&member.id).copied().unwrap_or_default(),
             erased_position: peer.purged.map(|position| position.0),

@@ -98,7 +98,14 @@ impl Operations {
         let operations = Arc::clone(self);
         let permit = permit.clone();
         tokio::spawn(async move {
-            if let Err(error) = operations.propose(&permit, command).await {
+            // Unlike a caller's write, the record cannot go to another replica, so it is proposed
+            // even if the leader seems lost.
+            let proposer = &operations.ports.proposer;
+            let recorded = match proposer.propose_for(Some(permit.origin()), command).await {
+                Ok(answer) => answer.outcome.map_err(Error::from),
+                Err(error) => Err(error.into()),
+            };
+            if let Err(error) = recorded {
                 tracing::warn!(%error, who = permit.origin().who,
                     "cannot record that an operator read live tokens");
             }

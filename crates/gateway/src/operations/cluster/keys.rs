@@ -58,6 +58,7 @@ impl Operations {
     /// Starts to replace the certificate authority of the replicas.
     pub(crate) async fn replace_authority(&self, call: &Call) -> Result<(), Error> {
         let permit = call.require(Role::Admin, RoleTarget::Everywhere)?;
+        self.replica.admit_writer().await?;
         let control = &self.ports.control;
         Ok(control.replace_authority(Some(permit.origin())).await?)
     }

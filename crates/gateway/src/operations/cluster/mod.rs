@@ -90,6 +90,7 @@ impl Operations {
         replica: ReplicaId,
     ) -> Result<bool, Error> {
         let permit = call.require(Role::Admin, RoleTarget::Everywhere)?;
+        self.replica.admit_writer().await?;
         let control = &self.ports.control;
         let removed = control.remove_replica(Some(permit.origin()), replica).await;
         Ok(removed?)
@@ -102,6 +103,7 @@ impl Operations {
         voters: BTreeSet<ReplicaId>,
     ) -> Result<(), Error> {
         let permit = call.require(Role::Admin, RoleTarget::Everywhere)?;
+        self.replica.admit_writer().await?;
         let control = &self.ports.control;
         Ok(control.choose_voters(Some(permit.origin()), voters).await?)
     }

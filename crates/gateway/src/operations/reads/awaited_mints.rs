@@ -21,6 +21,10 @@ const EARLY_MINT_WAIT: Duration = Duration::from_secs(10);
 /// Minimum interval between checks of the state while a request waits.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
+/// For this long after a replica has gained a leader, the mints that became due in the meantime may
+/// still be pending. A single replica holds them back for several seconds.
+const BACKLOG_TIME: Duration = Duration::from_secs(20);
+
 impl Operations {
     /// Finds the credential of a request that the caller may read. Without a live one, the replica catches up
     /// with the leader first: the credential or its token may be new. If the token expires before the lifetime
@@ -37,7 +41,7 @@ impl Operations {
         };
         if !found.as_ref().is_ok_and(is_live) {
             self.replica.catch_up_if_possible().await?;
-            Box::pin(self.retry_failed_mint(call, name)).await;
+            Box::pin(self.await_missing_token(call, name)).await;
             found = self.readable_credential(call, name);
         }
         let (mut found, permit) = found?;
@@ -55,16 +59,23 @@ impl Operations {
         Ok((found, permit))
     }
 
-    /// Brings the retry forward for a reader that has found no token. Waits for it if the issuer had refused the material.
-    async fn retry_failed_mint(self: &Arc<Self>, call: &Call, name: &TokenName) {
+    /// Brings the retry forward for a reader that has found no token. Waits for the mint if the
+    /// issuer had refused the material, or if the token expired while the cluster was stopped.
+    async fn await_missing_token(self: &Arc<Self>, call: &Call, name: &TokenName) {
         let Ok((found, _)) = self.permitted_credential(call, name) else {
             return;
         };
         let credential = &found.credential;
         self.demand(credential);
 
-        let refresh = credential.refresh.as_ref();
-        if refresh.is_some_and(|refresh| refresh.refused_since().is_some()) {
+        let Some(refresh) = &credential.refresh else {
+            return;
+        };
+        let is_in_backlog = self.replica.view.contact_duration() < BACKLOG_TIME
+            && credential.value.is_some()
+            && !credential.is_connection()
+            && live_value(credential, self.replica.now()).is_none();
+        if is_in_backlog || refresh.refused_since().is_some() {
             self.await_token(credential).await;
         }
     }
@@ -150,7 +161,8 @@ impl Operations {
         }
     }
 
-    /// Waits until this replica has applied more than `position`; `false` after `until`, or when the login ends.
+    /// Waits until this replica has applied more than `position`; `false` after `until`, when the
+    /// login ends, or when the replica's health changes, so that the caller can go elsewhere.
     pub(super) async fn wait_for_change(
         &self,
         call: &Call,
@@ -163,6 +175,7 @@ impl Operations {
         let changed = tokio::select! {
             changed = view.reached(next, left) => changed,
             () = self.shutdown.cancelled() => false,
+            () = self.replica.health_changed.notified() => false,
             _ = call.caller.ended(&**view) => false,
         };
         if changed {

@@ -121,6 +121,7 @@ impl Operations {
             bundles,
             sent: SentBundle::Revision(known_revision),
             next_heartbeat: Instant::now(),
+            had_lost_leader: false,
             _counted: Counted::new(&self.ports.metrics.watch_streams),
         })
     }
@@ -266,6 +267,8 @@ pub(crate) struct BundleWatcher {
     bundles: cache::Watch,
     sent: SentBundle,
     next_heartbeat: Instant,
+    /// Whether the replica had lost its leader at the time of the last message.
+    had_lost_leader: bool,
     _counted: Counted,
 }
 
@@ -283,6 +286,7 @@ pub(crate) struct BundleUpdate {
     pub(crate) bundle: Option<Arc<EncodedBundle>>,
     /// The position of the newest bundle.
     pub(crate) position: Position,
+    pub(crate) lacks_leader: bool,
     pub(crate) staleness: Duration,
     pub(crate) now: UnixMs,
 }
@@ -302,6 +306,8 @@ impl BundleWatcher {
         let operations = Arc::clone(&self.operations);
         let replica = &operations.replica;
         loop {
+            // Created before the checks, so that no change in between is missed.
+            let health_changed = replica.health_changed.notified();
             if operations.shutdown.is_cancelled() {
                 return Err(error::shutting_down());
             }
@@ -316,11 +322,15 @@ impl BundleWatcher {
                 None
             };
             let is_sent = self.reader_has(&newest);
-            if !is_sent || self.next_heartbeat <= Instant::now() {
+            let has_lost_leader = replica.has_lost_leader();
+            let has_news = !is_sent || has_lost_leader != self.had_lost_leader;
+            if has_news || self.next_heartbeat <= Instant::now() {
+                self.had_lost_leader = has_lost_leader;
                 self.next_heartbeat = Instant::now() + replica.limits.heartbeat;
                 self.sent = SentBundle::Bundle(Arc::clone(&newest));
                 return Ok(BundleUpdate {
                     position: newest.generation,
+                    lacks_leader: replica.lacks_leader(),
                     bundle: (!is_sent).then_some(newest),
                     staleness,
                     now: replica.now(),
@@ -337,7 +347,7 @@ impl BundleWatcher {
             let wake = self.next_heartbeat.min(Instant::now() + wait);
             tokio::select! {
                 () = self.bundles.changed() => {}
-                () = replica.unfit.notified() => {}
+                () = health_changed => {}
                 () = tokio::time::sleep_until(wake) => {}
                 () = operations.shutdown.cancelled() => {}
                 _ = self.caller.ended(&*replica.view) => {}

@@ -42,6 +42,7 @@ impl Bundles for Services {
             staleness_ms: millis(read.staleness),
             server_time_ms: read.now.0,
             expiring: read.expiring,
+            no_leader: self.operations.replica.lacks_leader(),
         }))
     }
 
@@ -116,6 +117,7 @@ fn encode_update(update: &BundleUpdate) -> encoded::WatchBundleResponse {
         staleness_ms: millis(update.staleness),
         server_time_ms: update.now.0,
         generation: update.position.0,
+        no_leader: update.lacks_leader,
     }
 }
 

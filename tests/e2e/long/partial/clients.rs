@@ -1,0 +1,107 @@
+//! The command line and the credential helpers, while the first of their gateways is impaired.
+
+use std::process::Output;
+use std::time::Duration;
+
+use evermint_harness::{eventually, evermint};
+use evermint_proto::metadata::NO_LEADER;
+use evermint_proto::v1::CreateSandboxRequest;
+use evermint_proto::v1::sandboxes_client::SandboxesClient;
+use tokio::process::Command;
+
+use super::{BOUND, Fixture};
+
+/// Runs a command with all gateways, starting with `first`. It has to finish within [`BOUND`].
+async fn run(fixture: &Fixture, first: usize, arguments: &str) -> Output {
+    let cluster = &fixture.cluster;
+    let url = |n| {
+        format!(
+            "http://127.0.0.1:{}",
+            cluster.replica((first + n) % 3).api_port
+        )
+    };
+    let mut command = Command::new(evermint());
+    command.env_clear().envs(cluster.login()).kill_on_drop(true);
+    command
+        .args(["--gateway", &[0, 1, 2].map(url).join(",")])
+        .args(arguments.split(' '));
+
+    let output = tokio::time::timeout(BOUND, command.output()).await;
+    output.expect(arguments).unwrap()
+}
+
+async fn run_ok(fixture: &Fixture, first: usize, arguments: &str) -> String {
+    let output = run(fixture, first, arguments).await;
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+async fn replace_and_read_key(fixture: &Fixture, first: usize) {
+    run_ok(
+        fixture,
+        first,
+        "provider update key --credential OPENAI_API_KEY=second",
+    )
+    .await;
+    let printed = run_ok(fixture, first, "credential env --provider key").await;
+    assert!(printed.contains("second"), "{printed}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn commands_pass_a_frozen_replica() {
+    for is_leader in [true, false] {
+        let mut fixture = Fixture::start(Duration::ZERO).await;
+        let (frozen, _) = fixture.choose(is_leader).await;
+        fixture.cluster.pause(frozen);
+
+        replace_and_read_key(&fixture, frozen).await;
+        let status = run_ok(&fixture, frozen, "cluster status").await;
+        assert!(
+            status.matches(env!("CARGO_PKG_VERSION")).count() >= 3,
+            "{status}"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replica_that_the_leader_cannot_reach_refuses_writes_and_is_avoided() {
+    let fixture = Fixture::start(Duration::ZERO).await;
+    let (blocked, healthy) = fixture.choose(false).await;
+    fixture.cluster.block(blocked, true);
+    eventually("the failing probe", BOUND, async || {
+        match fixture.probe(blocked, "/healthz").await {
+            (503, _) => Ok(()),
+            (_, body) => Err(body),
+        }
+    })
+    .await;
+
+    let create = CreateSandboxRequest {
+        name: "box".to_owned(),
+        ..Default::default()
+    };
+    let mut sandboxes = SandboxesClient::new(fixture.cluster.admin().on(blocked));
+    let refusal = sandboxes.create_sandbox(create).await.unwrap_err();
+    assert_eq!(
+        refusal.metadata().get("evermint-reason").unwrap(),
+        "no-leader"
+    );
+    assert!(refusal.metadata().contains_key(NO_LEADER));
+
+    // This would fail if the refused write had been applied.
+    run_ok(&fixture, healthy, "sandbox create box").await;
+    replace_and_read_key(&fixture, blocked).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn without_a_majority_a_helper_gets_the_last_key() {
+    let mut fixture = Fixture::start(Duration::ZERO).await;
+    fixture.cluster.caught_up().await;
+    fixture.cluster.pause(1);
+    fixture.cluster.kill(2);
+    tokio::time::sleep(Duration::from_secs(4)).await;
+
+    let printed = run_ok(&fixture, 0, "credential env --provider key").await;
+    assert!(printed.contains("first"), "{printed}");
+    assert_eq!(fixture.probe(0, "/readyz").await.0, 200);
+}
