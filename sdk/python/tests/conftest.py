@@ -19,6 +19,8 @@ class Handler(BaseHTTPRequestHandler):
         self.body = self.read_body()
         self.server.requests.append(self)
         status, headers, body = self.server.answer(self)
+        if self.server.lacks_leader:
+            headers = {**headers, "Evermint-No-Leader": "1"}
         data = b"" if body is None else body if isinstance(body, bytes) else json.dumps(body).encode()
         self.send_response_only(status)
         for name, value in {"Content-Type": "application/json", "Content-Length": len(data), **headers}.items():
@@ -40,6 +42,7 @@ class Handler(BaseHTTPRequestHandler):
 
 class Server(ThreadingHTTPServer):
     request_queue_size = 256
+    lacks_leader = False
 
     def __init__(self, tls=None):
         super().__init__(("127.0.0.1", 0), Handler)

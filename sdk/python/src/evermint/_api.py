@@ -9,11 +9,12 @@ import httpx
 
 from ._config import Login, Tls
 from ._errors import RefusedError, UnavailableError
-from ._shared import Replicas
+from ._replicas import Replicas, has_leader
 
 logger = logging.getLogger("evermint")
 
 CONNECT_TIMEOUT = 2.0
+LATER_PROBE_TIMEOUT = 5.0
 # A write can wait for an election, and an environment for a user's first token.
 ATTEMPT_TIMEOUT = 20.0
 # Seconds between two rounds over all replicas.
@@ -38,6 +39,7 @@ class Api:
             index = self.replicas.preferred
             url = self.replicas.urls[index]
             try:
+                self._check(url, left, is_first_round=attempts < len(self.replicas.urls))
                 return self._attempt(method, url + path, body, min(left, ATTEMPT_TIMEOUT))
             except (httpx.HTTPError, UnavailableError) as error:
                 problems[url] = str(error) or type(error).__name__
@@ -51,6 +53,14 @@ class Api:
         causes = "; ".join(f"{url}: {problem}" for url, problem in problems.items())
         raise UnavailableError(f"no replica served {method} {path} in time ({causes})")
 
+    def _check(self, url: str, left: float, *, is_first_round: bool) -> None:
+        """Keeps a request from a replica that is frozen, and in the first round from one without a leader."""
+        if len(self.replicas.urls) == 1:
+            return
+        timeout = min(left, CONNECT_TIMEOUT if is_first_round else LATER_PROBE_TIMEOUT)
+        if not has_leader(url, self.tls.context(), timeout) and is_first_round:
+            raise UnavailableError("the replica has no leader")
+
     def _attempt(self, method: str, url: str, body: dict[str, Any] | None, timeout: float) -> dict[str, Any]:
         workspace = {"workspace": self.workspace}
         response = httpx.request(
@@ -58,7 +68,8 @@ class Api:
             url,
             params=workspace if body is None else None,
             json=None if body is None else body | workspace,
-            headers=self.login.headers(),
+            # A replica that has only just been cut off then notices that before it forwards the write.
+            headers={"evermint-catch-up": "1", **self.login.headers()},
             timeout=httpx.Timeout(timeout, connect=min(timeout, CONNECT_TIMEOUT)),
             verify=self.tls.context(),
             trust_env=False,

@@ -12,7 +12,7 @@ import httpx
 
 from ._config import Login
 from ._errors import LoginRequiredError, RefusedError, UnavailableError
-from ._shared import Replicas
+from ._replicas import NO_LEADER, Replicas
 from ._token import Cache, Entry, Token
 
 log = logging.getLogger("evermint")
@@ -25,6 +25,8 @@ LATER_ROUND_TIMEOUT = 15.0
 PAUSE_MIN, PAUSE_MAX = 0.1, 5.0
 # How long a live token is served before the next attempt, when no replica answers.
 OUTAGE_PAUSE = 10.0
+# How long the token of a replica without a leader is cached, and how long a request waits for a change there.
+STALE_PAUSE = 2
 # The header `Date` has whole seconds, so smaller differences say nothing about the clocks.
 SKEW_MIN = 2.0
 
@@ -40,6 +42,11 @@ class Target:
     cache: Cache
 
 
+def is_stale(answer: httpx.Response | httpx.RequestError) -> bool:
+    """Whether this is the response of a replica that is not in contact with a leader."""
+    return isinstance(answer, httpx.Response) and NO_LEADER in answer.headers
+
+
 class Read:
     """Asks the replicas in turn, starting with the last one that answered."""
 
@@ -52,9 +59,12 @@ class Read:
         self._first, self._failures, self._retry_after = 0, 0, 0.0
         self._problems: dict[str, str] = {}
         self._known: Entry | None = None
+        self._has_moved = False
+        self._is_token_missing = False
 
     @property
-    def _index(self) -> int:
+    def index(self) -> int:
+        """The replica of the current request."""
         return (self._first + self._failures) % len(self._target.replicas.urls)
 
     def request(self) -> httpx.Request:
@@ -70,30 +80,42 @@ class Read:
             if self._known.token.value == self._refused and time.monotonic() < self._report_until:
                 query["refused"] = self._known.tag.removeprefix("W/").strip('"')
             if self._wait:
-                query["wait"] = str(self._wait)
+                is_current = target.replicas.current == self.index
+                query["wait"] = str(self._wait if is_current else min(self._wait, STALE_PAUSE))
         limit = max(0.01, min(limit + self._wait, self._deadline - time.monotonic()))
         timeout = httpx.Timeout(limit, connect=min(limit, CONNECT_TIMEOUT)).as_dict()
-        url = target.replicas.urls[self._index] + target.path
+        url = target.replicas.urls[self.index] + target.path
         return httpx.Request("GET", url, params=query, headers=headers, extensions={"timeout": timeout})
 
     def abandon(self) -> None:
         """The caller gave up before the replica answered, so the next read starts with another one."""
-        self._target.replicas.avoid(self._index)
+        self._target.replicas.avoid(self.index)
 
     def outcome(self, answer: httpx.Response | httpx.RequestError) -> Token | float:
         """The token, or the pause before the next request."""
-        found = self._examine(answer) if isinstance(answer, httpx.Response) else f"{type(answer).__name__} {answer}"
         target = self._target
-        if isinstance(found, Entry):
-            target.replicas.preferred = self._index
-            return target.cache.put(found, self._known)
+        better = target.replicas.current
+        if is_stale(answer) and better is not None and not self._has_moved:
+            # Start again there. If that fails, the round comes back to this replica.
+            self._has_moved, self._failures = True, 0
+            target.replicas.preferred = better
+            return 0.0
 
-        gateway = target.replicas.urls[self._index]
+        found = self._examine(answer) if isinstance(answer, httpx.Response) else f"{type(answer).__name__} {answer}"
+        if isinstance(found, Entry):
+            newest = target.cache.put(found, self._known)
+            if is_stale(answer):
+                target.cache.keep(STALE_PAUSE)
+            else:
+                target.replicas.found_current(self.index)
+            return newest
+
+        gateway = target.replicas.urls[self.index]
         log.info("cannot read %s from %s: %s", target.path, gateway, found)
         # A timeout at the deadline would hide the cause of earlier attempts.
         if time.monotonic() < self._deadline or gateway not in self._problems:
             self._problems[gateway] = found.strip()
-        target.replicas.avoid(self._index)
+        target.replicas.avoid(self.index)
         self._failures += 1
         rounds, rest = divmod(self._failures, len(target.replicas.urls))
         left = self._deadline - time.monotonic()
@@ -112,6 +134,8 @@ class Read:
 
     def _examine(self, answer: httpx.Response) -> Entry | str:
         """The token in an answer, or the problem of the replica."""
+        if is_stale(answer) and self._is_token_missing:
+            return "it has no leader, so its token may have been revoked"
         if answer.status_code == 304 and self._known:
             return replace(self._known)
         try:
@@ -124,6 +148,8 @@ class Read:
         is_final = answer.is_client_error and answer.status_code != 429
         if is_final or reason == "no-live-token":
             self._target.cache.withdraw(self._known)
+        if reason == "no-live-token" and not is_stale(answer):
+            self._is_token_missing = True
         if reason == "login-required":
             raise LoginRequiredError(message, answer.json())
         if is_final:

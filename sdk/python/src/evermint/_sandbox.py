@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, TypeVar, final
 
-from . import _config, _shared
+from . import _config, _replicas
 from ._api import Api, logger
 from ._config import File
 from ._errors import ConfigurationError, EvermintError, RefusedError
@@ -109,7 +109,7 @@ class Sandbox:
 
         urls = _config.gateways(gateways, allow_plain_http)
         self._api = Api(
-            replicas=_shared.replicas(tuple(urls)),
+            replicas=_replicas.replicas(tuple(urls)),
             login=_config.Login(None, None, None, token, token_file),
             tls=_config.Tls(urls, tls_ca, client_cert, client_key),
             workspace=workspace or _config.variable("WORKSPACE") or "default",

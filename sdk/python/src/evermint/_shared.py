@@ -1,28 +1,9 @@
 """What sources share within a process, and what a forked child must not inherit."""
 
 import asyncio
-import functools
 import os
 import threading
-from dataclasses import dataclass
 from weakref import WeakSet, WeakValueDictionary
-
-
-@dataclass
-class Replicas:
-    """The gateways of a cluster, and the one to ask first. One source's failover spares all others the timeout."""
-
-    urls: tuple[str, ...]
-    preferred: int = 0
-
-    def avoid(self, index: int) -> None:
-        if self.preferred == index:
-            self.preferred = (index + 1) % len(self.urls)
-
-
-@functools.lru_cache(maxsize=64)
-def replicas(urls: tuple[str, ...]) -> Replicas:
-    return Replicas(urls)
 
 
 class ProcessLock:

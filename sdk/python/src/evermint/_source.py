@@ -1,6 +1,7 @@
 """The token of one credential, for threads and for asyncio."""
 
 import asyncio
+import concurrent.futures
 import math
 import time
 from collections.abc import AsyncGenerator, Generator, Sequence
@@ -8,10 +9,10 @@ from contextlib import AbstractAsyncContextManager, nullcontext
 
 import httpx
 
-from . import _config, _shared
+from . import _config, _replicas, _shared
 from ._config import File
 from ._errors import ConfigurationError
-from ._read import Read, Target
+from ._read import Read, Target, is_stale
 from ._token import Cache, Token
 
 # Longest wait of one request for the next token, in seconds. A replica allows 25.
@@ -71,7 +72,7 @@ class TokenSource:
             query["client_id"] = login.client_id
         self._cache, urls = Cache(max_age), _config.gateways(gateways, allow_plain_http)
         self._target = Target(
-            replicas=_shared.replicas(tuple(urls)),
+            replicas=_replicas.replicas(tuple(urls)),
             path=f"{path}/{_config.name('credential', key)}" if key else path,
             query={name: value for name, value in query.items() if value},
             login=login,
@@ -181,6 +182,10 @@ class TokenSource:
                     # Such as the timeout of gevent, or of a signal handler.
                     read.abandon()
                     raise
+
+                if is_stale(answer):
+                    search, wait = self._target.replicas.found_stale(read.index, self._tls.context())
+                    concurrent.futures.wait([search], wait)
                 if isinstance(outcome := read.outcome(answer), Token):
                     return outcome
                 time.sleep(outcome)
@@ -196,6 +201,11 @@ class TokenSource:
                 except asyncio.CancelledError:
                     read.abandon()
                     raise
+
+                if is_stale(answer):
+                    search, wait = self._target.replicas.found_stale(read.index, self._tls.context())
+                    if wait:
+                        await asyncio.wait([asyncio.wrap_future(search)], timeout=wait)
                 outcome = read.outcome(answer)
             if isinstance(outcome, Token):
                 return outcome
