@@ -28,6 +28,9 @@ use serde::{Deserialize, Serialize};
 /// Name of the history file in the directory of a run.
 pub const FILE: &str = "history.jsonl";
 
+/// The client of an [`Event::ProgramCall`] that is a write by the command line.
+pub const COMMAND: &str = "command";
+
 /// Monotonic nanoseconds since the start of the run.
 pub type Nanos = u64;
 /// Number of a replica's place.
@@ -136,6 +139,19 @@ pub enum Event {
         asked: Nanos,
         /// The replicas that were asked, each with its error.
         said: Vec<(Place, String)>,
+    },
+
+    /// A user's program called its API, or the command line replaced that API's key. Calls of
+    /// programs are recorded at the end of the run.
+    ProgramCall {
+        /// `agent`, `helper`, `python`, or [`COMMAND`].
+        client: String,
+        /// Start of the call.
+        asked: Nanos,
+        /// End of the call.
+        ended: Nanos,
+        /// Why it failed; absent if it succeeded.
+        problem: Option<String>,
     },
 
     /// An issuer created a grant for one credential.

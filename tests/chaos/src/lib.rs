@@ -9,6 +9,7 @@
 //! | [`operator`], [`load`] | operators' calls, each recorded with its outcome |
 //! | [`users`], [`webhook`] | users who log in by links and disconnect; the app that receives their events |
 //! | [`sandbox`] | readers that record the bundles they receive |
+//! | [`programs`] | users' programs behind the real clients, and the API that they call |
 //! | [`nemesis`] | faults, one file for each family |
 //! | [`failpoint`], [`disk`] | failpoints at which a replica stops; disks whose power can be cut |
 //! | [`campaign`] | a given number of faults of selected kinds, and a table of them |
@@ -32,6 +33,7 @@ pub mod nemesis;
 pub mod net;
 pub mod operator;
 pub mod place;
+pub mod programs;
 pub mod report;
 pub mod rng;
 pub mod run;

@@ -14,6 +14,7 @@ use crate::error::Error;
 use crate::history::{Event, Phase};
 use crate::nemesis::{Injected, Track, tracks};
 use crate::net::Network;
+use crate::programs::Programs;
 use crate::rng::SeededRng;
 use crate::sandbox::Reader;
 use crate::settings::Settings;
@@ -44,7 +45,12 @@ pub async fn run(settings: Settings, net: Network) -> Vec<String> {
         }
     };
     run_with(settings, net, prepare, async |world| {
-        inject_on_all_tracks(world).await
+        let programs = Programs::start(world).await?;
+        tokio::select! {
+            injected = inject_on_all_tracks(world) => injected?,
+            () = programs.replace_keys() => {}
+        }
+        programs.finish()
     })
     .await
 }

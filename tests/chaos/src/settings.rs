@@ -46,6 +46,8 @@ pub mod times {
     /// that some are always about to be due.
     pub const REFRESH_BEFORE: std::ops::Range<Duration> =
         Duration::from_secs(18)..Duration::from_secs(30);
+    /// Time within which a replaced key has to reach every program.
+    pub const CHANGE_MAX: Duration = Duration::from_secs(10);
     /// Time after the last fault within which the cluster has to recover.
     pub const RECOVERY: Duration = Duration::from_secs(60);
 }

@@ -17,6 +17,7 @@
 //! | G15 | `convergence` | state hashes at equal log positions |
 //! | G16 | `storms` | the number of mints at the issuer against the number that was due |
 //! | G14 | `progress` | writes, tokens and shards while a partial failure lasts |
+//! | G14 | `programs` | calls of users' programs and commands against the replicas that were up |
 //! | | `recovery` | after the last fault: a leader, a write, a mint, every read |
 //! | G9 | `secrets` | planted secrets, panics, and processes that ended without a fault |
 //! | G10 | `audit` | the audit trail explains each successful request at the issuer |
@@ -34,6 +35,7 @@ mod history_builder;
 mod isolation;
 mod linear;
 mod order;
+mod programs;
 mod progress;
 mod recovery;
 mod requests;
@@ -73,7 +75,7 @@ impl fmt::Display for Violation {
 type Check = fn(&Seen<'_>) -> Vec<Violation>;
 
 /// All checks, in the order of the table above.
-const CHECKS: [Check; 17] = [
+const CHECKS: [Check; 18] = [
     tickets::check,
     requests::check,
     order::check,
@@ -86,6 +88,7 @@ const CHECKS: [Check; 17] = [
     convergence::check,
     storms::check,
     progress::check,
+    programs::check,
     recovery::check,
     secrets::check,
     audit::check,

@@ -175,11 +175,9 @@ impl Nemesis for Cut {
             Shape::Long => times::MAX_STALENESS * 2,
             _ => rng.time(&PARTITION_DURATION),
         };
-        // The checks require that an isolated leader stops serving, and that the other replicas go on.
-        let affected = match self.shape {
-            Shape::Leader => senders(&ways[..1]),
-            _ => senders(&ways),
-        };
+        // The checks require that the majority goes on, so only the other side counts as affected.
+        // Every second way starts there.
+        let affected = senders(&Vec::from_iter(ways.iter().copied().step_by(2)));
         harm_ways(self, world, &ways, &affected, harm, length).await
     }
 }
