@@ -55,11 +55,13 @@ impl OldDirectory {
 
     /// Reads the records of the state, and checks them against the digest in the table's summary.
     fn read_state(&mut self, store: &Store) -> Result<(), Error> {
-        let generation = match store.meta()?.get(b"machine")? {
+        let table_number = match store.meta()?.get(b"machine")? {
             None => 0,
             Some(bytes) => u64::from_be_bytes(self.number(&bytes, "meta/machine")?),
         };
-        let table = store.table(&format!("sm-{generation}"))?.checked_by_name();
+        let table = store
+            .table(&format!("sm-{table_number}"))?
+            .checked_by_name();
         let summary = table
             .get(b"!seal")?
             .map(|bytes| parse(&bytes, "the summary"));

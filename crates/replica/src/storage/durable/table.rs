@@ -18,7 +18,7 @@ pub(crate) type TableChange = (Vec<u8>, Option<Vec<u8>>);
 pub(crate) struct Table {
     tree: sled::Tree,
     name: Arc<str>,
-    /// The part of the name that checksums cover. All generations of a table share it, so that equal records
+    /// The part of the name that checksums cover. All numbered copies of a table share it, so that equal records
     /// have equal digests on all replicas.
     label: Arc<str>,
     // Keeps the store open; dropped after the tree.

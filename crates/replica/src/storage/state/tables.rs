@@ -1,6 +1,6 @@
 //! Reads and writes the records of the state in sled.
 //!
-//! All records are in one table. Writing the whole state creates a new table with the next *generation* number, and a pointer is switched
+//! All records are in one table. Writing the whole state creates a new table with the next number, and a pointer is switched
 //! to that table once it is complete. The table has a summary with the position in the log, the membership and a [`Digest`] of all records,
 //! so that missing and outdated ones are noticed when the table is read.
 
@@ -24,7 +24,7 @@ const BATCH_ROWS: usize = 256;
 /// A long write is synced after this many bytes, so that syncs of the log do not wait for all of it.
 const SYNC_BYTES: usize = 2 * 1024 * 1024;
 
-const GENERATION: &[u8] = b"machine";
+const TABLE_NUMBER: &[u8] = b"machine";
 const INSTALLATION: &[u8] = b"installation";
 /// This key sorts before the keys of all [rows](layout).
 const SUMMARY_KEY: &[u8] = b"!seal";
@@ -83,7 +83,7 @@ impl StoredState {
     /// # Errors
     /// [`Damage`] names the record, or the table, that is damaged.
     pub(crate) fn read(store: Store) -> Result<Self, StoreError> {
-        let table = store.table(&table_name(generation(&store)?))?;
+        let table = store.table(&table_name(table_number(&store)?))?;
         let (state, summary) = read_rows(&table)?;
         let meta = SnapshotMeta {
             last_log_id: summary.applied.map(LogId::from),
@@ -105,7 +105,7 @@ impl StoredState {
         state: Arc<State>,
     ) -> Result<Self, StoreError> {
         store.set_sound(false);
-        let old = generation(&store)?;
+        let old = table_number(&store)?;
 
         // Remove what an interrupted write may have left.
         store.drop_table(&table_name(old + 1))?;
@@ -118,7 +118,7 @@ impl StoredState {
         let pointer = (old + 1).to_be_bytes().to_vec();
         store
             .meta()?
-            .apply(vec![(GENERATION.to_vec(), Some(pointer))])?;
+            .apply(vec![(TABLE_NUMBER.to_vec(), Some(pointer))])?;
         store.drop_table(&table_name(old))?;
         store.set_sound(true);
         Ok(Self {
@@ -153,16 +153,16 @@ pub(crate) fn set_installation(
         .apply(vec![(INSTALLATION.to_vec(), Some(bytes))])
 }
 
-fn generation(store: &Store) -> Result<u64, StoreError> {
-    let Some(bytes) = store.meta()?.get(GENERATION)? else {
+fn table_number(store: &Store) -> Result<u64, StoreError> {
+    let Some(bytes) = store.meta()?.get(TABLE_NUMBER)? else {
         return Ok(0);
     };
     let number = bytes.try_into().map(u64::from_be_bytes);
     Ok(number.map_err(|_| Damage::new("meta/machine", "not a number"))?)
 }
 
-fn table_name(generation: u64) -> String {
-    format!("sm-{generation}")
+fn table_name(table_number: u64) -> String {
+    format!("sm-{table_number}")
 }
 
 fn encode_summary(meta: &SnapshotMeta, digest: Digest) -> Vec<u8> {
