@@ -80,7 +80,8 @@ fn without_details(arg: Arg) -> Arg {
         .hide_default_value(takes_value)
 }
 
-fn wrap(text: Option<&StyledStr>) -> Vec<String> {
+/// Splits a description into lines.
+pub(crate) fn wrap(text: Option<&StyledStr>) -> Vec<String> {
     let text = text.map(ToString::to_string).unwrap_or_default();
     let mut lines: Vec<String> = Vec::new();
 

@@ -26,7 +26,7 @@ use evermint_server::{serve, settings};
 use crate::host::connector::{self as host_connector, ConnectorCommand};
 use crate::host::replica_options::showing;
 use crate::host::{cluster, doctor, keygen, recovery, support_bundle};
-use crate::{brief_help, completions, long_help, man};
+use crate::{brief_help, command_groups, completions, long_help, man};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -225,10 +225,10 @@ where
 fn reformat_help(args: &[std::ffi::OsString], error: clap::Error) -> clap::Error {
     let reformatted = match error.kind() {
         ErrorKind::DisplayHelp if !args.iter().any(|arg| arg == "-h") => {
-            long_help::with_unwrapped_examples(command())
+            long_help::with_unwrapped_examples(command_groups::with_full_list(command()))
         }
         ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
-            brief_help::shorten(command(), "evermint")
+            command_groups::with_short_list(brief_help::shorten(command(), "evermint"))
         }
         _ => return error,
     };

@@ -3,6 +3,7 @@
 
 mod brief_help;
 pub mod cli;
+mod command_groups;
 mod completions;
 mod host;
 mod long_help;
