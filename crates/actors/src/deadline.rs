@@ -13,6 +13,7 @@ use evermint_core::credential::Credential;
 use evermint_core::id::{AuthorizationEpoch, CredentialId, Position, ReplicaId, TicketId};
 use evermint_core::mint::{Admission, MintDeadline, TicketNotConfirmed};
 use evermint_core::port::{Clock, StateView};
+use evermint_core::requester::Requester;
 use evermint_core::secret::Secret;
 use evermint_protocol::deadline::Deadline;
 use evermint_seal::{Context, Keyring};
@@ -32,6 +33,7 @@ pub(crate) struct ClockDeadline {
     closed: AtomicBool,
     /// The permit from the issuer's queue, until the request takes it.
     admission: Mutex<Option<Admission>>,
+    requester: Option<Requester>,
     /// Set, like `response_writer`, only for requests that may use up a refresh token.
     ticket: Option<TicketCheck>,
     response_writer: Option<ResponseWriter>,
@@ -44,15 +46,17 @@ impl ClockDeadline {
             clock,
             closed: AtomicBool::new(false),
             admission: Mutex::default(),
+            requester: None,
             ticket: None,
             response_writer: None,
         }
     }
 
-    /// Passes the issuer's admission on to the request.
-    pub(crate) fn with_admission(self, admission: Option<Admission>) -> Self {
+    /// Passes the issuer's admission on to the first request, and the requester to all of them.
+    pub(crate) fn with_admission(self, admission: Option<Admission>, requester: Requester) -> Self {
         Self {
             admission: Mutex::new(admission),
+            requester: Some(requester),
             ..self
         }
     }
@@ -140,6 +144,10 @@ impl MintDeadline for ClockDeadline {
     fn admission(&self) -> Option<Admission> {
         let admission = self.admission.lock();
         admission.unwrap_or_else(PoisonError::into_inner).take()
+    }
+
+    fn requester(&self) -> Option<&Requester> {
+        self.requester.as_ref()
     }
 
     fn confirm(&self) -> BoxFuture<'static, Result<(), TicketNotConfirmed>> {

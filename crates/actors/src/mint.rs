@@ -17,17 +17,20 @@ use std::future::ready;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
+use evermint_core::client_secrets;
 use evermint_core::credential::{Credential, Reason, RefreshConfig};
 use evermint_core::derived::Derivation;
 use evermint_core::granted::{Granted, Scopes};
+use evermint_core::id::Position;
 use evermint_core::login_material::{LoginAccessToken, LoginMaterial};
 use evermint_core::mint::{
     Admission, DueMint, Failure, FailureClass, FailureKind, MintOrder, Minted, SealedMint,
 };
+use evermint_core::requester::Requester;
 use evermint_core::secret::{Sealed, Secret};
 use evermint_core::shared_grant::GrantToken;
 use evermint_core::spent::{Fingerprint, REFRESH_TOKEN};
-use evermint_core::strategy::ReplayPolicy;
+use evermint_core::strategy::{ReplayPolicy, Strategy};
 use evermint_core::time::millis;
 use evermint_core::version::Feature;
 use evermint_failpoint::{Point, check, reach};
@@ -74,7 +77,7 @@ pub(crate) fn with_due_mint<T>(
         return Some(inspect(DueMint {
             config: &config,
             secrets: &secrets,
-            workspace: &derivation.child.workspace,
+            requester: &Requester::new(&derivation.child, &config),
             is_keep_alive: false,
             needed_by: derivation.child.needed_by(),
             is_first: is_untried(&derivation.child),
@@ -93,7 +96,7 @@ pub(crate) fn with_due_mint<T>(
     Some(inspect(DueMint {
         config: &config,
         secrets: &secrets,
-        workspace: &credential.workspace,
+        requester: &Requester::new(credential, &config),
         is_keep_alive,
         needed_by: credential.needed_by(),
         is_attended,
@@ -342,6 +345,16 @@ fn cap_repeated_token(app: &AppState, credential: &Credential, mut minted: Minte
         return minted;
     };
 
+    // AWS keys from a command state the time of their expiry, or are valid for as long as the
+    // command prints them.
+    let is_from_command = credential
+        .refresh
+        .iter()
+        .any(|r| r.config.strategy == Strategy::Exec);
+    if is_from_command && minted.extra_outputs.contains_key("secret_access_key") {
+        return minted;
+    }
+
     let is_current = |key, new: &Secret| {
         let current = value.outputs.get(key).and_then(|sealed| {
             let context = Context::value(&credential.id, key);
@@ -406,12 +419,7 @@ fn direct_input(
 ) -> Result<(RefreshConfig, BTreeMap<String, Secret>), Failure> {
     // The ticket says whether this mint tests an amendment, which is stored wherever the client is.
     let amendment = credential.ticket().and_then(|ticket| ticket.amendment);
-    let amended = amendment.and_then(|asked| credential.amended(asked));
-    let credential = amended.as_ref().unwrap_or(credential);
-
-    let refresh = credential.refresh.as_ref().ok_or_else(deleted)?;
-    let config = refresh.config.as_ref().clone();
-    let own = secrets(app, credential)?;
+    let (config, own) = amended_input(app, credential, amendment)?;
 
     // A connection uses the client of its connector. While it tests a change to the connector, it has its
     // own copy.
@@ -422,13 +430,26 @@ fn direct_input(
     // The app's secrets are read for each mint, so that new ones apply to all connections at once.
     let state = app.view.state();
     let template = state.template_of(credential).ok_or_else(deleted)?;
-    let amended = amendment.and_then(|asked| template.amended(asked));
-    let template = amended.as_ref().unwrap_or(template);
-    let shared = &template.refresh.as_ref().ok_or_else(deleted)?.config;
-
-    let mut secrets = secrets(app, template)?;
+    let (shared, mut secrets) = amended_input(app, template, amendment)?;
     secrets.extend(own);
-    Ok((config.following(shared), secrets))
+    Ok((config.following(&shared), secrets))
+}
+
+/// The configuration and the material that `holder` stores, with the `amendment` if that is its own.
+fn amended_input(
+    app: &AppState,
+    holder: &Credential,
+    amendment: Option<Position>,
+) -> Result<(RefreshConfig, BTreeMap<String, Secret>), Failure> {
+    let amended = amendment.and_then(|asked| holder.amended(asked));
+    let minting = amended.as_ref().unwrap_or(holder);
+    let refresh = minting.refresh.as_ref().ok_or_else(deleted)?;
+
+    let mut material = secrets(app, minting)?;
+    if amended.is_some() {
+        client_secrets::remove_fallback(&mut material, &secrets(app, holder)?);
+    }
+    Ok((refresh.config.as_ref().clone(), material))
 }
 
 /// The failure of a mint whose configuration no longer exists.
@@ -447,8 +468,9 @@ fn build_order(
     let refresh = credential.refresh.as_ref().ok_or_else(deleted)?;
     let (config, secrets) = input(app, credential, task.derivation.as_ref())?;
 
+    let subject = task.derivation.as_ref().map_or(credential, |d| &d.child);
     let deadline = ClockDeadline::new(task.deadline, Arc::clone(&app.clock));
-    let mut deadline = deadline.with_admission(admission);
+    let mut deadline = deadline.with_admission(admission, Requester::new(subject, &config));
 
     // This request may use up a refresh token. The leader therefore confirms the ticket before it is sent,
     // and a response that cannot be parsed is saved for the operator.

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use evermint_core::command::{AbandonTicket, Command, CommitMint, Done};
+use evermint_core::command::{AbandonTicket, Command, CommitMint, Done, Refusal};
 use evermint_core::id::CredentialId;
 use evermint_core::port::{Change, Touched};
 use evermint_core::record::Key;
@@ -153,12 +153,18 @@ async fn settle(app: &AppState, id: &CredentialId) -> bool {
             }
             other => other.name().to_owned(),
         };
+        let is_commit = matches!(command, Command::CommitMint(_));
         match app.proposer.propose(command).await {
             Ok(answer) => match answer.outcome {
                 Ok(Done::Committed(generation)) => {
                     tracing::info!(%generation, "recovered the {what}");
                 }
+                Ok(_) if is_commit => tracing::info!("recovered the {what}"),
                 Ok(_) => tracing::info!("abandoned the {what}"),
+                // The end of that mint changes the credential, which causes another check.
+                Err(Refusal::TicketOutstanding) => {
+                    tracing::info!("the {what} waits for a running mint")
+                }
                 Err(refusal) => tracing::info!(%refusal, "the {what} is no longer needed"),
             },
             Err(error) => {

@@ -1,6 +1,6 @@
 //! Amendments: changes of a refresh's OAuth client or token request, such as a new client secret or scope, that no mint has tested yet.
 //!
-//! A mistyped secret must not replace a working one (guarantee G13 in `docs/guarantees.md`). So an amendment is stored beside the working
+//! A mistyped secret must not replace a working one (guarantee G13 in `docs/internals/invariants.md`). So an amendment is stored beside the working
 //! configuration, and only a mint whose ticket names the amendment sends its secrets. This module has the stored types and their queries;
 //! `apply/refresh/amendment.rs` runs the test.
 //!

@@ -16,8 +16,10 @@ use crate::connector::UserId;
 use crate::credential::Reason;
 use crate::encoding;
 use crate::id::{
-    CredentialId, CredentialKey, Generation, Name, Position, ReplicaId, TicketId, Workspace,
+    CredentialId, CredentialKey, Generation, Name, Position, ProviderId, ReplicaId, TicketId,
+    Workspace,
 };
+use crate::involved::Involved;
 use crate::revocation::{End, Target};
 use crate::time::CalendarMs;
 
@@ -96,6 +98,9 @@ pub struct AuditRecord {
     /// The part of the trail.
     #[serde(default, skip_serializing_if = "encoding::is_default")]
     pub trail: Trail,
+    /// Set for events that give access to tokens, or that give or take the name of a provider.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub involved: Option<Box<Involved>>,
 }
 
 /// Recorded events. The names of the variants are part of the stored format, and the digest covers them.
@@ -158,7 +163,7 @@ pub struct RefusedCalls<Time> {
     pub since: Time,
 }
 
-/// A group of reads of one token by one OAuth client. It contains names instead of ids, because the provider may be deleted before the
+/// A group of reads of one token by one OAuth client. It contains names, because the provider may be deleted before the
 /// record is written.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, Display)]
 #[display("{workspace}/{provider} {key} reads={count}{}", user.as_ref().map(|user| format!(" user={user}")).unwrap_or_default())]
@@ -174,6 +179,9 @@ pub struct ClientReads {
     /// The user, if the provider is a connection.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<UserId>,
+    /// The id of the provider or the connector. Set from feature level 7 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub provider_id: Option<ProviderId>,
 }
 
 /// The outcome of a mint. The digest covers the names of the variants.
@@ -203,6 +211,9 @@ impl AuditRecord {
         ]);
         if self.trail == Trail::Routine {
             fields.insert("trail", "routine".to_owned());
+        }
+        if let Some(involved) = &self.involved {
+            involved.add_fields(&mut fields);
         }
         if let Some(by) = &self.by {
             fields.insert("who", by.who.clone());
@@ -331,6 +342,7 @@ mod tests {
             },
             previous: AuditDigest([1; 32]),
             trail: Trail::Security,
+            involved: None,
         }
     }
 

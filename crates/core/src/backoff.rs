@@ -31,6 +31,9 @@ pub struct Backoff {
     pub earliest_retry: UnixMs,
     /// Why the pause began.
     pub cause: BackoffCause,
+    /// Whether webhooks report the failure without waiting for further ones.
+    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+    pub is_announced: bool,
 }
 
 /// The kinds of failure that have different pauses.

@@ -13,7 +13,7 @@
 //!
 //! A *trial* is a complete second refresh with its own grant or strategy. An *amendment* keeps the grant, and changes only the OAuth client
 //! or the request (see `crate::amendment`). The handlers in `apply/refresh` make these transitions. The numbered guarantees are in
-//! `docs/guarantees.md`.
+//! `docs/internals/invariants.md`.
 
 use std::sync::Arc;
 

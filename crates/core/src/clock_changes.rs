@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use crate::provider::Sandbox;
 use crate::state::State;
 use crate::time::{UnixMs, millis};
+use crate::version::Feature;
 
 /// A smaller difference between the cluster clock and the measured time is not a jump.
 pub const JUMP_MIN: Duration = Duration::from_secs(5);
@@ -114,5 +115,13 @@ impl State {
     pub fn deletable_from(&self, sandbox: &Sandbox) -> Option<UnixMs> {
         let uncertain = self.meta.clock_changes.uncertain_since(sandbox.ttl_from);
         Some(sandbox.expires_at? + uncertain)
+    }
+
+    /// The time from which the expiry of a sandbox needs a command: to suspend it, or to delete it.
+    pub fn expiry_due_at(&self, sandbox: &Sandbox) -> Option<UnixMs> {
+        if self.has(Feature::SuspendedSandboxes) && !sandbox.is_suspended {
+            return sandbox.expires_at;
+        }
+        self.deletable_from(sandbox)
     }
 }

@@ -10,8 +10,8 @@
 //!   then commits it to the log.
 //! - `InDoubt`: the ticket expired or the response was lost, so the issuer may or may not have replaced the refresh token.
 //!
-//! This module has the stored types and read-only queries. `apply/mint.rs` changes the phase, and `docs/guarantees.md` describes the
-//! protocol.
+//! This module has the stored types and read-only queries. `apply/mint.rs` changes the phase, and
+//! `docs/internals/mint-protocol.md` describes the protocol.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, LazyLock};
@@ -37,6 +37,7 @@ use crate::secret::Sealed;
 use crate::small_map::SmallMap;
 use crate::spent::SpentTokens;
 use crate::strategy::{ReplayPolicy, Strategy};
+use crate::superseded::Superseded;
 use crate::time::{CalendarMs, UnixMs};
 use crate::timing::{ADVISORY_MAX_MS, RefreshTiming};
 
@@ -140,8 +141,8 @@ pub struct Refresh {
     /// Whether a reader is waiting for the next mint: that of a connection, or a retry.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub is_wanted: bool,
-    /// Whether it is a derived credential that no sandbox or client uses. It is not minted, but its token is kept so that a later sandbox
-    /// can reuse it.
+    /// Whether it is a derived credential that no client or unexpired sandbox uses. It is not
+    /// minted, but its token is kept so that a later sandbox can reuse it.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub is_spare: bool,
     /// What mints of narrowed tokens do to this grant; `None` before the first such mint.
@@ -156,6 +157,9 @@ pub struct Refresh {
     /// The pause after the last mint, if it failed and a reader may bring its retry forward.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backoff: Option<Box<Backoff>>,
+    /// The mints in doubt that were retried since the last committed mint.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub superseded: Option<Box<Superseded>>,
 }
 
 /// The expiry of material, as reported by the issuer.
@@ -633,6 +637,8 @@ impl Credential {
             Some(refresh) if self.is_connection() || self.is_spare() => refresh.health.verdict,
             _ if expired => Verdict::Expired,
             Some(refresh) => refresh.health.verdict,
+            // Its token was revoked, or its refresh was deleted before the first mint.
+            None if self.value.is_none() => Verdict::Expired,
             None => Verdict::Fresh,
         }
     }

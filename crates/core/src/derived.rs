@@ -9,10 +9,9 @@
 use std::sync::Arc;
 
 use crate::attachment::{Attachment, NarrowBy, Narrowed, NarrowedGrant, Narrowing, SCOPE};
-use crate::client::OAuthClient;
 use crate::credential::{Credential, Phase, Refresh, RefreshConfig, Verdict};
 use crate::id::{CredentialId, CredentialKey, Position, ProviderId};
-use crate::provider::Provider;
+use crate::provider::{Provider, Sandbox};
 use crate::state::State;
 use crate::strategy::Strategy;
 use crate::time::UnixMs;
@@ -191,11 +190,38 @@ pub fn used<'a>(
     state.credentials.get(&CredentialId { provider, key })
 }
 
-/// Whether a sandbox or a client uses the derived credential. Scans all sandboxes and clients.
+/// The derived credentials of a sandbox's attachments.
+pub(crate) fn attached_to(sandbox: &Sandbox) -> impl Iterator<Item = CredentialId> {
+    sandbox
+        .attachments
+        .iter()
+        .filter_map(|(provider, attachment)| {
+            Some(CredentialId {
+                provider: *provider,
+                key: attachment.narrowed.as_ref()?.key.clone(),
+            })
+        })
+}
+
+/// Whether a sandbox or a client refers to the derived credential. Scans all sandboxes and clients.
 pub fn is_used(state: &State, id: &CredentialId) -> bool {
+    sandboxes_of(state, id).next().is_some() || has_client(state, id)
+}
+
+/// Like [`is_used`], but ignores suspended sandboxes.
+pub(crate) fn is_needed(state: &State, id: &CredentialId) -> bool {
+    sandboxes_of(state, id).any(|sandbox| !sandbox.is_suspended) || has_client(state, id)
+}
+
+pub(crate) fn has_client(state: &State, id: &CredentialId) -> bool {
+    state.clients.values().any(|client| client.may_read(id))
+}
+
+fn sandboxes_of<'a>(
+    state: &'a State,
+    id: &'a CredentialId,
+) -> impl Iterator<Item = &'a Arc<Sandbox>> {
     let is_it = |a: &Attachment| a.narrowed.as_ref().is_some_and(|n| n.key == id.key);
-    let mut sandboxes = state.sandboxes.values();
-    let reads = |client: &Arc<OAuthClient>| client.may_read(id);
-    sandboxes.any(|s| s.attachments.get(&id.provider).is_some_and(is_it))
-        || state.clients.values().any(reads)
+    let sandboxes = state.sandboxes.values();
+    sandboxes.filter(move |s| s.attachments.get(&id.provider).is_some_and(is_it))
 }

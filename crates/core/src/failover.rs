@@ -26,6 +26,10 @@ const ROUND_PAUSE_MAX: Duration = Duration::from_secs(600);
 /// How long a credential stays away from its home shard, at least, after the owner of that shard has failed.
 const RETURN_DELAY: Duration = Duration::from_secs(120);
 
+/// The same if the issuer has refused that owner again after a return. Each refusal reaches webhooks
+/// and readers, so the owner is tested rarely.
+const BLOCKED_RETURN_DELAY: Duration = Duration::from_secs(86_400);
+
 /// The failover state of a credential. It is removed when the owner of the home shard mints again.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Failover {
@@ -48,6 +52,9 @@ pub struct FailedAttempt {
     pub cause: String,
     /// The time of the failure on the cluster clock.
     pub at: UnixMs,
+    /// Whether the issuer refused this replica both before and after it accepted another one.
+    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+    pub is_blocked: bool,
 }
 
 /// Whether a replica other than `owner` could take over a credential.
@@ -147,7 +154,12 @@ impl Credential {
             return;
         };
 
-        if now.since(at_home.at) >= RETURN_DELAY {
+        let delay = if at_home.is_blocked {
+            BLOCKED_RETURN_DELAY
+        } else {
+            RETURN_DELAY
+        };
+        if now.since(at_home.at) >= delay {
             self.shard = home;
         }
         self.failover = Some(Box::new(Failover {

@@ -208,6 +208,8 @@ pub fn admit(
 /// The replica that got `ticket`, if the state still knows the ticket.
 fn holder(state: &State, credential: &CredentialId, ticket: TicketId) -> Option<ReplicaId> {
     let credential = state.credentials.get(credential)?;
-    let known = credential.open_ticket()?;
+    let known = credential
+        .superseded_ticket(ticket)
+        .or(credential.open_ticket())?;
     (known.id == ticket).then_some(known.owner)
 }

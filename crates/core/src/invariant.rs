@@ -1,7 +1,7 @@
 //! Invariants of each state and of each step, one function for each. The simulation checks them after every
 //! step, and replicas check them in debug builds.
 //!
-//! Names such as G1 refer to the numbered guarantees in `docs/guarantees.md`.
+//! Names such as G1 refer to the numbered guarantees in `docs/internals/invariants.md`.
 
 use std::collections::BTreeSet;
 
@@ -283,10 +283,12 @@ fn g17_narrowed_users_get_derived_credentials(state: &State) -> Result<(), Viola
     let promise = "G17 narrowed tokens";
     for child in state.credentials.values().filter(|c| c.is_derived()) {
         let has_material = child.refresh.iter().any(|r| !r.material.is_empty());
-        let is_spare = child.is_spare() && derived::parent(state, &child.id).is_some();
+        let is_orphan =
+            derived::parent(state, &child.id).is_none() && !derived::is_used(state, &child.id);
         if has_material
             || child.narrowing().is_none()
-            || is_spare == derived::is_used(state, &child.id)
+            || is_orphan
+            || child.is_spare() == derived::is_needed(state, &child.id)
         {
             return violated(
                 promise,

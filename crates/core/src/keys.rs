@@ -241,6 +241,7 @@ fn sealed_in_credential(credential: &Credential) -> impl Iterator<Item = (Place,
             granted: _,
             awaits_recovery: _,
             backoff: _,
+            superseded: _,
         } = refresh;
         material
     });
@@ -390,6 +391,7 @@ fn sealed_in_revocation(revocation: &Revocation) -> impl Iterator<Item = (Place,
         asked_at: _,
         user: _,
         resumed: _,
+        has_lost_mint: _,
     } = revocation;
 
     let work = match stage {

@@ -47,6 +47,7 @@ pub mod credential;
 pub mod granted;
 pub mod idempotency;
 pub mod identity;
+pub mod involved;
 pub mod keys;
 pub mod kind;
 pub mod mint;
@@ -62,6 +63,7 @@ pub mod amendment;
 pub mod backoff;
 pub mod bundle;
 pub mod change;
+pub mod client_secrets;
 pub mod clock_changes;
 pub mod derived;
 pub mod destinations;
@@ -76,8 +78,10 @@ pub mod placement;
 pub mod refresh;
 pub mod refused_token;
 pub mod renewal;
+pub mod requester;
 pub mod shared_grant;
 pub mod spent;
+pub mod superseded;
 pub mod tickets;
 
 // How the state and its commands are stored, and which versions run together.

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::credential::RefreshConfig;
 use crate::granted::{Account, Granted};
 use crate::id::{CredentialId, CredentialKey, TicketId};
+use crate::requester::Requester;
 use crate::secret::{Sealed, Secret};
 use crate::spent::Fingerprint;
 use crate::time::UnixMs;
@@ -25,8 +26,8 @@ pub struct DueMint<'a> {
     pub config: &'a RefreshConfig,
     /// Secret material by name.
     pub secrets: &'a BTreeMap<String, Secret>,
-    /// The credential's workspace. Workspaces take turns in an issuer's queue.
-    pub workspace: &'a crate::id::Workspace,
+    /// Selects its lane in the queue, and its circuit breakers.
+    pub requester: &'a Requester,
     /// Whether nobody waits for the token. Such mints use only the part of the issuer's limits that other mints leave.
     pub is_keep_alive: bool,
     /// When the new token is needed. The most urgent mint of a workspace is first.
@@ -88,6 +89,10 @@ pub trait MintDeadline: Send + Sync {
     }
     /// The issuer's admission, if it was given before the ticket. Returned once.
     fn admission(&self) -> Option<Admission> {
+        None
+    }
+    /// The credential whose mint this is; `None` for a request that needs no ticket.
+    fn requester(&self) -> Option<&Requester> {
         None
     }
     /// Stores a successful response that cannot be parsed, before anything else is decided: it may contain the only copy of a new refresh

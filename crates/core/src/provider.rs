@@ -141,6 +141,9 @@ pub struct Sandbox {
     /// When its limited lifetime began, by the cluster clock. Recorded from feature level 6 on.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub ttl_from: UnixMs,
+    /// Whether it has expired and waits for its deletion. Nothing is minted for it meanwhile.
+    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+    pub is_suspended: bool,
     /// The user whose tokens it gets from connectors; never changes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<UserId>,

@@ -89,6 +89,9 @@ pub struct Revocation {
     /// The command that made it due, if that is not the one of its id.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub resumed: Option<Position>,
+    /// Whether a mint without a result may have replaced the refresh token that is revoked.
+    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+    pub has_lost_mint: bool,
 }
 
 /// The revoked object.

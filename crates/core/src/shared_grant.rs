@@ -5,7 +5,7 @@
 //!
 //! `apply` uses this to postpone or drop a revocation that would disconnect somebody else. To avoid a scan of all credentials, an in-memory
 //! index maps a *mark*, a 32-bit hash of an account or a token, to the providers that have it. The numbered guarantees are in
-//! `docs/guarantees.md`.
+//! `docs/internals/invariants.md`.
 
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;

@@ -118,6 +118,17 @@ pub enum Feature {
     CallerNames,
     /// A token that new material has replaced is kept, so that it can still be revoked.
     ReplacedTokens,
+    /// The response of a mint in doubt supplies its refresh token even after a retry, and a
+    /// revocation records that such a response is missing.
+    LateResponses,
+    /// A refusal reaches webhooks immediately, and is retried from other replicas within rate limits.
+    PromptRefusals,
+    /// An expired sandbox causes no mints and blocks no deletion while it waits for its own.
+    SuspendedSandboxes,
+    /// Audit records name the providers and the user whose tokens they concern.
+    InvolvedRecords,
+    /// A route keeps its credential when the keys of its provider change.
+    PinnedRoutes,
 }
 
 impl Feature {
@@ -166,6 +177,11 @@ impl Feature {
             | Self::ClockChanges
             | Self::CallerNames
             | Self::ReplacedTokens => LEVEL_6,
+            Self::LateResponses
+            | Self::PromptRefusals
+            | Self::SuspendedSandboxes
+            | Self::InvolvedRecords
+            | Self::PinnedRoutes => LEVEL_7,
         }
     }
 }

@@ -29,7 +29,7 @@ pub const WAITING_MAX: u64 = 200_000;
 /// An event is dropped if a delivery fails when the event is at least this old.
 pub const GIVE_UP: Duration = Duration::from_secs(3 * 86_400);
 
-/// A credential counts as failing once this many mints in a row have failed.
+/// A credential counts as failing after a refusal, or once this many mints in a row have failed.
 const FAILING_FROM_FAILURES: u32 = 3;
 
 /// The webhooks of all workspaces.
@@ -321,8 +321,10 @@ fn needs_reauthorization(credential: &Credential) -> bool {
 
 fn is_failing(credential: &Credential) -> bool {
     let refresh = credential.refresh.as_ref();
-    refresh.is_some_and(|r| r.failures >= FAILING_FROM_FAILURES || r.health.is_final)
-        && !needs_reauthorization(credential)
+    refresh.is_some_and(|r| {
+        let is_refused = r.health.is_final || r.backoff.as_ref().is_some_and(|b| b.is_announced);
+        is_refused || r.failures >= FAILING_FROM_FAILURES
+    }) && !needs_reauthorization(credential)
 }
 
 /// The cluster time of the first expiry that no mint extends: that of a static value, or of material. The expiry of material is

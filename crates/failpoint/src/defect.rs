@@ -37,6 +37,8 @@ pub enum Defect {
     NoJournal,
     /// The leader expires a ticket as soon as its shard has moved, although the former owner may still be minting.
     NoTicketFencing,
+    /// A replica sends the result of a mint only to the leader that its own Raft knows.
+    ResultsNeedOwnRaft,
 }
 
 impl Defect {

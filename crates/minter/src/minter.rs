@@ -170,17 +170,17 @@ impl Minter for HttpMinter {
         if mint.is_attended
             && let Some(limiter) = &limiter
         {
-            limiter.expedite();
+            limiter.expedite(Some(mint.requester));
         }
 
         // A first mint does not wait for an issuer that is down, so that its failure is reported immediately.
-        match limiter.filter(|limiter| !(mint.is_first && limiter.is_down())) {
+        match limiter.filter(|limiter| !(mint.is_first && limiter.is_down(mint.requester))) {
             Some(limiter) if mint.is_keep_alive => {
-                let permit = limiter.admit_keep_alive(mint.workspace.clone(), mint.needed_by);
+                let permit = limiter.admit_keep_alive(mint.requester.clone(), mint.needed_by);
                 Box::pin(async { Box::new(permit.await) as Admission })
             }
             Some(limiter) => {
-                let permit = limiter.admit(mint.workspace.clone(), mint.needed_by);
+                let permit = limiter.admit(mint.requester.clone(), mint.needed_by);
                 Box::pin(async { Box::new(permit.await) as Admission })
             }
             // The mint itself sends no request, or fails with the reason.
@@ -190,7 +190,7 @@ impl Minter for HttpMinter {
 
     fn outage(&self, mint: DueMint<'_>) -> BoxFuture<'static, String> {
         match self.limiter(mint) {
-            Some(limiter) => Box::pin(limiter.outage()),
+            Some(limiter) => Box::pin(limiter.outage(mint.requester.clone())),
             None => Box::pin(std::future::pending()),
         }
     }

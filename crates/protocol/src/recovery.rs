@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use evermint_core::command::{AbandonTicket, Command, FailMint};
 use evermint_core::credential::{Credential, Doubt, Prospect, Ticket};
 use evermint_core::id::{CredentialId, Position, TicketId};
-use evermint_core::mint::{Failure, FailureClass};
+use evermint_core::mint::{Failure, FailureClass, SealedMint};
 use evermint_core::state::State;
 
 use crate::journal::{JournalEntry, Progress};
@@ -119,6 +119,8 @@ pub fn recover_one(
             let commit = mint.clone().commit(id.clone(), entry.ticket);
             recovery.propose.push(commit);
         }
+    } else if let Some(commit) = credential.and_then(|c| late_commit(c, entry)) {
+        recovery.propose.push(commit);
     } else if is_settled(state.meta.position, credential, entry) {
         recovery.forget.push(entry.ticket);
     }
@@ -166,6 +168,28 @@ pub(crate) fn ticket_outcome(
     }
 }
 
+/// The commit of a response whose ticket a retry has [superseded](evermint_core::superseded).
+/// `None` while a mint is running, because the cluster would refuse it.
+pub(crate) fn late_commit(credential: &Credential, entry: &JournalEntry) -> Option<Command> {
+    let mint = late_response(credential, entry)?;
+    if credential.ticket().is_some() {
+        return None;
+    }
+    Some(mint.clone().commit(credential.id.clone(), entry.ticket))
+}
+
+/// The response in `entry`, if its ticket is superseded and the cluster may still need it.
+pub(crate) fn late_response<'a>(
+    credential: &Credential,
+    entry: &'a JournalEntry,
+) -> Option<&'a SealedMint> {
+    credential.superseded_ticket(entry.ticket)?;
+    match &entry.progress {
+        Progress::Response(mint) => Some(mint),
+        Progress::Sending => None,
+    }
+}
+
 /// Whether this session of this replica can settle the credential's open ticket. No other process can,
 /// no matter who owns the shard.
 pub fn can_settle(credential: &Credential, entry: Option<&JournalEntry>, me: Identity) -> bool {
@@ -183,6 +207,11 @@ pub fn is_settled(
     entry: &JournalEntry,
 ) -> bool {
     let in_doubt = credential.and_then(Credential::doubt).map(|d| &d.ticket);
-    let open = [credential.and_then(Credential::open_ticket), in_doubt];
+    let superseded = credential.and_then(|c| c.superseded_ticket(entry.ticket));
+    let open = [
+        credential.and_then(Credential::open_ticket),
+        in_doubt,
+        superseded,
+    ];
     position >= entry.granted && open.into_iter().flatten().all(|t| t.id != entry.ticket)
 }

@@ -62,7 +62,13 @@ pub fn summary(record: &v1::AuditRecord) -> (String, String, Cell) {
             )
         }
         Some(Event::Change(change)) => {
-            (change.command.clone(), change.object.clone(), Cell::none())
+            let mut object = change.object.clone();
+            if let Some(user) = record.fields.get("user")
+                && !object.contains(" user=")
+            {
+                object = format!("{object} user={user}");
+            }
+            (change.command.clone(), object, Cell::none())
         }
         Some(Event::Refused(refused)) => {
             let result = match refused.count {

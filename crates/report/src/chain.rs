@@ -169,6 +169,7 @@ mod tests {
                 },
                 previous,
                 trail: Trail::Security,
+                involved: None,
             };
             lines.push(ExportedRecord::from(&record));
             previous = record.link().digest;

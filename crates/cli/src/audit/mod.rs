@@ -77,6 +77,12 @@ struct AuditListArgs {
     /// Only records about this credential of the provider.
     #[arg(long, value_name = "KEY", requires = "provider")]
     credential_key: Option<String>,
+    /// Only records about this user of the workspace's connectors.
+    #[arg(long, value_name = "ID")]
+    user: Option<String>,
+    /// Only records of the workspace. By default, those of the whole cluster are shown.
+    #[arg(long)]
+    only_workspace: bool,
     /// Only events of this kind.
     #[arg(long, value_enum)]
     kind: Option<EventKindArg>,
@@ -118,6 +124,12 @@ impl AuditArgs {
                 for file in &files {
                     verify_file(file, &mut chains).with_context(|| file.display().to_string())?;
                 }
+                if chains == Chains::default() {
+                    return Err(advised(
+                        "nothing was verified, because there is no record",
+                        "check that the export has succeeded, and name the earlier exports too",
+                    ));
+                }
                 client.output.show(&chains)
             }
         }
@@ -138,6 +150,8 @@ impl AuditListArgs {
             kind: kind.unwrap_or_default(),
             who: self.who.unwrap_or_default(),
             since_number: 0,
+            user: self.user.unwrap_or_default(),
+            only_workspace: self.only_workspace,
         };
         let answer = client.gateways.read(request.clone()).await?;
         if !self.follow {
@@ -253,6 +267,10 @@ fn verify_file(path: &Path, chains: &mut Chains) -> Result<()> {
         if line.read_until(b'\n', &mut text)? == 0 {
             break;
         }
+        if text.trim_ascii().is_empty() {
+            continue;
+        }
+
         let line: ExportedRecord = serde_json::from_slice(&text)
             .map_err(|error| tampering_error(format!("line {number} is not a record: {error}")))?;
         chains

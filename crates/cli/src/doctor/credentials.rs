@@ -121,7 +121,7 @@ fn report_credentials(
             "credentials",
             format!("{subject} expired; for example, {example}"),
             "give them new values with `evermint provider update NAME --credential \
-             KEY=@FILE`, or delete them",
+             KEY=@FILE`, log in again if their grants were revoked, or delete them",
         );
     }
 }

@@ -131,6 +131,13 @@ pub(super) async fn one(visit: Visit) -> Result<Response, Refusal> {
     }
     page.notices
         .extend(of_connector(&connector).iter().map(Finding::cell));
+    if !connector.rejected_change.is_empty() {
+        let notice = format!(
+            "The last change was rejected: {}",
+            connector.rejected_change
+        );
+        page.notices.push(Cell::new(notice, Tone::Bad));
+    }
 
     page.field("workspace", connector.workspace.as_str());
     page.field("type", connector.r#type.as_str());

@@ -27,9 +27,12 @@ const BOXES_MAX: usize = 30;
 
 /// The state of a credential in one word.
 pub(crate) fn state_of(credential: &Credential, now: UnixMs) -> Cell {
-    let is_expired = credential.value.as_ref().is_some_and(|v| v.is_expired(now));
+    let is_live = credential
+        .value
+        .as_ref()
+        .is_some_and(|v| !v.is_expired(now));
     match credential.refresh {
-        None if !is_expired => STATIC.into(),
+        None if is_live => STATIC.into(),
         _ => verdict_cell(credential.verdict(now).as_str()),
     }
 }

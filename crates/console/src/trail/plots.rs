@@ -226,6 +226,7 @@ mod tests {
             },
             previous: AuditDigest::default(),
             trail: Trail::Routine,
+            involved: None,
         };
         state.audit.insert(1, Arc::new(record));
 

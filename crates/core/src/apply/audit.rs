@@ -15,6 +15,8 @@ use crate::audit::{
 use crate::command::{
     Access, Done, Kind, Outcome, RecordAccess, RecordClientReads, RecordDeniedCalls, Refusal,
 };
+use crate::involved::Involved;
+use crate::provider::Sandbox;
 use crate::record::Key;
 use crate::version::Feature;
 
@@ -35,6 +37,9 @@ const OF_TASKS: [&str; 9] = [
     "expire-sandbox",
 ];
 
+/// Other frequent commands that concern somebody's tokens.
+const ALWAYS_ROUTINE: [&str; 3] = ["connect", "delete-connection", "renew-sandbox-token"];
+
 impl Tx<'_> {
     /// Appends one security record per group of denied calls. Skips groups with an overlong text.
     pub(super) fn record_denied_calls(&mut self, command: &RecordDeniedCalls) -> Outcome {
@@ -50,7 +55,7 @@ impl Tx<'_> {
                     count: refused.count,
                 };
                 let event = AuditEvent::Refused(refused);
-                self.append(Trail::Security, Some(by.clone()), event);
+                self.append(Trail::Security, Some(by.clone()), event, None);
             }
         }
         Ok(Done::Ok)
@@ -63,7 +68,12 @@ impl Tx<'_> {
         for (by, reads) in &command.reads {
             if by.who.len().max(by.from.len()) <= TEXT_MAX {
                 let event = change("read-token", reads);
-                self.append(Trail::Routine, Some(by.clone()), event);
+                let involved = reads.provider_id.map(|id| Involved {
+                    workspace: reads.workspace.clone(),
+                    providers: vec![(id, reads.provider.clone())],
+                    user: reads.user.clone(),
+                });
+                self.append(Trail::Routine, Some(by.clone()), event, involved);
             }
         }
         Ok(Done::Ok)
@@ -80,28 +90,67 @@ impl Tx<'_> {
             Access::TokenIssued => "issue-sandbox-token",
             Access::SecretIssued => "issue-sandbox-secret",
         };
-        let object = format!("{}/{}", sandbox.workspace, sandbox.name);
 
         // A sandbox with a limited lifetime stands for one task. A platform may read the bundle of every task, so that is routine.
-        if sandbox.expires_at.is_some() && self.state.has(Feature::TaskRecords) {
-            self.audit_routine_change(name, object);
+        let is_task = sandbox.expires_at.is_some() && self.state.has(Feature::TaskRecords);
+        let trail = if is_task {
+            Trail::Routine
         } else {
-            self.audit_change(name, object);
-        }
+            self.trail_of(name)
+        };
+
+        let event = change(name, format_args!("{}/{}", sandbox.workspace, sandbox.name));
+        let involved = Involved::from_sandbox(self.state, &sandbox, &sandbox.providers);
+        self.append(trail, self.by.cloned(), event, Some(involved));
         Ok(Done::Ok)
     }
 
     pub(super) fn audit_routine(&mut self, event: AuditEvent) {
-        self.append(Trail::Routine, self.by.cloned(), event);
+        self.append(Trail::Routine, self.by.cloned(), event, None);
     }
 
-    /// Records that `command` changed `object`: as a security event, unless the command is in `OF_TASKS`.
+    /// Records that `command` changed `object`.
     pub(super) fn audit_change(&mut self, command: &str, object: impl std::fmt::Display) {
-        if OF_TASKS.contains(&command) && self.state.has(Feature::TaskRecords) {
-            return self.audit_routine_change(command, object);
+        self.append(
+            self.trail_of(command),
+            self.by.cloned(),
+            change(command, object),
+            None,
+        );
+    }
+
+    /// Like [`audit_change`](Self::audit_change), and also records whose tokens it concerns.
+    pub(super) fn audit_involving(
+        &mut self,
+        involved: Involved,
+        command: &str,
+        object: impl std::fmt::Display,
+    ) {
+        self.append(
+            self.trail_of(command),
+            self.by.cloned(),
+            change(command, object),
+            Some(involved),
+        );
+    }
+
+    /// Records an event that concerns all providers of a sandbox.
+    pub(super) fn audit_sandbox(&mut self, command: &str, sandbox: &Sandbox) {
+        let involved = Involved::from_sandbox(self.state, sandbox, &sandbox.providers);
+        self.audit_involving(
+            involved,
+            command,
+            format_args!("{}/{}", sandbox.workspace, sandbox.name),
+        );
+    }
+
+    fn trail_of(&self, command: &str) -> Trail {
+        let is_of_task = OF_TASKS.contains(&command) && self.state.has(Feature::TaskRecords);
+        if is_of_task || ALWAYS_ROUTINE.contains(&command) {
+            Trail::Routine
+        } else {
+            Trail::Security
         }
-        let event = change(command, object);
-        self.append(Trail::Security, self.by.cloned(), event);
     }
 
     pub(super) fn audit_routine_change(&mut self, command: &str, object: impl std::fmt::Display) {
@@ -109,7 +158,13 @@ impl Tx<'_> {
     }
 
     /// Adds a record to one chain, and removes records that are too old or too many from both.
-    fn append(&mut self, trail: Trail, by: Option<Origin>, event: AuditEvent) {
+    fn append(
+        &mut self,
+        trail: Trail,
+        by: Option<Origin>,
+        event: AuditEvent,
+        involved: Option<Involved>,
+    ) {
         // Both chains share one sequence of numbers, so that they can be listed together in order.
         let meta = &self.state.meta;
         let newest = meta.audit_head.number.max(meta.routine_head.number);
@@ -122,6 +177,11 @@ impl Tx<'_> {
             event,
             previous: head.digest,
             trail,
+            involved: if self.state.has(Feature::InvolvedRecords) {
+                involved.map(Box::new)
+            } else {
+                None
+            },
         };
 
         match trail {

@@ -19,6 +19,7 @@ use crate::command::{
     UpdateClient, UseAssertion,
 };
 use crate::id::Workspace;
+use crate::involved::Involved;
 use crate::record::Key;
 use crate::time::UnixMs;
 use crate::version::Feature;
@@ -226,7 +227,7 @@ impl Tx<'_> {
             true => "read-issuer-response",
             false => "read-token",
         };
-        self.audit_change(name, object);
+        self.audit_involving(Involved::from_provider(&provider), name, object);
         Ok(Done::Ok)
     }
 

@@ -13,6 +13,7 @@ use crate::credential::{Credential, Phase, Reason, Refresh};
 use crate::failover::{self, FailedAttempt};
 use crate::id::{CredentialId, ReplicaId, TicketId};
 use crate::mint::{Failure, FailureClass};
+use crate::version::Feature;
 
 /// If the current token expires within this time, the credential moves after a single failed connection, because a second timeout could
 /// outlast the token.
@@ -46,8 +47,8 @@ impl Tx<'_> {
 
         if let Some(replica) = holder
             && failover::is_possible(self.state, replica)
-            && may_be_local(command.failure.class)
             && let Ok(credential) = self.credential(&command.credential)
+            && self.may_be_local(&credential, command.failure.class)
             // A mint in doubt may have consumed the refresh token, and has its own rules.
             && credential.phase == Phase::Idle
         {
@@ -75,7 +76,14 @@ impl Tx<'_> {
         let cause = earlier
             .map_or(&command.cause, |attempt| &attempt.cause)
             .clone();
-        credential.note_failure(command.owner, FailedAttempt { cause, at: now });
+        credential.note_failure(
+            command.owner,
+            FailedAttempt {
+                cause,
+                at: now,
+                is_blocked: false,
+            },
+        );
         credential.pass_on(self.state, command.owner, now);
         self.put_credential(credential);
         Ok(Done::Changed(true))
@@ -91,9 +99,14 @@ impl Tx<'_> {
     /// the time of the retry.
     fn fail_over(&mut self, mut credential: Credential, replica: ReplicaId, failure: &Failure) {
         let now = self.stamp.at;
+        let is_refused = failure.class.is_refusal() && self.retries_refusal(&credential);
+        let has_returned = credential.failover.as_ref().is_some_and(|failover| {
+            failover.substitute.is_some() && failover.failed.contains_key(&replica)
+        });
         let attempt = FailedAttempt {
             cause: failure.cause.clone(),
             at: now,
+            is_blocked: is_refused && has_returned,
         };
         let is_repeated = credential.note_failure(replica, attempt);
 
@@ -101,8 +114,10 @@ impl Tx<'_> {
         let is_awaited = credential.value.is_none()
             || credential.trial().is_some()
             || credential.needed_by().since(now) < URGENT_TIME_LEFT;
+        // A refused grant is retried rarely, so none of its retries is spent on the same replica.
+        let is_grant_refused = failure.class == FailureClass::GrantRefused;
         let mut has_moved = false;
-        if is_repeated || (has_no_response && is_awaited) {
+        if is_repeated || is_grant_refused || (has_no_response && is_awaited) {
             has_moved = credential.pass_on(self.state, replica, now);
         }
 
@@ -145,15 +160,23 @@ impl Tx<'_> {
             .due_at
             .max(self.stamp.at + Duration::from_millis(pause_ms));
     }
-}
 
-/// Whether the same request could succeed from another replica.
-fn may_be_local(class: FailureClass) -> bool {
-    match class {
-        FailureClass::Unsent | FailureClass::Transient | FailureClass::Unclear => true,
-        // A firewall, an IP allowlist, or a host that lacks the cloud role.
-        FailureClass::UnknownRefusal | FailureClass::ConfigRefused => true,
-        // Evermint does not work around a rate limit by changing its address.
-        FailureClass::Throttled | FailureClass::GrantRefused => false,
+    /// Whether the same request could succeed from another replica.
+    fn may_be_local(&self, credential: &Credential, class: FailureClass) -> bool {
+        match class {
+            FailureClass::Unsent | FailureClass::Transient | FailureClass::Unclear => true,
+            // A firewall, an IP allowlist, or a host that lacks the cloud role.
+            FailureClass::UnknownRefusal | FailureClass::ConfigRefused => true,
+            // An access policy, such as Conditional Access, refuses valid grants by address.
+            FailureClass::GrantRefused => self.retries_refusal(credential),
+            // Evermint does not work around a rate limit by changing its address.
+            FailureClass::Throttled => false,
+        }
+    }
+
+    /// Whether the credential's material is refused, and other replicas may safely try it.
+    fn retries_refusal(&self, credential: &Credential) -> bool {
+        let refused_since = credential.refresh.as_ref().and_then(Refresh::refused_since);
+        refused_since.is_some() && self.state.has(Feature::PromptRefusals)
     }
 }

@@ -1,4 +1,4 @@
-//! The mint protocol (`docs/guarantees.md`), as commands on the replicated state.
+//! The mint protocol (`docs/internals/mint-protocol.md`), as commands on the replicated state.
 //!
 //! A *mint* is one request to an issuer for a new token. It can use up a single-use refresh token, so two mints of a credential
 //! must never overlap. The credential's *owner*, the replica that is responsible for it, therefore first obtains a *ticket*: the
@@ -169,6 +169,7 @@ impl Tx<'_> {
                 return Err(Refusal::InDoubt { until: wait_until });
             }
             Phase::InDoubt(doubt) => {
+                self.supersede(refresh, doubt);
                 credential.settled = Some(Settled {
                     ticket: doubt.ticket.id,
                     end: TicketEnd::Superseded,
@@ -205,6 +206,9 @@ impl Tx<'_> {
         self.judge_success(id, ticket, mint);
 
         let mut credential = self.credential(id)?;
+        if let Some(late) = credential.superseded_ticket(ticket).cloned() {
+            return self.commit_late(credential, &late, mint);
+        }
         if let Some(answer) = settled_before(&credential, ticket) {
             return answer;
         }
@@ -513,9 +517,15 @@ impl Tx<'_> {
             }
             FailureClass::GrantRefused => {
                 let mut health = health(Verdict::NeedsReauthorization);
-                if let Some(lost) = &refresh.lost {
+                if let Some(lost) = refresh.suspected_mint() {
                     let cause = &failure.cause;
                     health.cause = format!("{cause}; an earlier mint was lost: {}", named(lost));
+                }
+                if let Some(ticket) = refresh.superseded_tickets().first() {
+                    health.remedy = format!(
+                        "if replica {} is down, start it with its disk, which may have the new refresh token; otherwise {}",
+                        ticket.owner, failure.remedy
+                    );
                 }
                 health.is_final = true;
                 health

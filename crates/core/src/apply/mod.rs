@@ -21,6 +21,7 @@ mod provider;
 mod refresh;
 mod route;
 mod sandbox;
+mod suspension;
 mod webhook;
 
 use std::collections::BTreeSet;

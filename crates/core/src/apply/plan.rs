@@ -1,5 +1,5 @@
 //! Applies a *plan*: several commands that the API server prepared for one change, and that take effect atomically (guarantee G13
-//! in `docs/guarantees.md`).
+//! in `docs/internals/invariants.md`).
 //!
 //! A plan has two kinds of commands. Its `refreshes` change how a credential gets its tokens, and its `edits` change anything else.
 //! A change of the first kind may have to be tested by a *mint*, a real request to the issuer. The edits then *wait* in that
@@ -17,6 +17,7 @@ use crate::change::NO_LOGIN;
 use crate::command::{ApplyPlan, Command, Done, Kind, Outcome, Refusal, RenameProvider, Waiting};
 use crate::credential::{Credential, Verdict};
 use crate::id::CredentialId;
+use crate::involved::Involved;
 use crate::mint::FailureKind;
 use crate::record::Key;
 use crate::spent::{Fingerprint, RETIRED_FOR, RETIRED_MAX, RetiredTokens};
@@ -299,7 +300,8 @@ impl Tx<'_> {
         }
 
         let former = std::mem::replace(&mut provider.name, name.clone());
-        self.audit_change(
+        self.audit_involving(
+            Involved::from_provider(&provider),
             "rename-provider",
             format_args!("{workspace}/{former} to {name}"),
         );

@@ -13,11 +13,12 @@ use std::time::Duration;
 
 use super::{Tx, changed, check_version};
 use crate::command::{
-    ConfigureRefresh, CreateProvider, DeleteProvider, Done, Kind, NewRefresh, Outcome, Refusal,
-    StaticValue, UpdateProvider,
+    ConfigureRefresh, CreateProvider, DeleteProvider, DetachProvider, Done, Kind, NewRefresh,
+    Outcome, Refusal, StaticValue, UpdateProvider,
 };
 use crate::credential::{Credential, Health, Phase, Reason, Value, Verdict};
 use crate::id::{Attempt, CredentialId, CredentialKey, Generation};
+use crate::involved::Involved;
 use crate::kind::ProviderKind;
 use crate::mint::FailureKind;
 use crate::placement::shard_of;
@@ -79,7 +80,11 @@ impl Tx<'_> {
             let credential = self.with_static_value(blank, value);
             self.put_credential(credential);
         }
-        self.audit_change(audited, format_args!("{workspace}/{name}"));
+        self.audit_involving(
+            Involved::from_provider(&provider),
+            audited,
+            format_args!("{workspace}/{name}"),
+        );
 
         for (key, refresh) in refreshes {
             let credential = CredentialId {
@@ -236,12 +241,14 @@ impl Tx<'_> {
             return changed(false);
         };
 
-        let sandboxes = self
+        let attached = self
             .state
             .sandboxes
             .values()
-            .filter(|s| s.providers.contains(&id))
-            .map(|s| format!("sandbox {}", s.name));
+            .filter(|s| s.providers.contains(&id));
+        let (suspended, running): (Vec<_>, Vec<_>) =
+            attached.cloned().partition(|s| s.is_suspended);
+        let sandboxes = running.iter().map(|s| format!("sandbox {}", s.name));
         let routes = self
             .state
             .routes
@@ -272,6 +279,14 @@ impl Tx<'_> {
             });
         }
 
+        for sandbox in suspended {
+            self.detach_provider(&DetachProvider {
+                sandbox: sandbox.id,
+                provider: id,
+                expected_version: None,
+            })?;
+        }
+
         self.require_log_purge();
         for key in &provider.credentials {
             self.remove_credential(&CredentialId {
@@ -285,7 +300,8 @@ impl Tx<'_> {
             .provider_names
             .remove(&(provider.workspace.clone(), provider.name.clone()));
         self.state.providers.remove(&id);
-        self.audit_change(
+        self.audit_involving(
+            Involved::from_provider(&provider),
             audited,
             format_args!("{}/{}", provider.workspace, provider.name),
         );

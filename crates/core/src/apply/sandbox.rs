@@ -19,6 +19,7 @@ use crate::command::{
     Outcome, RecordRenewal, Refusal, RevokeSandboxTokens, SetAttachment,
 };
 use crate::id::{CredentialKey, ProviderId, SandboxId};
+use crate::involved::Involved;
 use crate::provider::{Provider, Sandbox, limit};
 use crate::record::Key;
 use crate::renewal::{self};
@@ -68,6 +69,7 @@ impl Tx<'_> {
             } else {
                 UnixMs(0)
             },
+            is_suspended: false,
             version: 1,
             created_at: self.date(),
             touched: self.stamp.position,
@@ -81,7 +83,7 @@ impl Tx<'_> {
             }
         }
 
-        self.audit_change("create-sandbox", format_args!("{workspace}/{name}"));
+        self.audit_sandbox("create-sandbox", &sandbox);
         self.put_sandbox(sandbox);
         Ok(Done::Version(1))
     }
@@ -91,6 +93,7 @@ impl Tx<'_> {
     }
 
     /// Deletes the sandboxes whose lifetime is certainly over, which excludes time that only a jump of the clock claims.
+    /// Suspends the other expired ones.
     pub(super) fn expire_sandboxes(&mut self) -> Outcome {
         let expired = self.state.sandboxes.values().filter(|sandbox| {
             let deletable_from = self.state.deletable_from(sandbox);
@@ -101,7 +104,8 @@ impl Tx<'_> {
         for id in &expired {
             self.end_sandbox(*id, "expire-sandbox");
         }
-        changed(!expired.is_empty())
+        let has_suspended = self.update_suspensions();
+        changed(has_suspended || !expired.is_empty())
     }
 
     /// Removes a sandbox and releases its derived credentials. `command` is the name for the audit trail. Returns whether the
@@ -112,7 +116,7 @@ impl Tx<'_> {
         };
         self.touched.insert(Key::Sandbox(id));
         let (workspace, name) = (sandbox.workspace.clone(), sandbox.name.clone());
-        self.audit_change(command, format_args!("{workspace}/{name}"));
+        self.audit_sandbox(command, &sandbox);
         self.state.sandbox_names.remove(&(workspace, name));
 
         for (provider, attachment) in &sandbox.attachments {
@@ -131,10 +135,7 @@ impl Tx<'_> {
             sandbox.revoked_at = Some(self.date());
         }
 
-        self.audit_change(
-            "revoke-sandbox-tokens",
-            format_args!("{}/{}", sandbox.workspace, sandbox.name),
-        );
+        self.audit_sandbox("revoke-sandbox-tokens", &sandbox);
         self.put_sandbox(sandbox);
         Ok(Done::Ok)
     }
@@ -197,14 +198,13 @@ impl Tx<'_> {
     /// Records that a sandbox renewed its token. `Changed(true)` means that two holders renew copies of one token.
     pub(super) fn record_renewal(&mut self, command: &RecordRenewal) -> Outcome {
         let mut sandbox = self.sandbox(command.sandbox)?;
-        let name = format!("{}/{}", sandbox.workspace, sandbox.name);
         let is_shared = renewal::record(&mut sandbox.renewals, &command.renewal);
-        self.put_sandbox(sandbox);
 
-        self.audit_routine_change("renew-sandbox-token", &name);
+        self.audit_sandbox("renew-sandbox-token", &sandbox);
         if is_shared {
-            self.audit_change("two-holders-of-a-sandbox-token", &name);
+            self.audit_sandbox("two-holders-of-a-sandbox-token", &sandbox);
         }
+        self.put_sandbox(sandbox);
         changed(is_shared)
     }
 
@@ -232,6 +232,13 @@ impl Tx<'_> {
         if let Some(narrowed) = &mut attachment.narrowed {
             self.check_narrowed(provider, narrowed)?;
             self.acquire_derived(provider, narrowed)?;
+
+            // The clock of the caller's replica may be behind. The next expiry suspends it again.
+            if sandbox.is_suspended {
+                sandbox.is_suspended = false;
+                self.put_sandbox(sandbox.clone());
+                self.update_spares([&sandbox]);
+            }
         }
 
         let former = sandbox.attachment(provider);
@@ -283,7 +290,8 @@ impl Tx<'_> {
     fn touch_sandbox(&mut self, mut sandbox: Sandbox, command: &str, provider: &Provider) {
         sandbox.version += 1;
         sandbox.touched = self.stamp.position;
-        self.audit_change(
+        self.audit_involving(
+            Involved::from_sandbox(self.state, &sandbox, &[provider.id]),
             command,
             format_args!("{}/{} {}", sandbox.workspace, sandbox.name, provider.name),
         );

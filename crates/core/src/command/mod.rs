@@ -97,7 +97,7 @@ pub enum Command {
     CreateLogin(Box<CreateLogin>),
     AdvanceLogin(AdvanceLogin),
 
-    // The mint protocol, see docs/guarantees.md.
+    // The mint protocol, see docs/internals/mint-protocol.md.
     GrantTicket(GrantTicket),
     CommitMint(CommitMint),
     FailMint(FailMint),

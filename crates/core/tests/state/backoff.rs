@@ -12,7 +12,7 @@ use evermint_core::mint::FailureClass::{
 };
 use evermint_core::strategy::{ReplayPolicy, Strategy};
 use evermint_core::time::{UnixMs, millis};
-use evermint_core::version::{LEVEL_5, LEVEL_6};
+use evermint_core::version::{LEVEL_5, LEVEL_6, LEVEL_7};
 use evermint_core::webhook::EventType;
 
 use crate::support::{START, World, sealed, token};
@@ -60,6 +60,22 @@ fn read(w: &mut World) {
         credential: token(),
         generation: w.token().generation,
     }));
+}
+
+fn add_webhook(w: &mut World) {
+    w.done(Command::CreateWebhook(CreateWebhook {
+        id: WebhookId(1),
+        workspace: Workspace::default_workspace(),
+        name: "app".parse().unwrap(),
+        url: "https://app.example/events".to_owned(),
+        types: BTreeSet::new(),
+        key: sealed("key"),
+    }));
+}
+
+fn events(w: &World) -> Vec<EventType> {
+    let waiting = w.state.webhooks.waiting(WebhookId(1));
+    waiting.map(|(_, event)| event.kind).collect()
 }
 
 fn due_in(w: &World) -> u64 {
@@ -204,18 +220,7 @@ fn a_reader_without_a_token_shortens_the_pause_of_an_outage_but_not_of_a_rate_li
 #[test]
 fn webhooks_hear_once_of_the_refusal_and_once_of_the_recovery() {
     let mut w = service_account(LEVEL_6);
-    w.done(Command::CreateWebhook(CreateWebhook {
-        id: WebhookId(1),
-        workspace: Workspace::default_workspace(),
-        name: "app".parse().unwrap(),
-        url: "https://app.example/events".to_owned(),
-        types: BTreeSet::new(),
-        key: sealed("key"),
-    }));
-    let events = |w: &World| -> Vec<EventType> {
-        let waiting = w.state.webhooks.waiting(WebhookId(1));
-        waiting.map(|(_, event)| event.kind).collect()
-    };
+    add_webhook(&mut w);
 
     mint(&mut w, Some(GrantRefused));
     assert_eq!(events(&w), [EventType::NeedsReauthorization]);
@@ -261,4 +266,42 @@ fn the_upgrade_resumes_only_material_that_is_safe_to_send_again() {
 
     assert_eq!(due_in(&key), 0);
     assert_eq!(single_use.token().due(), None);
+}
+
+#[test]
+fn a_refused_client_is_failing_from_its_first_refusal() {
+    for (level, class, reported_at) in [
+        (LEVEL_7, ConfigRefused, 1),
+        (LEVEL_7, Transient, 3),
+        (LEVEL_6, ConfigRefused, 3),
+    ] {
+        let mut w = service_account(level);
+        add_webhook(&mut w);
+
+        for failures in 1..=4 {
+            mint(&mut w, Some(class));
+            assert_eq!(
+                events(&w).len(),
+                usize::from(failures >= reported_at),
+                "{class:?}"
+            );
+        }
+        mint(&mut w, None);
+        assert_eq!(events(&w), [EventType::Failing, EventType::Recovered]);
+    }
+}
+
+#[test]
+fn readers_of_a_dead_grant_do_not_shorten_the_pause_of_a_rate_limit() {
+    for refused_for in [MINUTE, 3 * DAY] {
+        let mut w = service_account(LEVEL_7);
+        let end = UnixMs(w.now.0 + refused_for);
+        refusals_until(&mut w, end);
+        mint(&mut w, Some(Throttled));
+        let unread = due_in(&w);
+
+        read(&mut w);
+
+        assert_eq!(due_in(&w), unread.min(5 * MINUTE));
+    }
 }

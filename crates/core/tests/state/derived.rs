@@ -15,6 +15,7 @@ use evermint_core::{apply, bundle, derived};
 use crate::support::*;
 
 mod spared;
+mod suspended;
 
 fn create(n: u128, ttl_ms: Option<u64>) -> Command {
     Command::CreateSandbox(CreateSandbox {

@@ -7,8 +7,8 @@ use evermint_core::command::{
 };
 use evermint_core::id::{InstallationId, ReplicaId, ShardId};
 use evermint_core::mint::FailureClass;
-use evermint_core::strategy::ReplayPolicy;
-use evermint_core::version::{LEVEL_4, LEVEL_5};
+use evermint_core::strategy::{ReplayPolicy, Strategy};
+use evermint_core::version::{LEVEL_4, LEVEL_5, LEVEL_6, LEVEL_7};
 
 use crate::support::*;
 
@@ -134,4 +134,58 @@ fn an_issuer_that_is_down_for_everyone_gets_no_request_earlier_than_without_fail
     {
         assert!(with >= without, "{with:?} is before {without:?}");
     }
+}
+
+fn cluster_with_reusable_grant(level: u32) -> World {
+    let mut w = cluster(level);
+    w.configure(Strategy::OAuth2RefreshToken, ReplayPolicy::Safe);
+    mint(&mut w, Ok(()));
+    w
+}
+
+#[test]
+fn a_refused_grant_moves_only_if_it_is_safe_to_retry() {
+    for (mut w, moves) in [
+        (cluster_with_reusable_grant(LEVEL_7), true),
+        (cluster_with_reusable_grant(LEVEL_6), false),
+        (cluster(LEVEL_7), false),
+    ] {
+        let home = mint(&mut w, Err(FailureClass::GrantRefused));
+        assert_eq!(owner(&w) != home, moves);
+    }
+}
+
+#[test]
+fn a_dead_grant_that_moves_gets_its_requests_at_the_same_times() {
+    let request_times = |level| {
+        let mut w = cluster_with_reusable_grant(level);
+        [(); 20].map(|()| {
+            mint(&mut w, Err(FailureClass::GrantRefused));
+            w.now
+        })
+    };
+    assert_eq!(request_times(LEVEL_7), request_times(LEVEL_6));
+}
+
+#[test]
+fn a_replica_that_stays_blocked_is_tested_once_a_day_and_no_token_expires() {
+    let mut w = cluster_with_reusable_grant(LEVEL_7);
+    let blocked = owner(&w);
+    let end = w.now.0 + 36 * 3_600_000;
+
+    let mut refusals = 0;
+    while w.now.0 < end {
+        let served = w.token().value.clone().unwrap();
+        if owner(&w) == blocked {
+            mint(&mut w, Err(FailureClass::GrantRefused));
+            refusals += 1;
+        } else {
+            mint(&mut w, Ok(()));
+        }
+        assert!(!served.is_expired(w.now));
+    }
+    assert_eq!(
+        refusals, 3,
+        "the first, one after the return, and one a day later"
+    );
 }

@@ -108,3 +108,41 @@ async fn calls_that_need_an_audit_record_are_refused_while_none_can_be_written()
     refused(&["sandbox", "token", "box"]);
     site.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn blank_lines_are_no_tampering_and_an_empty_export_is_not_verified() {
+    let site = Site::start().await;
+    let export = site.done(&["audit", "export"]).out;
+
+    for (content, code) in [
+        (format!("{export}\n\r\n"), 0),
+        (String::new(), 1),
+        ("\n".to_owned(), 1),
+    ] {
+        let verified = site.run(&["audit", "verify", &site.write("export", &content)]);
+        assert_eq!(verified.code, Some(code), "{verified:?}");
+    }
+    site.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_read_through_a_sandbox_is_found_under_both_names_of_a_renamed_provider() {
+    let site = Site::start().await;
+    site.done(&CREATE);
+    site.done(&["sandbox", "create", "box", "--provider=p"]);
+    site.done(&["sandbox", "bundle", "box"]);
+    site.until(&["audit"], |ran| ran.out.contains("read-bundle"))
+        .await;
+
+    let file = site.write(
+        "renamed.yaml",
+        "providers:\n  - name: q\n    renamed_from: p\n    type: generic\n",
+    );
+    site.done(&["apply", "-f", &file]);
+
+    for name in ["p", "q"] {
+        let found = site.done(&["audit", "--provider", name]);
+        assert!(found.out.contains("read-bundle"), "{found:?}");
+    }
+    site.stop().await;
+}

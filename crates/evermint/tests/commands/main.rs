@@ -9,6 +9,7 @@ mod apply_in_ci;
 mod audit_export;
 mod catalogue;
 mod cli;
+mod client_secrets;
 mod compromised;
 mod contexts;
 mod credential;

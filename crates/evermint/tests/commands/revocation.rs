@@ -1,6 +1,6 @@
 //! `--revoke`: the issuer receives the revocation, and the command shows the result.
 
-use evermint_issuer::Client;
+use evermint_issuer::{Client, Fault, Mode};
 
 use crate::site::Site;
 
@@ -196,4 +196,65 @@ impl Site {
         self.done(&["provider", "get", "crm"]);
         refused.code
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_revocation_of_an_earlier_namesake_is_not_reported_for_a_valid_grant() {
+    let site = Site::start().await;
+    let revoke = ["provider", "delete", "ann", "--revoke", "--wait"];
+    site.user("ann", "revoke");
+    site.done(&revoke);
+    assert!(site.done(&revoke).out.contains("was revoked at the issuer"));
+
+    site.user("ann", "revoke");
+    site.done(&["provider", "delete", "ann"]);
+    let repeated = site.run(&revoke);
+
+    assert!(site.is_alive("ann"));
+    assert_eq!(repeated.code, Some(1), "{repeated:?}");
+    assert!(
+        repeated.err.contains("not known to be revoked"),
+        "{repeated:?}"
+    );
+    site.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_revocation_warns_of_a_mint_in_doubt_and_leaves_no_fresh_credential() {
+    let site = Site::start().await;
+    site.user("ann", "revoke");
+    site.handle().fault(Fault::once("ann", Mode::DropAfter));
+    site.done(&["provider", "rotate", "ann"]);
+    site.until(&["provider", "refresh", "status", "ann"], |ran| {
+        ran.out.contains("in-doubt")
+    })
+    .await;
+
+    let revoked = site.done(&[
+        "provider",
+        "refresh",
+        "delete",
+        "ann",
+        "--credential-key=USER_TOKEN",
+        "--revoke",
+        "--wait",
+    ]);
+
+    assert!(
+        revoked
+            .out
+            .contains("may have produced a newer refresh token"),
+        "{revoked:?}"
+    );
+    let listed = site.json(&["provider", "list"]);
+    assert_eq!(
+        listed["providers"][0]["credentials"][0]["verdict"],
+        "expired"
+    );
+    assert!(
+        site.run(&["doctor", "--problems"])
+            .out
+            .contains("default/ann/USER_TOKEN")
+    );
+    site.stop().await;
 }

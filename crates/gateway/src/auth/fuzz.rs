@@ -42,6 +42,7 @@ fn fuzz_a_token_says_what_was_signed_or_nothing() {
         let sandbox = Sandbox {
             allowed_hosts: Default::default(),
             ttl_from: UnixMs(0),
+            is_suspended: false,
             id: SandboxId(id),
             workspace: Workspace::default_workspace(),
             name: Name::new(format!("s{id}")).unwrap(),

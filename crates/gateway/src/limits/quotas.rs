@@ -78,7 +78,11 @@ pub(crate) fn check(bounds: &Bounds, state: &State, command: &Command) -> Result
         }
         Command::CreateSandbox(c) => {
             let all = &state.sandboxes;
-            let count = || all.values().filter(|s| s.workspace == c.workspace).count();
+            let count = || {
+                all.values()
+                    .filter(|s| s.workspace == c.workspace && !s.is_suspended)
+                    .count()
+            };
             check_quota("sandboxes", 1, bounds.sandboxes, all.len(), count)
         }
         Command::ImportProfiles(c) => {
@@ -102,7 +106,7 @@ pub(crate) fn free(
     let sandboxes = state
         .sandboxes
         .values()
-        .filter(|s| s.workspace == *workspace);
+        .filter(|s| s.workspace == *workspace && !s.is_suspended);
     let clients = state.clients.values().filter(|c| c.workspace == *workspace);
     [
         (

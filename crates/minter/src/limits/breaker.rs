@@ -1,5 +1,5 @@
-//! A circuit breaker for one issuer: after several failures it blocks requests for a while, then allows
-//! a single one as a probe.
+//! A circuit breaker: after several failures it blocks requests for a while, then allows
+//! a single one as a probe. After a success, its owner discards it.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ pub(crate) struct BreakerRules {
     pub(crate) backoff_max: Duration,
 }
 
-/// The circuit breaker of one issuer. Time is an argument.
+/// One circuit breaker. Time is an argument.
 #[derive(Debug)]
 pub(crate) struct Breaker {
     rules: BreakerRules,
@@ -98,13 +98,6 @@ impl Breaker {
         matches!(self.state, BreakerState::Probing { .. })
     }
 
-    /// The issuer answered a request. Returns whether that closed the breaker.
-    pub(crate) fn succeeded(&mut self) -> bool {
-        let was_open = self.is_open();
-        self.state = BreakerState::Closed { failures: 0 };
-        was_open
-    }
-
     /// The issuer did not answer, or answered with a server error. Returns the backoff if the breaker
     /// opened.
     pub(crate) fn failed(&mut self, now: Instant) -> Option<Duration> {
@@ -127,19 +120,14 @@ impl Breaker {
         Some(backoff)
     }
 
-    /// A request ended without information about the issuer.
-    pub(crate) fn abandoned(&mut self, entry: AdmittedAs, now: Instant) {
-        if let (AdmittedAs::Probe, BreakerState::Probing { backoff }) = (entry, &self.state) {
+    /// The probe ended without information about the issuer.
+    pub(crate) fn abandon_probe(&mut self, now: Instant) {
+        if let BreakerState::Probing { backoff } = &self.state {
             self.state = BreakerState::Open {
                 until: now,
                 backoff: *backoff,
             };
         }
-    }
-
-    /// Whether the breaker is in its initial state.
-    pub(crate) fn is_in_initial_state(&self) -> bool {
-        matches!(self.state, BreakerState::Closed { failures: 0 })
     }
 }
 
@@ -167,19 +155,6 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn failures_in_a_row_open_it_and_a_success_between_them_does_not() {
-        let now = Instant::now();
-        let mut breaker = Breaker::new(RULES);
-        for _ in 0..5 {
-            breaker.failed(now);
-            breaker.failed(now);
-            breaker.succeeded();
-        }
-        assert!(breaker.is_in_initial_state());
-        assert_eq!(opened(now).enter(now), Err(secs(2)));
-    }
-
-    #[tokio::test(start_paused = true)]
     async fn an_expedited_probe_goes_out_at_once_and_does_not_lengthen_the_backoff() {
         let now = Instant::now();
         let mut breaker = opened(now);
@@ -200,8 +175,6 @@ mod tests {
         assert_eq!(breaker.peek(later), Ok(()));
         assert_eq!(breaker.enter(later), Ok(AdmittedAs::Probe));
         assert_eq!(breaker.enter(later), Err(PROBE_HINT));
-        breaker.succeeded();
-        assert_eq!(breaker.enter(later), Ok(AdmittedAs::Normal));
     }
 
     #[tokio::test(start_paused = true)]
@@ -222,9 +195,8 @@ mod tests {
         let mut breaker = opened(now);
         let now = now + secs(2);
         assert_eq!(breaker.enter(now), Ok(AdmittedAs::Probe));
-        breaker.abandoned(AdmittedAs::Normal, now);
         assert_eq!(breaker.enter(now), Err(PROBE_HINT));
-        breaker.abandoned(AdmittedAs::Probe, now);
+        breaker.abandon_probe(now);
         assert_eq!(breaker.enter(now), Ok(AdmittedAs::Probe));
     }
 

@@ -1,18 +1,19 @@
-//! Limits the requests to each issuer: concurrency, rate, and a circuit breaker. So a slow or failed
+//! Limits the requests to each issuer: concurrency, rate, and circuit breakers. So a slow or failed
 //! issuer does not delay the mints of others.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use evermint_core::id::Workspace;
+use evermint_core::requester::Requester;
 use evermint_core::time::{UnixMs, millis};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use crate::config::Config;
-use crate::limits::breaker::{AdmittedAs, Breaker, BreakerRules};
-use crate::limits::queue::UrgencyQueue;
+use crate::limits::breaker::{Breaker, BreakerRules};
+use crate::limits::queue::{QueueHead, UrgencyQueue};
+use crate::limits::scoped_breakers::{Scope, ScopedBreakers, is_suspect, scopes};
 
 /// Maximum number of issuers with a state. Above it, idle ones are removed.
 const ISSUERS_MAX: usize = 1024;
@@ -47,10 +48,10 @@ impl IssuerLimiters {
         }
     }
 
-    /// The known issuers, and whether their circuit breaker is open.
+    /// The known issuers, and whether enough requests in a row have failed to open a breaker.
     pub(crate) fn breakers(&self) -> Vec<(String, bool)> {
         let limiters = locked(&self.limiters);
-        let is_open = |limiter: &IssuerLimiter| locked(&limiter.breaker).is_open();
+        let is_open = |limiter: &IssuerLimiter| locked(&limiter.breakers).is_issuer_failing();
         limiters
             .iter()
             .map(|(issuer, limiter)| (issuer.clone(), is_open(limiter)))
@@ -97,11 +98,16 @@ pub(crate) struct IssuerLimiter {
     /// Keep-alives are mints that only prevent an unused grant from expiring. They wait here, and only the head of this
     /// queue joins `queue`.
     keep_alives: Arc<UrgencyQueue>,
-    /// Three quarters of the slots, so that the others are free for a login or a reader.
-    keep_alive_slots: Arc<Semaphore>,
+    /// The same for suspect credentials, whose requests may all hang.
+    suspects: Arc<UrgencyQueue>,
+    /// The three quarters of the slots that those two may use. The others stay free for a login or
+    /// a reader.
+    background_slots: Arc<Semaphore>,
     rate: Mutex<RateLimit>,
-    breaker: Mutex<Breaker>,
+    breakers: Mutex<ScopedBreakers>,
     breaker_opened: Notify,
+    /// Separate, because these breakers can open every second while many healthy mints are queued.
+    suspects_breaker_opened: Notify,
 }
 
 /// Why a request is not admitted now.
@@ -122,12 +128,14 @@ impl IssuerLimiter {
             queue: Arc::default(),
             slots: Arc::new(Semaphore::new(limits.concurrency as usize)),
             keep_alives: Arc::default(),
-            keep_alive_slots: Arc::new(Semaphore::new(
+            suspects: Arc::default(),
+            background_slots: Arc::new(Semaphore::new(
                 (limits.concurrency as usize * 3 / 4).max(1),
             )),
             rate: Mutex::new(limits.rate),
-            breaker: Mutex::new(Breaker::new(limits.breaker)),
+            breakers: Mutex::new(ScopedBreakers::new(limits.breaker)),
             breaker_opened: Notify::new(),
+            suspects_breaker_opened: Notify::new(),
         }
     }
 
@@ -135,49 +143,118 @@ impl IssuerLimiter {
     /// mint tests it, and the others wait.
     pub(crate) async fn admit(
         self: Arc<Self>,
-        workspace: Workspace,
+        requester: Requester,
         needed_by: UnixMs,
     ) -> IssuerPermit {
-        let _turn = self.queue.wait(workspace, needed_by).await;
-        self.next_permit().await
+        let lane = if requester.is_suspect {
+            Lane::Suspect
+        } else {
+            Lane::Regular
+        };
+        self.admit_in(lane, &requester, needed_by).await
     }
 
     /// Like [`admit`](Self::admit), with a lower priority than every other mint.
     pub(crate) async fn admit_keep_alive(
         self: Arc<Self>,
-        workspace: Workspace,
+        requester: Requester,
         needed_by: UnixMs,
     ) -> IssuerPermit {
-        let _first = self.keep_alives.wait(workspace, needed_by).await;
-        let slot = Arc::clone(&self.keep_alive_slots).acquire_owned().await;
-        let _turn = self.queue.wait_last().await;
-        let mut permit = self.next_permit().await;
-        permit._keep_alive_slot = slot.ok();
-        permit
+        self.admit_in(Lane::KeepAlive, &requester, needed_by).await
     }
 
-    async fn next_permit(self: Arc<Self>) -> IssuerPermit {
+    async fn admit_in(
+        self: &Arc<Self>,
+        lane: Lane,
+        requester: &Requester,
+        needed_by: UnixMs,
+    ) -> IssuerPermit {
+        let workspace = &requester.workspace;
+        loop {
+            // Other mints wait for a probe, so it must not wait in the background.
+            let probe_turns = self.wait_for_breakers(lane, requester, needed_by).await;
+            let lane = if probe_turns.is_empty() {
+                lane
+            } else {
+                Lane::Regular
+            };
+
+            let background_turn = match lane {
+                Lane::Regular => None,
+                Lane::Suspect => Some(self.suspects.wait(workspace.clone(), needed_by).await),
+                Lane::KeepAlive => Some(self.keep_alives.wait(workspace.clone(), needed_by).await),
+            };
+            let mut background_slot = None;
+            if background_turn.is_some() {
+                background_slot = Arc::clone(&self.background_slots)
+                    .acquire_owned()
+                    .await
+                    .ok();
+            }
+
+            let _turn = lane.wait_in(&self.queue, requester, needed_by).await;
+            if let Some(mut permit) = self.next_permit(requester).await {
+                permit._background_slot = background_slot;
+                return permit;
+            }
+        }
+    }
+
+    /// Waits until each breaker of the requester is closed or allows a probe. Returns the heads of
+    /// the queues of those that are still open.
+    async fn wait_for_breakers(
+        &self,
+        lane: Lane,
+        requester: &Requester,
+        needed_by: UnixMs,
+    ) -> Vec<QueueHead> {
+        let mut turns = Vec::new();
+        for scope in scopes(Some(requester)) {
+            let Some(queue) = locked(&self.breakers).queue(&scope) else {
+                continue;
+            };
+            let turn = lane.wait_in(&queue, requester, needed_by).await;
+
+            // Another request can close the breaker before its backoff is over.
+            while let Err(wait) = self.peek([scope.clone()]) {
+                sleep(wait.min(RECOVERY_POLL_INTERVAL)).await;
+            }
+            if locked(&self.breakers).queue(&scope).is_some() {
+                turns.push(turn);
+            }
+        }
+        turns
+    }
+
+    /// The permit for the head of the queue. `None` if one of its breakers has opened meanwhile: it
+    /// then has to make room for the mints of other scopes.
+    async fn next_permit(self: &Arc<Self>, requester: &Requester) -> Option<IssuerPermit> {
         let group = locked(&self.rate).next_group(Instant::now());
         if let Some(start) = group {
             sleep_until(start).await;
         }
         loop {
-            match Arc::clone(&self).enter(WAIT_MAX).await {
-                Ok(permit) => return permit,
-                // An expedited probe can close the breaker before its backoff is over.
-                Err(LimitError::Unavailable(wait)) => sleep(wait.min(RECOVERY_POLL_INTERVAL)).await,
+            match Arc::clone(self).enter(Some(requester), WAIT_MAX).await {
+                Ok(permit) => return Some(permit),
+                Err(LimitError::Unavailable(_)) => return None,
                 Err(LimitError::RateLimited(wait)) => sleep(wait).await,
                 Err(LimitError::Busy) => {}
             }
         }
     }
 
-    /// Waits until the circuit breaker is open, and describes the outage.
-    pub(crate) async fn outage(self: Arc<Self>) -> String {
+    /// Waits until a circuit breaker of the requester is open, and describes the outage.
+    pub(crate) async fn outage(self: Arc<Self>, requester: Requester) -> String {
+        let signal = if requester.is_suspect {
+            &self.suspects_breaker_opened
+        } else {
+            &self.breaker_opened
+        };
+
         // Every queued mint waits here, and there can be 100,000 of them, so this must not poll.
         loop {
-            let opened = self.breaker_opened.notified();
-            if self.is_down() {
+            let opened = signal.notified();
+            if self.is_down(&requester) {
                 break;
             }
             opened.await;
@@ -190,31 +267,47 @@ impl IssuerLimiter {
     }
 
     /// Lets the next request probe a failing issuer now, because a person is waiting for it.
-    pub(crate) fn expedite(&self) {
-        locked(&self.breaker).expedite(Instant::now());
+    pub(crate) fn expedite(&self, requester: Option<&Requester>) {
+        locked(&self.breakers).expedite(requester, Instant::now());
     }
 
-    /// Whether the issuer did not answer the last requests.
-    pub(crate) fn is_down(&self) -> bool {
-        locked(&self.breaker).is_open()
+    /// Whether a circuit breaker of the requester is open.
+    pub(crate) fn is_down(&self, requester: &Requester) -> bool {
+        locked(&self.breakers).any(Some(requester), Breaker::is_open)
     }
 
     /// Like [`enter`](Self::enter), but first waits briefly for a probe that is in flight. Of two logins directly after
     /// an outage, one would otherwise fail because the other one is the probe.
     pub(crate) async fn enter_after_probe(
         self: Arc<Self>,
+        requester: Option<&Requester>,
         max_wait: Duration,
     ) -> Result<IssuerPermit, LimitError> {
-        let began = Instant::now();
-        while self.is_probing() && began.elapsed() < max_wait.min(PROBE_WAIT) {
+        let deadline = Instant::now() + max_wait;
+
+        // A few broken grants cause a short pause, which must not fail the first mint of another.
+        if requester.is_some()
+            && !self.is_probing(requester)
+            && let Err(pause) = self.peek(scopes(requester))
+            && pause <= max_wait.min(PROBE_WAIT)
+        {
+            sleep(pause).await;
+        }
+
+        let probe_deadline = deadline.min(Instant::now() + PROBE_WAIT);
+        while self.is_probing(requester) && Instant::now() < probe_deadline {
             sleep(PROBE_POLL_INTERVAL).await;
         }
 
-        self.enter(max_wait.saturating_sub(began.elapsed())).await
+        self.enter(requester, deadline - Instant::now()).await
     }
 
-    fn is_probing(&self) -> bool {
-        locked(&self.breaker).is_probing()
+    fn is_probing(&self, requester: Option<&Requester>) -> bool {
+        locked(&self.breakers).any(requester, Breaker::is_probing)
+    }
+
+    fn peek(&self, scopes: impl IntoIterator<Item = Scope>) -> Result<(), Duration> {
+        locked(&self.breakers).peek(scopes, Instant::now())
     }
 
     /// Waits until the request is admitted, at most for `max_wait`.
@@ -223,13 +316,14 @@ impl IssuerLimiter {
     /// [`LimitError`].
     pub(crate) async fn enter(
         self: Arc<Self>,
+        requester: Option<&Requester>,
         max_wait: Duration,
     ) -> Result<IssuerPermit, LimitError> {
         let deadline = Instant::now() + max_wait;
 
-        // Fail early while the breaker is open, without taking a slot or a part of the rate.
-        let peeked = locked(&self.breaker).peek(Instant::now());
-        peeked.map_err(LimitError::Unavailable)?;
+        // Fail early while a breaker is open, without taking a slot or a part of the rate.
+        self.peek(scopes(requester))
+            .map_err(LimitError::Unavailable)?;
 
         let slot = timeout_at(deadline, Arc::clone(&self.slots).acquire_owned()).await;
         let slot = slot
@@ -244,19 +338,44 @@ impl IssuerLimiter {
             sleep(wait).await;
         }
 
-        // The breaker may have opened during the waits.
-        let entered = locked(&self.breaker).enter(Instant::now());
-        let entry = entered.map_err(LimitError::Unavailable)?;
+        // A breaker may have opened during the waits.
+        let entered = locked(&self.breakers).enter(requester, Instant::now());
+        let probed = entered.map_err(LimitError::Unavailable)?;
         Ok(IssuerPermit {
             limiter: self,
-            entry: Some(entry),
+            requester: requester.cloned(),
+            probed,
             _slot: slot,
-            _keep_alive_slot: None,
+            _background_slot: None,
         })
     }
 
     fn is_in_initial_state(&self) -> bool {
-        locked(&self.breaker).is_in_initial_state()
+        locked(&self.breakers).is_in_initial_state()
+    }
+}
+
+/// The priority of a mint.
+#[derive(Clone, Copy)]
+enum Lane {
+    Regular,
+    Suspect,
+    KeepAlive,
+}
+
+impl Lane {
+    async fn wait_in(
+        self,
+        queue: &Arc<UrgencyQueue>,
+        requester: &Requester,
+        needed_by: UnixMs,
+    ) -> QueueHead {
+        match self {
+            Self::Regular | Self::Suspect => {
+                queue.wait(requester.workspace.clone(), needed_by).await
+            }
+            Self::KeepAlive => queue.wait_last().await,
+        }
     }
 }
 
@@ -264,10 +383,11 @@ impl IssuerLimiter {
 #[derive(Debug)]
 pub(crate) struct IssuerPermit {
     limiter: Arc<IssuerLimiter>,
-    /// `None` after the result was reported.
-    entry: Option<AdmittedAs>,
+    requester: Option<Requester>,
+    /// The scopes whose probe it is; empty after the result was reported.
+    probed: Vec<Scope>,
     _slot: OwnedSemaphorePermit,
-    _keep_alive_slot: Option<OwnedSemaphorePermit>,
+    _background_slot: Option<OwnedSemaphorePermit>,
 }
 
 impl IssuerPermit {
@@ -278,34 +398,44 @@ impl IssuerPermit {
 
     /// The issuer answered.
     pub(crate) fn succeeded(mut self) {
-        self.entry = None;
-        let has_recovered = locked(&self.limiter.breaker).succeeded();
+        self.probed.clear();
+        let has_recovered = locked(&self.limiter.breakers).succeeded(self.requester.as_ref());
         if has_recovered {
             tracing::info!(issuer = self.limiter.issuer, "issuer has recovered");
         }
     }
 
+    /// The request did not reach the issuer, so its content cannot be the cause.
+    pub(crate) fn failed_to_connect(mut self) {
+        self.requester = None;
+        self.failed();
+    }
+
     /// The issuer did not answer, or answered with a server error.
     pub(crate) fn failed(mut self) {
-        self.entry = None;
-        let backoff = locked(&self.limiter.breaker).failed(Instant::now());
-        if let Some(backoff) = backoff {
+        let probed = std::mem::take(&mut self.probed);
+        let blamed = self.requester.as_ref();
+        let Some(backoff) = locked(&self.limiter.breakers).failed(blamed, &probed, Instant::now())
+        else {
+            return;
+        };
+
+        self.limiter.suspects_breaker_opened.notify_waiters();
+        if !is_suspect(blamed) {
             self.limiter.breaker_opened.notify_waiters();
-            let backoff_ms = millis(backoff);
-            tracing::warn!(
-                issuer = self.limiter.issuer,
-                backoff_ms,
-                "issuer does not answer; pausing requests"
-            );
         }
+        tracing::warn!(
+            issuer = self.limiter.issuer,
+            workspace = blamed.map(|blamed| blamed.workspace.as_str()),
+            backoff_ms = millis(backoff),
+            "issuer does not answer; pausing requests"
+        );
     }
 }
 
 impl Drop for IssuerPermit {
     fn drop(&mut self) {
-        if let Some(entry) = self.entry.take() {
-            locked(&self.limiter.breaker).abandoned(entry, Instant::now());
-        }
+        locked(&self.limiter.breakers).abandoned(&self.probed, Instant::now());
     }
 }
 
@@ -362,315 +492,4 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::sync::atomic::{AtomicUsize, Ordering};
-
-    use futures::future::join_all;
-
-    use super::*;
-
-    fn limiters(change: impl FnOnce(&mut Config)) -> IssuerLimiters {
-        let mut config = Config::default();
-        change(&mut config);
-        IssuerLimiters::new(&config)
-    }
-
-    const LONG_WAIT: Duration = Duration::from_secs(3600);
-
-    #[tokio::test(start_paused = true)]
-    async fn no_more_than_the_limit_run_at_once_and_all_get_their_turn() {
-        let limiters = limiters(|c| c.concurrency = 3);
-        let (running, most) = (AtomicUsize::new(0), AtomicUsize::new(0));
-        let began = Instant::now();
-        join_all((0..12).map(|_| async {
-            let pass = limiters.for_issuer("a").enter(LONG_WAIT).await.unwrap();
-            let now = running.fetch_add(1, Ordering::SeqCst) + 1;
-            most.fetch_max(now, Ordering::SeqCst);
-            sleep(Duration::from_secs(1)).await;
-            running.fetch_sub(1, Ordering::SeqCst);
-            pass.succeeded();
-        }))
-        .await;
-        assert_eq!(most.load(Ordering::SeqCst), 3);
-        assert_eq!(began.elapsed(), Duration::from_secs(4));
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_request_during_a_probe_is_admitted_only_if_the_probe_succeeds() {
-        for has_recovered in [true, false] {
-            let limiters = limiters(|c| c.breaker_failures = 1);
-            limiters
-                .for_issuer("a")
-                .enter(LONG_WAIT)
-                .await
-                .unwrap()
-                .failed();
-            limiters.for_issuer("a").expedite();
-            let probe = limiters.for_issuer("a").enter(LONG_WAIT).await.unwrap();
-
-            let second = tokio::spawn(limiters.for_issuer("a").enter_after_probe(LONG_WAIT));
-            sleep(Duration::from_millis(300)).await;
-            if has_recovered {
-                probe.succeeded();
-            } else {
-                probe.failed();
-            }
-
-            assert_eq!(second.await.unwrap().is_ok(), has_recovered);
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn queued_mints_sleep_until_the_breaker_opens() {
-        let limiters = limiters(|c| c.breaker_failures = 2);
-        let polls = Arc::new(AtomicUsize::new(0));
-        let waiting = [(); 3].map(|()| {
-            let polls = Arc::clone(&polls);
-            let mut outage = Box::pin(limiters.for_issuer("a").outage());
-            tokio::spawn(std::future::poll_fn(move |context| {
-                polls.fetch_add(1, Ordering::SeqCst);
-                outage.as_mut().poll(context)
-            }))
-        });
-
-        limiters
-            .for_issuer("a")
-            .enter(LONG_WAIT)
-            .await
-            .unwrap()
-            .failed();
-        sleep(Duration::from_secs(60)).await;
-        assert_eq!(polls.load(Ordering::SeqCst), waiting.len());
-        assert!(!waiting.iter().any(|task| task.is_finished()));
-
-        limiters
-            .for_issuer("a")
-            .enter(LONG_WAIT)
-            .await
-            .unwrap()
-            .failed();
-        sleep(Duration::from_millis(1)).await;
-        assert!(waiting.iter().all(|task| task.is_finished()));
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_slow_issuer_does_not_delay_another() {
-        let limiters = limiters(|c| c.concurrency = 1);
-        let _slow = limiters.for_issuer("slow").enter(LONG_WAIT).await.unwrap();
-        let began = Instant::now();
-        limiters.for_issuer("fast").enter(LONG_WAIT).await.unwrap();
-        assert_eq!(began.elapsed(), Duration::ZERO);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn requests_keep_the_rate_after_a_burst() {
-        let limiters = limiters(|c| {
-            c.requests_per_minute = 600;
-            c.concurrency = 1000;
-        });
-        let began = Instant::now();
-        for _ in 0..30 {
-            limiters
-                .for_issuer("a")
-                .enter(LONG_WAIT)
-                .await
-                .unwrap()
-                .succeeded();
-        }
-        // Ten requests at once, then ten per second.
-        assert_eq!(began.elapsed().as_millis() / 100, 20);
-    }
-
-    /// How long a mint waits behind 1,000 more urgent ones of workspace `a`, at an issuer that takes a second.
-    async fn wait_behind(are_keep_alives: bool, workspace: &str, is_keep_alive: bool) -> Duration {
-        let limiter = limiters(|_| ()).for_issuer("issuer");
-        let admit = |workspace: &str, is_keep_alive: bool, needed_by| {
-            let (limiter, workspace) = (Arc::clone(&limiter), workspace.parse().unwrap());
-            async move {
-                if is_keep_alive {
-                    limiter.admit_keep_alive(workspace, needed_by).await
-                } else {
-                    limiter.admit(workspace, needed_by).await
-                }
-            }
-        };
-        let mut backlog = tokio::task::JoinSet::new();
-        for _ in 0..1_000 {
-            let permit = admit("a", are_keep_alives, UnixMs(0));
-            backlog.spawn(async {
-                let _permit = permit.await;
-                sleep(Duration::from_secs(1)).await;
-            });
-        }
-        sleep(Duration::from_millis(2_500)).await;
-        let began = Instant::now();
-        admit(workspace, is_keep_alive, UnixMs(1)).await;
-        began.elapsed()
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn keep_alives_delay_no_other_mint_and_no_workspace_starves_another() {
-        assert_eq!(wait_behind(true, "a", false).await, Duration::ZERO);
-        assert!(wait_behind(true, "b", true).await < Duration::from_secs(1));
-        assert!(wait_behind(false, "b", false).await < Duration::from_secs(1));
-        assert!(wait_behind(false, "a", false).await > Duration::from_secs(50));
-    }
-
-    /// The times at which an issuer admits `count` mints, in milliseconds after `began`.
-    async fn admissions(limiter: Arc<IssuerLimiter>, count: usize, began: Instant) -> Vec<u128> {
-        let mut times = Vec::new();
-        for _ in 0..count {
-            Arc::clone(&limiter)
-                .admit(Workspace::default_workspace(), UnixMs(0))
-                .await
-                .succeeded();
-            times.push(began.elapsed().as_millis());
-        }
-        times
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn issuers_at_their_limits_admit_mints_at_the_same_moments() {
-        // A burst of 50 requests, then one every 20 ms.
-        let limiters = limiters(|c| c.requests_per_minute = 3_000);
-        let began = Instant::now();
-        let later = async {
-            sleep(Duration::from_millis(30)).await;
-            admissions(limiters.for_issuer("b"), 65, began).await
-        };
-        let (mut a, mut b) = tokio::join!(admissions(limiters.for_issuer("a"), 65, began), later);
-        a.dedup();
-        b.dedup();
-        assert_eq!(a, [0, 100, 200, 300]);
-        assert_eq!(b, [30, 100, 200, 300, 400]);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn groups_neither_lower_nor_raise_the_rate() {
-        for per_minute in [1, 50, 70, 100, 130, 600, 6_000] {
-            let limiters = limiters(|c| c.requests_per_minute = per_minute);
-            let count = 10 * per_minute as usize + 1;
-            let times = admissions(limiters.for_issuer("a"), count, Instant::now()).await;
-            // The burst is one second of requests.
-            let last = times[count - 1];
-            assert!((599_000..601_000).contains(&last), "{per_minute}: {last}");
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_slot_beyond_the_tickets_end_is_not_waited_for() {
-        let limiters = limiters(|c| c.requests_per_minute = 1);
-        limiters
-            .for_issuer("a")
-            .enter(LONG_WAIT)
-            .await
-            .unwrap()
-            .succeeded();
-        let began = Instant::now();
-        let shut = limiters
-            .for_issuer("a")
-            .enter(Duration::from_secs(5))
-            .await
-            .unwrap_err();
-        assert!(
-            matches!(shut, LimitError::RateLimited(wait) if wait > Duration::from_secs(50)),
-            "{shut:?}"
-        );
-        assert_eq!(began.elapsed(), Duration::ZERO);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_turn_that_does_not_come_is_not_waited_for_any_longer() {
-        let limiters = limiters(|c| c.concurrency = 1);
-        let _slow = limiters.for_issuer("a").enter(LONG_WAIT).await.unwrap();
-        let began = Instant::now();
-        let shut = limiters.for_issuer("a").enter(Duration::from_secs(5)).await;
-        assert_eq!(shut.unwrap_err(), LimitError::Busy);
-        assert_eq!(began.elapsed(), Duration::from_secs(5));
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn an_issuer_that_is_down_is_left_alone_and_then_probed() {
-        let limiters = limiters(|c| c.breaker_failures = 2);
-        for _ in 0..2 {
-            limiters
-                .for_issuer("a")
-                .enter(LONG_WAIT)
-                .await
-                .unwrap()
-                .failed();
-        }
-        let shut = limiters.for_issuer("a").enter(LONG_WAIT).await.unwrap_err();
-        assert_eq!(shut, LimitError::Unavailable(Duration::from_secs(2)));
-        sleep(Duration::from_secs(2)).await;
-        let probe = limiters.for_issuer("a").enter(LONG_WAIT).await.unwrap();
-        assert!(limiters.for_issuer("a").enter(LONG_WAIT).await.is_err());
-        drop(probe);
-        limiters
-            .for_issuer("a")
-            .enter(LONG_WAIT)
-            .await
-            .unwrap()
-            .succeeded();
-        limiters.for_issuer("a").enter(LONG_WAIT).await.unwrap();
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn one_mint_tests_an_issuer_that_is_down_and_the_others_follow_when_it_is_back() {
-        let limiters = limiters(|c| c.breaker_failures = 1);
-        limiters
-            .for_issuer("a")
-            .enter(LONG_WAIT)
-            .await
-            .unwrap()
-            .failed();
-        let tests = AtomicUsize::new(0);
-        let began = Instant::now();
-        join_all((0..100).map(|n| {
-            let (limiter, tests) = (limiters.for_issuer("a"), &tests);
-            async move {
-                let permit = limiter
-                    .admit(Workspace::default_workspace(), UnixMs(100 - n))
-                    .await;
-                // The issuer is back after a minute.
-                if began.elapsed() > Duration::from_secs(60) {
-                    return permit.succeeded();
-                }
-                tests.fetch_add(1, Ordering::SeqCst);
-                permit.failed();
-            }
-        }))
-        .await;
-        let tests = tests.load(Ordering::SeqCst);
-        assert!((3..=6).contains(&tests), "{tests} requests in a minute");
-        assert!(began.elapsed() < Duration::from_secs(95));
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_turn_comes_back_when_its_request_is_dropped() {
-        let limiters = limiters(|c| c.concurrency = 1);
-        drop(limiters.for_issuer("a").enter(LONG_WAIT).await.unwrap());
-        let held = limiters.for_issuer("a").enter(LONG_WAIT).await.unwrap();
-        let limiter = limiters.for_issuer("a");
-        let waiting = tokio::time::timeout(Duration::from_secs(1), limiter.enter(LONG_WAIT));
-        assert!(waiting.await.is_err());
-        drop(held);
-        assert!(limiters.for_issuer("a").enter(LONG_WAIT).await.is_ok());
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn quiet_issuers_are_forgotten_and_those_that_are_down_are_not() {
-        let limiters = limiters(|c| c.breaker_failures = 1);
-        limiters
-            .for_issuer("down")
-            .enter(LONG_WAIT)
-            .await
-            .unwrap()
-            .failed();
-        for n in 0..2 * ISSUERS_MAX {
-            limiters.for_issuer(&format!("host-{n}"));
-        }
-        assert!(locked(&limiters.limiters).len() <= ISSUERS_MAX);
-        assert!(limiters.for_issuer("down").enter(LONG_WAIT).await.is_err());
-    }
-}
+mod tests;

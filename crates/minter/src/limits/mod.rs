@@ -3,3 +3,4 @@
 pub(crate) mod breaker;
 pub(crate) mod issuer_limiter;
 pub(crate) mod queue;
+pub(crate) mod scoped_breakers;

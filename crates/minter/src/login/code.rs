@@ -71,7 +71,7 @@ pub(crate) async fn finish(
 
             // The issuer has just served its login page, and the code will not outlast a backoff.
             if let Some(limiter) = attempt.context.transport.limiter(&attempt.config.token_url) {
-                limiter.expedite();
+                limiter.expedite(attempt.deadline.requester());
             }
             let (tokens, answer) = redeem(attempt, &parameters, None).await?;
             let minted = tokens.minted;

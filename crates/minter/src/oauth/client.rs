@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::str::FromStr;
 use std::time::Duration;
 
+use evermint_core::client_secrets::{IN_USE, NEXT, SECRET};
 use evermint_core::identity::Identity;
 use evermint_core::mint::{Failure, FailureClass};
 use evermint_core::profile::known_issuer::takes_resource;
@@ -37,10 +38,6 @@ const BASIC: &str = "client_secret_basic";
 const KEY_JWT: &str = "private_key_jwt";
 
 const ID: &str = "client_id";
-const SECRET: &str = "client_secret";
-const NEXT: &str = "client_secret_next";
-/// Stores which of two secrets the issuer accepted last. Written by mints, never by operators.
-const IN_USE: &str = "client_secret_in_use";
 const AUTH: &str = "client_auth";
 const KEY: &str = "client_private_key";
 const KEY_ID: &str = "client_key_id";

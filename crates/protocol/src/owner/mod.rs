@@ -46,7 +46,7 @@
 //! - A mint is *in doubt* if nobody knows whether the issuer has processed it.
 //!
 //! A successful mint passes through the stages `Waiting`, `Requesting`, `JournalingRequest`, `Minting`, `JournalingResponse` and
-//! `Settling`. The numbered guarantees are in `docs/guarantees.md`.
+//! `Settling`. The numbered guarantees are in `docs/internals/invariants.md`.
 
 mod facts;
 mod flight;
@@ -214,6 +214,8 @@ pub struct Owner {
     writing_since: Option<MonoMs>,
     /// The last journal write took longer than [`JOURNAL_WAIT`].
     is_journal_slow: bool,
+    /// The last journal write failed.
+    has_journal_failed: bool,
     /// The time of the timer that the caller has set.
     wake: Option<MonoMs>,
 }
@@ -233,6 +235,7 @@ impl Owner {
             is_queued: false,
             writing_since: None,
             is_journal_slow: false,
+            has_journal_failed: false,
             wake: None,
         }
     }
@@ -243,6 +246,7 @@ impl Owner {
         self.stage == OwnerStage::Waiting
             && self.writing_since.is_none()
             && facts.owned.is_none()
+            && !self.has_late_response(facts)
             && self.is_caught_up(facts)
             && self.unsettled(facts).is_none()
     }
@@ -297,10 +301,11 @@ impl Owner {
             self.wake = None;
         }
 
-        if matches!(event, Event::Journalled(_))
+        if let Event::Journalled(result) = event
             && let Some(since) = self.writing_since.take()
         {
             self.is_journal_slow = now.since(since) >= JOURNAL_WAIT;
+            self.has_journal_failed = result.is_err();
         }
 
         if let Some(flight) = self.stage.flight()
@@ -412,6 +417,13 @@ impl Owner {
                 }
             }
             (OwnerStage::Settling(ticket, end), Event::Proposed(Err(_))) => {
+                // Neither the log nor the disk has the response, so try both again.
+                if let Command::CommitMint(commit) = &*end
+                    && self.has_journal_failed
+                    && self.writing_since.is_none()
+                {
+                    self.record(ticket, Progress::Response(commit.mint.clone()), mono, out);
+                }
                 self.back_off(mono, ticket, OwnerStage::Unsettled(ticket, end))
             }
             (OwnerStage::Unsettled(ticket, end), Event::Changed | Event::Woken) => {
@@ -478,9 +490,23 @@ impl Owner {
         facts.position >= self.min_position
     }
 
-    /// The command that settles an open ticket of this replica for which no mint is running, such as one from before a restart.
+    /// Whether it holds the response of a superseded mint. If the disk has failed, that is the only
+    /// copy.
+    fn has_late_response(&self, facts: &Facts) -> bool {
+        let both = facts.credential.as_deref().zip(self.journal.as_deref());
+        both.is_some_and(|(credential, entry)| recovery::late_response(credential, entry).is_some())
+    }
+
+    /// The command that settles an open or superseded ticket of this replica for which no mint is
+    /// running, such as one from before a restart.
     fn unsettled(&self, facts: &Facts) -> Option<(TicketId, Command)> {
         let credential = facts.credential.as_deref()?;
+        if let Some(entry) = &self.journal
+            && let Some(commit) = recovery::late_commit(credential, entry)
+        {
+            return Some((entry.ticket, commit));
+        }
+
         let ticket = credential.open_ticket()?.id;
         let end = recovery::ticket_outcome(credential, self.journal.as_deref(), self.me)?;
         Some((ticket, end))

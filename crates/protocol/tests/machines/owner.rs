@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use evermint_core::command::{
-    Answer, Command, ConfigureRefresh, DeleteProvider, RaiseFeatureLevel, ReplaceGrant,
+    Answer, Command, ConfigureRefresh, DeleteProvider, FailMint, RaiseFeatureLevel, ReplaceGrant,
 };
 use evermint_core::credential::{Phase, RefreshConfig, Verdict};
 use evermint_core::id::TicketId;
@@ -11,7 +11,7 @@ use evermint_core::mint::FailureClass;
 use evermint_core::port::ProposeError;
 use evermint_core::strategy::{ReplayPolicy, Strategy};
 use evermint_core::time::{Clocks, MonoMs, UnixMs};
-use evermint_core::version::LEVEL_3;
+use evermint_core::version::{LEVEL_3, LEVEL_7};
 use evermint_protocol::journal::{JournalEntry, Progress};
 use evermint_protocol::owner::{
     Action, COMMIT_BACKOFF_MAX, Event, Facts, JournalFailed, MintTask, Now, Owner, RECOVERY_GRACE,
@@ -802,4 +802,46 @@ fn a_token_that_was_stored_after_the_only_voter_resumed_does_not_wait() {
     bench.lagging = Some(facts);
 
     assert_eq!(bench.step(Event::Changed), ["grant-ticket"]);
+}
+
+#[test]
+fn a_response_that_neither_the_disk_nor_the_log_took_is_written_again() {
+    let mut bench = Bench::minting();
+    bench.step(Event::Minted(Ok(minted("a"))));
+    assert_eq!(bench.disk_full(), ["commit-mint"]);
+
+    assert_eq!(bench.unavailable(), ["journal response"]);
+    bench.written();
+
+    assert_eq!(bench.sleep(), ["commit-mint"]);
+    assert!(bench.unavailable().is_empty());
+}
+
+#[test]
+fn a_late_response_in_memory_is_kept_during_the_retry_and_proposed_after_it() {
+    let mut bench = Bench::minting();
+    bench
+        .world
+        .done(Command::RaiseFeatureLevel(RaiseFeatureLevel {
+            level: LEVEL_7,
+        }));
+    bench.world.expire(bench.tickets);
+    bench.world.assign(OTHER);
+    bench.wait(bench.world.state.settings().doubt_wait_ms);
+    bench.world.grant(7);
+
+    bench.step(Event::Minted(Ok(minted("late"))));
+    assert_eq!(bench.disk_full(), ["commit-mint"]);
+    assert!(bench.answer().is_empty());
+    assert!(!bench.owner.is_done(&bench.facts()));
+
+    bench.wait(1_000);
+    bench.world.done(Command::FailMint(FailMint {
+        credential: token(),
+        ticket: TicketId(7),
+        failure: failure(FailureClass::GrantRefused),
+    }));
+    assert_eq!(bench.step(Event::Changed), ["commit-mint"]);
+    assert_eq!(bench.answer(), ["forget"]);
+    assert!(bench.owner.is_done(&bench.facts()));
 }

@@ -2,6 +2,8 @@
 //!
 //! A retry uses the same request id as any attempt that may have taken effect, so `apply` recognizes the duplicate.
 
+mod deliver;
+
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -93,7 +95,7 @@ pub(crate) async fn propose_for(
 
     let by = &by;
     let command = &command;
-    retry(local, |leader| async move {
+    let proposed = retry(local, |leader| async move {
         let before = lock(request).begin_attempt();
         let proposal = Proposal {
             by: by.clone(),
@@ -123,7 +125,15 @@ pub(crate) async fn propose_for(
             outcome => outcome,
         }
     })
-    .await
+    .await;
+
+    match proposed {
+        Ok(answer) => Ok(answer),
+        // Every write carries this future, so the rare path is boxed.
+        Err(error) => Box::pin(deliver::through_any_member(local, command))
+            .await
+            .ok_or(error),
+    }
 }
 
 async fn attempt(local: &Local, leader: ReplicaId, proposal: Proposal) -> AttemptOutcome<Answer> {

@@ -172,3 +172,22 @@ async fn users_are_listed_in_pages_and_their_connector_is_deleted_only_by_its_na
         .shows(200, "Deleted connector calendar");
     assert!(!replica.exists("/v1/connectors/calendar").await);
 }
+
+#[tokio::test]
+async fn the_page_of_a_connector_shows_that_its_new_secret_was_rejected() {
+    let replica = Replica::start().await;
+    create(&replica, &["ann"]).await;
+    let admin = replica.admin().await;
+    let path = "/connector?workspace=default&connector=calendar";
+    let settings = admin.get(path).await.target("Settings");
+
+    admin
+        .submit(&settings, &[("secret.client_secret", "wrong-secret")])
+        .await;
+
+    admin
+        .get(path)
+        .await
+        .shows(200, "The last change was rejected")
+        .shows(200, "invalid_client");
+}

@@ -109,11 +109,18 @@ pub(crate) async fn find_for_earlier_deletion(
 ) -> Result<Vec<v1::Revocation>> {
     let known = list(provider, 0, client).await?.revocations;
     let deletions = known.iter().filter(|r| r.grant && is_meant(r));
-    let Some(position) = deletions.map(|r| r.position).max() else {
+    let Some(newest) = deletions.max_by_key(|r| r.position) else {
         return Ok(Vec::new());
     };
+    if newest.outdated {
+        bail!(
+            "the last grant of {provider} is not known to be revoked, because the newest revocation may be that \
+             of an earlier one (provider {}); revoke it in the issuer's console",
+            newest.provider_id
+        );
+    }
 
-    let mut revocations = ended(position, bound, client).await?;
+    let mut revocations = ended(newest.position, bound, client).await?;
     revocations.retain(|r| r.user.is_empty() || is_meant(r));
     Ok(revocations)
 }

@@ -70,6 +70,11 @@ pub(crate) fn summary(revocation: &v1::Revocation, page: &mut Page) {
         }
     };
     page.line(line);
+
+    if revocation.mint_in_doubt {
+        let warning = "  warning: a mint in doubt may have produced a newer refresh token; check in the issuer's console that the grant is gone";
+        page.line(Cell::new(warning, Tone::Warn));
+    }
 }
 
 impl Render for v1::ListRevocationsResponse {
@@ -82,7 +87,7 @@ impl Render for v1::ListRevocationsResponse {
             row,
         );
         let failed = self.revocations.iter();
-        for failed in failed.filter(|r| !r.cause.is_empty()) {
+        for failed in failed.filter(|r| !r.cause.is_empty() || r.mint_in_doubt) {
             summary(failed, page);
         }
     }
@@ -108,6 +113,7 @@ mod tests {
             ended_position: 12,
             user: String::new(),
             generation: 0,
+            ..Default::default()
         }
     }
 

@@ -108,6 +108,7 @@ impl Tx<'_> {
         };
 
         self.refund_sandboxes(&refund);
+        self.update_suspensions();
         self.refund_clients(&refund);
         self.refund_join_tokens(&refund);
         self.refund_signing_keys(&refund);

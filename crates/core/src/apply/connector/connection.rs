@@ -20,6 +20,7 @@ use crate::command::{
 use crate::connector::{BATCH_MAX, Connection, Usage, UserId};
 use crate::credential::{Credential, Reason, Refresh, RefreshConfig};
 use crate::id::ProviderId;
+use crate::involved::Involved;
 use crate::provider::Provider;
 use crate::record::Key;
 use crate::spent::REFRESH_TOKEN;
@@ -84,7 +85,11 @@ impl Tx<'_> {
         }
 
         provider.version += 1;
-        self.audit_routine_change("connect", audit_description(&provider));
+        self.audit_involving(
+            Involved::from_provider(&provider),
+            "connect",
+            audit_description(&provider),
+        );
         self.put_provider(provider);
         self.put_credential(credential);
         if command.is_new {
@@ -174,7 +179,11 @@ impl Tx<'_> {
         let user = (connection.connector, connection.user.clone());
         self.state.connections.remove(&user);
         self.touch_sandboxes(connection.connector, &BTreeSet::from([&connection.user]));
-        self.audit_routine_change("delete-connection", audit_description(&provider));
+        self.audit_involving(
+            Involved::from_provider(&provider),
+            "delete-connection",
+            audit_description(&provider),
+        );
 
         // This connection was testing a pending change of the connector, so another one has to take over.
         if was_tester {

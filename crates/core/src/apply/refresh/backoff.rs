@@ -15,6 +15,7 @@ use crate::credential::{Credential, Health, Refresh, Verdict};
 use crate::mint::{Failure, FailureClass, FailureKind};
 use crate::refresh::{RETRY_AFTER_MAX_MS, URGENT_RETRY_MS, refusal_floor_ms};
 use crate::time::UnixMs;
+use crate::version::Feature;
 
 impl Tx<'_> {
     /// Starts the pause after `failure`. The caller has already scheduled the ordinary retry and updated `refresh.health`; `former_health`
@@ -55,9 +56,19 @@ impl Tx<'_> {
             ) => BackoffCause::Unavailable,
         };
 
-        let earliest_retry = self.earliest_retry(refresh, cause, failure);
+        let is_prompt = self.state.has(Feature::PromptRefusals);
+        let mut earliest_retry = self.earliest_retry(refresh, cause, failure);
         if let BackoffCause::Refused { since } = cause {
+            let ordinary_retry = refresh.due_at;
             refresh.due_at = retry_after_refusal(credential, since, earliest_retry, self.stamp.at);
+
+            // Readers do not shorten the pause of a rate limit. That pause ends at the backoff cap,
+            // so that one 429 does not keep a repaired grant from its readers for a day.
+            if is_prompt && failure.class == FailureClass::Throttled {
+                let cap = self.stamp.at + Duration::from_millis(self.settings().backoff_cap_ms);
+                refresh.due_at = refresh.due_at.max(ordinary_retry);
+                earliest_retry = earliest_retry.max(refresh.due_at.min(cap));
+            }
 
             // Until a reader asks again, the retry waits behind the mints that somebody needs.
             refresh.is_wanted = false;
@@ -68,6 +79,7 @@ impl Tx<'_> {
         refresh.backoff = Some(Box::new(Backoff {
             earliest_retry,
             cause,
+            is_announced: is_prompt && matches!(cause, BackoffCause::Refused { .. }),
         }));
     }
 
@@ -102,6 +114,7 @@ impl Tx<'_> {
                 refresh.due_at = now;
                 refresh.backoff = Some(Box::new(Backoff {
                     earliest_retry: now,
+                    is_announced: false,
                     cause: BackoffCause::Refused {
                         since: refresh.health.since,
                     },

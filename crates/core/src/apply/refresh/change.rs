@@ -1,5 +1,5 @@
 //! Applies the commands that change how a credential gets its tokens, without risking its working grant (guarantee G13 in
-//! `docs/guarantees.md`).
+//! `docs/internals/invariants.md`).
 //!
 //! A credential's *refresh* is its configuration and secret *material*, such as a refresh token. A mistake in new material shows
 //! only in a *mint*, a real request to the issuer, and nobody can read the old material back. So the old material is kept until the
@@ -301,6 +301,7 @@ impl Tx<'_> {
         ticket: &Ticket,
         mint: &SealedMint,
     ) {
+        refresh.superseded = None;
         if let Some(token) = mint.spent.filter(|_| self.state.has(Feature::SpentTokens)) {
             refresh.spent.get_or_insert_default().record(token);
             if refresh.trial().is_some_and(|t| t.token == Some(token)) {

@@ -8,7 +8,7 @@
 //!   family may run at a time. The parent therefore *lends* its *ticket*, the exclusive right to mint.
 //! - A *spare* is a child that nobody uses, but whose token is kept for the next sandbox with the same narrowing.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::{drop_doubt, make_due};
@@ -105,12 +105,15 @@ impl Tx<'_> {
     /// revoked and removed.
     pub(crate) fn release_derived(&mut self, provider: ProviderId, ended: Option<&Narrowed>) {
         let child = ended.and_then(|ended| derived::used(self.state, provider, ended));
-        let unused = child.filter(|child| !derived::is_used(self.state, &child.id));
+        let unused = child.filter(|child| !derived::is_needed(self.state, &child.id));
         let Some(child) = unused.cloned() else {
             return;
         };
 
-        if self.state.has(Feature::SparedGrants) && is_reusable(&child, self.stamp.at) {
+        if derived::is_used(self.state, &child.id) {
+            // A suspended sandbox may still be resumed.
+            self.set_spare(&child, true);
+        } else if self.state.has(Feature::SparedGrants) && is_reusable(&child, self.stamp.at) {
             self.drop_spares(&child.id.with_key(child.id.key.base()), SPARES_MAX - 1);
             self.set_spare(&child, true);
         } else {
@@ -135,13 +138,14 @@ impl Tx<'_> {
             .and_then(|ended| derived::used(self.state, provider, ended));
         if let Some(spare) = child
             .filter(|child| child.is_spare() && token_epoch > 1)
+            .filter(|child| !derived::is_used(self.state, &child.id))
             .cloned()
         {
             self.remove_credential(&spare.id);
         }
     }
 
-    fn set_spare(&mut self, child: &Credential, is_spare: bool) {
+    pub(crate) fn set_spare(&mut self, child: &Credential, is_spare: bool) {
         let mut child = child.clone();
         if let Some(refresh) = &mut child.refresh {
             refresh.is_spare = is_spare;
@@ -158,9 +162,17 @@ impl Tx<'_> {
     }
 
     /// Removes the spare tokens of a family that are due for replacement, and all but the newest `kept`.
+    /// Those of suspended sandboxes stay.
     pub(crate) fn drop_spares(&mut self, parent: &CredentialId, kept: usize) {
         let spares = derived::children(self.state, parent).filter(|child| child.is_spare());
         let mut spares = Vec::from_iter(spares.cloned());
+        if spares.len() <= kept && spares.iter().all(|child| is_reusable(child, self.stamp.at)) {
+            return;
+        }
+
+        let suspended = self.state.sandboxes.values().filter(|s| s.is_suspended);
+        let attached: BTreeSet<_> = suspended.flat_map(|s| derived::attached_to(s)).collect();
+        spares.retain(|child| !attached.contains(&child.id));
         spares.sort_by_key(|child| std::cmp::Reverse(child.touched));
 
         for (newer, child) in spares.iter().enumerate() {
@@ -294,7 +306,10 @@ impl Tx<'_> {
             expires_at: None,
         };
         let due = (self.stamp.at, Reason::First);
-        child.refresh = Some(self.new_refresh(&command, child.refresh.as_ref(), due));
+        child.refresh = Some(Refresh {
+            is_spare: child.is_spare(),
+            ..self.new_refresh(&command, child.refresh.as_ref(), due)
+        });
         drop_doubt(child);
     }
 

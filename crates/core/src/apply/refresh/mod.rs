@@ -18,6 +18,7 @@ mod replaced_tokens;
 pub(crate) mod revocation;
 mod shared_grant;
 mod shrinking;
+mod superseded;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -36,6 +37,7 @@ use crate::id::AuthorizationEpoch;
 use crate::mint::FailureKind;
 use crate::provider::limit;
 use crate::refresh;
+use crate::spent::REFRESH_TOKEN;
 use crate::time::{UnixMs, millis};
 use crate::version::Feature;
 
@@ -156,6 +158,7 @@ impl Tx<'_> {
             granted: None,
             awaits_recovery: false,
             backoff: None,
+            superseded: None,
         }
     }
 
@@ -173,6 +176,9 @@ impl Tx<'_> {
 
         let refresh = credential.refresh.as_mut().ok_or(Refusal::NoRefresh)?;
         refresh.material.extend(material.clone());
+        if material.contains_key(REFRESH_TOKEN) {
+            refresh.superseded = None;
+        }
         Arc::make_mut(&mut refresh.config)
             .material_ends
             .clone_from(material_ends);

@@ -1,6 +1,7 @@
 //! G13: no command of an operator loses a grant, and retries in doubt come in time.
 
 mod changes;
+mod late_responses;
 mod plans;
 mod retries;
 

@@ -24,6 +24,7 @@ impl Audit for Services {
         if request.provider.is_empty() && !request.credential_key.is_empty() {
             fields.problem("provider", "must be given with credential_key");
         }
+        let user = fields.optional("user", &request.user);
         let kind = request.kind.parse().ok();
         if kind.is_none() && !request.kind.is_empty() {
             fields.problem("kind", "must be mint, change, revocation or refused");
@@ -33,6 +34,8 @@ impl Audit for Services {
                 workspace: workspace?,
                 provider: provider?,
                 key: key?,
+                user: user?,
+                only_workspace: request.only_workspace,
                 kind,
                 who: request.who,
                 since: Position(request.since_position),

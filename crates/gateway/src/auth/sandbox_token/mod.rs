@@ -342,6 +342,7 @@ mod tests {
         Sandbox {
             allowed_hosts: Default::default(),
             ttl_from: UnixMs(0),
+            is_suspended: false,
             id: SandboxId(id),
             workspace: Workspace::default_workspace(),
             name: Name::new(format!("s{id}")).unwrap(),

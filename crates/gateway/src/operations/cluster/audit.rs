@@ -4,11 +4,13 @@ use std::sync::Arc;
 
 use evermint_core::audit::{AuditRecord, EventKind, Origin, RefusedCalls};
 use evermint_core::command::{Command, RecordDeniedCalls};
+use evermint_core::connector::UserId;
 use evermint_core::id::{CredentialKey, Name, Position, Workspace};
 use evermint_core::port::ProposeError;
 use evermint_core::state::State;
 use evermint_core::time::UnixMs;
 
+use super::audit_owners::AuditOwners;
 use super::audit_subject::AuditSubject;
 use crate::auth::caller::{Call, Permit};
 use crate::auth::roles::{Role, RoleTarget};
@@ -22,11 +24,37 @@ pub(crate) struct AuditFilter {
     /// A provider or connector, by name or id. It may be deleted.
     pub(crate) provider: Option<Name>,
     pub(crate) key: Option<CredentialKey>,
+    pub(crate) user: Option<UserId>,
+    /// Whether only the records of `workspace` match. A `user` implies it.
+    pub(crate) only_workspace: bool,
     pub(crate) kind: Option<EventKind>,
     /// Prefix of the caller, or of the person's name.
     pub(crate) who: String,
     /// Only records after this position.
     pub(crate) since: Position,
+}
+
+impl AuditFilter {
+    /// Whether a record has the wanted workspace, user and provider.
+    fn matches_owner(
+        &self,
+        record: &AuditRecord,
+        provider: Option<&AuditSubject>,
+        owners: &AuditOwners<'_>,
+    ) -> bool {
+        let needs_workspace = self.only_workspace || self.user.is_some();
+        if !needs_workspace && provider.is_none() {
+            return true;
+        }
+
+        let owner = owners.find(record);
+        let is_wanted = owner.as_ref().is_some_and(|owner| {
+            owner.workspace == self.workspace && (self.user.is_none() || owner.user == self.user)
+        });
+        (is_wanted || !needs_workspace)
+            && provider
+                .is_none_or(|p| p.matches(&record.event, owner.as_deref(), self.key.as_ref()))
+    }
 }
 
 /// A part of the audit trail, oldest record first.
@@ -50,6 +78,7 @@ impl Operations {
         let state = self.state();
         let find = |name| AuditSubject::find(&state, &filter.workspace, name);
         let subject = filter.provider.as_ref().map(find).transpose()?;
+        let owners = AuditOwners::new(&state);
         let matches = |record: &&Arc<AuditRecord>| {
             let (who, name) = record
                 .by
@@ -59,9 +88,7 @@ impl Operations {
             filter.kind.is_none_or(|kind| kind == event.into())
                 && (who.starts_with(&filter.who) || name.starts_with(&filter.who))
                 && record.position > filter.since
-                && subject
-                    .as_ref()
-                    .is_none_or(|subject| subject.matches(event, filter.key.as_ref()))
+                && filter.matches_owner(record, subject.as_ref(), &owners)
         };
         let first = page.after.map_or(0, |number| number.saturating_add(1));
         let all = state.audit.range(first..).map(|(_, record)| record);

@@ -7,8 +7,10 @@ use std::collections::BTreeMap;
 use evermint_core::audit::AuditEvent;
 use evermint_core::command::Kind;
 use evermint_core::id::{CredentialKey, Name, ProviderId, Workspace};
+use evermint_core::involved::Involved;
 use evermint_core::state::State;
 
+use super::audit_owners::credential_in;
 use crate::error::{self, Error};
 
 /// The changes whose object is the name of a provider or a connector.
@@ -55,7 +57,7 @@ impl AuditSubject {
         if state
             .audit
             .values()
-            .any(|record| former.matches(&record.event, None))
+            .any(|record| former.matches(&record.event, record.involved.as_deref(), None))
         {
             Ok(former)
         } else {
@@ -63,16 +65,28 @@ impl AuditSubject {
         }
     }
 
-    pub(super) fn matches(&self, event: &AuditEvent, key: Option<&CredentialKey>) -> bool {
+    /// Whether an event with this `owner` is about the provider, and if given, about its credential `key`.
+    pub(super) fn matches(
+        &self,
+        event: &AuditEvent,
+        owner: Option<&Involved>,
+        key: Option<&CredentialKey>,
+    ) -> bool {
+        let mut involved = owner.into_iter().flat_map(|owner| &owner.providers);
+        let is_involved = involved.any(|(id, _)| self.ids.contains(id));
+
         let is_key = |other: &str| key.is_none_or(|key| key.as_str() == other);
-        let is_named = |other: &str| self.object.as_deref() == Some(other);
+        let is_named = |other: &str| is_involved || self.object.as_deref() == Some(other);
+        let has_id = |id: ProviderId| is_involved || self.ids.contains(&id);
 
         match event {
             AuditEvent::Mint { credential, .. } | AuditEvent::Revocation { credential, .. } => {
-                self.ids.contains(&credential.provider) && is_key(credential.key.as_str())
+                has_id(credential.provider) && is_key(credential.key.as_str())
             }
             AuditEvent::Refused(_) => false,
-            AuditEvent::Change { command, object } if command == "read-token" => {
+            AuditEvent::Change { command, object }
+                if matches!(command.as_str(), "read-token" | "read-issuer-response") =>
+            {
                 let mut words = object.split(' ');
                 words.next().is_some_and(is_named) && words.next().is_some_and(is_key)
             }
@@ -84,8 +98,10 @@ impl AuditSubject {
                         is_named(old) || is_named(&new)
                     })
             }
-            AuditEvent::Change { object, .. } => credential_in(object)
-                .is_some_and(|(id, other)| self.ids.contains(&id) && is_key(other)),
+            // A sandbox has access to all credentials of its providers.
+            AuditEvent::Change { object, .. } => {
+                credential_in(object).map_or(is_involved, |(id, other)| has_id(id) && is_key(other))
+            }
         }
     }
 }
@@ -98,6 +114,20 @@ fn former_ids(state: &State, workspace: &Workspace, name: &Name) -> Vec<Provider
         .filter(|r| (&r.workspace, &r.provider) == (workspace, name));
     let mut ids = Vec::from_iter(revoked.map(|r| r.id.credential.provider));
 
+    let involved = state
+        .audit
+        .values()
+        .filter_map(|record| record.involved.as_ref());
+    for (id, known) in involved
+        .filter(|i| i.workspace == *workspace)
+        .flat_map(|i| &i.providers)
+    {
+        if known == name && !ids.contains(id) {
+            ids.push(*id);
+        }
+    }
+
+    // Records from below feature level 7 link a name to an id only by their order.
     let wanted = format!("{workspace}/{name}");
     let mut named: BTreeMap<String, ProviderId> = BTreeMap::new();
     let mut created = None;
@@ -139,10 +169,4 @@ fn renamed(object: &str) -> Option<(&str, String)> {
     let (old, new) = object.split_once(" to ")?;
     let (workspace, _) = old.split_once('/')?;
     Some((old, format!("{workspace}/{new}")))
-}
-
-/// The provider and the key in an object that begins with `ID:KEY`.
-fn credential_in(object: &str) -> Option<(ProviderId, &str)> {
-    let (id, key) = object.split(' ').next()?.split_once(':')?;
-    Some((id.parse().ok()?, key))
 }

@@ -1,6 +1,7 @@
 //! Operations on the cluster as a whole: its status, settings, backups, members and join tokens.
 
 pub(crate) mod audit;
+mod audit_owners;
 mod audit_subject;
 pub(crate) mod diagnosis;
 mod erasure;

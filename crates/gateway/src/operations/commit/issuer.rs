@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use evermint_core::client_secrets;
 use evermint_core::credential::RefreshConfig;
 use evermint_core::id::TicketId;
 use evermint_core::identity::Identity;
@@ -143,13 +144,9 @@ impl Operations {
             return Ok(None);
         };
 
-        let minted = self
-            .ports
-            .prober
-            .probe(order(refresh, until))
-            .await
-            .mint
-            .transpose();
+        let mut order = order(refresh, until);
+        client_secrets::remove_fallback(&mut order.secrets, &refresh.stored);
+        let minted = self.ports.prober.probe(order).await.mint.transpose();
 
         minted.or_else(|failure| {
             refusal(config, &failure).map_or(Ok(None), |what| {

@@ -205,10 +205,13 @@ fn settings_of(connector: &Provider) -> Result<&Connector, Error> {
     settings.ok_or_else(|| error::not_found(Kind::Connector, &connector.name))
 }
 
-/// Whether a sandbox, a route or a client refers to this provider.
+/// Whether an unexpired sandbox, a route or a client refers to this provider.
 fn is_used(state: &State, id: ProviderId) -> bool {
     let mut bindings = state.clients.values().flat_map(|c| &c.config.credentials);
-    state.sandboxes.values().any(|s| s.providers.contains(&id))
+    state
+        .sandboxes
+        .values()
+        .any(|s| !s.is_suspended && s.providers.contains(&id))
         || state.routes.values().any(|route| route.provider == id)
         || bindings.any(|binding| binding.provider == id)
 }

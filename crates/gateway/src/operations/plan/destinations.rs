@@ -27,12 +27,19 @@ impl Planner<'_> {
         let Some(stored) = self.stored.filter(|stored| stored.config != new.config) else {
             return Ok(Vec::new());
         };
+        if new.credentials.is_empty() {
+            return Ok(Vec::new());
+        }
 
         let destinations = |provider| {
             ProviderDestinations::new(self.profile, provider, self.state.routes_of(stored))
         };
         let before = destinations(stored);
         let after = destinations(new);
+        let added = after.beyond(&[&before]);
+        if added.is_empty() {
+            return Ok(added);
+        }
 
         // To find the destinations that nobody asked for, compare with a provider that keeps the omitted settings.
         let dropped = self.dropped_settings(stored, new);
@@ -60,7 +67,7 @@ impl Planner<'_> {
             );
             return Err(error::invalid_field("config", &problem));
         }
-        Ok(after.beyond(&[&before]))
+        Ok(added)
     }
 
     /// The settings that lose their value, although the request does not name them for removal.

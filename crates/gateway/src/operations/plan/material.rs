@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use evermint_core::client_secrets;
 use evermint_core::profile::refresh::RefreshRequest;
 use evermint_core::profile::registration::EnteredValues;
 use evermint_core::profile::{MaterialSpec, Profile, RefreshSpec};
@@ -16,13 +17,11 @@ use super::change::PlainValue;
 use super::long_lived::{GoogleFile, material_text, plain_text};
 use crate::validate::{RequestValidator, entry};
 
-/// A second client secret. Profiles do not declare it, because each refresh with a client secret takes one.
-const NEXT_SECRET: &str = "client_secret_next";
-
-/// The name under which a profile declares an item of material.
+/// The name under which a profile declares an item of material. Profiles do not declare the second
+/// client secret, because each refresh with a client secret takes one.
 fn declared(name: &str) -> &str {
     match name {
-        NEXT_SECRET => "client_secret",
+        client_secrets::NEXT => client_secrets::SECRET,
         name => name,
     }
 }
@@ -221,8 +220,8 @@ impl<'p> RequestMaterial<'p> {
         value: &str,
         end: Option<CalendarMs>,
     ) {
-        if name == NEXT_SECRET {
-            self.sources.insert(NEXT_SECRET, name.to_owned());
+        if name == client_secrets::NEXT {
+            self.sources.insert(client_secrets::NEXT, name.to_owned());
             self.set_expiry(name, end);
             let secret = Secret::from(value);
             self.request.kept.remove(name);
@@ -263,7 +262,7 @@ impl<'p> RequestMaterial<'p> {
             .material
             .iter()
             .filter(|item| item.is_called(name));
-        let next = (name == NEXT_SECRET).then_some(NEXT_SECRET);
+        let next = (name == client_secrets::NEXT).then_some(client_secrets::NEXT);
         for item in items.map(|item| item.name.as_str()).chain(next) {
             self.sources.insert(item, name.to_owned());
             self.set_expiry(item, end);

@@ -18,6 +18,7 @@ mod key_material;
 mod login;
 pub(crate) mod long_lived;
 mod material;
+mod misnamed;
 mod normalize;
 pub(crate) mod refresh;
 mod settings;
@@ -313,6 +314,7 @@ impl<'a> Planner<'a> {
         fields.finish(|| Some(()))?;
 
         let refreshes = self.refreshes(&provider, sorted.refresh)?;
+        self.check_static_names(&provider, &refreshes, &values)?;
         provider.connector = self.merged_connector(&refreshes, removals);
         Ok((
             Merged {

@@ -303,3 +303,33 @@ fn later_plans_build_on_the_working_secret_and_not_on_a_pending_one() {
         assert_eq!(!planned.command.awaits.is_empty(), waits, "{request}");
     }
 }
+
+#[test]
+fn another_spelling_of_the_providers_own_secret_is_not_served() {
+    let fixture = Fixture::new();
+    for name in [
+        "clientSecret",
+        "refreshToken",
+        "clientSecretNext",
+        "CRM_CLIENT_SECRET",
+        "DEFAULT_CRM_REFRESH_TOKEN",
+    ] {
+        for (mode, rest) in [(Update, ""), (Declare, CRM)] {
+            let refused = fixture
+                .plan(EDITOR, mode, &format!("{rest} !{name}=s2"))
+                .err()
+                .unwrap();
+            assert!(
+                refused.to_string().contains("the provider's own"),
+                "{name}: {refused}"
+            );
+        }
+    }
+
+    for unrelated in ["WEBHOOK_SECRET", "BILLING_CLIENT_SECRET", "CRM_API_KEY"] {
+        let planned = fixture
+            .plan(EDITOR, Update, &format!("!{unrelated}=key"))
+            .unwrap();
+        assert_eq!(steps(&planned), "UpdateProvider");
+    }
+}

@@ -61,6 +61,7 @@ impl ReadGroups {
                     key: credential.key.base(),
                     count: 0,
                     user: provider.user().cloned(),
+                    provider_id: Some(provider.audited_id()),
                 };
                 Group {
                     by,
@@ -114,10 +115,16 @@ impl Operations {
 
     async fn write_client_reads(&self, due_by: UnixMs) {
         while self.state().has(Feature::ClientReads) {
-            let (keys, reads) = self.client_reads.due(due_by);
+            let (keys, mut reads) = self.client_reads.due(due_by);
             if reads.is_empty() {
                 return;
             }
+            if !self.state().has(Feature::InvolvedRecords) {
+                for (_, group) in &mut reads {
+                    group.provider_id = None;
+                }
+            }
+
             let counts: Vec<_> = reads.iter().map(|(_, reads)| reads.count).collect();
             let command = Command::RecordClientReads(RecordClientReads { reads });
             if let Err(error) = self.ports.proposer.propose(command).await {

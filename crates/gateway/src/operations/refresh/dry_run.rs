@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use evermint_core::client_secrets;
 use evermint_core::credential::{Credential, Refresh};
 use evermint_core::id::TicketId;
 use evermint_core::mint::{Failure, MintDeadline, MintOrder, Minted, Probed};
@@ -217,7 +218,9 @@ impl Operations {
         };
 
         let config = &refresh.config;
-        let problems = self.ports.policy.check(None, config, &secrets);
+        let mut supplied = secrets.clone();
+        supplied.remove(client_secrets::IN_USE);
+        let problems = self.ports.policy.check(None, config, &supplied);
         for problem in &problems {
             let remedy = "configure the refresh again";
             run.step(

@@ -97,20 +97,25 @@ impl Operations {
         Ok(written.map(|_, state| state.sandboxes.get(&id).cloned()))
     }
 
-    /// Deletes sandboxes once they have certainly expired. Never returns.
+    /// Suspends expired sandboxes, and deletes them once their expiry is certain. Never returns.
     pub(crate) async fn expire_sandboxes(&self) {
         let mut seen = State::default().sandboxes;
         let mut seen_changes = ClockChanges::default();
+        let mut seen_level = 0;
         let mut next_expiry = None;
         loop {
             tokio::time::sleep(EXPIRY_CHECK).await;
             let state = self.state();
 
             // Finding the next expiry scans all sandboxes, so it is repeated only after a change.
-            if !seen.ptr_eq(&state.sandboxes) || seen_changes != state.meta.clock_changes {
+            if !seen.ptr_eq(&state.sandboxes)
+                || seen_changes != state.meta.clock_changes
+                || seen_level != state.meta.feature_level
+            {
+                seen_level = state.meta.feature_level;
                 seen = state.sandboxes.clone();
                 seen_changes.clone_from(&state.meta.clock_changes);
-                next_expiry = seen.values().filter_map(|s| state.deletable_from(s)).min();
+                next_expiry = seen.values().filter_map(|s| state.expiry_due_at(s)).min();
             }
             let (me, _) = self.replica.view.identity();
             let delay = match state.shards.get(&ShardId(0)) {

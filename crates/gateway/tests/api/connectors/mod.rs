@@ -1,5 +1,6 @@
 //! Connectors: their links, and the tokens of their users.
 
+mod audit;
 mod grants;
 mod links;
 mod management;

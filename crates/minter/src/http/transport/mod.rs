@@ -200,7 +200,8 @@ impl Transport {
 
         // After a longer wait, too little time is left for the response, and a single-use token could be lost.
         let max_wait = deadline.remaining() / 2;
-        match within_deadline(deadline, limiter.enter_after_probe(max_wait)).await {
+        let entering = limiter.enter_after_probe(deadline.requester(), max_wait);
+        match within_deadline(deadline, entering).await {
             Some(Ok(permit)) => Ok(permit),
             Some(Err(limited)) => Err(unsent_by_limit(issuer, limited)),
             None => Err(unsent(format!(
@@ -275,7 +276,10 @@ impl Transport {
             Some(Err(error)) => match find_cause::<NotWritten>(&error) {
                 Some(why) => Err(unsent(why.to_string())),
                 None => {
-                    permit.failed();
+                    match delivery {
+                        Delivery::Unsent => permit.failed_to_connect(),
+                        Delivery::MaybeSent => permit.failed(),
+                    }
                     Err(self.mention_proxy(describe(&issuer, &error, delivery)))
                 }
             },

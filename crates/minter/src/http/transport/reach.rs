@@ -29,7 +29,7 @@ impl Transport {
         let admission = self
             .limiters
             .for_issuer(&issuer)
-            .enter_after_probe(max_wait);
+            .enter_after_probe(None, max_wait);
         let permit = within_deadline(deadline, admission)
             .await
             .ok_or_else(late)?

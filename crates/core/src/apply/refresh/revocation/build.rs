@@ -146,7 +146,11 @@ impl Tx<'_> {
             credential: credential.id.clone(),
             asked: self.stamp.position,
         };
-        self.new_revocation(id, credential, Target::Grant, work)
+        let mut revocation = self.new_revocation(id, credential, Target::Grant, work)?;
+        revocation.has_lost_mint = self.state.has(Feature::LateResponses)
+            && refresh.config.strategy.consumes_material()
+            && (refresh.lost.is_some() || awaits.is_some());
+        Some(revocation)
     }
 
     /// Returns the work for a revocation at the issuer of `refresh`, without any tokens yet.
@@ -202,6 +206,7 @@ impl Tx<'_> {
             asked_at: self.stamp.at,
             user: provider.user().filter(|_| work.is_lasting).cloned(),
             resumed: None,
+            has_lost_mint: false,
             stage: Stage::Open(Box::new(work)),
         })
     }

@@ -349,6 +349,7 @@ impl Tx<'_> {
         if let Stage::Open(work) = &mut revocation.stage {
             work.awaits = None;
             if let Some(mint) = result {
+                revocation.has_lost_mint = false;
                 work.tokens
                     .extend(mint.outputs.get(&credential.key).cloned());
                 let new = mint.new_material.iter();

@@ -5,6 +5,8 @@
 pub(crate) mod change;
 mod replay;
 
+use std::cell::LazyCell;
+
 use evermint_core::audit::{AuditEvent, AuditRecord, Link, MintEnd};
 use evermint_core::change::ChangeState;
 use evermint_core::credential::{
@@ -75,7 +77,7 @@ pub(crate) fn provider(
     provider: &Provider,
     now: UnixMs,
 ) -> v1::Provider {
-    let destinations = ProviderDestinations::in_state(state, catalog, provider);
+    let destinations = LazyCell::new(|| ProviderDestinations::in_state(state, catalog, provider));
     v1::Provider {
         id: provider.id.to_string(),
         workspace: provider.workspace.to_string(),
@@ -327,6 +329,8 @@ pub(crate) fn revocation(state: &State, revocation: &Revocation) -> v1::Revocati
     use v1::revocation::State as RevocationState;
     let date = date(state);
     let mut encoded = v1::Revocation {
+        provider_id: revocation.id.credential.provider.to_string(),
+        mint_in_doubt: revocation.has_lost_mint,
         provider: revocation.provider.to_string(),
         credential_key: revocation.id.credential.key.to_string(),
         position: revocation.position().0,

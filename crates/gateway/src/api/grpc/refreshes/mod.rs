@@ -25,6 +25,7 @@ use crate::error::Error;
 use crate::operations::commit::{Probe, Verification, Wait};
 use crate::operations::plan::change::{Change, Mode, Subject};
 use crate::operations::refresh::dry_run::{DryRun, DryRunOutcome, DryRunStep};
+use crate::operations::refresh::namesakes;
 use crate::operations::refresh::refreshes::{CredentialName, RotateRequest, RotationOutcome};
 use crate::validate::{RequestValidator, entry};
 
@@ -197,7 +198,10 @@ impl Refreshes for Services {
                     "{} {} {asked:020} {}",
                     r.provider, credential.key, credential.provider
                 ),
-                encode::revocation(&state, r),
+                v1::Revocation {
+                    outdated: provider.is_some() && namesakes::is_outdated(&state, r),
+                    ..encode::revocation(&state, r)
+                },
             )
         });
         let (revocations, next_page_token) =

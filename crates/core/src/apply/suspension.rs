@@ -1,0 +1,53 @@
+//! Suspends expired sandboxes whose deletion has to [wait](crate::clock_changes).
+//!
+//! A suspended sandbox keeps its attachments, so that a correction of the clock can resume it. The
+//! derived credentials that only suspended sandboxes use are spares, which are not minted.
+
+use std::collections::BTreeSet;
+
+use super::Tx;
+use crate::derived;
+use crate::provider::Sandbox;
+use crate::version::Feature;
+
+impl Tx<'_> {
+    /// Suspends the sandboxes that have expired, and resumes those whose time was refunded. Returns
+    /// whether there were any.
+    pub(super) fn update_suspensions(&mut self) -> bool {
+        if !self.state.has(Feature::SuspendedSandboxes) {
+            return false;
+        }
+
+        let sandboxes = self.state.sandboxes.values();
+        let outdated = sandboxes.filter(|s| s.is_suspended != s.is_expired(self.stamp.at));
+        let outdated = Vec::from_iter(outdated.cloned());
+        if outdated.is_empty() {
+            return false;
+        }
+
+        for sandbox in &outdated {
+            self.put_sandbox(Sandbox {
+                is_suspended: !sandbox.is_suspended,
+                ..Sandbox::clone(sandbox)
+            });
+        }
+        self.update_spares(outdated.iter().map(AsRef::as_ref));
+        true
+    }
+
+    /// Makes each derived credential of `sandboxes` a spare if, and only if, nobody needs its token.
+    pub(super) fn update_spares<'s>(&mut self, sandboxes: impl IntoIterator<Item = &'s Sandbox>) {
+        // After a long stop, most sandboxes have expired. One scan serves all of them.
+        let running = self.state.sandboxes.values().filter(|s| !s.is_suspended);
+        let needed: BTreeSet<_> = running.flat_map(|s| derived::attached_to(s)).collect();
+
+        for id in sandboxes.into_iter().flat_map(derived::attached_to) {
+            let is_spare = !needed.contains(&id) && !derived::has_client(self.state, &id);
+            if let Ok(child) = self.credential(&id)
+                && child.is_spare() != is_spare
+            {
+                self.set_spare(&child, is_spare);
+            }
+        }
+    }
+}

@@ -1,0 +1,35 @@
+//! Tells the circuit breakers whose failures say something about a mint.
+
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+use crate::backoff::BackoffCause;
+use crate::credential::{Credential, RefreshConfig};
+use crate::id::Workspace;
+
+/// The credential behind a request to an issuer.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Requester {
+    /// The credential's workspace. Workspaces also take turns in an issuer's queue.
+    pub workspace: Workspace,
+    /// A hash of the token endpoint and the OAuth client.
+    pub app: u64,
+    /// Whether its last mint failed in a way that its own material may have caused.
+    pub is_suspect: bool,
+}
+
+impl Requester {
+    /// The requester of a mint for `credential` with `config`.
+    pub fn new(credential: &Credential, config: &RefreshConfig) -> Self {
+        let client = config.material.get("client_id").map_or("", String::as_str);
+        let is_suspect = credential.refresh.as_ref().is_some_and(|refresh| {
+            let cause = refresh.backoff.as_ref().map(|backoff| backoff.cause);
+            refresh.failures > 0 && cause != Some(BackoffCause::Unreachable)
+        });
+
+        Self {
+            workspace: credential.workspace.clone(),
+            app: xxh3_64_with_seed(client.as_bytes(), xxh3_64(config.token_url.as_bytes())),
+            is_suspect,
+        }
+    }
+}

@@ -1,0 +1,61 @@
+//! A provider after the changeover to its second client secret.
+
+use evermint_issuer::Client;
+
+use crate::site::Site;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_second_secret_passes_a_test_and_hides_no_typo_in_a_new_first_one() {
+    let site = Site::start().await;
+    let url = format!("--token-url={}", site.issuer.token_url());
+
+    // A new secret is tested by a probe without a grant, and by a mint with one.
+    for (name, has_grant) in [("batch", false), ("ann", true)] {
+        let seeded = site.handle().seed(Client::new(name).secret("first"));
+        let client = format!("--config=client_id={name}");
+        let grant = format!(
+            "--credential=refresh_token={}",
+            seeded.refresh_token.expose()
+        );
+        let mut create = vec![
+            "provider",
+            "create",
+            name,
+            "--type=generic-oauth2",
+            &url,
+            &client,
+            "--credential=client_secret=first",
+        ];
+        if has_grant {
+            create.push(&grant);
+        }
+        site.done(&create);
+        site.done(&[
+            "provider",
+            "update",
+            name,
+            "--credential=client_secret_next=second",
+        ]);
+        site.handle().register(Client::new(name).secret("second"));
+        site.done(&["provider", "rotate", name, "--wait"]);
+
+        site.done(&["provider", "test", name]);
+        let typo = site.run(&[
+            "provider",
+            "update",
+            name,
+            "--credential=client_secret=thrid",
+        ]);
+        assert_eq!(typo.code, Some(1), "{typo:?}");
+
+        site.handle().register(Client::new(name).secret("third"));
+        site.done(&[
+            "provider",
+            "update",
+            name,
+            "--credential=client_secret=third",
+        ]);
+        site.done(&["provider", "rotate", name, "--wait"]);
+    }
+    site.stop().await;
+}

@@ -1,0 +1,220 @@
+//! The circuit breakers of one issuer, which hold back only the requests that a failure is evidence
+//! about.
+//!
+//! A server error can mean an outage, but also a broken grant, OAuth app or tenant. So there is a
+//! breaker for each app, for each workspace and for the whole issuer, and a wider one counts each
+//! failing member once. A failed connection counts for the whole issuer directly.
+//!
+//! [Suspect](Requester::is_suspect) credentials have a second set of these breakers. Their retries
+//! can fail for days, and must not use up the probes of the other credentials.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use evermint_core::id::Workspace;
+use evermint_core::requester::Requester;
+use tokio::time::Instant;
+
+use crate::limits::breaker::{AdmittedAs, Breaker, BreakerRules};
+use crate::limits::queue::UrgencyQueue;
+
+/// Above this number of breakers, those of apps for which no mint waits are removed.
+const BREAKERS_MAX: usize = 4_096;
+
+/// The requests that share a breaker.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Scope {
+    group: Group,
+    is_suspect: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+enum Group {
+    App(Workspace, u64),
+    Workspace(Workspace),
+    Issuer,
+}
+
+/// The scopes of a request, the narrowest first.
+pub(crate) fn scopes(requester: Option<&Requester>) -> impl Iterator<Item = Scope> + use<> {
+    scopes_in_set(requester, is_suspect(requester))
+}
+
+pub(crate) fn is_suspect(requester: Option<&Requester>) -> bool {
+    requester.is_some_and(|requester| requester.is_suspect)
+}
+
+fn scopes_in_set(
+    requester: Option<&Requester>,
+    is_suspect: bool,
+) -> impl Iterator<Item = Scope> + use<> {
+    let groups = [
+        requester.map(|r| Group::App(r.workspace.clone(), r.app)),
+        requester.map(|r| Group::Workspace(r.workspace.clone())),
+        Some(Group::Issuer),
+    ];
+    groups
+        .into_iter()
+        .flatten()
+        .map(move |group| Scope { group, is_suspect })
+}
+
+/// The breakers of one issuer. Time is an argument.
+#[derive(Debug)]
+pub(crate) struct ScopedBreakers {
+    rules: BreakerRules,
+    /// Only the scopes whose last request has failed.
+    failing: HashMap<Scope, Failing>,
+    /// Counts the failures of all scopes, for the metric.
+    failures_in_a_row: u32,
+}
+
+#[derive(Debug)]
+struct Failing {
+    breaker: Breaker,
+    /// The mints that wait while the breaker is open. The head sends the next probe.
+    queue: Arc<UrgencyQueue>,
+}
+
+impl ScopedBreakers {
+    pub(crate) fn new(rules: BreakerRules) -> Self {
+        Self {
+            rules,
+            failing: HashMap::new(),
+            failures_in_a_row: 0,
+        }
+    }
+
+    /// Whether the issuer's most recent requests have all failed, whoever sent them.
+    pub(crate) fn is_issuer_failing(&self) -> bool {
+        self.failures_in_a_row >= self.rules.failures
+    }
+
+    pub(crate) fn is_in_initial_state(&self) -> bool {
+        self.failing.is_empty()
+    }
+
+    /// Whether any breaker of a request satisfies `test`.
+    pub(crate) fn any(&self, requester: Option<&Requester>, test: fn(&Breaker) -> bool) -> bool {
+        scopes(requester).any(|scope| self.failing.get(&scope).is_some_and(|f| test(&f.breaker)))
+    }
+
+    /// The queue of a scope, if its breaker is open.
+    pub(crate) fn queue(&self, scope: &Scope) -> Option<Arc<UrgencyQueue>> {
+        let open = self.failing.get(scope).filter(|f| f.breaker.is_open())?;
+        Some(Arc::clone(&open.queue))
+    }
+
+    /// Checks whether the breakers of all `scopes` would admit a request.
+    ///
+    /// # Errors
+    /// The time to wait before the next check.
+    pub(crate) fn peek(
+        &self,
+        scopes: impl IntoIterator<Item = Scope>,
+        now: Instant,
+    ) -> Result<(), Duration> {
+        let mut failing = scopes
+            .into_iter()
+            .filter_map(|scope| self.failing.get(&scope));
+        failing.try_for_each(|failing| failing.breaker.peek(now))
+    }
+
+    /// Admits a request, and returns the scopes whose probe it is.
+    ///
+    /// # Errors
+    /// The time to wait before the next attempt.
+    pub(crate) fn enter(
+        &mut self,
+        requester: Option<&Requester>,
+        now: Instant,
+    ) -> Result<Vec<Scope>, Duration> {
+        self.peek(scopes(requester), now)?;
+
+        let mut probed = Vec::new();
+        for scope in scopes(requester) {
+            if let Some(failing) = self.failing.get_mut(&scope)
+                && failing.breaker.enter(now)? == AdmittedAs::Probe
+            {
+                probed.push(scope);
+            }
+        }
+        Ok(probed)
+    }
+
+    /// Allows the next probe of a request's breakers now.
+    pub(crate) fn expedite(&mut self, requester: Option<&Requester>, now: Instant) {
+        for scope in scopes(requester) {
+            if let Some(failing) = self.failing.get_mut(&scope) {
+                failing.breaker.expedite(now);
+            }
+        }
+    }
+
+    /// Closes the breakers of a request in both sets. Returns whether the issuer was failing.
+    pub(crate) fn succeeded(&mut self, requester: Option<&Requester>) -> bool {
+        for scope in scopes_in_set(requester, false).chain(scopes_in_set(requester, true)) {
+            self.failing.remove(&scope);
+        }
+
+        let was_failing = self.is_issuer_failing();
+        self.failures_in_a_row = 0;
+        was_failing
+    }
+
+    /// Counts a failure that `blamed` may have caused, or without it, one of the whole issuer.
+    /// Returns the longest pause of the breakers that it has opened.
+    pub(crate) fn failed(
+        &mut self,
+        blamed: Option<&Requester>,
+        probed: &[Scope],
+        now: Instant,
+    ) -> Option<Duration> {
+        self.failures_in_a_row = self.failures_in_a_row.saturating_add(1);
+        if self.failing.len() >= BREAKERS_MAX {
+            self.failing.retain(|scope, failing| {
+                !matches!(scope.group, Group::App(..)) || Arc::strong_count(&failing.queue) > 1
+            });
+        }
+
+        let mut counted = self.up_to_first_failing(scopes_in_set(blamed, true));
+        if !is_suspect(blamed) {
+            counted.extend(self.up_to_first_failing(scopes_in_set(blamed, false)));
+        }
+        counted.retain(|scope| !probed.contains(scope));
+        counted.extend_from_slice(probed);
+
+        let mut longest = None;
+        for scope in counted {
+            let failing = self.failing.entry(scope).or_insert_with(|| Failing {
+                breaker: Breaker::new(self.rules),
+                queue: Arc::default(),
+            });
+            longest = longest.max(failing.breaker.failed(now));
+        }
+        longest
+    }
+
+    /// A probe ended without information about the issuer.
+    pub(crate) fn abandoned(&mut self, probed: &[Scope], now: Instant) {
+        for scope in probed {
+            if let Some(failing) = self.failing.get_mut(scope) {
+                failing.breaker.abandon_probe(now);
+            }
+        }
+    }
+
+    /// The scopes in which a failure counts. Those beyond a failing one have counted it already.
+    fn up_to_first_failing(&self, scopes: impl Iterator<Item = Scope>) -> Vec<Scope> {
+        let mut counted = Vec::new();
+        for scope in scopes {
+            let is_failing = self.failing.contains_key(&scope);
+            counted.push(scope);
+            if is_failing {
+                break;
+            }
+        }
+        counted
+    }
+}
