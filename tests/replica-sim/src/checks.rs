@@ -6,6 +6,8 @@
 //! - *Last copy:* repair never discards the last copy of an acknowledged write.
 //! - *Majority:* a minority never stops a healthy majority.
 //! - *Journal:* an intact journal knows every request that was sent, and every response whose commit was proposed.
+//! - *Survival:* a grant survives if its working refresh token has reached a replica that can still
+//!   reach the majority, or that returns with it.
 //! - G26: a wrong clock deletes neither a sandbox nor an audit record.
 //! - A running replica exits only for a documented reason, which a full disk is not.
 
@@ -274,6 +276,7 @@ impl World {
             Exit::Other(_)
                 if machine.started_at < machine.host.lock().disk.full_until
                     && machine.node().is_none() => {}
+            Exit::Other(_) if machine.host.lock().disk.is_broken => {}
             Exit::Other(_) => violated("G14", details),
             Exit::Cloned | Exit::SetBack => {
                 self.checks.violated_unless_fork_is_excused("G11", details)
@@ -470,10 +473,9 @@ impl World {
 
         let issuers = self.deployment.issuers.lock();
         for (id, credential) in &newest.credentials {
-            let is_revoked = issuers
-                .grants
-                .get(&id.provider)
-                .is_some_and(|grant| grant.is_revoked);
+            let is_lost = issuers.grants.get(&id.provider).is_some_and(|grant| {
+                grant.has_refused_reuse && !self.is_recoverable(&issuers, grant)
+            });
             let is_fresh = credential
                 .due()
                 .is_some_and(|(at, _)| at > newest.meta.clock)
@@ -482,7 +484,7 @@ impl World {
                     .iter()
                     .all(|refresh| refresh.failures == 0)
                 && credential.open_ticket().is_none();
-            if !is_fresh && !is_revoked {
+            if !is_fresh && !is_lost {
                 return Err(format!("grant {} is not minted", id.provider.0));
             }
         }

@@ -44,6 +44,8 @@ type Listing = BTreeMap<OsString, (u64, bool)>;
 pub struct Disk {
     pub root: PathBuf,
     pub full_until: u64,
+    /// Whether each sync fails with an I/O error.
+    pub is_broken: bool,
     /// A planted defect: syncs of the mint journal have no effect.
     pub ignores_journal_syncs: bool,
     /// A crash that happens after this many more file operations.
@@ -62,6 +64,7 @@ impl Disk {
         Self {
             root,
             full_until: 0,
+            is_broken: false,
             ignores_journal_syncs: false,
             fuse: None,
             wreck: None,
@@ -71,7 +74,7 @@ impl Disk {
         }
     }
 
-    /// Records an operation that the replica is about to run. Returns `false` if there is no space for it.
+    /// Records an operation that the replica is about to run. Returns `false` if it fails.
     pub fn permits(&mut self, fd: c_int, operation: FileOperation) -> bool {
         let open_file = PathBuf::from(format!("/proc/self/fd/{fd}"));
         let path = fs::read_link(&open_file).unwrap();
@@ -91,6 +94,7 @@ impl Disk {
                 now() >= self.full_until
                     || (end <= open_file.metadata().unwrap().len() && !path.ends_with("probe"))
             }
+            FileOperation::Sync if self.is_broken => false,
             FileOperation::Sync => {
                 if !(self.ignores_journal_syncs && path.starts_with(self.root.join("journal"))) {
                     self.sync(&open_file);

@@ -1,4 +1,4 @@
-//! The failures that docs/guarantees.md excuses.
+//! The failures that docs/internals/invariants.md excuses.
 //!
 //! Random faults also produce cases that no system can survive, such as the loss of the only voter's disk. Such a case is a
 //! *risk*. A risk alone suspends no check. It excuses only the consequences that the guarantees list for it, and a failure of

@@ -5,7 +5,7 @@ use evermint_core::lineage::History;
 use evermint_core::state::State;
 
 use crate::checks::violated;
-use crate::issuer::{Complaint, ComplaintKind, IssuerState, Request};
+use crate::issuer::{Complaint, ComplaintKind, Grant, IssuerState, Request};
 use crate::world::World;
 
 impl World {
@@ -75,6 +75,55 @@ impl World {
         if is_denied && request.journalled_at.is_some() && self.is_journal_binding(request) {
             let grant = request.grant.0;
             violated("journal", format!("a response for grant {grant} is lost"));
+        }
+    }
+
+    /// Whether the working refresh token of a grant is in the intact journal of a member.
+    pub fn is_recoverable(&self, issuers: &IssuerState, grant: &Grant) -> bool {
+        let Some(request) = grant.rotated_by.map(|ticket| &issuers.requests[&ticket]) else {
+            return false;
+        };
+
+        let newest = self.checks.newest();
+        !grant.is_revoked
+            && request.journalled_at.is_some()
+            && self.is_journal_binding(request)
+            && newest.replicas.contains_key(&request.replica)
+            && !request
+                .history
+                .conflicts_with(&History::from_state(&newest))
+    }
+
+    /// Survival: once all replicas are back, no grant is stuck with a spent token whose successor is
+    /// in a journal.
+    pub fn check_grants_survived(&self) {
+        let issuers = self.deployment.issuers.lock();
+        for (id, grant) in &issuers.grants {
+            if grant.has_refused_reuse && self.is_recoverable(&issuers, grant) {
+                violated(
+                    "survival",
+                    format!(
+                        "the refresh token of grant {} is in a journal, but is not used",
+                        id.0
+                    ),
+                );
+            }
+        }
+    }
+
+    /// Survival: a machine that could reach the majority has exited, and has taken no refresh token
+    /// with it.
+    pub fn check_responses_delivered(&self, machine: usize) {
+        for request in self.deployment.issuers.lock().requests.values() {
+            if request.machine == machine && request.has_rotated && request.committed_in.is_none() {
+                violated(
+                    "survival",
+                    format!(
+                        "m{machine} has exited with the refresh token of grant {}",
+                        request.grant.0
+                    ),
+                );
+            }
         }
     }
 

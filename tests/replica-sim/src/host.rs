@@ -114,7 +114,7 @@ impl Host {
             state.disk_crawls_until,
             state.disk.full_until,
         ];
-        disk_trouble.into_iter().all(|until| until <= since)
+        !state.disk.is_broken && disk_trouble.into_iter().all(|until| until <= since)
     }
 
     /// Runs code of this host's process.

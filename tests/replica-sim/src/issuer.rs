@@ -1,14 +1,14 @@
 //! Strict OAuth issuers, and the client with which a replica calls them in place of the HTTP minter.
 //!
 //! An issuer follows the replay policy of each grant. When it sees a used refresh token that the policy does not allow, it revokes
-//! the grant (RFC 9700, section 4.14.2).
+//! the grant (RFC 9700, section 4.14.2). In some runs it only refuses that token.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use evermint_core::id::{ProviderId, TicketId};
+use evermint_core::id::{ProviderId, ReplicaId, TicketId};
 use evermint_core::lineage::History;
 use evermint_core::mint::{
     Admission, DueMint, Failure, FailureClass, MintOrder, Minted, RevokeOrder,
@@ -38,6 +38,8 @@ pub struct Issuers {
 
 #[derive(Default)]
 pub struct IssuerState {
+    /// Whether a grant stays valid when one of its spent tokens is refused.
+    pub keeps_grants: bool,
     /// Until when a machine cannot reach an issuer.
     pub blocked: BTreeMap<(usize, &'static str), u64>,
     /// How the issuer refuses the valid material of a grant, and until when.
@@ -53,6 +55,7 @@ pub struct IssuerState {
 pub struct Request {
     pub grant: ProviderId,
     pub machine: usize,
+    pub replica: ReplicaId,
     pub sent_at: u64,
     /// The history that its sender had applied.
     pub history: History,
@@ -87,6 +90,10 @@ pub struct Grant {
     /// The newest request, and the time of its response.
     newest: Option<(TicketId, u64)>,
     pub is_revoked: bool,
+    /// Whether a spent token was refused since the newest one was issued.
+    pub has_refused_reuse: bool,
+    /// The first request whose response had the newest refresh token.
+    pub rotated_by: Option<TicketId>,
 }
 
 struct TokenUse {
@@ -175,6 +182,8 @@ impl IssuerState {
 
         let is_newest_spent = token + 1 == grant.uses.len();
         let Some(used) = grant.uses.get_mut(token) else {
+            grant.has_refused_reuse = false;
+            grant.rotated_by = Some(order.ticket);
             grant.uses.push(TokenUse {
                 first_at: now(),
                 last_by: order.ticket,
@@ -184,14 +193,15 @@ impl IssuerState {
 
         let earlier = std::mem::replace(&mut used.last_by, order.ticket);
         let is_in_grace = is_newest_spent && now() < used.first_at + grace_ms;
-        grant.is_revoked = !is_in_grace;
+        grant.has_refused_reuse = !is_in_grace;
+        grant.is_revoked = !is_in_grace && !self.keeps_grants;
         self.complain(ComplaintKind::SpentToken, earlier, order.ticket);
         if is_in_grace {
             return Ok(());
         }
 
         note(format!(
-            "grant {} is revoked, because token {token} was sent twice",
+            "grant {} is refused, because token {token} was sent twice",
             provider.0
         ));
         Err(refusal)
@@ -305,6 +315,7 @@ impl Minter for IssuerClient {
         let request = Request {
             grant: order.credential.provider,
             machine: self.host.index,
+            replica: self.node.identity().0,
             sent_at: now(),
             history: History::from_state(&state),
             is_announced_retry: refresh.is_some_and(|refresh| refresh.lost.is_some()),

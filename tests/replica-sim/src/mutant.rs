@@ -1,6 +1,7 @@
 //! Safeguards that can be disabled one at a time, to prove that random seeds find the faults that they prevent.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use evermint_core::audit::Origin;
@@ -26,6 +27,8 @@ pub enum Mutant {
     RefusalsAreFinal,
     /// The mint journal is written, but not synced.
     JournalIsNotSynced,
+    /// A response is refused once its mint has been retried.
+    LateResponsesAreRefused,
 }
 
 impl Mutant {
@@ -40,6 +43,8 @@ impl Mutant {
             "TrustsClockJumps" => Self::Replica(Defect::TrustsClockJumps),
             "NoJournal" => Self::Replica(Defect::NoJournal),
             "NoTicketFencing" => Self::Replica(Defect::NoTicketFencing),
+            "ResultsNeedOwnRaft" => Self::Replica(Defect::ResultsNeedOwnRaft),
+            "LateResponsesAreRefused" => Self::LateResponsesAreRefused,
             "RefusalsAreFinal" => Self::RefusalsAreFinal,
             "JournalIsNotSynced" => Self::JournalIsNotSynced,
             "FailuresNeverMove" => Self::FailuresNeverMove,
@@ -62,6 +67,9 @@ impl Mutant {
             Self::Replica(Defect::NoJournal) | Self::JournalIsNotSynced => &["journal"],
             Self::Replica(Defect::NoTicketFencing) => &["G2"],
             Self::FailuresNeverMove | Self::WaitingNeverMoves => &["failover"],
+            Self::Replica(Defect::ResultsNeedOwnRaft) | Self::LateResponsesAreRefused => {
+                &["survival"]
+            }
             Self::RefusalsAreFinal => &["liveness"],
             Self::Replica(defect) => panic!("{defect:?} is for the chaos tests"),
         }
@@ -106,6 +114,21 @@ impl Proposer for ActorProposer {
         let disabled = || ProposeError::Unavailable("the mutant never does this".to_owned());
 
         match (&mut command, self.mutant) {
+            (Command::CommitMint(commit), Some(Mutant::LateResponsesAreRefused)) => {
+                self.note_commit(commit);
+
+                // A replica that has just returned does not know of the retry yet.
+                let position = self.node.read_index().await?;
+                let is_current = self.node.reached(position, Duration::from_secs(1)).await;
+                let state = self.node.state();
+                if !is_current
+                    || state.credentials[&commit.credential]
+                        .superseded_ticket(commit.ticket)
+                        .is_some()
+                {
+                    return Err(disabled());
+                }
+            }
             (Command::CommitMint(commit), _) => self.note_commit(commit),
             // A throttled mint is retried with the same backoff, but does not move.
             (Command::FailMint(fail), Some(Mutant::FailuresNeverMove))

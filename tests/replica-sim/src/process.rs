@@ -178,6 +178,13 @@ async fn serve(
             () = sleep(Duration::from_millis(200)) => {}
         }
         if let Some(message) = node.status_without_disk().stopped {
+            // As in `evermint serve`, the running mints get time to deliver their results.
+            let is_disk_broken = host.lock().disk.is_broken;
+            if is_disk_broken {
+                node.drain().await;
+                tree.shutdown(Duration::from_millis(2 * TICKET_TTL_MS))
+                    .await;
+            }
             return Err(message);
         }
     }

@@ -11,6 +11,8 @@ use crate::checks::violated;
 use crate::disk::Crash;
 use crate::faults::Fault;
 use crate::host::{TICK_MS, note, now};
+use crate::issuer::Request;
+use crate::network::Cut;
 use crate::process::TICKET_TTL_MS;
 use crate::workload::GRANT_WITH_GRACE;
 use crate::world::{FAULTS_END_MS, World};
@@ -28,6 +30,8 @@ impl World {
             5 | 13 | 21 | 29 if has_three_replicas => self.suffer_one_partial_failure(),
             9 if has_three_replicas => self.suffer_election_in_grace_period(),
             11 => self.suffer_restore_of_first_machine(),
+            17 if has_three_replicas => self.suffer_disk_error_in_mint(),
+            25 if has_three_replicas => self.suffer_late_return(),
             _ => self.suffer_random_faults(),
         }
     }
@@ -35,17 +39,7 @@ impl World {
     /// The owner is killed during a mint with a grace period, and the leader is restarted just before the ticket expires.
     fn suffer_election_in_grace_period(&mut self) {
         self.run_until(GROWN_AT_MS);
-        let (owner, sent_at) = loop {
-            self.run_until(now() + TICK_MS);
-            let issuers = self.deployment.issuers.lock();
-            let mut requests = issuers.requests.values();
-            let is_new = |sent_at: u64| sent_at + TICK_MS >= now();
-            if let Some(request) =
-                requests.find(|r| r.grant == GRANT_WITH_GRACE && is_new(r.sent_at))
-            {
-                break (request.machine, request.sent_at);
-            }
-        };
+        let (owner, sent_at) = self.run_until_request(|request| request.grant == GRANT_WITH_GRACE);
 
         note(format!("m{owner} is killed in its mint"));
         self.stop(owner, Crash::Kill);
@@ -59,9 +53,59 @@ impl World {
         self.checks.disturb_until(now() + TICKET_TTL_MS);
         self.run_until(FAULTS_END_MS);
 
-        if self.deployment.issuers.lock().grants[&GRANT_WITH_GRACE].is_revoked {
+        if self.deployment.issuers.lock().grants[&GRANT_WITH_GRACE].has_refused_reuse {
             violated("G13", "the retry has missed the grace period");
         }
+    }
+
+    /// The disk of an owner fails while the issuer responds, and works again after the owner's exit.
+    fn suffer_disk_error_in_mint(&mut self) {
+        self.run_until(GROWN_AT_MS);
+
+        // The leader is the harder case, but may own no refresh token.
+        let leader = self.leading_machine();
+        let any_owner_from = self.rng.random_range(GROWN_AT_MS..30_000);
+        let (owner, _) = self.run_until_request(|request| {
+            request.has_rotated && (Some(request.machine) == leader || now() > any_owner_from)
+        });
+
+        note(format!("the disk of m{owner} fails"));
+        self.machines[owner].host.lock().disk.is_broken = true;
+        let exits_by = now() + 4 * TICKET_TTL_MS;
+        self.checks.disturb_until(exits_by);
+        while self.machines[owner].process.is_some() {
+            if now() > exits_by {
+                violated("G14", format!("m{owner} keeps running without a disk"));
+            }
+            self.run_until(now() + TICK_MS);
+        }
+
+        self.check_responses_delivered(owner);
+        self.machines[owner].host.lock().disk.is_broken = false;
+        self.run_until(FAULTS_END_MS);
+    }
+
+    /// An owner is cut off while the issuer responds, and may crash. It returns before, during or
+    /// after the retry.
+    fn suffer_late_return(&mut self) {
+        self.deployment.issuers.lock().keeps_grants = self.rng.random_ratio(3, 4);
+        self.run_until(GROWN_AT_MS);
+        let (owner, sent_at) = self.run_until_request(|request| request.has_rotated);
+
+        let back_at = FAULTS_END_MS.min(sent_at + self.rng.random_range(8_000..20_000));
+        note(format!("m{owner} is cut off until {back_at}"));
+        for other in (0..self.machines.len()).filter(|other| *other != owner) {
+            self.network.cut(owner, other, Cut::Drops, back_at);
+        }
+        self.checks.disturb_until(FAULTS_END_MS);
+
+        self.run_until(sent_at + 3_000);
+        if self.rng.random() {
+            note(format!("the power fails on m{owner}"));
+            self.stop(owner, Crash::PowerCut);
+            self.machines[owner].starts_at = Some(back_at);
+        }
+        self.run_until(FAULTS_END_MS);
     }
 
     /// The first machine returns to the time when it was alone, after the others have refreshed its tokens.
@@ -128,6 +172,18 @@ impl World {
         while now() < time {
             self.call_api();
             self.tick();
+        }
+    }
+
+    /// Runs until an issuer receives such a request, and returns its machine and its time.
+    fn run_until_request(&mut self, is_wanted: impl Fn(&Request) -> bool) -> (usize, u64) {
+        loop {
+            self.run_until(now() + TICK_MS);
+            let issuers = self.deployment.issuers.lock();
+            let mut requests = issuers.requests.values();
+            if let Some(request) = requests.find(|r| r.sent_at + TICK_MS >= now() && is_wanted(r)) {
+                return (request.machine, request.sent_at);
+            }
         }
     }
 

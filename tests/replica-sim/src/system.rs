@@ -106,7 +106,11 @@ fn intercept(fd: c_int, operation: FileOperation, call: impl FnOnce() -> c_long)
         return call();
     }
 
+    let errno = match operation {
+        FileOperation::Write { .. } => libc::ENOSPC,
+        FileOperation::Sync => libc::EIO,
+    };
     // SAFETY: the C library returns the address of this thread's `errno`.
-    unsafe { *libc::__errno_location() = libc::ENOSPC };
+    unsafe { *libc::__errno_location() = errno };
     -1
 }

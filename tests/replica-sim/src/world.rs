@@ -145,6 +145,7 @@ impl World {
             issuers: Arc::new(Issuers::new(*[1, 2, u32::MAX].choose(&mut rng).unwrap())),
             mutant,
         };
+        deployment.issuers.lock().keeps_grants = seed.is_multiple_of(3);
         note(format!(
             "{size} replicas, a log of {} bytes",
             deployment.log_bytes
@@ -226,6 +227,7 @@ impl World {
                 .as_secs()
                 > 0;
             if waited >= RECOVERY_MS + if has_jumped { CORRECTION_MS } else { 0 } {
+                self.check_grants_survived();
                 checks::violated("liveness", problem);
             }
         }

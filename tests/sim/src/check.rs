@@ -76,6 +76,9 @@ impl World {
             self.check_grant(was, is, subject.unwrap_or(was));
         }
         self.check_lent(was, is, after);
+        if let Command::CommitMint(commit) = command {
+            self.check_late_commit(was, is, commit.ticket);
+        }
         if is.generation > was.generation {
             self.check_commit(was, is);
         }
@@ -139,6 +142,7 @@ impl World {
             return;
         }
         self.coverage.note("tickets that retry a mint in doubt");
+        self.note_retry(was, doubt);
         if doubt.waits() && !doubt.is_lost() {
             self.check_recovery_grace(ticket.id);
         }
@@ -503,6 +507,9 @@ impl World {
         if let Some(slot) = (0..self.replicas.len()).find(|s| self.replicas[*s].applied < len) {
             return Some(format!("replica {slot} has not caught up"));
         }
+        if self.is_recovering() {
+            return Some("a journal has not been recovered".to_owned());
+        }
         if !self.scripts.is_empty() {
             return Some("an operator is not answered".to_owned());
         }
@@ -567,7 +574,13 @@ impl World {
         }
         self.coverage
             .note("lost grants whose status names the lost mint");
-        if !self.is_lost(token) {
+        if self.has_returned_with(successor(token), refresh) {
+            return self.broken(
+                "G5",
+                format!("the successor of {token:?} was in a journal, and is not used"),
+            );
+        }
+        if !self.is_lost(token) && !self.late_responses.revoked.contains(&token) {
             return self.broken("G5", format!("{token:?} is not the newest: {credential:?}"));
         }
         let tickets = self.granted.iter();
@@ -593,7 +606,7 @@ fn successor(token: RefreshToken) -> RefreshToken {
     }
 }
 
-/// Whether the single-use rules in docs/guarantees.md let a retry at `at` stop waiting: somebody has asked for a token,
+/// Whether the single-use rules in docs/internals/mint-protocol.md let a retry at `at` stop waiting: somebody has asked for a token,
 /// or an access token that depends on the refresh is about to expire.
 ///
 /// This restates the rule and does not call the product's, so that a fault there cannot hide itself.

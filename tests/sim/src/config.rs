@@ -2,7 +2,7 @@
 
 use evermint_core::settings::Settings;
 use evermint_core::strategy::{ReplayPolicy, Strategy};
-use evermint_core::version::{LEVEL_3, LEVEL_4, LEVEL_5, LEVEL_6};
+use evermint_core::version::{LEVEL_3, LEVEL_4, LEVEL_5, LEVEL_6, LEVEL_7};
 
 use crate::hardware::Time;
 use crate::rng::SeededRng;
@@ -375,7 +375,7 @@ impl Config {
                 0
             }
         };
-        let recent_level = SeededRng::new(seed, 6).pick(&[LEVEL_5, LEVEL_6, LEVEL_6]);
+        let recent_level = SeededRng::new(seed, 6).pick(&[LEVEL_5, LEVEL_6, LEVEL_7, LEVEL_7]);
         let mut config = Self {
             seed,
             replicas,

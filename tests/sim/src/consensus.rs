@@ -121,6 +121,12 @@ pub(crate) fn apply_entry(
 ) -> (Answer, Vec<Key>) {
     let mut proposal = entry.proposal.clone();
     match (mutant, &mut proposal.command) {
+        (Some(Mutant::RefuseLateResponse), Command::CommitMint(commit)) => {
+            let known = state.credentials.get(&commit.credential);
+            if known.is_some_and(|c| c.superseded_ticket(commit.ticket).is_some()) {
+                commit.mint.new_material.clear();
+            }
+        }
         (
             Some(Mutant::AcceptReplacedTicket),
             Command::CommitMint(CommitMint {

@@ -110,7 +110,7 @@ pub(crate) enum Verdict {
     Token(u64, Option<RefreshToken>),
     /// `invalid_grant`.
     Refused {
-        /// Whether a spent token was presented, which revoked the family.
+        /// Whether a spent token was presented.
         reuse: bool,
     },
 }
@@ -133,10 +133,19 @@ pub(crate) struct Issuer {
     given_up: BTreeSet<TicketId>,
     /// The issuer refuses connections until then.
     pub down_until: Time,
+    /// Whether a grant stays valid when one of its spent tokens is refused.
+    keeps_grants: bool,
     next: u64,
 }
 
 impl Issuer {
+    pub(crate) fn new(keeps_grants: bool) -> Self {
+        Self {
+            keeps_grants,
+            ..Self::default()
+        }
+    }
+
     /// Creates a new family and returns its first token.
     pub(crate) fn authorize(&mut self, replay: ReplayPolicy) -> RefreshToken {
         self.next += 1;
@@ -174,7 +183,7 @@ impl Issuer {
                     }
                 };
                 if !newest && !in_grace {
-                    chain.revoked = true;
+                    chain.revoked = !self.keeps_grants;
                     return Verdict::Refused { reuse: true };
                 }
                 if newest {

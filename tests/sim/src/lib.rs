@@ -16,6 +16,7 @@ mod families;
 mod faults;
 pub mod hardware;
 mod issuer;
+mod late_responses;
 mod membership;
 pub mod mutant;
 mod network;

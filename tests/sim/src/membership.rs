@@ -8,7 +8,7 @@ use evermint_core::command::{Command, DrainReplica, Proposal, RaiseFeatureLevel,
 use evermint_core::doubt::answers_owed;
 use evermint_core::id::{InstallationId, ReplicaId, RequestId};
 use evermint_core::time::MonoMs;
-use evermint_core::version::{LEVEL_3, LEVEL_6};
+use evermint_core::version::{LEVEL_3, LEVEL_7};
 use evermint_protocol::membership::{Membership, MembershipStep, next_feature_level, next_step};
 use evermint_protocol::voters::{
     Contact, Observer, RegisteredReplicas, VOTERS_MAX, VoterHealth, check_removal, majority,
@@ -377,7 +377,7 @@ impl World {
         if self.replicas[slot].up {
             self.coverage.note("upgrades");
             self.kill(slot);
-            self.replicas[slot].version = LEVEL_6;
+            self.replicas[slot].version = LEVEL_7;
             self.after(200, EventKind::Global(Global::Restart(slot)));
         }
     }

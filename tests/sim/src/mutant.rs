@@ -54,11 +54,13 @@ pub enum Mutant {
     RevokeReplacedAtOnce,
     /// An event that the receiver has refused counts as delivered.
     DropRefusedEvent,
+    /// A response is refused once its mint has been retried.
+    RefuseLateResponse,
 }
 
 impl Mutant {
     /// All mutants.
-    pub const ALL: [Self; 25] = [
+    pub const ALL: [Self; 26] = [
         Self::SkipDeadline,
         Self::ExpireByWallClock,
         Self::AcceptReplacedTicket,
@@ -84,6 +86,7 @@ impl Mutant {
         Self::ForgetReplacedGrant,
         Self::RevokeReplacedAtOnce,
         Self::DropRefusedEvent,
+        Self::RefuseLateResponse,
     ];
 
     /// The guarantee that this defect violates.
@@ -97,6 +100,7 @@ impl Mutant {
             | Self::CommitUnjournalled
             | Self::ForgetSpentTokens
             | Self::ForgetLentRotation
+            | Self::RefuseLateResponse
             | Self::GambleAtOnce => "G5",
             Self::IgnoreMinGeneration | Self::ServeUnsettled => "G6",
             Self::StalenessByMonotonicClock | Self::StampByOwnWall => "G7",

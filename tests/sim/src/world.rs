@@ -18,6 +18,7 @@ use crate::config::{Config, Fault, Slot, Step};
 use crate::consensus::Consensus;
 use crate::hardware::Time;
 use crate::issuer::{Family, Issuer};
+use crate::late_responses::LateResponses;
 use crate::mutant::Mutant;
 use crate::operators::Script;
 use crate::outage::Outage;
@@ -45,6 +46,7 @@ pub struct World {
     pub(crate) replicas: Vec<Replica>,
     pub(crate) consensus: Consensus,
     pub(crate) issuer: Issuer,
+    pub(crate) late_responses: LateResponses,
     pub(crate) readers: Vec<Reader>,
     pub(crate) clients: Vec<Client>,
     /// The journal writes whose actors have crashed.
@@ -265,7 +267,8 @@ impl World {
         let mut world = Self {
             replicas: Vec::new(),
             consensus: Consensus::default(),
-            issuer: Issuer::default(),
+            issuer: Issuer::new(config.seed.is_multiple_of(2)),
+            late_responses: LateResponses::default(),
             readers: Vec::new(),
             clients: vec![Client::default(), Client::default()],
             orphaned_writes: Vec::new(),

@@ -141,3 +141,8 @@ fn a_revocation_that_ends_the_newer_grant_is_caught() {
 fn an_event_that_is_dropped_is_caught() {
     is_caught(Mutant::DropRefusedEvent);
 }
+
+#[test]
+fn a_late_response_that_is_refused_is_caught() {
+    is_caught(Mutant::RefuseLateResponse);
+}
