@@ -20,6 +20,15 @@ tests:
               runbook: docs/guides/alerts.md#tokens
               description: "`evermint explain crm --workspace default` shows the cause and the remedy."
 
+  - name: a refusal that ends with the first retries
+    interval: 30s
+    input_series:
+      - series: evermint_credentials{job="evermint",instance="a",verdict="needs-reauthorization"}
+        values: 0 1 1 0x10
+    alert_rule_test:
+      - { alertname: EvermintNeedsReauthorization, eval_time: 30s }
+      - { alertname: EvermintNeedsReauthorization, eval_time: 1m }
+
   - name: verdicts
     interval: 30s
     input_series:

@@ -13,6 +13,7 @@ groups:
 
       - alert: EvermintNeedsReauthorization
         expr: max by (job) (evermint_credentials{verdict="needs-reauthorization"}) > 0
+        for: 2m
         labels: { severity: critical }
         annotations:
           summary: "{{ $value }} credentials need a new authorization by a person"
