@@ -99,7 +99,7 @@ fn references(text: &str) -> Vec<&str> {
 #[test]
 fn documents_and_guarantees_that_any_text_names_exist() {
     let pages = all("md");
-    let guarantees = include_str!("../../../../docs/guarantees.md");
+    let guarantees = include_str!("../../../../docs/internals/invariants.md");
     let exists = |name: &str| {
         pages.iter().any(|(page, _)| page.ends_with(name))
             || guarantees.contains(&format!("\n### {name}: "))
@@ -146,7 +146,7 @@ fn each_page_is_on_the_website_once() {
 fn tests_that_the_docs_name_exist() {
     let sources = all("rs");
     for (page, text) in all("md") {
-        if !page.ends_with("threat-model.md") && !page.ends_with("docs/guarantees.md") {
+        if !page.ends_with("threat-model.md") && !page.ends_with("docs/internals/invariants.md") {
             continue;
         }
         // Test names are the longest words in code style; settings and commands are shorter.
