@@ -28,6 +28,10 @@ const STOP_WAIT: Duration = Duration::from_secs(4);
 /// A replica that has had no leader for this long does not let readers wait.
 const LEADER_WAIT: Duration = Duration::from_secs(3);
 
+/// For this long after a replica has gained a leader, the mints that became due in the meantime may
+/// still be pending. A single replica holds them back for several seconds.
+const BACKLOG_TIME: Duration = Duration::from_secs(20);
+
 /// Time after which a reader asks for a mint again.
 const DEMAND_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -95,8 +99,45 @@ impl Operations {
         inputs.credentials().filter_map(|c| self.demand(c)).min()
     }
 
-    /// Lets the connections of a sandbox mint if it is time, and waits for those that have no live token.
+    /// Whether the token has expired while the cluster was stopped or had no leader, so that its
+    /// mint is about to run.
+    pub(crate) fn is_in_backlog(&self, credential: &Credential) -> bool {
+        // Over HTTP, a token is not served in its last second.
+        let soon = self.replica.now() + Duration::from_secs(1);
+        self.replica.view.contact_duration() < BACKLOG_TIME
+            && !credential.is_connection()
+            && credential.value.iter().any(|value| value.is_expired(soon))
+            && credential
+                .refresh
+                .iter()
+                .any(|refresh| refresh.failures == 0)
+    }
+
+    /// Waits for the tokens of a sandbox that are [in the backlog](Self::is_in_backlog).
+    async fn await_backlog(self: &Arc<Self>, sandbox: SandboxId) {
+        // Several voters mint without delay. A slow issuer must not hold up the whole bundle there,
+        // or a client would time out at one replica after the other.
+        let view = &self.replica.view;
+        if view.contact_duration() >= BACKLOG_TIME || view.resumed_alone_at().is_none() {
+            return;
+        }
+        let Some(inputs) = bundle::inputs(&self.state(), sandbox) else {
+            return;
+        };
+
+        let mut waits = Vec::new();
+        for credential in inputs.credentials() {
+            if self.is_in_backlog(credential) {
+                waits.push(self.await_token(credential));
+            }
+        }
+        futures::future::join_all(waits).await;
+    }
+
+    /// Lets the connections of a sandbox mint if it is time, and waits for the tokens that are about
+    /// to be minted.
     pub(crate) async fn await_tokens(self: &Arc<Self>, sandbox: &Sandbox) {
+        self.await_backlog(sandbox.id).await;
         if sandbox.user.is_none() {
             return;
         }

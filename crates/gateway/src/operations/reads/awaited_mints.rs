@@ -21,10 +21,6 @@ const EARLY_MINT_WAIT: Duration = Duration::from_secs(10);
 /// Minimum interval between checks of the state while a request waits.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// For this long after a replica has gained a leader, the mints that became due in the meantime may
-/// still be pending. A single replica holds them back for several seconds.
-const BACKLOG_TIME: Duration = Duration::from_secs(20);
-
 impl Operations {
     /// Finds the credential of a request that the caller may read. Without a live one, the replica catches up
     /// with the leader first: the credential or its token may be new. If the token expires before the lifetime
@@ -71,11 +67,7 @@ impl Operations {
         let Some(refresh) = &credential.refresh else {
             return;
         };
-        let is_in_backlog = self.replica.view.contact_duration() < BACKLOG_TIME
-            && credential.value.is_some()
-            && !credential.is_connection()
-            && live_value(credential, self.replica.now()).is_none();
-        if is_in_backlog || refresh.refused_since().is_some() {
+        if self.is_in_backlog(credential) || refresh.refused_since().is_some() {
             self.await_token(credential).await;
         }
     }
