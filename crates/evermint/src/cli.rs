@@ -193,6 +193,13 @@ where
     let mut cli = Cli::from_arg_matches(&matches)?;
     cli.given = GivenOptions::from_matches(&matches);
 
+    // An empty name usually comes from a script's unset variable. The cluster would take it for
+    // `default`, so it must not override the workspace of a context.
+    if cli.client.workspace.is_empty() {
+        "default".clone_into(&mut cli.client.workspace);
+        cli.given.forget("workspace");
+    }
+
     // This command only prints its --client-id, and does not authenticate with it.
     if matches.subcommand_name() == Some("integrate") {
         cli.given.forget("client_id");

@@ -469,3 +469,20 @@ async fn a_token_follows_the_gateway_flag_with_a_warning_while_its_own_gateway_i
     );
     site.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_empty_workspace_does_not_override_the_context() {
+    let clusters = Clusters::start().await;
+    for flag in [None, Some("--workspace=")] {
+        let mut command = program();
+        command
+            .env("XDG_CONFIG_HOME", clusters.prod.path())
+            .env("EVERMINT_WORKSPACE", "");
+        let deleted = ran(command.args(["sandbox", "delete", "absent"]).args(flag), "");
+
+        assert!(
+            format!("{deleted:?}").contains(", workspace sales"),
+            "{deleted:#?}"
+        );
+    }
+}
