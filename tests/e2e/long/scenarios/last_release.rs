@@ -1,5 +1,6 @@
 //! A cluster of the last release is upgraded one replica at a time, under reads and single-use mints.
 
+use std::path::Path;
 use std::time::Duration;
 
 use evermint_core::version::FEATURE_LEVEL;
@@ -9,13 +10,14 @@ use evermint_harness::{
 };
 use futures::future::join_all;
 
+const LAST_RELEASE: &str = "32a09ef";
 const CREDENTIALS: usize = 10;
 const ACCESS_TTL: Duration = Duration::from_secs(40);
 const BOUND: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn replicas_of_the_last_release_are_replaced_without_a_failed_read_or_a_lost_grant() {
-    upgrade_from("32a09ef").await;
+    upgrade_from(LAST_RELEASE).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
@@ -88,7 +90,13 @@ async fn upgrade_from(commit: &str) {
 
     // The first replica goes back once: the old release reads what the new one has written meanwhile.
     let (new, old) = (evermint(), old.as_path());
+    let mut binaries = [old; 3];
     for (n, binary) in [(0, new), (0, old), (0, new), (1, new), (2, new)] {
+        if commit == LAST_RELEASE && binaries.contains(&new) {
+            change_leaders(&mut cluster, binaries).await;
+        }
+
+        binaries[n] = binary;
         let status = cluster.terminate(n, BOUND);
         assert!(status.success(), "replica {n} ended with {status}");
         cluster.start_one_of(n, binary);
@@ -118,6 +126,34 @@ async fn upgrade_from(commit: &str) {
         let family = idp.family(&credential.grant).await;
         assert!(family.is_alive() && family.generation > 6, "{family:?}");
     }
+}
+
+/// Makes a mixed cluster transfer its leadership twice, and then elect a leader after a crash.
+async fn change_leaders(cluster: &mut Cluster, binaries: [&Path; 3]) {
+    for _ in 0..2 {
+        let leader = cluster.leader().await;
+        let logged = cluster.replica(leader).log().len();
+        assert!(cluster.terminate(leader, BOUND).success());
+        let log = cluster.replica(leader).log().split_off(logged);
+        assert!(log.contains("handed over leadership"), "{log}");
+
+        cluster.start_one_of(leader, binaries[leader]);
+        cluster.ready(BOUND).await;
+    }
+
+    // Kill it between mints: no release can save a response that is on its way to a killed process.
+    let leader = cluster.leader().await;
+    cluster.pause(leader);
+    while cluster.replica(leader).journalled() > 0 {
+        cluster.resume(leader);
+        tokio::time::sleep(Duration::from_millis(50)).await;
+        cluster.pause(leader);
+    }
+    cluster.kill(leader);
+    assert_ne!(cluster.leader().await, leader);
+
+    cluster.start_one_of(leader, binaries[leader]);
+    cluster.ready(BOUND).await;
 }
 
 /// Mints each credential once more, with the refresh token of its last mint.
