@@ -12,9 +12,8 @@ import sys
 import threading
 import time
 
-import httpx
-
 import evermint
+import httpx
 
 PAUSE_SECONDS = 2
 TIMEOUT_SECONDS = 30

@@ -1,5 +1,6 @@
 """Replicas as processes, for all test suites in Python."""
 
+import contextlib
 import json
 import subprocess
 import threading
@@ -31,7 +32,7 @@ class Replica:
     def __init__(self, program, data_dir, ports):
         self.program, self.data_dir, self.kek = program, data_dir, data_dir.parent / "kek"
         self.api, self.peer, self.admin = (f"127.0.0.1:{port}" for port in ports)
-        self.process, self.log = None, []
+        self.process, self.log, self.group = None, [], None
 
     def options(self):
         """Those that all releases know."""
@@ -44,7 +45,13 @@ class Replica:
         variables = {"HOME": str(self.data_dir.parent), **METADATA_OVERRIDES}
         # Tests limit the size of its files. So SIGXFSZ stays ignored, as in Python, and the log goes through a pipe.
         self.process = subprocess.Popen(
-            command, cwd=self.data_dir.parent, env=variables, stderr=subprocess.PIPE, text=True, restore_signals=False
+            command,
+            cwd=self.data_dir.parent,
+            env=variables,
+            group=self.group,
+            stderr=subprocess.PIPE,
+            text=True,
+            restore_signals=False,
         )
         threading.Thread(target=self._read_log, args=[self.process.stderr], daemon=True).start()
 
@@ -126,6 +133,31 @@ class Cluster:
     def kill(self, n):
         del self.processes[n]
         self.replicas[n].kill()
+
+    def prepare_partitions(self):
+        """Restarts each replica in a Unix group of its own, by which nftables tells its packets apart. Needs root."""
+        for n, replica in enumerate(self.replicas):
+            self.leader()
+            self.kill(n)
+            replica.group = 40_000 + n
+            self.start(n)
+
+    @contextlib.contextmanager
+    def cut_off(self, n):
+        """Drops the packets between a replica and its peers. Clients still reach it."""
+        ports = [replica.peer.partition(":")[2] for replica in self.replicas]
+        rules = f"""table ip partition {{
+            chain out {{
+                type filter hook output priority 0
+                meta skgid {self.replicas[n].group} tcp dport {{ {", ".join(ports)} }} drop
+                tcp dport {ports[n]} drop
+            }}
+        }}"""
+        subprocess.run(["nft", "--file", "-"], input=rules, text=True, check=True)
+        try:
+            yield
+        finally:
+            subprocess.run(["nft", "delete table ip partition"], check=True)
 
     def log(self):
         return "".join(line for replica in self.replicas for line in replica.log)

@@ -35,6 +35,9 @@ async fn main() -> Result<(), BoxError> {
     let sandbox = arguments.next().ok_or(USAGE)?;
 
     let mut builder = Client::builder().sandbox(sandbox).endpoints(arguments);
+    if let Ok(workspace) = std::env::var("EVERMINT_WORKSPACE") {
+        builder = builder.workspace(workspace);
+    }
     if let Some(path) = std::env::var_os("EVERMINT_TOKEN_FILE") {
         builder = builder.sandbox_token_file(path, Renewals::InFile);
     }
