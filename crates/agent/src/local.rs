@@ -98,7 +98,7 @@ impl LocalEndpoints {
                 let found = provider(snapshot, metadata);
                 found.is_ok_and(|p| p.credentials.iter().any(|c| is_expected(c.token())))
             };
-            first_token::wait(state, None, lacks_token).await;
+            first_token::wait(&state.client, state.limits.rotation, None, lacks_token).await;
         }
         let snapshot = state.client.snapshot();
         let provider = provider(&snapshot, metadata);

@@ -4,8 +4,6 @@
 //! sandbox has several, the program may send the wrong *placeholder*, the text that the agent later replaces with a token. This
 //! module then substitutes the placeholder of the right installation. It learns each installation's owner by asking GitHub.
 
-use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use base64::Engine as _;
@@ -30,18 +28,6 @@ const LOOKUP_BYTES_MAX: usize = 1 << 20;
 const OWNER_LIFETIME: Duration = Duration::from_secs(600);
 /// How long a failed lookup is cached.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
-
-/// The owner of each provider's installation, if GitHub has named one, and when to ask again.
-#[derive(Default)]
-pub(crate) struct Owners(Mutex<BTreeMap<String, (Option<String>, Instant)>>);
-
-impl Owners {
-    fn current(&self) -> MutexGuard<'_, BTreeMap<String, (Option<String>, Instant)>> {
-        let mut owners = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        owners.retain(|_, (_, until)| *until > Instant::now());
-        owners
-    }
-}
 
 /// Whether an installation belongs to the owner in a request; the best first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -15,7 +15,8 @@
 pub(crate) mod ca;
 pub(crate) mod destination;
 mod errors;
-pub(crate) mod github;
+mod github;
+pub(crate) mod github_owners;
 pub(crate) mod hints;
 mod outgoing;
 pub(crate) mod placeholder;

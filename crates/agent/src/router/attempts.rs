@@ -4,15 +4,12 @@
 //! can go to the route's second base URL, go to the route of another provider, or change the request by a [`Repair`]. This happens
 //! only after status 400, 403 or 404, or without a connection. The upstream then did nothing, so a retry cannot repeat an action.
 
-use std::collections::{HashMap, VecDeque};
-use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::collections::VecDeque;
 
 use evermint_client::{Route, Snapshot};
 use http::{HeaderName, HeaderValue, Response, StatusCode};
 use http_body_util::BodyExt as _;
 use serde_json::Value;
-use tokio::time::Instant;
 
 use crate::error_response::ErrorResponse;
 use crate::model_api::call::RoutableCall;
@@ -20,6 +17,7 @@ use crate::model_api::model_name::likeness;
 use crate::router::repair::Repair;
 use crate::router::route;
 use crate::router::routed_call::RoutedCall;
+use crate::router::working_attempts::{Attempt, WorkingAttempts};
 use crate::telemetry::names;
 use crate::upstream::body::{Body, full};
 use crate::vendor::vertex;
@@ -35,47 +33,8 @@ const REPAIRS_MAX: usize = 24;
 const OTHER_ROUTES_MAX: usize = 4;
 /// Maximum size in bytes of a response that is read for its error message.
 const ANSWER_MAX: usize = 1 << 20;
-/// How long an attempt that worked is used first.
-const REMEMBERED_FOR: Duration = Duration::from_secs(3600);
-/// Most attempts that are remembered.
-const REMEMBERED_MAX: usize = 256;
 
 pub(crate) type Outcome = Result<Response<Body>, ErrorResponse>;
-
-/// One way to send a call. It contains no URL: that is looked up together with the token, so that both come from the same version
-/// of the route.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Attempt {
-    /// The name of the route.
-    pub(crate) route: String,
-    /// Whether the call goes to the route's second base URL.
-    pub(crate) is_fallback: bool,
-    pub(crate) repairs: Vec<Repair>,
-}
-
-/// Attempts that worked after the plain one did not, so that later calls of their kind are sent only once.
-#[derive(Debug, Default)]
-pub(crate) struct WorkingAttempts(Mutex<HashMap<String, (Attempt, Instant)>>);
-
-impl WorkingAttempts {
-    fn lock(&self) -> MutexGuard<'_, HashMap<String, (Attempt, Instant)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn get(&self, kind: &str) -> Option<Attempt> {
-        let known = self.lock();
-        let (attempt, since) = known.get(kind)?;
-        (since.elapsed() < REMEMBERED_FOR).then(|| attempt.clone())
-    }
-
-    fn set(&self, kind: &str, attempt: &Attempt) {
-        let mut known = self.lock();
-        if known.len() >= REMEMBERED_MAX {
-            known.clear();
-        }
-        known.insert(kind.to_owned(), (attempt.clone(), Instant::now()));
-    }
-}
 
 /// The attempts of one call.
 pub(crate) struct Attempts<'a> {

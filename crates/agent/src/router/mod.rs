@@ -12,7 +12,7 @@
 //! | Check the rules, send and record | `send`, `upstream::exchange` |
 //! | Decide whether a refused call is sent again | `attempts`, `repair` |
 
-pub(crate) mod attempts;
+mod attempts;
 pub(crate) mod check;
 mod credential;
 mod gateway;
@@ -23,3 +23,4 @@ mod rewrite;
 pub(crate) mod route;
 mod routed_call;
 mod send;
+pub(crate) mod working_attempts;

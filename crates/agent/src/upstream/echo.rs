@@ -20,7 +20,6 @@ use memchr::memmem;
 
 use crate::config::EchoedTokens;
 use crate::error_response::ErrorResponse;
-use crate::state::AgentState;
 use crate::telemetry::names;
 use crate::upstream::body;
 use crate::upstream::body::{Body, BoxError};
@@ -63,7 +62,7 @@ impl EchoDetector {
     /// Creates the detector for a request that contains `secrets`. If an echo has to be blocked, this also changes the request so
     /// that the response is not compressed, because the detector sees only raw bytes.
     pub(crate) fn new(
-        state: &AgentState,
+        echoed: &IntCounter,
         treatment: EchoedTokens,
         request: &mut Request<Body>,
         mut secrets: Vec<SentSecret>,
@@ -82,7 +81,7 @@ impl EchoDetector {
             host: request.uri().host().unwrap_or_default().to_owned(),
             treatment,
             masks: false,
-            echoed: state.metrics.echoed.clone(),
+            echoed: echoed.clone(),
             beginning: Secret::new([]),
         }
     }

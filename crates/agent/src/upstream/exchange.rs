@@ -162,7 +162,13 @@ impl<'a> Exchange<'a> {
     pub(crate) async fn wait_for_token(&self, lacks_token: impl Fn(&Snapshot) -> bool) {
         if lacks_token(&self.state.client.snapshot()) {
             let deadline = self.limits.deadline();
-            Box::pin(first_token::wait(self.state, deadline, lacks_token)).await;
+            Box::pin(first_token::wait(
+                &self.state.client,
+                self.state.limits.rotation,
+                deadline,
+                lacks_token,
+            ))
+            .await;
         }
     }
 
@@ -197,7 +203,12 @@ impl<'a> Exchange<'a> {
         } else {
             treatment
         };
-        let mut echoes = EchoDetector::new(state, treatment, &mut request, attempt.secrets);
+        let mut echoes = EchoDetector::new(
+            &state.metrics.echoed,
+            treatment,
+            &mut request,
+            attempt.secrets,
+        );
         if has_secret_headers {
             echoes.mask();
         }

@@ -1,11 +1,11 @@
 //! Lets a call wait for a token that the cluster is about to get, instead of failing. For example, the token of a user who was idle
 //! is requested from the issuer only when a sandbox needs it.
 
-use evermint_client::{Snapshot, Token, Unusable};
+use std::time::Duration;
+
+use evermint_client::{Client, Snapshot, Token, Unusable};
 use evermint_core::credential::Verdict;
 use tokio::time::{Instant, timeout_at};
-
-use crate::state::AgentState;
 
 /// Whether the cluster has no token yet, and knows no reason why getting one would fail.
 pub(crate) fn is_expected(token: Token<'_>) -> bool {
@@ -17,17 +17,18 @@ pub(crate) fn is_expected(token: Token<'_>) -> bool {
     }
 }
 
-/// Waits until `lacks_token` is false for the sandbox's current tokens. Gives up after the time that the agent also waits for the
-/// replacement of a rejected token, or at the call's deadline.
+/// Waits until `lacks_token` is false for the sandbox's current tokens. Gives up after `timeout`,
+/// or at the call's deadline.
 pub(crate) async fn wait(
-    state: &AgentState,
+    client: &Client,
+    timeout: Duration,
     deadline: Option<Instant>,
     lacks_token: impl Fn(&Snapshot) -> bool,
 ) {
-    let until = Instant::now() + state.limits.rotation;
+    let until = Instant::now() + timeout;
     let until = deadline.map_or(until, |deadline| deadline.min(until));
-    let mut changes = state.client.subscribe();
-    while lacks_token(&state.client.snapshot()) {
+    let mut changes = client.subscribe();
+    while lacks_token(&client.snapshot()) {
         if !matches!(timeout_at(until, changes.changed()).await, Ok(Ok(_))) {
             return;
         }

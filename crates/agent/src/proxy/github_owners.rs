@@ -1,0 +1,17 @@
+//! Caches the account that each installation of a GitHub App belongs to.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
+
+/// The owner of each provider's installation, if GitHub has named one, and when to ask again.
+#[derive(Default)]
+pub(crate) struct Owners(Mutex<BTreeMap<String, (Option<String>, Instant)>>);
+
+impl Owners {
+    pub(super) fn current(&self) -> MutexGuard<'_, BTreeMap<String, (Option<String>, Instant)>> {
+        let mut owners = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        owners.retain(|_, (_, until)| *until > Instant::now());
+        owners
+    }
+}
