@@ -124,6 +124,16 @@ discovery:
       path: ~/.aws/credentials
       kind: aws-credentials
 inference:
+  # Only bedrock-runtime knows inference profiles (us.anthropic.…) and ARNs.
+  # https://docs.aws.amazon.com/bedrock/latest/userguide/inference-messages-api.html
+  - models: ["*.anthropic.*", "*/anthropic.*"]
+    when: {AWS_BEDROCK_BASE_URL: ["", "*bedrock-runtime*", "*/anthropic*"]}
+    base_url: https://bedrock-runtime.{AWS_REGION}.amazonaws.com/anthropic/v1
+    base_url_from: [AWS_BEDROCK_BASE_URL]
+    protocols: [anthropic_messages]
+    auth_style: header
+    header_name: x-api-key
+    passthrough_headers: [anthropic-version, anthropic-beta]
   - models: ["anthropic.*"]
     when: {AWS_BEDROCK_BASE_URL: ["", "*bedrock-mantle.*", "*/anthropic*"]}
     base_url: https://bedrock-mantle.{AWS_REGION}.api.aws/anthropic/v1

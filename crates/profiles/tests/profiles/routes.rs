@@ -279,3 +279,31 @@ fn calls_carry_a_credential_that_goes_into_a_request() {
     let problem = bedrock.credential_of_calls(&of(&[])).unwrap_err();
     assert!(problem.to_string().contains("AWS_BEARER_TOKEN_BEDROCK"));
 }
+
+#[test]
+fn each_form_of_a_model_name_leads_to_the_api_that_serves_it() {
+    const RUNTIME: &str = "bedrock-runtime.us-east-1.amazonaws.com/anthropic/v1";
+    const VERTEX: &str = "/publishers/anthropic/models";
+    #[rustfmt::skip]
+    let rows = [
+        ("aws-bedrock", "us.anthropic.claude-sonnet-5-5", RUNTIME),
+        ("aws-bedrock", "global.anthropic.claude-haiku-4-5-20251001-v1:0", RUNTIME),
+        ("aws-bedrock", "arn:aws:bedrock:us-east-1:111122223333:inference-profile/us.anthropic.claude-sonnet-5-5", RUNTIME),
+        ("aws-bedrock", "anthropic.claude-sonnet-5-5", "bedrock-mantle.us-east-1.api.aws/anthropic/v1"),
+        ("aws-bedrock", "openai.gpt-oss-120b-1:0", "/openai/v1"),
+        ("google-vertex-ai", "claude-haiku-4-5@20251001", VERTEX),
+        ("google-vertex-ai", "publishers/anthropic/models/claude-sonnet-5-5", VERTEX),
+        ("google-vertex-ai", "google/gemini-2.5-flash", "/endpoints/openapi"),
+        ("azure-openai", "claude-sonnet-5-5", "acme.services.ai.azure.com/anthropic/v1"),
+        ("azure-openai", "gpt-5", "acme.openai.azure.com/openai/v1"),
+    ];
+
+    let settings = config(&[("project", "acme"), ("resource", "acme")]);
+    for (id, model, end) in rows {
+        let url = profile(id)
+            .upstream(&settings, model, None)
+            .unwrap()
+            .base_url;
+        assert!(url.ends_with(end), "{model}: {url}");
+    }
+}
