@@ -80,7 +80,8 @@ pub struct Route {
     pub name: Name,
     /// The provider of the credential.
     pub provider: ProviderId,
-    /// The credential's key; `None` for the provider's first one.
+    /// The credential's key; `None` for the provider's first one. `apply` fills it in before
+    /// another key becomes the first.
     pub credential: Option<CredentialKey>,
     /// The model that calls use.
     pub model: String,

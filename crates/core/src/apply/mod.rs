@@ -331,6 +331,7 @@ impl Tx<'_> {
 
     /// Stores a record and marks it as changed.
     fn put_provider(&mut self, provider: Provider) {
+        self.pin_route_credentials(&provider);
         self.touched.insert(Key::Provider(provider.id));
         self.state.put_provider(provider.id, provider);
     }

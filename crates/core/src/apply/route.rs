@@ -6,9 +6,10 @@ use std::sync::Arc;
 use super::provider::check_count;
 use super::{Tx, changed};
 use crate::command::{DeleteRoute, Done, Kind, Outcome, Refusal, SetRoute};
-use crate::provider::{Route, limit};
+use crate::provider::{Provider, Route, limit};
 use crate::record::Key;
 use crate::state::WorkspaceMeta;
+use crate::version::Feature;
 
 impl Tx<'_> {
     /// Creates or replaces a route. A replaced route stays in its *set*, the group of files from which `evermint apply` created it.
@@ -50,6 +51,36 @@ impl Tx<'_> {
         self.state.routes.insert(key, Arc::new(route));
         self.audit_change("set-route", format_args!("{workspace}/{name}"));
         Ok(Done::Version(version))
+    }
+
+    /// Keeps the routes that use a provider's first credential with that credential, before the
+    /// provider is stored as `new`.
+    pub(super) fn pin_route_credentials(&mut self, new: &Provider) {
+        let Some(old) = self.state.providers.get(&new.id) else {
+            return;
+        };
+        let used = old.credentials.first().cloned();
+
+        // If the only credential is exchanged for another, the routes are meant to use that one.
+        let is_exchange = old.credentials.len() == 1 && new.credentials.len() == 1;
+        let would_move = used.is_some() && used.as_ref() != new.credentials.first();
+        if !would_move || is_exchange || !self.state.has(Feature::PinnedRoutes) {
+            return;
+        }
+
+        let unpinned = self
+            .state
+            .routes_of(new)
+            .filter(|route| route.credential.is_none());
+        for mut route in Vec::from_iter(unpinned.cloned()) {
+            route.credential.clone_from(&used);
+            route.touched = self.stamp.position;
+
+            let (workspace, name) = (route.workspace.clone(), route.name.clone());
+            self.touched
+                .insert(Key::Route(workspace.clone(), name.clone()));
+            self.state.routes.insert((workspace, name), Arc::new(route));
+        }
     }
 
     pub(super) fn delete_route(&mut self, command: &DeleteRoute) -> Outcome {

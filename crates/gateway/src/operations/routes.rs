@@ -38,6 +38,18 @@ pub(crate) struct NewRoute {
 }
 
 impl NewRoute {
+    /// The credential of the stored route of this name, if that has the same provider and URL.
+    fn current_credential<'s>(
+        &self,
+        state: &'s State,
+        provider: &Provider,
+    ) -> Option<&'s CredentialKey> {
+        let mut routes = state.routes_of(provider);
+        let stored =
+            routes.find(|route| route.name == self.name && route.upstream.url == self.upstream.url);
+        stored?.credential.as_ref()
+    }
+
     /// The credential that is stored with the route. `None` stands for the provider's first one.
     fn choose_credential(
         &self,
@@ -65,6 +77,16 @@ impl NewRoute {
             .map(|profile| profile.credential_of_calls(&candidates))
             .transpose()?
             .flatten();
+
+        // Setting a route again must not send a key that was added since to the route's server.
+        // Only the vendor's own API takes the key that its profile prefers.
+        let current = self.current_credential(state, provider);
+        let current = current.filter(|key| candidates.credentials.contains(key));
+        let preferred = if self.upstream.url.is_some() {
+            current.or(preferred)
+        } else {
+            preferred.or(current)
+        };
         if self.upstream == RouteUpstream::default() {
             return Ok(preferred
                 .filter(|key| provider.credentials.first() != Some(key))

@@ -125,7 +125,8 @@ impl Planner<'_> {
                 ));
             } else if route.credential.is_none() && stored.credentials.first() == Some(key) {
                 warnings.push(format!(
-                    "route {name} uses the provider's first credential, which was {key}"
+                    "route {name} uses the provider's first credential, which was {key}; unless this change \
+                     exchanges the only credential for another, set the route again with `evermint inference set`"
                 ));
             }
         }

@@ -6,6 +6,7 @@ use evermint_core::command::{Command, DeleteRefresh, StaticValue, UpdateProvider
 use evermint_core::id::{CredentialId, CredentialKey};
 use evermint_core::provider::Provider;
 use evermint_core::secret::Secret;
+use evermint_core::version::Feature;
 use evermint_seal::Context;
 
 use super::Planner;
@@ -169,6 +170,7 @@ impl Planner<'_> {
         for route in self.state.routes_of(stored) {
             let name = &route.name;
             if route.credential.is_none()
+                && !self.state.has(Feature::PinnedRoutes)
                 && let Some((new, old)) = values.keys().next().zip(stored.credentials.first())
                 && new < old
             {
