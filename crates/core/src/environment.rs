@@ -7,6 +7,7 @@
 //! error in one provider becomes a [`Problem`] and does not affect others.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
 use aws_lc_rs::digest::{Context, SHA256};
@@ -16,9 +17,9 @@ use crate::bundle::{AttachedInput, Inputs};
 use crate::credential::Credential;
 use crate::destinations::ProviderDestinations;
 use crate::id::{CredentialKey, SandboxId};
-use crate::profile::Auth;
 use crate::profile::binding::Binding;
 use crate::profile::catalog::Catalog;
+use crate::profile::{Auth, Profile};
 use crate::provider::Provider;
 
 /// Hosts that built-in profiles have had since release 0.1.3. They are no part of handles, so that programs under an
@@ -161,7 +162,7 @@ impl<'a> EnvironmentBuilder<'a> {
         let destinations = ProviderDestinations::new(profile, provider, routes);
 
         let bindings = destinations.possible_endpoints();
-        if bindings.is_empty() && !attached.credentials.is_empty() {
+        if destinations.has_no_endpoint() && !attached.credentials.is_empty() {
             let cause = match profile {
                 Some(_) => "its profile has no endpoint for these settings",
                 None => "it has neither a profile nor a base_url, so its endpoint is unknown",
@@ -194,7 +195,7 @@ impl<'a> EnvironmentBuilder<'a> {
                 .collect();
             variables.sort_by(|a, b| a.key.cmp(&b.key));
 
-            let own = destinations.for_credential(&credential.id.key);
+            let own = destinations.for_credential(credential);
             self.environment.secrets.push(SecretPart {
                 provider: Arc::clone(provider),
                 credential: Arc::clone(credential),
@@ -214,6 +215,36 @@ impl<'a> EnvironmentBuilder<'a> {
                 self.environment.plain.push(Plain {
                     provider: provider.name.to_string(),
                     key: key.to_string(),
+                    value,
+                });
+            }
+        }
+
+        if let Some(profile) = profile
+            && destinations.has_unrouted_gateway()
+        {
+            self.add_base_url(profile, provider);
+        }
+    }
+
+    /// Points the vendor's SDKs at a provider's base URL, if they get their key from that provider.
+    fn add_base_url(&mut self, profile: &Profile, provider: &'a Provider) {
+        let mut key_names = profile.credentials.iter().flat_map(|c| &c.env_vars);
+        if !key_names.any(|name| {
+            self.taken
+                .get(name)
+                .is_some_and(|owner| owner.id == provider.id)
+        }) {
+            return;
+        }
+
+        for (name, value) in profile.base_url_variables(&provider.config) {
+            let key = CredentialKey::new(name).expect("the name is a valid variable");
+            if let Entry::Vacant(free) = self.taken.entry(key) {
+                free.insert(provider);
+                self.environment.plain.push(Plain {
+                    provider: provider.name.to_string(),
+                    key: name.to_owned(),
                     value,
                 });
             }

@@ -17,11 +17,30 @@ pub(super) fn is_in(text: &str) -> bool {
     text.contains(EXAMPLE_ENDPOINT) || text.contains(EXAMPLE_MCP_URL)
 }
 
-/// The endpoints of a provider, by its profile and its settings.
+/// The endpoints of a provider, to which the cluster lets programs send its credentials.
 pub(super) async fn endpoints(
     provider: &v1::Provider,
     client: &ClientContext,
 ) -> Result<Vec<Binding>> {
+    let mut listed = Vec::new();
+    for credential in &provider.credentials {
+        let direct = credential
+            .destinations
+            .iter()
+            .filter(|address| !credential.route_only_destinations.contains(address));
+        listed.extend(direct.filter_map(|address| parse_destination(address)));
+    }
+    listed.sort();
+    listed.dedup();
+    if provider
+        .credentials
+        .iter()
+        .any(|c| !c.destinations.is_empty())
+    {
+        return Ok(listed);
+    }
+
+    // Replicas before 0.1.5 list no destinations.
     let request = v1::GetProfileRequest {
         workspace: client.workspace.clone(),
         id: provider.r#type.clone(),
@@ -31,6 +50,19 @@ pub(super) async fn endpoints(
     let profile = documents.into_iter().find_map(|document| document.profile);
     let profile = profile.context("this version cannot read the provider's profile")?;
     Ok(profile.bindings(&provider.config))
+}
+
+/// Reads `HOST:PORT` with an optional path.
+fn parse_destination(text: &str) -> Option<Binding> {
+    let (authority, path) = text.split_at(text.find('/').unwrap_or(text.len()));
+    let (host, port) = authority.rsplit_once(':')?;
+    Some(Binding {
+        host: host.trim_matches(['[', ']']).to_owned(),
+        port: port.parse().ok()?,
+        path: path.to_owned(),
+        body_rewrite: false,
+        refused_statuses: Vec::new(),
+    })
 }
 
 /// Replaces the example API with `url`, or else with `endpoints`. Returns `None` if neither provides an API.

@@ -25,9 +25,17 @@ fn credential(c: &v1::Credential, page: &Page) -> Row {
     ]
 }
 
-fn destinations(credential: &v1::Credential) -> Option<String> {
-    let listed = credential.destinations.join(", ");
-    (!listed.is_empty()).then(|| format!("{} may be sent to {listed}", credential.key))
+fn destinations(credential: &v1::Credential) -> Vec<String> {
+    let mut lines = Vec::new();
+    if !credential.destinations.is_empty() {
+        let listed = credential.destinations.join(", ");
+        lines.push(format!("{} may be sent to {listed}", credential.key));
+    }
+    if !credential.route_only_destinations.is_empty() {
+        let listed = credential.route_only_destinations.join(", ");
+        lines.push(format!("  only through routes: {listed}"));
+    }
+    lines
 }
 
 pub(crate) fn row(p: &v1::Provider, page: &Page) -> Row {
@@ -67,7 +75,7 @@ impl Render for v1::Provider {
             "no credentials; add a minted one with `evermint provider refresh configure`",
             credential,
         );
-        paragraph(self.credentials.iter().filter_map(destinations), page);
+        paragraph(self.credentials.iter().flat_map(destinations), page);
     }
 }
 
@@ -91,6 +99,7 @@ mod tests {
                 expires_at_ms: Some(NOW + 41 * 60_000),
                 verdict: v1::Verdict::Fresh as i32,
                 outputs: Vec::new(),
+                route_only_destinations: Vec::new(),
                 destinations: vec!["aiplatform.googleapis.com:443".into()],
             }],
             version: 3,

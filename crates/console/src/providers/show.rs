@@ -99,9 +99,7 @@ pub(super) async fn one(visit: Visit) -> Result<Response, Refusal> {
         let link = history_link(&visit.workspace, name, key);
         let cause = credential.refresh.as_ref().map(|r| r.health.cause.clone());
         let listed = provider.credentials.iter().find(|listed| listed.key == key);
-        let destinations = listed
-            .map(|listed| listed.destinations.join(", "))
-            .unwrap_or_default();
+        let destinations = listed.map(destinations).unwrap_or_default();
         let mut row = Row::new(
             key,
             link,
@@ -142,4 +140,15 @@ pub(super) async fn one(visit: Visit) -> Result<Response, Refusal> {
         ..Table::default()
     });
     Ok(html(&page))
+}
+
+fn destinations(credential: &v1::Credential) -> String {
+    let described = credential.destinations.iter().map(|address| {
+        if credential.route_only_destinations.contains(address) {
+            format!("{address} (only through routes)")
+        } else {
+            address.clone()
+        }
+    });
+    Vec::from_iter(described).join(", ")
 }

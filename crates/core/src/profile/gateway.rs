@@ -136,6 +136,53 @@ impl Profile {
         self.base_url_settings().any(|setting| setting == name)
     }
 
+    /// The provider's base URL without the path of a call, and without a query.
+    pub(crate) fn given_base_url(&self, config: &BTreeMap<String, String>) -> Option<String> {
+        let mut values = self.base_url_settings().filter_map(|name| {
+            if self.is_given(config, name) {
+                self.config_value(config, name).map(|(value, _)| value)
+            } else {
+                config.get(name).map(String::as_str)
+            }
+        });
+        let given = values.find(|value| !value.trim().is_empty())?.trim();
+        Some(
+            given
+                .parse()
+                .map_or_else(|_| given.to_owned(), |url| PastedUrl::parse(&url).base),
+        )
+    }
+
+    /// The variables without which a vendor's SDKs would call the vendor instead of the provider's
+    /// base URL. Each has the form that its SDK expects.
+    pub(crate) fn base_url_variables(
+        &self,
+        config: &BTreeMap<String, String>,
+    ) -> Vec<(&'static str, String)> {
+        let Ok(upstream) = self.upstream(config, "", None) else {
+            return Vec::new();
+        };
+        let url = upstream.base_url;
+        let with_version = if upstream.base_url_is_exact || has_version(path_of(&url)) {
+            url.clone()
+        } else {
+            format!("{url}/v1")
+        };
+
+        match self.base_url_settings().next().map(String::as_str) {
+            // LangChain and LlamaIndex read the second name.
+            Some("OPENAI_BASE_URL") => vec![
+                ("OPENAI_BASE_URL", with_version.clone()),
+                ("OPENAI_API_BASE", with_version),
+            ],
+            Some("NVIDIA_BASE_URL") => vec![("NVIDIA_BASE_URL", with_version)],
+            Some("ANTHROPIC_BASE_URL") => {
+                vec![("ANTHROPIC_BASE_URL", url.trim_end_matches("/v1").to_owned())]
+            }
+            _ => Vec::new(),
+        }
+    }
+
     fn base_url_settings(&self) -> impl Iterator<Item = &String> {
         self.inference.iter().flat_map(|api| &api.base_url_from)
     }

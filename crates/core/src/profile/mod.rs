@@ -17,6 +17,7 @@ mod gateway;
 pub mod google_file;
 pub mod known_issuer;
 pub mod login;
+pub(crate) mod own_server;
 pub mod pasted_url;
 pub mod refresh;
 pub mod refusal;

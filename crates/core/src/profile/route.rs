@@ -199,7 +199,7 @@ impl Profile {
     }
 
     /// Whether the provider has its own value for a setting, and not only the default.
-    fn is_given(&self, config: &BTreeMap<String, String>, name: &str) -> bool {
+    pub(super) fn is_given(&self, config: &BTreeMap<String, String>, name: &str) -> bool {
         let key = self.config.iter().find(|key| key.name == name);
         config.iter().any(|(given, value)| {
             key.is_some_and(|key| key.is_called(given)) && !value.trim().is_empty()

@@ -260,3 +260,62 @@ async fn a_credential_that_a_route_uses_cannot_be_removed() {
     );
     site.stop().await;
 }
+
+/// The credential that the sandbox `box` gets for its route; empty if there is none.
+fn key_of_route(site: &Site) -> String {
+    let bundle = site.json(&["sandbox", "bundle", "box"]);
+    bundle["routes"][0]["credential_key"]
+        .as_str()
+        .unwrap_or_default()
+        .to_owned()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_route_keeps_its_credential_when_others_come_and_go() {
+    let site = site_with_provider("").await;
+    let set = "inference set --provider corp --model m";
+
+    #[rustfmt::skip]
+    let steps = [
+        (set, "OPENAI_API_KEY"),
+        ("provider update corp --remove-credential OPENAI_API_KEY --credential MODEL_KEY=k", "MODEL_KEY"),
+        ("provider update corp --credential SPARE_KEY=k", "MODEL_KEY"),
+        ("provider update corp --remove-credential MODEL_KEY", ""),
+        (set, "SPARE_KEY"),
+        ("provider update corp --credential APIM_KEY=k", "SPARE_KEY"),
+        (set, "SPARE_KEY"),
+    ];
+    for (command, key) in steps {
+        done(&site, command);
+        assert_eq!(key_of_route(&site), key, "{command}");
+    }
+    site.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_base_url_works_without_a_route_and_the_url_of_a_route_is_marked() {
+    let site = site_with_provider(&format!("--config base_url={GATEWAY}")).await;
+    let bundle = site.json(&["sandbox", "bundle", "box"]);
+    let endpoints = bundle["credentials"][0]["endpoints"].to_string();
+    assert!(endpoints.contains("llm.corp.example"), "{bundle}");
+    let plain = bundle["plain"].to_string();
+    assert!(
+        plain.contains("OPENAI_BASE_URL") && plain.contains(GATEWAY),
+        "{bundle}"
+    );
+
+    // The key now belongs to another server.
+    done(
+        &site,
+        "inference set --provider corp --model m --url https://other.example",
+    );
+    let bundle = site.json(&["sandbox", "bundle", "box"]);
+    assert_eq!(bundle["credentials"][0]["endpoints"], serde_json::json!([]));
+    let shown = done(&site, "provider get corp").out;
+    assert!(
+        shown
+            .contains("may be sent to other.example:443\n  only through routes: other.example:443"),
+        "{shown}"
+    );
+    site.stop().await;
+}

@@ -86,7 +86,7 @@ pub(crate) fn provider(
         config: provider.config.clone(),
         credentials: state
             .credentials_of(provider)
-            .map(|c| credential(state, c, &destinations.for_credential(&c.id.key), now))
+            .map(|c| credential(state, c, &destinations.for_credential(c), now))
             .collect(),
         labels: provider.labels.clone(),
         version: provider.version,
@@ -112,6 +112,11 @@ fn credential(
             .names()
             .into_iter()
             .filter(|name| **name != credential.id.key)
+            .map(ToString::to_string)
+            .collect(),
+        route_only_destinations: destinations
+            .route_only()
+            .iter()
             .map(ToString::to_string)
             .collect(),
         destinations: destinations.all().iter().map(ToString::to_string).collect(),
