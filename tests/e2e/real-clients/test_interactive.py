@@ -1,4 +1,4 @@
-"""Claude Code on a terminal, started with the commands of its guide."""
+"""The coding agents on a terminal, started with the commands of their guides."""
 
 import contextlib
 import os
@@ -10,9 +10,11 @@ import subprocess
 import termios
 import time
 
+import guides
+import pytest
 from laptop import IDENTITY, ROOT, new_laptop
 from mocks.world import world
-from sandbox import HERE
+from sandbox import HERE, PROMPT, PROVIDERS
 from test_manual import blocks
 
 ENTER, DOWN, SHIFT_TAB = "\r", "\x1b[B", "\x1b[Z"
@@ -32,7 +34,7 @@ class Terminal:
         return LAYOUT.sub("", self.unread.decode(errors="replace"))
 
     def answer(self, prompt, *keys):
-        deadline = time.monotonic() + 40
+        deadline = time.monotonic() + 120
         while prompt.replace(" ", "") not in (screen := self.read(0.2)):
             assert time.monotonic() < deadline, screen
         for key in keys:
@@ -59,32 +61,109 @@ def on_terminal(laptop, script):
             os.close(inner)
 
 
-def test_claude_code_edits_commits_and_resumes(site):
-    start, resume, *_ = (script for script, _ in blocks((ROOT / "docs/guides/agents/claude-code.md").read_text()))
+@pytest.fixture
+def laptop(site):
     with new_laptop(site) as laptop:
-        claude = next(HERE.glob("node_modules/@anthropic-ai/claude-code-linux-*64"))
+        modules = HERE / "node_modules"
+        agents = [
+            *modules.glob("@anthropic-ai/claude-code-linux-*64"),
+            *modules.glob("opencode-linux-*64/bin"),
+            modules / ".bin",
+        ]
         laptop.variables |= {
-            "PATH": f"{claude}:{laptop.variables['PATH']}",
+            "PATH": os.pathsep.join(map(str, [*agents, laptop.variables["PATH"]])),
             "TERM": "xterm-256color",
             "SHELL": "/bin/bash",
         }
         laptop.write("shop/receipt", world.receipt)
         laptop.directory = laptop.home / "shop"
-        laptop.run(f"""{IDENTITY}; git init -q; echo old > notes; git add .; git commit -qm First; evermint up
+        laptop.run(f"""{IDENTITY}; git init -qb main; echo old > notes; git add .; git commit -qm First; evermint up
             evermint provider create my-vertex --type vertex --credential GOOGLE_SERVICE_ACCOUNT_JSON=@$HOME/sa.json""")
-        world.command = "sed -i s/old/new/ notes && git commit -qam Edit && cat receipt"
+        yield laptop
 
-        with on_terminal(laptop, start) as terminal:
-            terminal.answer("trust this folder", DOWN, ENTER)
-            # The mock cannot play the model that approves commands in auto mode, so the user approves them.
-            terminal.answer("auto mode on", SHIFT_TAB, "Update the notes.", ENTER)
-            terminal.answer("Do you want to proceed", ENTER)
-            terminal.answer(f"The tool said {world.receipt}", "/exit", ENTER)
-        assert (
-            laptop.run("git log -1 --format='%an: %s'; git show HEAD:notes; git status -s") == "Developer: Edit\nnew\n"
-        )
 
-        with on_terminal(laptop, resume) as terminal:
-            terminal.answer("ago", ENTER)
-            terminal.answer(f"The tool said {world.receipt}", "/exit", ENTER)
-        assert not (laptop.home / ".claude").exists()
+def commands(agent):
+    return [script for script, _ in blocks((ROOT / f"docs/guides/agents/{agent}.md").read_text())]
+
+
+def test_claude_code_edits_commits_and_resumes(laptop):
+    start, resume, *_ = commands("claude-code")
+    world.command = "sed -i s/old/new/ notes && git commit -qam Edit && cat receipt"
+
+    with on_terminal(laptop, start) as terminal:
+        terminal.answer("trust this folder", DOWN, ENTER)
+        # The mock cannot play the model that approves commands in auto mode, so the user approves them.
+        terminal.answer("auto mode on", SHIFT_TAB, "Update the notes.", ENTER)
+        terminal.answer("Do you want to proceed", ENTER)
+        terminal.answer(f"The tool said {world.receipt}", "/exit", ENTER)
+    assert laptop.run("git log -1 --format='%an: %s'; git show HEAD:notes; git status -s") == "Developer: Edit\nnew\n"
+
+    with on_terminal(laptop, resume) as terminal:
+        terminal.answer("ago", ENTER)
+        terminal.answer(f"The tool said {world.receipt}", "/exit", ENTER)
+    assert not (laptop.home / ".claude").exists()
+
+
+def test_claude_code_works_for_three_runs_in_one_clone_although_one_is_killed(laptop):
+    start, proceed = (block.strip() for block in guides.blocks("isolation.md", "Use a private clone"))
+    laptop.run("""evermint inference set --provider my-vertex --model claude-sonnet-5-5
+        git lfs install; git lfs track '*.png'; echo zero > 0.png; echo node_modules > .gitignore; echo {} > package.json
+        mkdir package; echo '{"name": "three", "version": "1.0.0"}' > package/package.json
+        echo 'console.log("three")' > package/index.js; tar czf three.tgz package; rm -r package
+        git add .; git commit -qm Project""")
+
+    def ask(terminal, command):
+        world.next_prompt(command)
+        terminal.answer("manual", "Go on.", ENTER)
+        terminal.answer("Do you want to proceed", ENTER)
+        terminal.answer(f"The tool said {world.receipt}")
+
+    with on_terminal(laptop, start) as terminal:
+        terminal.answer("trust this folder", DOWN, ENTER)
+        terminal.answer("auto mode on", SHIFT_TAB)
+        ask(terminal, "npm install --offline ./three.tgz && echo one > 1.png && git add . && git commit -qm One")
+        terminal.answer("", "/exit", ENTER)
+
+    with on_terminal(laptop, f"(echo $BASHPID > ~/agent; exec {proceed}) || true") as terminal:
+        ask(terminal, "echo two > 2.png && git config core.fsmonitor 'touch ~/ran; false'")
+        laptop.run("kill -KILL $(cat ~/agent)")
+
+    with on_terminal(laptop, proceed) as terminal:
+        ask(terminal, "node node_modules/three > 3.png")
+        terminal.answer("", "/exit", ENTER)
+
+    laptop.run("rm -rf ~/.local/state/evermint/clones; git merge isolated/search/main; test ! -e ~/ran -a ! -e node_modules")
+    assert laptop.run("git lfs ls-files --name-only | xargs cat") == "zero\none\ntwo\nthree\n"
+
+
+def test_codex_gets_past_its_trust_prompt_and_also_runs_in_a_script(laptop):
+    start, add_mcp_server = commands("codex")
+    laptop.run(f"evermint provider create my-azure {PROVIDERS['azure']}")
+
+    with on_terminal(laptop, start) as terminal:
+        terminal.answer("Trust", ENTER)
+        terminal.answer("shortcuts", PROMPT, ENTER)
+        terminal.answer(world.receipt, "/quit", ENTER)
+    assert f"The tool said {world.receipt}" in laptop.run(f"{start.strip()} exec '{PROMPT}'")
+
+    laptop.run("evermint up --issuers-allow-endpoints login.example.com")
+    laptop.run(f"evermint provider create notes {' '.join(PROVIDERS['mcp'].split())}\n{add_mcp_server}")
+    assert "mcp.example.com" in laptop.run(f"{start.strip()} mcp list")
+
+
+def test_gemini_cli_answers(laptop):
+    # On a busy machine, Gemini CLI sometimes gets no output from a command that exits immediately.
+    world.command = "cat receipt && sleep 3"
+    with on_terminal(laptop, commands("gemini-cli")[0]) as terminal:
+        terminal.answer("Do you trust", ENTER)
+        terminal.answer("Use Gemini API Key", ENTER)
+        terminal.answer("Enter Gemini API Key", ENTER)
+        terminal.answer("Type your message", PROMPT, ENTER)
+        terminal.answer("Allow once", ENTER)
+        terminal.answer(f"The tool said {world.receipt}", "/quit", ENTER)
+
+
+def test_opencode_answers(laptop):
+    with on_terminal(laptop, commands("opencode")[0]) as terminal:
+        terminal.answer("Ask anything", PROMPT, ENTER)
+        terminal.answer(world.receipt, "/exit", ENTER)

@@ -1,7 +1,6 @@
 """The model behind each API. It asks for one tool call, and then repeats the receipt from the tool's result."""
 
 import json
-import re
 from dataclasses import dataclass, field
 
 from .world import world
@@ -26,15 +25,15 @@ class Turn:
 
 async def turn(model, body, tools):
     """The answer to `body`. `tools` has the JSON schema of each tool's arguments, by name."""
-    if receipt := re.search(r"receipt-[0-9a-f]{16}", json.dumps(body)):
-        return Turn(f"The tool said {receipt[0]}.")
+    if world.receipt in json.dumps(body):
+        return Turn(f"The tool said {world.receipt}.")
     # The tool of the MCP server has a prefix in each agent.
     wants_mcp = "MCP server for the receipt" in json.dumps(body)
     fitting = [name for name in tools if (name.endswith("read_receipt") if wants_mcp else name in SHELLS)]
     name = "exec" if "exec" in tools else next(iter(fitting), None)
     if not name:
         return Turn(f"None of these tools helps: {' '.join(tools)}")
-    if '"call_1"' in json.dumps(body):
+    if f'"{world.call_id}"' in json.dumps(body):
         return Turn(f"The tool gave no receipt: {json.dumps(body)[-3000:]}")
     world.models.add(model)
     await world.interrupt()

@@ -32,7 +32,7 @@ async def claude(model, body):
     }
     stop = {"stop_reason": "tool_use" if said.tool else "end_turn", "stop_sequence": None}
     if said.tool:
-        block = {"type": "tool_use", "id": "call_1", "name": said.tool, "input": {}}
+        block = {"type": "tool_use", "id": world.call_id, "name": said.tool, "input": {}}
         whole, delta = (
             {"input": said.arguments},
             {"type": "input_json_delta", "partial_json": json.dumps(said.arguments)},

@@ -22,8 +22,14 @@ class World:
         self.receipt = f"receipt-{secrets.token_hex(8)}"  # only a tool knows it
         self.repositories = None  # the directory of the git server
         self.command = "cat receipt"  # what the model asks a shell tool to run
+        self.call_id = "call_1"  # of Claude's tool call; each prompt in a conversation needs its own
         self.fault = None
         self.recorded = None  # if it is a list, the model APIs only append their requests to it
+
+    def next_prompt(self, command):
+        """Makes Claude call its shell tool once more in a conversation that has a receipt already."""
+        self.receipt, self.call_id = f"receipt-{secrets.token_hex(8)}", f"call_{secrets.token_hex(8)}"
+        self.command = f"{command} && printf 'receipt-%s' {self.receipt.removeprefix('receipt-')}"
 
     def issue(self, api, token=None):
         token = token or f"{api}-{secrets.token_hex(16)}"
