@@ -9,9 +9,7 @@
 
 x-replica: &replica
   image: evermint
-  build:
-    context: ..
-    dockerfile: deploy/Dockerfile
+  pull_policy: never
   restart: unless-stopped
   stop_grace_period: 40s
   network_mode: host
@@ -31,8 +29,15 @@ x-environment: &environment
 
 services:
   # Compose mounts a secret with the owner and the mode of its file, so the replicas' user needs a copy.
+  # This service also builds the image for all others.
   key:
-    image: debian:bookworm-slim
+    image: evermint
+    build:
+      context: ..
+      dockerfile: deploy/Dockerfile
+    user: root
+    entrypoint: ["env"]
+    healthcheck: { disable: true }
     network_mode: none
     command: ["install", "--owner=10001", "--mode=0400", "/run/secrets/kek", "/run/key/kek"]
     secrets: [kek]

@@ -244,7 +244,7 @@ fn deployed_command_lines_parse() {
     assert_eq!(probes.len(), 1);
     probes.iter().for_each(|c| runs(c));
     let image = lists(&deployed("Dockerfile"), "CMD ");
-    assert_eq!(image.len(), 2);
+    assert_eq!(image.len(), 1);
     image.iter().for_each(|c| runs(c));
     let unit = deployed("evermint.service");
     let (_, line) = unit

@@ -109,10 +109,8 @@ fn a_scheduled_backup_is_tested_while_the_cluster_runs() {
 
 #[test]
 fn three_hosts_become_a_cluster() {
-    let blocks = blocks(TRANSPORT, "Start three replicas", "sh");
-    let [serve, join] = blocks[..] else {
-        panic!("{blocks:?}")
-    };
+    let serve = blocks(TRANSPORT, "Start replicas without systemd", "sh")[0];
+    let join = blocks(TRANSPORT, "Start three replicas", "sh")[1];
     // "Only the names in the two `advertise` options differ."
     let serve = serve.replace("-advertise https://a:", "-advertise https://$HOST:");
     let serve = serve.replace("-advertise a:", "-advertise $HOST:");
