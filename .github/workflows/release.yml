@@ -8,11 +8,14 @@ permissions:
   contents: read
 
 jobs:
+  tests:
+    uses: ./.github/workflows/ci.yml
+
   packages:
     strategy:
       matrix:
-        # The oldest Ubuntu that the packages support.
-        runner: [ubuntu-22.04, ubuntu-22.04-arm]
+        # deploy/package links against an older glibc than the runner has.
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
     steps:
       - uses: actions/checkout@v4
@@ -32,7 +35,7 @@ jobs:
 
   # Each architecture builds its image from its archive, without an emulator.
   images:
-    needs: packages
+    needs: [tests, packages]
     strategy:
       matrix:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
