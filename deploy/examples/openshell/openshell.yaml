@@ -6,7 +6,7 @@ server:
       configMap: { name: evermint-ca }
   extraVolumeMounts:
     - name: evermint-ca
-      subPath: ca.crt
-      # Names in this directory are eight hexadecimal digits, a dot and a number.
-      mountPath: /etc/ssl/certs/e4e23147.0
+      subPath: ca-certificates.crt
+      # The gateway's image names this file in a variable, so the rest of the directory is ignored.
+      mountPath: /etc/ssl/certs/ca-certificates.crt
       readOnly: true
