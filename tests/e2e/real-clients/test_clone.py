@@ -106,6 +106,18 @@ def test_a_project_that_cannot_be_cloned_safely_is_refused(laptop, before, optio
     assert cause in done.stderr
 
 
+def test_a_path_of_read_is_ignored_only_in_that_run(laptop):
+    laptop.run("echo value > local.env")
+    in_clone(laptop, "echo /own >> .git/info/exclude", "--read web --read local.env")
+    in_clone(laptop, "test ! -e local.env; touch own web/new")
+    assert laptop.run("git diff --name-only ...isolated/task/main") == "web/new\n"
+
+
+def test_a_filter_that_the_clone_lacks_is_reported(laptop):
+    laptop.run("git-crypt init")
+    assert "filter.git-crypt.clean" in in_clone(laptop, "true").stderr
+
+
 def test_each_plain_clone_is_fresh_and_the_printed_directions_work(laptop):
     output = laptop.run(isolated("echo first > note", "--clone"))
     laptop.run(isolated("test ! -e note", "--clone"))

@@ -112,6 +112,9 @@ pub(super) fn report(finished: Finished) -> i32 {
         note(&format!("the command's work is in the branch {branch}"));
     }
     if let Some(directions) = &finished.clone_directions {
+        if finished.branches.is_empty() {
+            note("no work was fetched from the clone");
+        }
         note(directions);
     }
     finished.status

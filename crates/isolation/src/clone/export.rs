@@ -46,6 +46,12 @@ pub(super) fn deliver(
     }
 
     let prefix = fetch(name, &bundle, origin)?;
+    if prefix != format!("isolated/{name}") {
+        warn(&format!(
+            "isolated/{name}/… was left as it is, because it is checked out or has commits that the clone lacks"
+        ));
+    }
+
     let heads = git::run(origin.git()?.args(["bundle", "list-heads"]).arg(&bundle))?;
     let branches = heads
         .lines()

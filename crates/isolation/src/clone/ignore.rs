@@ -11,6 +11,10 @@ use crate::mounts::Mounts;
 use crate::paths::{Entry, create_real_dir, read_regular, resolve};
 use crate::project::Project;
 
+/// The lines around the rules of one run in the clone's `info/exclude`.
+const BEGIN: &str = "# Evermint replaces the following rules at each run.\n";
+const END: &str = "# End of Evermint's rules.\n";
+
 /// The repository's own rules, followed by the paths of `--read`, which often hold secrets.
 /// `mounts` still has to show the user's checkout.
 pub(super) fn users_rules(
@@ -67,16 +71,20 @@ pub(super) fn users_rules(
     rules
 }
 
-/// Appends `rules` to the clone's own. Those of earlier runs stay, because the mount points of
-/// their `--read` paths are still in the clone.
-pub(super) fn add_rules(clone: &Path, rules: &str) -> io::Result<()> {
+/// Replaces the rules of the previous run, and keeps those that the command has added.
+pub(super) fn set_rules(clone: &Path, rules: &str) -> io::Result<()> {
     create_real_dir(&clone.join(".git/info"))?;
     let file = Entry::at(&clone.join(".git/info/exclude"))?;
+    let block = format!("{BEGIN}{rules}{END}");
 
-    match file.read() {
-        Ok(present) if present.ends_with(rules.as_bytes()) => Ok(()),
-        Ok(present) => file.overwrite(&[&present[..], b"\n", rules.as_bytes()].concat()),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => file.create(rules.as_bytes()),
-        Err(error) => Err(error),
-    }
+    let present = match file.read() {
+        Ok(present) => String::from_utf8_lossy(&present).into_owned(),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            return file.create(block.as_bytes());
+        }
+        Err(error) => return Err(error),
+    };
+    let (before, rest) = present.split_once(BEGIN).unwrap_or(("", &present));
+    let after = rest.split_once(END).map_or(rest, |(_, after)| after);
+    file.overwrite(format!("{before}{block}{after}").as_bytes())
 }

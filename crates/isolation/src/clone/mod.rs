@@ -22,7 +22,7 @@ use self::origin::Origin;
 use self::store::CloneName;
 use crate::bubblewrap::{self, FirstProgram};
 use crate::error::Error;
-use crate::git::{ActiveSetting, Git};
+use crate::git::{ActiveSetting, Git, printable};
 use crate::mounts::{Mount, Mounts};
 use crate::paths::{Entry, create_real_dir, resolve};
 use crate::project::Project;
@@ -43,6 +43,8 @@ pub(crate) struct PrivateClone {
     dir: PathBuf,
     is_new: bool,
     origin: Origin,
+    /// The empty files that bubblewrap creates in the clone, to mount those of `--read` on them.
+    mount_points: Vec<PathBuf>,
     /// What the export sees, and its environment.
     export_mounts: Mounts,
     export_variables: BTreeMap<String, String>,
@@ -78,8 +80,15 @@ impl PrivateClone {
         }
 
         prepare(&dir, project)?;
+        warn_of_missing_filters(settings, warn);
+        let read = project.read.iter().flat_map(|path| path.strip_prefix(root));
+        let mount_points = read
+            .map(|path| dir.join(path))
+            .filter(|path| !path.exists())
+            .collect();
+
         let rules = ignore::users_rules(&origin, project, settings, mounts, warn);
-        ignore::add_rules(&dir, &rules).map_err(|error| {
+        ignore::set_rules(&dir, &rules).map_err(|error| {
             failed(format!(
                 "cannot write {}/.git/info/exclude: {error}; repair that path, or give --clone another name",
                 dir.display()
@@ -97,6 +106,7 @@ impl PrivateClone {
             name: name.clone(),
             dir,
             is_new,
+            mount_points,
             origin,
             export_mounts,
             export_variables,
@@ -130,7 +140,7 @@ impl PrivateClone {
         format!(
             "the clone is kept in {dir}\n  \
              to continue in it: repeat the command with --clone {}\n  \
-             to delete it:      rm -rf '{}'\n  \
+             to delete it, with its ignored files, stashes and all else that was not fetched: rm -rf '{}'\n  \
              do not use git or an editor there outside the sandbox: they would run what the command has configured",
             self.name,
             dir.replace('\'', r"'\''")
@@ -139,6 +149,13 @@ impl PrivateClone {
 
     /// Fetches the command's work into branches of the user's repository, and returns their names.
     pub(crate) fn fetch_back(mut self, warn: Warn) -> Vec<String> {
+        for entry in self.mount_points.iter().flat_map(|path| Entry::at(path)) {
+            if entry.read().is_ok_and(|content| content.is_empty()) {
+                // If this fails, the next run sees an empty file.
+                let _ = entry.remove();
+            }
+        }
+
         let delivered = self.export_sandbox().and_then(|sandbox| {
             export::deliver(&self.name, &self.dir, &self.origin, sandbox, warn)
         });
@@ -164,6 +181,20 @@ impl PrivateClone {
             sandbox.args(["--setenv", name, value]);
         }
         Ok(sandbox)
+    }
+}
+
+fn warn_of_missing_filters(settings: &[ActiveSetting], warn: Warn) {
+    for ActiveSetting {
+        is_local, setting, ..
+    } in settings
+    {
+        if *is_local && setting.is_any(&["filter.*.clean"]) && !setting.is_lfs_filter() {
+            warn(&format!(
+                "the clone does not have {}; if that filter encrypts files, new ones are committed in plain text",
+                printable(&setting.key)
+            ));
+        }
     }
 }
 
