@@ -1,11 +1,13 @@
 """A developer who has only the login of gcloud, az or aws. The tools are the real ones, from ./install-cloud-tools."""
 
+import contextlib
 import json
 import subprocess
 import time
 from dataclasses import dataclass
 
 import pytest
+from cluster import wait_for
 from laptop import new_laptop
 from mocks.people import LIFETIME, TENANT, people
 from mocks.world import world
@@ -115,8 +117,8 @@ def cloud(request):
     return CLOUDS[request.param]
 
 
-@pytest.fixture
-def laptop(site, cloud):
+@contextlib.contextmanager
+def laptop_with_tool(site, cloud):
     real_tool = TOOLS / cloud.tool / "bin" / cloud.tool
     assert real_tool.exists(), f"run {HERE}/install-cloud-tools"
 
@@ -139,6 +141,12 @@ def laptop(site, cloud):
         laptop.directory = laptop.home / "project"
         yield laptop
     people.reset()
+
+
+@pytest.fixture
+def laptop(site, cloud):
+    with laptop_with_tool(site, cloud) as laptop:
+        yield laptop
 
 
 def log_in(laptop, cloud, person):
@@ -199,3 +207,18 @@ def test_a_switch_in_the_tool_changes_the_identity_only_on_request(laptop, cloud
 
     laptop.run("evermint provider update mine --from-existing")
     program.call_until(lambda result: is_answer(result) and BOB in callers())
+
+
+def test_a_network_error_is_not_reported_as_an_expired_login(laptop, cloud):
+    log_in(laptop, cloud, ALICE)
+    laptop.run(f"evermint up; evermint provider create mine {cloud.options} --from-existing")
+    laptop.run(f"sed -i '2i export HTTPS_PROXY=http://127.0.0.1:1' ~/.cargo/bin/{cloud.tool}")
+
+    def failed_refresh():
+        (refresh,) = json.loads(laptop.attempt("evermint -o json provider refresh status mine").stdout)["refreshes"]
+        return refresh if refresh["cause"] else None
+
+    time.sleep(LIFETIME + 1)
+    refresh = wait_for("a refresh fails", failed_refresh)
+    assert refresh["verdict"] in {"retrying", "expired"}
+    assert refresh["remedy"].startswith("check the network")

@@ -201,6 +201,7 @@ async fn find_on_this_machine(
             settings,
             options: args.mint.refresh().unwrap_or_default(),
             is_new: true,
+            command: None,
             needs_keys: !args.credential.is_empty() || !args.credential_expires_at.is_empty(),
         };
         return search.run(client).await;

@@ -49,6 +49,8 @@ pub(super) struct Search<'a> {
     pub(super) options: v1::ConfigureRefreshRequest,
     /// A provider that exists keeps its settings.
     pub(super) is_new: bool,
+    /// The saved command that mints for it now.
+    pub(super) command: Option<&'a str>,
     /// Whether it needs the keys in AWS's credentials file themselves, as for assuming a role.
     pub(super) needs_keys: bool,
 }
@@ -76,6 +78,9 @@ impl Search<'_> {
                 let mut existing = match &login {
                     Some(login) => {
                         self.report_login(login, &found);
+                        if let Some(previous) = self.command {
+                            login.warn_of_switch(previous, &replica);
+                        }
                         Existing {
                             credentials: BTreeMap::new(),
                             config: found.config.clone(),
@@ -174,10 +179,17 @@ impl Search<'_> {
         for origin in found.origins.iter().chain(&found.config_origins) {
             note(&format!("found {origin}"));
         }
+
+        let is_from_aws_file =
+            !found.has_variables && found.values.contains_key("AWS_ACCESS_KEY_ID");
+        let profile = is_from_aws_file.then(|| discover::aws_profile(&LocalHost));
+        if let Some(profile) = &profile {
+            note(&format!("these are the keys of the profile {profile}"));
+        }
         if found.values.contains_key("AWS_SESSION_TOKEN") {
             note(&format!(
-                "this session will expire; after your next login, run `evermint provider update {} --from-existing`",
-                self.name
+                "this session expires at a time that Evermint does not know; after your next login, run `{}`",
+                CloudTool::update_command(self.name, profile.as_deref())
             ));
         }
 

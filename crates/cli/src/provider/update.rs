@@ -131,13 +131,29 @@ async fn find_on_this_machine(
         let stored = queries::provider(&args.name, true, client).await?;
         let provider = stored.provider.unwrap_or_default();
         let profile = calls::profile(&provider.r#type, client).await?;
+        let refreshes = refreshes(&args.name, client).await?;
+
+        // The user's own session would have other permissions than a role, and a refresh cannot
+        // replace several static credentials in one change.
+        let assumes_role = refreshes
+            .iter()
+            .any(|status| matches!(status.strategy.parse(), Ok(Strategy::AwsStsAssumeRole)));
+        let has_copy = provider
+            .credentials
+            .iter()
+            .any(|credential| credential.key == "AWS_SECRET_ACCESS_KEY");
+        let command = refreshes
+            .iter()
+            .find_map(|status| status.public_material.get("command"));
+
         let search = Search {
             name: &args.name,
             profile: &profile,
             settings: &provider.config,
             options: v1::ConfigureRefreshRequest::default(),
             is_new: false,
-            needs_keys: assumes_role(&args.name, client).await?,
+            command: command.map(String::as_str),
+            needs_keys: assumes_role || has_copy,
         };
         return search.run(client).await;
     }
@@ -148,8 +164,7 @@ async fn find_on_this_machine(
         .unwrap_or_default())
 }
 
-/// Whether the provider assumes an AWS role. The user's own session would have other permissions.
-async fn assumes_role(name: &str, client: &ClientContext) -> Result<bool> {
+async fn refreshes(name: &str, client: &ClientContext) -> Result<Vec<v1::RefreshStatus>> {
     let request = v1::GetRefreshStatusRequest {
         workspace: client.workspace.clone(),
         provider: name.to_owned(),
@@ -157,8 +172,7 @@ async fn assumes_role(name: &str, client: &ClientContext) -> Result<bool> {
         ..Default::default()
     };
     let found = client.gateways.read_unless(Code::NotFound, request).await?;
-    let mut refreshes = found.iter().flat_map(|found| &found.refreshes);
-    Ok(refreshes.any(|status| matches!(status.strategy.parse(), Ok(Strategy::AwsStsAssumeRole))))
+    Ok(found.map(|found| found.refreshes).unwrap_or_default())
 }
 
 /// Lets a cloud's tool mint the provider's credential from now on.

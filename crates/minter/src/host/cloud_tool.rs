@@ -61,6 +61,15 @@ impl CloudTool {
         phrases.iter().any(|phrase| errors.contains(phrase))
     }
 
+    /// The command that repeats `--from-existing` for `provider`, with the same AWS profile if any.
+    pub fn update_command(provider: &str, aws_profile: Option<&str>) -> String {
+        let variable = aws_profile.map(|name| format!("AWS_PROFILE={} ", quoted(name)));
+        format!(
+            "{}evermint provider update {provider} --from-existing",
+            variable.unwrap_or_default()
+        )
+    }
+
     /// The command that renews the login which `line` uses. `errors` is the error output of `line`.
     pub(crate) fn login_command(self, line: &CommandLine, errors: &str) -> String {
         let uses_default_credentials = line
@@ -84,6 +93,13 @@ impl CloudTool {
             Some(value) => format!("{command} {prefix}{}", quoted(value)),
             None => command.to_owned(),
         }
+    }
+}
+
+impl CommandLine {
+    /// The profile that a command of `aws` selects.
+    pub fn aws_profile(&self) -> Option<&str> {
+        option_value(&self.command, "--profile")
     }
 }
 

@@ -23,6 +23,7 @@ class People:
     def reset(self):
         self.at_keyboard = None  # who completes the next login
         self.sessions = {}  # the person of each login that has not ended
+        self.subscriptions = {}  # the Azure subscription of each person who has one
         self.owners = {}  # the person of each access token
 
     def log_in(self):
@@ -108,6 +109,13 @@ async def entra_token(request):
     )
 
 
+def azure_subscriptions(_):
+    """learn.microsoft.com/rest/api/resources/subscriptions/list"""
+    name = people.subscriptions.get(people.at_keyboard)
+    subscription = {"id": f"/subscriptions/{name}", "subscriptionId": name, "displayName": name, "state": "Enabled"}
+    return JSONResponse({"value": [{**subscription, "tenantId": TENANT}] if name else []})
+
+
 def aws_credentials(request):
     """GetRoleCredentials of the IAM Identity Center portal."""
     person = people.sessions.get(request.headers["x-amz-sso_bearer_token"])
@@ -155,7 +163,7 @@ HOSTS = {
         post("/{tenant}/oauth2/v2.0/devicecode", entra_device_code),
         post("/{tenant}/oauth2/v2.0/token", entra_token),
     ],
-    "management.azure.com": [Route("/subscriptions", constant(value=[]))],
+    "management.azure.com": [Route("/subscriptions", azure_subscriptions)],
     "oidc.us-east-1.amazonaws.com": [
         post("/client/register", constant(clientId="c", clientSecret="s", clientSecretExpiresAt=4_000_000_000)),
         post(

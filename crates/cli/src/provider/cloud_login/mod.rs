@@ -18,6 +18,7 @@ use anyhow::{Context as _, Result, anyhow};
 use evermint_core::id::CredentialKey;
 use evermint_core::strategy::Strategy;
 use evermint_minter::{CloudTool, CommandLine};
+use evermint_process::stdio::note;
 use evermint_proto::v1;
 
 pub(super) use self::settings::ToolSettings;
@@ -39,14 +40,26 @@ pub(super) struct CloudLogin {
 impl CloudLogin {
     /// What was found, for messages.
     pub(super) fn description(&self) -> String {
-        let account = self.line.account.as_ref();
-        let owner = account.map(|account| format!(" as {account}"));
+        let owner = identity(&self.line).map(|identity| format!(" as {identity}"));
         format!(
             "a login{}; the replica will run `{}` with PATH={}",
             owner.unwrap_or_default(),
             self.line.command.join(" "),
             self.path()
         )
+    }
+
+    /// Warns if the saved command with the name `previous` was for somebody else.
+    pub(super) fn warn_of_switch(&self, previous: &str, replica: &ReplicaDirectory) {
+        let text = std::fs::read(replica.commands_dir().join(format!("{previous}.json")));
+        if let Ok(previous) = serde_json::from_slice::<CommandLine>(&text.unwrap_or_default())
+            && let (Some(old), Some(new)) = (identity(&previous), identity(&self.line))
+            && old != new
+        {
+            note(&format!(
+                "warning: the provider switches from {old} to {new}"
+            ));
+        }
     }
 
     /// The `PATH` with which the tool works.
@@ -89,6 +102,12 @@ impl CloudLogin {
             ..Default::default()
         })
     }
+}
+
+/// Whose login a command uses, for messages.
+fn identity(line: &CommandLine) -> Option<String> {
+    let profile = line.aws_profile().map(|name| format!("the profile {name}"));
+    profile.or_else(|| line.account.clone())
 }
 
 /// Writes a file that only its owner can read, and that is complete or absent after a crash.

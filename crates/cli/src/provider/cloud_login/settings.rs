@@ -85,7 +85,7 @@ impl ToolSettings {
             let mut line = match used {
                 Some(value) => format!("the provider uses {name}={value}"),
                 None => format!(
-                    "the provider has no {name}, which --config sets ({})",
+                    "warning: the provider has no {name}, which --config sets ({})",
                     describe_default(key)
                 ),
             };

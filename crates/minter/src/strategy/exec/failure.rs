@@ -101,10 +101,11 @@ impl CommandFailure<'_> {
         match CloudTool::run_by(self.line) {
             // It may need a program that is not in its restricted `PATH`.
             Some(tool) if is_saved_login(self.name, self.line) => format!(
-                "check the network; if the login has ended, run `{}`; if {} works in your shell, \
-                 run `evermint provider update NAME --from-existing`",
+                "check the network; if the login has ended, log in again, for example with `{}`; \
+                 if {} works in your shell with the same account, run `{}`",
                 tool.login_command(self.line, errors),
-                tool.program()
+                tool.program(),
+                CloudTool::update_command("NAME", self.line.aws_profile())
             ),
             Some(tool) => format!(
                 "check that {} works on the replica's host; if its login has ended, run `{}`",
