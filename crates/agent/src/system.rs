@@ -21,18 +21,21 @@ pub(crate) fn adopt_orphans() {
 
 /// Whether [`is_own_user`] works: the tables exist, and have this process's listener.
 pub(crate) fn names_owners(listener: SocketAddr) -> bool {
-    owner(|local, _| local == listener).is_some()
+    owner(listener, |_| true).is_some()
 }
 
 /// Whether the connection from `peer` to `listener` belongs to root, or to the user of this process or of a descendant.
 pub(crate) fn is_own_user(peer: SocketAddr, listener: SocketAddr) -> bool {
-    owner(|local, remote| (local, remote) == (peer, listener)).is_some_and(|user| {
+    owner(peer, |remote| remote == listener).is_some_and(|user| {
         user == 0 || user == rustix::process::geteuid().as_raw() || has_descendant_of(user)
     })
 }
 
-/// The user of the open socket with these local and remote addresses.
-fn owner(is_wanted: impl Fn(SocketAddr, SocketAddr) -> bool) -> Option<u32> {
+/// The user of the open socket with this local address and a wanted remote one.
+fn owner(local: SocketAddr, is_wanted: impl Fn(SocketAddr) -> bool) -> Option<u32> {
+    // Each new connection searches the lines of all others, so most lines must not be parsed.
+    let port = format!(":{:04X}", local.port());
+
     let tables = std::iter::repeat_n(SOCKETS, READS_MAX)
         .flatten()
         .filter_map(|path| File::open(path).ok());
@@ -40,7 +43,11 @@ fn owner(is_wanted: impl Fn(SocketAddr, SocketAddr) -> bool) -> Option<u32> {
     lines.find_map(|line| {
         // The columns are: number, local address, remote address, state, queues, timer, retransmits, user, timeout, inode.
         let mut fields = line.split_ascii_whitespace();
-        is_wanted(address(fields.nth(1)?)?, address(fields.next()?)?).then_some(())?;
+        let own = fields.nth(1).filter(|own| own.ends_with(&port))?;
+        if address(own)? != local || !is_wanted(address(fields.next()?)?) {
+            return None;
+        }
+
         let (user, inode) = (fields.nth(4)?, fields.nth(1)?);
         // A socket that its process has closed is shown as root's.
         user.parse().ok().filter(|_| inode != "0")

@@ -46,8 +46,11 @@ const LOBBY_MAX: usize = 2048;
 const SHARED_WINDOW: u32 = 2 << 20;
 /// Maximum number of connections of both listeners together. More wait in the kernel's queue.
 const CONNECTIONS_MAX: usize = 4096;
-/// Timeout for the first byte of a connection, and for the TLS handshake.
-const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout for the first byte of a connection, and for the TLS handshake. It is as long as that of
+/// web servers, because a program that opens hundreds of connections is slow to serve each.
+const HELLO_TIMEOUT: Duration = Duration::from_secs(60);
+/// The same timeout for a caller on the network that has not authenticated.
+const UNKNOWN_HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for the headers of a request.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a shared agent that stops leaves idle connections open, since a request may be on its way.
@@ -187,6 +190,14 @@ impl AgentServer {
         self.closing.cancel();
     }
 
+    fn hello_timeout(&self) -> Duration {
+        if self.visitor.is_some() || self.is_remote {
+            UNKNOWN_HELLO_TIMEOUT
+        } else {
+            HELLO_TIMEOUT
+        }
+    }
+
     /// Completes when a connection should take no more requests.
     fn drained(&self) -> impl Future<Output = ()> + use<> {
         let drain = self.drain.clone();
@@ -226,7 +237,7 @@ impl AgentServer {
         self.is_remote = kind == ConnectionKind::ProxyOnNetwork;
         let mut first = [0];
         let peeked = tokio::select! {
-            peeked = timeout(HELLO_TIMEOUT, stream.peek(&mut first)) => peeked,
+            peeked = timeout(self.hello_timeout(), stream.peek(&mut first)) => peeked,
             () = self.drained() => return,
         };
         // Close connections that send nothing.
@@ -258,7 +269,7 @@ impl AgentServer {
     {
         // After the first byte, reads bypass this buffer.
         let mut stream = BufReader::with_capacity(1, stream);
-        let is_tls = match timeout(HELLO_TIMEOUT, stream.fill_buf()).await {
+        let is_tls = match timeout(self.hello_timeout(), stream.fill_buf()).await {
             Ok(Ok([first, ..])) => *first == TLS,
             _ => return,
         };
@@ -293,7 +304,7 @@ impl AgentServer {
         }
 
         let acceptor = TlsAcceptor::from(Arc::new(config));
-        if let Ok(Ok(stream)) = timeout(HELLO_TIMEOUT, acceptor.accept(stream)).await {
+        if let Ok(Ok(stream)) = timeout(self.hello_timeout(), acceptor.accept(stream)).await {
             self.requests(stream, kind).await;
         }
     }
