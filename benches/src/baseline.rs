@@ -16,23 +16,31 @@ use crate::{http_reads, reads, writes};
 const TURN: Duration = Duration::from_millis(150);
 const PAIRS: usize = 41;
 
-pub(crate) async fn run(baseline: Option<&Path>) -> anyhow::Result<()> {
-    let program = baseline.context("name the other build with --baseline")?;
+/// Starts a cluster of this build and one of `program`, and prints the heading.
+async fn start(program: &Path) -> anyhow::Result<[Cluster; 2]> {
     let mut other = Cluster::of_program(&|| Ok(Command::new(program)), &[])?;
     for member in &mut other.members {
         member.start();
     }
     let clusters = [Cluster::evermint(&[]).await?, other];
-    let mut leaders = Vec::new();
     for cluster in &clusters {
-        let leader = cluster.settle().await?;
+        cluster.settle().await?;
         cluster.prepare(256).await?;
-        Sandbox::create(cluster, 1).await?;
-        leaders.push(http_reads::targets(cluster).await?.swap_remove(leader));
     }
     say(format_args!(
         "\nRate / that of the baseline: median and quartiles of {PAIRS} pairs"
     ));
+    Ok(clusters)
+}
+
+pub(crate) async fn run(baseline: Option<&Path>) -> anyhow::Result<()> {
+    let clusters = start(baseline.context("name the other build with --baseline")?).await?;
+    let mut leaders = Vec::new();
+    for cluster in &clusters {
+        let leader = cluster.settle().await?;
+        Sandbox::create(cluster, 1).await?;
+        leaders.push(http_reads::targets(cluster).await?.swap_remove(leader));
+    }
     compare("HTTP reads, 64 clients", async |n| {
         leaders[n].rate(TURN).await
     })
@@ -41,6 +49,14 @@ pub(crate) async fn run(baseline: Option<&Path>) -> anyhow::Result<()> {
         reads::reads(&leaders[n].url, 64, TURN).await
     })
     .await?;
+    compare_writes(&clusters).await
+}
+
+pub(crate) async fn run_writes(program: &Path) -> anyhow::Result<()> {
+    compare_writes(&start(program).await?).await
+}
+
+async fn compare_writes(clusters: &[Cluster; 2]) -> anyhow::Result<()> {
     for (name, clients) in [
         ("writes, 1 client", 1),
         ("writes, 64 clients", 64),

@@ -190,6 +190,9 @@ async fn run(args: &Args) -> anyhow::Result<()> {
             failover::run(&mut evermint, etcd.as_mut(), args.rounds).await?;
         }
     }
+    if let Some(program) = args.baseline.as_deref().filter(|_| wanted(Which::Writes)) {
+        baseline::run_writes(program).await?;
+    }
     if wanted(Which::Reads) || wanted(Which::Tokens) || wanted(Which::Watchers) {
         let cluster = Cluster::evermint(&[]).await?;
         let sandbox = Sandbox::create(&cluster, args.sandboxes).await?;
