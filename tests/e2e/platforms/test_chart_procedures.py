@@ -177,8 +177,9 @@ class Release:
         return new.pop()
 
     def finish_recovery(self, pod=0):
-        for commands in (CHECK, DELETE_VOLUMES, RETURN, DELETE_OLD_DATA):
-            self.shell.run(f"pod={pod}\n{commands}")
+        # Each step has a new shell, and the deletion is pasted twice.
+        for commands in (CHECK, DELETE_VOLUMES, DELETE_VOLUMES, RETURN, f"pod={pod}\n{DELETE_OLD_DATA}"):
+            self.shell.run(commands)
         self.settle()
         self.log_in_again()
 
@@ -186,9 +187,10 @@ class Release:
         """Runs a restore that has to fail, and returns the log of its container."""
         done = self.shell.call(choice + RESTORE.replace("--timeout 10m", "--timeout 15s"))
         assert done.returncode != 0
+        assert not self.shell.works(DELETE_VOLUMES)
 
         def error():
-            log = self.shell.call(f"pod=0\n{CHECK}").stdout
+            log = self.shell.call(CHECK).stdout
             return "error" in log and log
 
         return wait_for("the error", error)
@@ -224,6 +226,17 @@ def test_doctor_and_support_bundle_work_in_a_pod(release):
     assert "a replica is running" in release.shell.run(DIAGNOSE)
     assert "evermint-support/doctor.json" in release.shell.run("tar -tzf evermint-support.tar.gz")
     release.evermint("support-bundle --out evermint-support.tar.gz")
+
+
+def test_a_block_that_is_pasted_alone_destroys_nothing(release, uninterrupted):
+    state = """cat evermint-secrets/* | sha256sum
+        kubectl get statefulset,pods,pvc -o custom-columns=:.metadata.uid,:.metadata.deletionTimestamp"""
+    before = release.shell.run(state)
+    for block in (SECRETS, *SHRINK[1:], RESTORE, RECOVER, DELETE_VOLUMES, DELETE_OLD_DATA):
+        # Unlike a script, an interactive shell continues after an error.
+        release.kubernetes.write("pasted", block)
+        release.shell.call("setsid --wait bash --norc -i < pasted")
+        assert release.shell.run(state) == before, block
 
 
 def test_backups_are_turned_on_for_a_running_release(release, uninterrupted):
@@ -274,11 +287,11 @@ def test_a_truncated_backup_and_a_wrong_key_lose_nothing(release):
     )
     assert "damaged or incomplete" in release.fail_to_restore(FROM_FILE)
 
-    set_key = "kubectl create secret generic evermint --from-file=kek={} --from-file=admin-token"
+    set_key = "kubectl create secret generic evermint --from-file=kek={} --from-file=evermint-secrets/admin-token"
     shell.run(f"evermint keygen --out wrong; kubectl delete secret evermint; {set_key.format('wrong')}")
     assert "was wrapped with KEK" in release.fail_to_restore(FROM_VOLUME.replace(EXAMPLE_BACKUP, backup))
 
-    shell.run(f"kubectl delete secret evermint; {set_key.format('kek')}")
+    shell.run(f"kubectl delete secret evermint; {set_key.format('evermint-secrets/kek')}")
     shell.run(RETURN)
     release.settle()
     assert release.providers() == providers

@@ -106,6 +106,16 @@ def test_the_example_settings_work_as_the_value_config(shell):
     assert (len(settings["peers"]), settings["bootstrap_expect"], settings["backup"]["keep"]) == (3, 3, 7)
 
 
+def test_the_agents_call_the_pod_that_recovers_the_cluster(shell):
+    values = "agent.enabled=true,replicas=1,recovery.survivor=true,recovery.pod=2,recovery.keepDataAs=before"
+    assert "--gateway=https://evermint-2." in shell.run(f"{HELM} --set {values} --show-only templates/agent.yaml")
+
+
+def test_a_version_with_build_metadata_gives_valid_labels_and_a_parent_can_enable_the_chart(shell):
+    shell.run(f"helm package {ROOT}/deploy/helm/evermint --version 1.0.0+abc")
+    assert "helm.sh/chart: evermint-1.0.0_abc" in shell.run("helm template evermint ./*.tgz --set enabled=true")
+
+
 def test_the_usual_values_reach_the_pod(shell):
     digest = "sha256:" + "0" * 64
     spec = pod(shell, f"image.digest={digest} --values {ROOT}/deploy/helm/evermint/ci/full-values.yaml")

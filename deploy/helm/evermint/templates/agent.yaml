@@ -59,7 +59,7 @@ spec:
             - --shutdown-grace={{ $grace }}
             {{- end }}
             {{- range until (int .Values.replicas) }}
-            - --gateway=https://{{ $cluster }}-{{ . }}.{{ include "evermint.domain" $ }}:7443
+            - --gateway=https://{{ $cluster }}-{{ add . (int ($.Values.recovery | default dict).pod) }}.{{ include "evermint.domain" $ }}:7443
             {{- end }}
             - --tls-ca=/etc/evermint/agent/cluster-ca.crt
             - --identity-token-file=/etc/evermint/agent/token
