@@ -406,6 +406,10 @@ impl Config {
         config.schedule.extend(narrowings);
         let users = config.plan_users(&mut SeededRng::new(seed, 18));
         config.schedule.extend(users);
+        if config.level >= LEVEL_7 {
+            let late_return = config.plan_late_return(&mut SeededRng::new(seed, 40));
+            config.schedule.extend(late_return);
+        }
         config.schedule.sort_by_key(|(at, _)| *at);
         config
     }
@@ -552,6 +556,32 @@ impl Config {
         ]);
         let then = Box::new(then);
         Fault::At { step, then }
+    }
+
+    /// Cuts off an owner when the issuer's response arrives, until after the retry. Half of these
+    /// owners also crash. Independent faults almost never produce this.
+    pub fn plan_late_return(&self, d: &mut SeededRng) -> Vec<(Time, Fault)> {
+        let start = d.range(self.duration / 8, self.duration / 4);
+        let at = |step, fault| {
+            let then = Box::new(fault);
+            (start, Fault::At { step, then })
+        };
+
+        let length = 3 * self.settings.ticket_ttl_ms + 2 * self.settings.doubt_wait_ms;
+        let ways = (1..self.replicas)
+            .flat_map(|other| [(0, other), (other, 0)])
+            .collect();
+        let mut faults = vec![at(Step::Answered, Fault::Cut { ways, length })];
+        if d.chance(500) {
+            faults.push(at(
+                Step::Recorded,
+                Fault::Crash {
+                    slot: 0,
+                    down: length,
+                },
+            ));
+        }
+        faults
     }
 
     fn crash_at(&self, d: &mut SeededRng) -> Fault {

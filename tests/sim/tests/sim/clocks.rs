@@ -2,28 +2,10 @@
 //! are wrong. Otherwise lifetimes stay right, and the date is corrected later.
 
 use evermint_sim::config::Fault;
-use evermint_sim::{Config, World};
+
+use crate::support::{counts, quiet};
 
 const HOUR: i64 = 3_600_000;
-
-/// Returns a configuration without any faults.
-fn quiet(seed: u64, replicas: usize, set: usize) -> Config {
-    let mut config = Config::derive(seed);
-    config.replicas = replicas;
-    config.drift_ppm = vec![0; replicas];
-    config.walls_set = set;
-    (config.lost, config.doubled, config.late) = (0, 0, 0);
-    (config.failed, config.throttled) = (0, 0);
-    (config.hung, config.undelivered, config.slowest) = (0, 0, 50);
-    config.schedule = Vec::new();
-    config
-}
-
-/// Runs the configuration, and returns how often each situation happened.
-fn counts<const N: usize>(config: Config, what: [&str; N]) -> [u64; N] {
-    let passed = World::new(config, None).run().unwrap();
-    what.map(|what| passed.coverage.0.get(what).copied().unwrap_or(0))
-}
 
 #[test]
 fn a_leader_whose_wall_clock_jumps_moves_the_cluster_clock_only_with_a_majority() {

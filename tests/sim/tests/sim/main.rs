@@ -2,4 +2,6 @@
 #![allow(clippy::unwrap_used, reason = "a test that fails to unwrap has failed")]
 
 mod clocks;
+mod late_return;
 mod simulation;
+mod support;

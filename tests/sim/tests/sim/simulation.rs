@@ -49,6 +49,7 @@ const REACHED: &[&str] = &[
     "proposals to a deposed leader",
     "reads refused as too stale",
     "reads that waited for the log",
+    "refresh tokens recovered after a retry",
     "reports at a replica that is behind",
     "reports of a superseded value",
     "reports that came too early",

@@ -1,3 +1,5 @@
+//! Tests of the rate limit and the circuit breakers of an issuer.
+
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures::future::join_all;
