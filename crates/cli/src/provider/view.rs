@@ -151,6 +151,7 @@ mod tests {
                     "verdict": "fresh",
                     "outputs": [],
                     "destinations": ["aiplatform.googleapis.com:443"],
+                    "route_only_destinations": [],
                 }],
                 "version": 3,
                 "created_at": "2026-07-15T23:00:00.000Z",
