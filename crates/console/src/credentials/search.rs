@@ -283,10 +283,10 @@ mod tests {
             connection: None,
             set: String::new(),
         };
-        let value = end.map(|end| Value {
+        let value = Some(Value {
             outputs: BTreeMap::new().into(),
             issued_at: UnixMs(0),
-            expires_at: Some(UnixMs(NOW.0.saturating_add_signed(end))),
+            expires_at: end.map(|end| UnixMs(NOW.0.saturating_add_signed(end))),
             expires_by_date: false,
             generation: Generation(1),
             position: Position(1),

@@ -209,13 +209,14 @@ async fn the_audit_trail_of_a_deleted_provider_is_found_by_its_last_name() {
     assert_eq!(
         events,
         [
+            "create-provider",
             "configure-refresh",
             "mint",
             "rename-provider",
             "delete-provider"
         ]
     );
-    assert_eq!(records[3]["by"]["who"], "admin-token:admin");
+    assert_eq!(records[4]["by"]["who"], "admin-token:admin");
 
     assert_eq!(run(&site, "audit --provider=never").code, Some(1));
     site.stop().await;
