@@ -113,7 +113,7 @@ async fn headers_are_checked_when_they_are_set_and_secret_ones_stay_hidden() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_further_credential_does_not_replace_the_token_of_a_gateway_route() {
+async fn a_further_credential_does_not_replace_the_token_of_a_route() {
     let place = Place::start().await;
     place.done(&format!(
         "inference set r --provider a --model m --url {}",
@@ -122,17 +122,13 @@ async fn a_further_credential_does_not_replace_the_token_of_a_gateway_route() {
     place.done("inference set plain --provider a --model m");
 
     let updated = place.done("provider update a --credential A_KEY=another-secret");
-    assert!(
-        updated.err.contains("route plain uses") && !updated.err.contains("route r "),
-        "{updated:?}"
-    );
+    assert!(!updated.err.contains("route "), "{updated:?}");
 
     let (_agent, program) = place.run("--sandbox a", &[]);
-    assert!(
-        call(&program, "r", "/v1/chat/completions")
-            .await
-            .contains("Bearer key-of-a")
-    );
+    for route in ["r", "plain"] {
+        let sent = call(&program, route, "/v1/chat/completions").await;
+        assert!(sent.contains("Bearer key-of-a"), "{route}: {sent}");
+    }
     place.site.stop().await;
 }
 
