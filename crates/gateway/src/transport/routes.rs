@@ -98,7 +98,10 @@ impl Routes {
                 self.server.middleware.handle(request, call).await
             });
         }
-        if api::json::has_path(path) {
+
+        // Clients probe the OAuth metadata with a short timeout, and the first look at the JSON
+        // API's paths has to decode all descriptors.
+        if path != oauth::METADATA_PATH && api::json::has_path(path) {
             let server = Arc::clone(&self.server);
             let grpc = move |request: Request| async move { self.call(request).await }.boxed();
             return Box::pin(api::json::answer(server, request, Box::new(grpc)));
