@@ -1,5 +1,7 @@
 //! The output of `evermint cluster status` and `evermint cluster settings`.
 
+use std::collections::BTreeMap;
+
 use evermint_proto::v1;
 use evermint_report::cluster::warnings;
 use evermint_report::page::{Cell, Page, Row, Tone, span};
@@ -23,16 +25,30 @@ fn replica_row(status: &v1::GetClusterStatusResponse, replica: &v1::Replica) -> 
         ("HEARTBEAT", heartbeat.into()),
         ("API", text_cell(&replica.api_address)),
         ("PEER", text_cell(&replica.peer_address)),
-        ("VERSION", text_cell(&version(replica))),
     ]
 }
 
-/// A replica before release 0.1.6 reports only the feature level that it supports.
-fn version(replica: &v1::Replica) -> String {
-    if replica.version.is_empty() && replica.feature_level > 0 {
-        return format!("level {}", replica.feature_level);
+/// Lists each version with the replicas that run it.
+fn versions(replicas: &[v1::Replica]) -> String {
+    let mut groups: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    for replica in replicas {
+        // A replica before release 0.1.6 reports only the feature level that it supports.
+        let version = match (replica.version.as_str(), replica.feature_level) {
+            ("", 0) => "unknown".to_owned(),
+            ("", level) => format!("level {level}"),
+            (version, _) => version.to_owned(),
+        };
+        groups
+            .entry(version)
+            .or_default()
+            .push(replica.id.to_string());
     }
-    replica.version.clone()
+
+    let parts: Vec<String> = groups
+        .iter()
+        .map(|(version, ids)| format!("{version} on {}", ids.join(", ")))
+        .collect();
+    parts.join("; ")
 }
 
 /// The number of voters that can fail without stopping writes.
@@ -88,6 +104,7 @@ impl Render for v1::GetClusterStatusResponse {
             ("position", self.position.into()),
             ("log", log.into()),
             ("objects", objects.into()),
+            ("versions", text_cell(&versions(&self.replicas))),
         ]);
         if self.feature_level > 0 {
             page.fields(&[("feature level", u64::from(self.feature_level).into())]);
@@ -193,6 +210,7 @@ mod tests {
              position     210\n\
              log          applied 42 of 42, snapshot at 0\n\
              objects      providers 0, credentials 0 (0 minting), routes 0, sandboxes 0\n\
+             versions     0.1.6 on 1, 2; level 6 on 3\n\
              last backup  60 min ago\n\
              replica 2 cannot make its scheduled backups: No space left on device\n\
              shards without an owner: 1; their credentials are not minted\n\
@@ -201,10 +219,10 @@ mod tests {
              `evermint cluster voters auto`\n\
              replica 3 is a standby: it has just joined\n\
              \n\
-             REPLICA  ROLE     SHARDS  LAG  HEARTBEAT   API                    PEER           VERSION\n\
-             1        leader   85      0    120 ms ago  https://10.0.0.1:7443  10.0.0.1:7444  0.1.6\n\
-             2        voter    85      0    120 ms ago  https://10.0.0.2:7443  10.0.0.2:7444  0.1.6\n\
-             3        standby  85      7    120 ms ago  https://10.0.0.3:7443  10.0.0.3:7444  level 6\n"
+             REPLICA  ROLE     SHARDS  LAG  HEARTBEAT   API                    PEER\n\
+             1        leader   85      0    120 ms ago  https://10.0.0.1:7443  10.0.0.1:7444\n\
+             2        voter    85      0    120 ms ago  https://10.0.0.2:7443  10.0.0.2:7444\n\
+             3        standby  85      7    120 ms ago  https://10.0.0.3:7443  10.0.0.3:7444\n"
         );
     }
 }
