@@ -13,6 +13,7 @@ fn read(path: &Path, extension: &str, found: &mut Vec<(PathBuf, String)>) {
             "venv",
             "conda",
             "cloud-tools",
+            "home",
             ".git",
         ]
         .contains(&name.as_ref())
