@@ -414,6 +414,7 @@ async fn a_replica_speaks_for_itself_alone() {
         }),
         last: None,
         is_transfer: false,
+        transfer_from: None,
     };
     let mut client = as_replica(&channel, 2);
     client.vote(vote(2)).await.unwrap();
