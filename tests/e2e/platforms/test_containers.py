@@ -19,6 +19,8 @@ PAGE = "run-a-cluster.md"
 INSTALL, CREATE_TOKEN, GIVE_TOKEN = blocks(PAGE, section="Start three replicas")
 (CERTIFICATES,) = blocks(PAGE, section="Certificates for the API")
 (RESTORE,) = blocks(PAGE, section="Restore the services from a backup")
+(RECOVER,) = blocks(PAGE, section="Recover the services from a survivor")
+(REPLACE_KEY,) = blocks(PAGE, section="Give the services a new key")
 ADDRESSES = {"a": "10.246.0.11", "b": "10.246.0.12", "c": "10.246.0.13"}
 TOKEN_SECONDS = 60
 
@@ -177,6 +179,8 @@ class Hosts:
                 podman run --detach --name {host} --network hosts --ip {address} {names} --volume ./{host}:/root \
                     --systemd always --cap-add SYS_ADMIN debian:bookworm-slim /lib/systemd/systemd""")
             wait_for("systemd", lambda host=host: shell.works(f"podman exec {host} systemctl is-active basic.target"))
+            # A first attempt with a missing file must not get in the way.
+            self.run(host, f"mv ca.crt elsewhere\n{INSTALL}mv elsewhere ca.crt")
             self.run(host, INSTALL.replace("host=a", f"host={host}"))
         self.join()
 
@@ -263,7 +267,7 @@ def test_commands_that_are_pasted_again_replace_neither_key_nor_data(hosts):
     state = "sha256sum /etc/evermint/* /var/lib/evermint/data/identity"
     hosts.evermint("cluster backup --out evermint.backup")
     before = hosts.run("a", state)
-    hosts.run("a", f"rm kek; evermint keygen --out kek\n{INSTALL}{RESTORE}rm evermint.backup")
+    hosts.run("a", f"rm kek; evermint keygen --out kek\n{INSTALL}{RESTORE}{RECOVER}{REPLACE_KEY}rm evermint.backup")
     assert hosts.run("a", state) == before
 
 
@@ -276,3 +280,34 @@ def test_a_backup_restores_the_cluster_after_all_data_directories_are_deleted(ho
     hosts.join(then="systemctl start evermint")
     assert "reader" in hosts.evermint("client list")
     hosts.evermint("provider update crm --credential refresh_token=new-login.0")
+
+
+def test_the_service_returns_after_a_sighup(hosts):
+    restarts = "systemctl show --value --property NRestarts evermint"
+    before = hosts.run("c", restarts)
+    hosts.run("c", "systemctl kill --signal HUP evermint")
+    wait_for("a restart", lambda: hosts.run("c", restarts) != before)
+    hosts.settle()
+
+
+def test_a_survivor_recovers_the_cluster(hosts):
+    hosts.run("a", "systemctl stop evermint")
+    for host in "bc":
+        hosts.run(host, "systemctl stop evermint; rm -r /var/lib/evermint/data")
+
+    hosts.run("a", RECOVER)
+    hosts.join(then="systemctl start evermint")
+    assert "reader" in hosts.evermint("client list")
+    hosts.evermint("provider update crm --credential refresh_token=after-recovery.0")
+
+
+def test_the_services_get_a_new_key_and_a_second_paste_keeps_the_old_one(hosts):
+    hosts.shell.run("evermint keygen --out kek-2027; for host in a b c; do cp kek-2027 $host; done")
+    old_key = hosts.run("a", "sha256sum < /etc/evermint/kek")
+    for host in ADDRESSES:
+        assert hosts.run(host, REPLACE_KEY * 2 + "sha256sum < /etc/evermint/kek.former") == old_key
+        hosts.settle()
+
+    wait_for("the new key", lambda: "needed only for backups" in hosts.evermint("keys status"))
+    hosts.run("c", "sed -i /former_file/d /etc/evermint/evermint.toml")
+    hosts.restart("c")
