@@ -137,6 +137,15 @@ fn lost_cluster() -> Host {
 }
 
 #[test]
+fn a_backup_of_an_empty_cluster_does_not_replace_the_earlier_one() {
+    let host = lost_cluster();
+    host.run("cp evermint.backup expected; evermint cluster init --data-dir empty");
+    let _serving = host.serve("--data-dir empty");
+    host.run(command("Back up"));
+    host.run("cmp expected evermint.backup.*");
+}
+
+#[test]
 fn a_wrong_key_or_a_truncated_backup_is_refused_before_anything_is_written() {
     let host = lost_cluster();
     host.run("evermint keygen --out wrong; head -c -1 evermint.backup > cut.backup");

@@ -25,6 +25,7 @@ wait $!
 echo "$SCHEDULE" >evermint.toml
 $serve --config evermint.toml &
 until ls /var/backups/evermint/evermint-*.backup; do sleep 0.2; done
+export EVERMINT_GATEWAY=http://127.0.0.1:1
 eval "$DRILL"
 "#;
 
