@@ -56,10 +56,8 @@ async fn commands_pass_a_frozen_replica() {
 
         replace_and_read_key(&fixture, frozen).await;
         let status = run_ok(&fixture, frozen, "cluster status").await;
-        assert!(
-            status.matches(env!("CARGO_PKG_VERSION")).count() >= 3,
-            "{status}"
-        );
+        let versions = concat!(env!("CARGO_PKG_VERSION"), " on 1, 2, 3");
+        assert!(status.contains(versions), "{status}");
     }
 }
 

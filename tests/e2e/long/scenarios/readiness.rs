@@ -28,27 +28,21 @@ async fn until_ready(cluster: &Cluster, replica: usize) {
 #[tokio::test(flavor = "multi_thread")]
 async fn all_disks_can_be_replaced_one_ready_replica_at_a_time() {
     let mut cluster = Cluster::start(Options::default()).await;
-    for replica in 0..3 {
+    for (step, replica) in [0, 1, 2, 0].into_iter().enumerate() {
+        // With this replica down, the write needs the vote of the one that has just become ready.
         cluster.kill(replica);
+        Sandboxes::register(cluster.admin(), &format!("step-{step}"), &[]).await;
+
         cluster.wipe(replica);
         cluster.start_one(replica);
         until_ready(&cluster, replica).await;
-
-        let status = cluster.status(replica).await.unwrap();
-        assert!(
-            status
-                .replicas
-                .iter()
-                .any(|member| member.id == status.replica && member.voter),
-            "{status:?}"
-        );
     }
-    Sandboxes::register(cluster.admin(), "written-afterwards", &[]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_standby_becomes_ready_and_stays_so_without_a_quorum() {
     let mut cluster = Cluster::start(Options {
+        replicas: 4,
         later: 1,
         ..Options::default()
     })
