@@ -42,7 +42,7 @@ fn maybe() -> impl Strategy<Value = String> {
 }
 
 fn key() -> impl Strategy<Value = CredentialKey> {
-    "[A-Z_][A-Z0-9_]{0,9}".prop_map(|key| CredentialKey::new(key).unwrap())
+    "[A-Z_][A-Z0-9_]{0,9}".prop_filter_map("a forbidden name", |key| CredentialKey::new(key).ok())
 }
 
 fn keys() -> impl Strategy<Value = Vec<CredentialKey>> {
