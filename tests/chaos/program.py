@@ -20,7 +20,7 @@ TIMEOUT_SECONDS = 30
 
 binary, gateways, workspace, api_url = sys.argv[1:]
 http = httpx.Client(trust_env=False, timeout=TIMEOUT_SECONDS)
-source = evermint.TokenSource("api", gateways=gateways, workspace=workspace, max_age=1, allow_plain_http=True)
+source = evermint.TokenSource("api", gateways=gateways, workspace=workspace, max_age=1)
 
 
 def call(url, token):

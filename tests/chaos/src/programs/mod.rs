@@ -4,6 +4,7 @@
 //! replacing, and one uses a token that the cluster refreshes.
 
 mod api;
+mod forward;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -12,6 +13,7 @@ use std::time::Duration;
 
 use evermint_harness::Process;
 use serde::Deserialize;
+use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use self::api::Api;
@@ -36,6 +38,9 @@ pub struct Programs {
     world: Arc<World>,
     api: Arc<Api>,
     issuer_proxies: IssuerProxies,
+    /// The URL of each member.
+    urls: Vec<String>,
+    _forwarders: JoinSet<()>,
     /// Each agent with the file of its output.
     agents: Vec<(Process, PathBuf)>,
 }
@@ -58,7 +63,19 @@ impl Programs {
         let api = Api::start()
             .await
             .map_err(|e| Error::context("the API", e))?;
+
+        let mut forwarders = JoinSet::new();
+        let mut urls = Vec::new();
+        for place in world.members() {
+            let address = forward::to(world.net.api(place), &mut forwarders)
+                .await
+                .map_err(|e| Error::context("a forwarder", e))?;
+            urls.push(format!("http://{address}"));
+        }
+
         let mut programs = Self {
+            urls,
+            _forwarders: forwarders,
             issuer_proxies: IssuerProxies::to(
                 api.issuer.address(),
                 &world.net,
@@ -221,11 +238,7 @@ impl Programs {
 
     /// The URLs of the members, starting with `first`.
     fn gateways(&self, first: Place) -> String {
-        let mut urls: Vec<_> = self
-            .world
-            .members()
-            .map(|place| format!("http://{}", self.world.net.api(place)))
-            .collect();
+        let mut urls = self.urls.clone();
         urls.rotate_left(first);
         urls.join(",")
     }
