@@ -1,8 +1,8 @@
 //! The terms on which a sandbox or an OAuth client uses a provider.
 //!
-//! An [`Attachment`] can rename the provider's variables, restrict the requests that get its tokens, and *narrow* a
-//! credential. Narrowing asks the issuer for a token with fewer permissions, which is stored as a
-//! [derived credential](crate::derived).
+//! An [`Attachment`] can rename the provider's variables, restrict the requests that get its
+//! tokens, and narrow a credential. The narrowed token is stored as a [derived
+//! credential](crate::derived).
 
 use std::collections::BTreeMap;
 

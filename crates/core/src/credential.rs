@@ -6,8 +6,8 @@
 //!
 //! Only one mint of a credential may run at a time, and `Phase` tracks it:
 //! - `Idle`: no mint is running. When one is due, the replica that owns the credential's shard requests a *ticket*.
-//! - `Ticketed`: that replica has the exclusive right to send one request. It saves the response in its *journal*, on its own disk, and
-//!   then commits it to the log.
+//! - `Ticketed`: that replica holds the ticket, and may send one request. It saves the response in
+//!   its journal, and then commits it to the log.
 //! - `InDoubt`: the ticket expired or the response was lost, so the issuer may or may not have replaced the refresh token.
 //!
 //! This module has the stored types and read-only queries. `apply/mint.rs` changes the phase, and

@@ -1,7 +1,6 @@
 //! A sandbox's environment: its variables, their sources, and the endpoints to which secrets may be sent.
 //!
-//! A program in a sandbox can get a *placeholder* instead of a secret, which the agent replaces in outgoing requests. The
-//! *handle* in a placeholder identifies a minted value across its mints.
+//! The *handle* in a placeholder identifies a minted value across its mints.
 //!
 //! The environment depends only on the bundle's inputs and the profiles, so all replicas calculate the same handles. An
 //! error in one provider becomes a [`Problem`] and does not affect others.

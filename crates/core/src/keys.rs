@@ -1,4 +1,4 @@
-//! The keys that encrypt secrets, and the list of all encrypted (*sealed*) values in the state.
+//! The keys that encrypt secrets, and the list of all sealed values in the state.
 //!
 //! Evermint uses envelope encryption. A *data key* seals each secret, and is itself stored *wrapped* by a key-encryption key
 //! (KEK) that is kept outside the cluster. A rotation adds a data key and then seals every secret again, so it needs

@@ -1,7 +1,8 @@
 //! Tells apart the kinds of objects that share the record types `Provider` and `Credential`.
 //!
-//! Connectors and their users' connections are stored as providers, and narrowed tokens as *derived* credentials beside their parents. Code
-//! that lists or checks records should use the iterator for one kind, or match on the kind, so that it cannot overlook one.
+//! Connectors and their users' connections are stored as providers, and narrowed tokens as derived
+//! credentials beside their parents. Code that lists or checks records should use the iterator for
+//! one kind, or match on the kind, so that it cannot overlook one.
 
 use std::sync::Arc;
 

@@ -1,5 +1,7 @@
 //! The domain of Evermint: types, the replicated state, and the function that changes it.
 //!
+//! `docs/concepts/README.md` defines the product's terms.
+//!
 //! This crate does no IO and reads no clocks or random numbers. They are part of a
 //! [`Command`](command::Command) or a [`Stamp`](time::Stamp), so the same log results in the same state on
 //! every replica and in every simulation.

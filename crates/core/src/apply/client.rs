@@ -1,8 +1,8 @@
 //! Applies the commands that create, change and delete [OAuth clients](crate::client), and records their logins and reads.
 //!
-//! A *client* is a program, such as a CI job, that fetches tokens from Evermint over HTTP. Its *bindings* name the credentials that
-//! it may read. A binding can be *narrowed*, for example to fewer scopes. Its token is then held in a [derived
-//! credential](crate::derived), which these commands create and release together with the binding.
+//! A client's *bindings* name the credentials that it may read. A binding can be narrowed, for
+//! example to fewer scopes. Its token is then held in a [derived credential](crate::derived), which
+//! these commands create and release together with the binding.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -83,7 +83,7 @@ impl Tx<'_> {
                 return Err(Refusal::OtherWorkspace);
             }
 
-            // A connector is an OAuth app with the grants of many users. Its client may have no other access.
+            // The client of a connector may have no other access.
             let is_alone = bindings.len() == 1 && config.labels.is_empty();
             if !(provider.is_plain() || (is_alone && provider.is_connector())) {
                 let rule = "its client can have no other credentials and no labels";

@@ -1,9 +1,9 @@
-//! Applies the [failover rules](crate::failover) to the results of *mints*, the requests for new tokens.
+//! Applies the [failover rules](crate::failover) to the results of mints.
 //!
-//! Each credential belongs to a *shard*, whose *owner* is the replica that mints it. A mint can fail for a reason that is local to
-//! that replica, such as its DNS. The handlers here wrap those for `CommitMint` and `FailMint`: they record which replica succeeded
-//! or failed, and move the credential to another replica's shard if that may help. They also handle `PassCredential`, which an
-//! owner proposes when its circuit breaker keeps a mint from starting.
+//! A mint can fail for a reason that is local to the credential's owner, such as its DNS. The
+//! handlers here wrap those for `CommitMint` and `FailMint`: they record which replica succeeded or
+//! failed, and move the credential to another replica's shard if that may help. They also handle
+//! `PassCredential`, which an owner proposes when its circuit breaker keeps a mint from starting.
 
 use std::time::Duration;
 

@@ -1,10 +1,9 @@
 //! The mint protocol (`docs/internals/mint-protocol.md`), as commands on the replicated state.
 //!
-//! A *mint* is one request to an issuer for a new token. It can use up a single-use refresh token, so two mints of a credential
-//! must never overlap. The credential's *owner*, the replica that is responsible for it, therefore first obtains a *ticket*: the
-//! exclusive right to run one mint, for a limited time. The ticket is *settled* when the owner commits the token, reports a
-//! failure, or abandons it unused. If it expires or the response is lost, the mint is *in doubt*: the refresh token may be spent,
-//! so a retry may have to wait.
+//! A mint can use up a single-use refresh token, so two mints of a credential must never overlap.
+//! The credential's owner therefore first obtains a ticket. The ticket is *settled* when the owner
+//! commits the token, reports a failure, or abandons it unused. If it expires or the response is
+//! lost, the mint is in doubt, and a retry may have to wait.
 //!
 //! ```text
 //!          grant                  commit, fail, abandon
@@ -19,11 +18,11 @@
 //! The handlers also have three special cases, which the modules in `refresh/` implement:
 //! - A *trial* is a mint that tests a newly supplied grant before that replaces the working one (`change`).
 //! - An *amendment* is a change of the OAuth client that a mint has to test first (`amendment`).
-//! - A ticket is *lent* if the mint uses this credential's refresh token to get a restricted token for a *derived* credential
-//!   (`derived`).
+//! - A ticket is *lent* if the mint uses this credential's refresh token to get a narrowed token
+//!   for a derived credential (`derived`).
 //!
-//! A credential's *refresh* is its configuration for minting, with secret *material* such as a refresh token. Its *epoch* changes
-//! when it is replaced, and the result of a ticket from an older epoch is *voided*, that is, discarded.
+//! The *epoch* of a refresh changes when the refresh is replaced, and the result of a ticket from
+//! an older epoch is *voided*, that is, discarded.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -51,7 +50,7 @@ use crate::{material_expiry, refresh};
 const FAILURES_RECORDED: u32 = 8;
 
 impl Tx<'_> {
-    /// Gives the owner of a credential the exclusive right to run one mint.
+    /// Gives the owner of a credential the ticket for one mint.
     pub(super) fn grant_ticket(&mut self, command: &GrantTicket) -> Outcome {
         let id = &command.credential;
         let mut credential = self.credential(id)?;

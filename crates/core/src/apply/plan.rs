@@ -1,9 +1,10 @@
 //! Applies a *plan*: several commands that the API server prepared for one change, and that take effect atomically (guarantee G13
 //! in `docs/internals/invariants.md`).
 //!
-//! A plan has two kinds of commands. Its `refreshes` change how a credential gets its tokens, and its `edits` change anything else.
-//! A change of the first kind may have to be tested by a *mint*, a real request to the issuer. The edits then *wait* in that
-//! credential, the *holder*, and are applied when the mint is committed.
+//! A plan has two kinds of commands. Its `refreshes` change how a credential gets its tokens, and
+//! its `edits` change anything else. A change of the first kind may have to be tested by a mint.
+//! The edits then *wait* in that credential, the *holder*, and are applied when the mint is
+//! committed.
 //!
 //! This module also maintains the index of [known refresh tokens](crate::spent). It holds their *fingerprints* (keyed hashes), so
 //! that a spent token is recognized when somebody submits it again.

@@ -1,8 +1,7 @@
 //! Applies the commands that create, update and delete providers, and that set their static values.
 //!
-//! A *provider* is an account at an external service. Each of its credentials either has a *static* value, such as an API key, or a
-//! *refresh*: a configuration with which Evermint keeps getting new tokens. A refresh can have additional *outputs*, such as the
-//! session token of AWS.
+//! Each credential of a provider has either a static value or a refresh. A refresh can have
+//! additional *outputs*, such as the session token of AWS.
 //!
 //! Each credential therefore appears in a sandbox as one or more environment variables. Several checks here make sure that no two
 //! credentials of a provider or of a sandbox use the same variable.

@@ -93,8 +93,8 @@ impl Tx<'_> {
         self.touched
             .insert(Key::Route(workspace.clone(), name.clone()));
 
-        // A *bundle*, the tokens and routes that a sandbox receives, is versioned by the newest log position among its inputs. The
-        // deleted route is no longer one of them, so the workspace records this position.
+        // A bundle is versioned by the newest log position among its inputs. The deleted route is
+        // no longer one of them, so the workspace records this position.
         self.touched.insert(Key::Workspace(workspace.clone()));
         let marks = WorkspaceMeta {
             route_deleted: self.stamp.position,

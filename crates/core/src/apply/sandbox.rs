@@ -1,10 +1,7 @@
 //! Applies the commands for sandboxes: their creation, expiry and deletion, the providers that are attached to them, and the keys
 //! that sign their tokens.
 //!
-//! A *sandbox* is a program's identity in Evermint. Its agent logs in with a *sandbox token*, and receives a *bundle* with the
-//! tokens of the attached providers. An *attachment* can restrict a provider, by rules that the agent enforces or by a *narrowing*
-//! that the issuer builds into the token. A narrowed token is held in a *derived credential*, which is created and released with
-//! the attachment.
+//! The derived credential of a narrowed attachment is created and released with the attachment.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

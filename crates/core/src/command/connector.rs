@@ -1,7 +1,8 @@
 //! Commands for the connections of users, and for hosted logins.
 //!
-//! A *connector* is an OAuth app, and a *connection* is one user's grant for it (see `crate::connector`). A *hosted login* is the OAuth
-//! flow on the cluster's own pages by which a user creates that grant. The handlers are in `apply/connector`.
+//! `crate::connector` describes how connectors are stored. A *hosted login* is the OAuth flow on
+//! the cluster's own pages by which a user creates a connection. The handlers are in
+//! `apply/connector`.
 #![allow(missing_docs, reason = "the names say it")]
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,8 +1,8 @@
 //! The payload of each command. The names of the fields are part of the [stored format](crate::encoding).
 //!
-//! Each struct belongs to the variant of `Command` with the same name, and has a handler in `crate::apply`. Its documentation says what the
-//! command does, and when it is *refused*, which means that it changes nothing. Secrets are *sealed* (encrypted) before they are put into a
-//! command. `docs/concepts/README.md` defines the other terms.
+//! Each struct belongs to the variant of `Command` with the same name, and has a handler in
+//! `crate::apply`. Its documentation says what the command does, and when it is *refused*, which
+//! means that it changes nothing. Secrets are sealed before they are put into a command.
 #![allow(missing_docs, reason = "the fields' types say what they are")]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -328,7 +328,7 @@ pub struct DetachProvider {
     pub expected_version: Option<u64>,
 }
 
-/// Requests the exclusive right to run one mint. Refused if the owner's view of the credential is outdated.
+/// Requests the ticket for one mint. Refused if the owner's view of the credential is outdated.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GrantTicket {
     pub credential: CredentialId,

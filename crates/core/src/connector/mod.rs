@@ -2,11 +2,11 @@
 //!
 //! Connectors and their connections are both stored as providers, so that the mint protocol needs no special case for them:
 //! - A *connector* has one credential, its *template*. The template has the app's configuration and secrets, and is never minted.
-//! - A *connection* is one user's grant. It has the name of its connector and one ordinary credential, whose only material is the user's
-//!   refresh token.
+//! - A connection has the name of its connector and one ordinary credential, whose only material is
+//!   the user's refresh token.
 //!
-//! Most users are idle, so a connection is minted only when somebody reads its token, or as a *keep-alive* that prevents the issuer from
-//! expiring an unused grant. `docs/internals/connectors.md` explains the design.
+//! Most users are idle, so a connection is minted only when somebody reads its token, or as a
+//! keep-alive. `docs/internals/connectors.md` explains the design.
 
 pub mod login;
 pub mod problems;

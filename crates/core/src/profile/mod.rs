@@ -5,9 +5,10 @@
 //! texts are not trusted, so URLs are built with [`template`]. [`catalog`] finds the profile of a provider, [`route`]
 //! applies it to an inference route, and [`binding`] to the environment of a sandbox.
 //!
-//! The types here are the stored form of a profile; `docs/reference/profiles.md` describes the YAML. In these modules, a *setting* is a
-//! non-secret entry in a provider's `config`, and *material* is an input of a mint, such as a client secret. Evermint also imports the
-//! profiles of OpenShell, another product, and keeps some of their fields without using them.
+//! The types here are the stored form of a profile; `docs/reference/profiles.md` describes the
+//! YAML. In these modules, a *setting* is a non-secret entry in a provider's `config`. Evermint
+//! also imports the profiles of OpenShell, another product, and keeps some of their fields without
+//! using them.
 
 pub mod behavior;
 pub mod binding;

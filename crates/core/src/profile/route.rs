@@ -1,9 +1,9 @@
 //! Applies a profile to an inference route: base URL, headers and the place of the credential.
 //!
-//! A *route* is a model together with the provider that serves it, and its *upstream* is the API to which the Evermint agent forwards
-//! calls. `Profile::upstream` selects the profile's API for the model, and builds its URL from the profile's template or from a URL in the
-//! provider's settings. Operators copy such URLs in many forms, so most of this file completes or shortens them. If two readings are
-//! plausible, the second becomes the *fallback* URL. `docs/reference/routing.md` describes routing for operators.
+//! `Profile::upstream` selects the profile's API for a route's model, and builds its URL from the
+//! profile's template or from a URL in the provider's settings. Operators copy such URLs in many
+//! forms, so most of this file completes or shortens them. If two readings are plausible, the
+//! second becomes the *fallback* URL. `docs/reference/routing.md` describes routing for operators.
 
 use std::collections::BTreeMap;
 

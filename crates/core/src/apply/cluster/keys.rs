@@ -1,8 +1,8 @@
 //! Applies the steps of a [key rotation](crate::keys).
 //!
-//! Secrets are *sealed*, that is, encrypted with a *data key*. The data keys are stored *wrapped*: encrypted with the
-//! key-encryption key (KEK), which the operator keeps outside the cluster. A rotation adds a data key and seals every secret again,
-//! or wraps all data keys with another KEK.
+//! Secrets are sealed with a *data key*. The data keys are stored *wrapped*: encrypted with the
+//! KEK. A rotation adds a data key and seals every secret again, or wraps all data keys with
+//! another KEK.
 //!
 //! The leader prepares these commands outside of the log, based on a state that may be outdated. So each command contains the
 //! values that it replaces, and skips those that have changed. Repeated, delayed or concurrent commands are harmless.

@@ -1,7 +1,7 @@
 //! Applies the commands that concern the cluster as a whole: its bootstrap, its settings, its replicas and voters, and these:
-//! - The *feature level* says which commands and fields all replicas understand. It rises at the end of an upgrade.
-//! - The assignment of *shards*, groups of credentials, says which replica requests their tokens. Each request runs under a
-//!   *ticket*, a time-limited exclusive right that outlasts a change of the assignment.
+//! - The feature level decides which commands and fields may be used.
+//! - The assignment of shards says which replica mints a credential. A ticket outlasts a change of
+//!   the assignment.
 
 mod clock;
 pub(crate) mod cluster_ca;

@@ -114,8 +114,9 @@ impl Tx<'_> {
         id
     }
 
-    /// Closes the credential's unfinished request to the issuer (its *ticket*), rejects a new grant that was still being tested
-    /// (its *trial*), and stops the credential if its refresh token may be spent. Returns its id if it was stopped.
+    /// Closes the credential's open ticket, rejects a new grant that was still being tested (its
+    /// *trial*), and stops the credential if its refresh token may be spent. Returns its id if it
+    /// was stopped.
     fn restart_credential(
         &mut self,
         credential: &Credential,

@@ -1,9 +1,10 @@
-//! Changes the OAuth client of a *connector*, an app through which many users connect their accounts.
+//! Changes the OAuth client of a connector.
 //!
-//! A mistyped client secret would cut off all of those users. So the change is normally queued as an *amendment* in the connector's
-//! *template*, the credential that stores the client (called `holder` here). The *connections* of a few users, the *testers*, then
-//! try it in their next *mints*, the requests for new tokens. `apply/refresh/amendment.rs` evaluates those mints, and calls
-//! `apply_connector_amendment` when it accepts the amendment.
+//! A mistyped client secret would cut off all of its users. So the change is normally queued as an
+//! *amendment* in the connector's *template*, the credential that stores the client (called
+//! `holder` here). The connections of a few users, the *testers*, then try it in their next mints.
+//! `apply/refresh/amendment.rs` evaluates those mints, and calls `apply_connector_amendment` when
+//! it accepts the amendment.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,8 +1,8 @@
 //! Applies the commands that create, import and delete *connections*.
 //!
-//! A [connector](crate::connector) is an OAuth app through which many users connect their accounts, and its *template* stores the
-//! app's client. A connection holds one user's grant. It is stored as a provider with a single credential, so that it gets tokens
-//! like any other: its *refresh* holds the user's refresh token, and each request to the issuer is a *mint*.
+//! The *template* of a [connector](crate::connector) stores the OAuth client. A connection is
+//! stored as a provider with a single credential, so that it gets tokens like any other: its
+//! refresh holds the user's refresh token.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -131,7 +131,7 @@ impl Tx<'_> {
             let mut refresh = self.user_refresh(&connector, &credential, new, None);
             refresh.granted.clone_from(&grant.granted);
 
-            // An imported grant is not minted until it is read, or needs a *keep-alive* so that the issuer does not expire it.
+            // An imported grant is not minted until it is read, or needs a keep-alive.
             let used_at = self.stamp.at.minus(Duration::from_millis(grant.unused_ms));
             refresh.due_at = self.keep_alive_at(&credential, &refresh, used_at);
             credential.refresh = Some(refresh);

@@ -1,5 +1,4 @@
-//! Decides when a *connection*, one user's grant for a connector's OAuth app, is *minted*: when a new access token is requested for
-//! it.
+//! Decides when a connection is minted.
 //!
 //! Most users are idle, so their tokens are not kept fresh. A connection is minted *on demand*, when a *reader* (a sandbox or a
 //! client) needs its token. Otherwise it is minted only as a *keep-alive*, often enough that the issuer does not expire an unused

@@ -1,8 +1,8 @@
 //! Applies the steps of [hosted logins](crate::connector::login): OAuth logins in a user's browser that the replicas serve.
 //!
-//! A login is `Created` with its link, `Opened` when the browser follows the link, and `Returned` when the issuer redirects back
-//! with a code. Each step can reach another replica, so the stage is replicated. The code is then exchanged as the credential's
-//! next *mint*, or request for a token.
+//! A login is `Created` with its link, `Opened` when the browser follows the link, and `Returned`
+//! when the issuer redirects back with a code. Each step can reach another replica, so the stage is
+//! replicated. The code is then exchanged as the credential's next mint.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

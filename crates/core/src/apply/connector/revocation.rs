@@ -1,8 +1,9 @@
-//! Opens the [revocations](crate::revocation) for a *connection*, one user's grant for a connector's OAuth app, when it is deleted.
-//! Also decides when that grant has to stay valid at the issuer.
+//! Opens the [revocations](crate::revocation) for a connection when it is deleted. Also decides
+//! when its grant has to stay valid at the issuer.
 //!
-//! A revocation is a stored record whose `Work` holds the secrets for the request to the issuer. The connector's *template* has the
-//! app's current client. A *mint* is a request for a new token, and the exchange of a login's code is one too.
+//! A revocation is a stored record whose `Work` holds the secrets for the request to the issuer.
+//! The connector's *template* has the app's current client. The exchange of a login's code counts
+//! as a mint.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,13 +1,13 @@
-//! Tests [amendments](crate::amendment), and applies or rejects them by the outcome of *mints*, the requests for new tokens.
+//! Tests [amendments](crate::amendment), and applies or rejects them by the outcome of mints.
 //!
 //! An amendment is a change of the OAuth client or its request, such as a new client secret. A mistake in it must not stop a
 //! working credential, so it is stored beside the working configuration until a mint has succeeded with it.
 //!
-//! The *holder* is the credential that stores the amendment, and the *tester* is the credential whose mints try it. For a plain
-//! provider, they are the same. For a *connector*, an OAuth app with many users, the holder stores the app's client, and the tester
-//! is one user's *connection*. Each mint runs under a *ticket*, which records whether it uses the amendment. The tester's tickets
-//! alternate between the amendment and the stored secrets (the *material*), and comparing the results shows which of the two is at
-//! fault.
+//! The *holder* is the credential that stores the amendment, and the *tester* is the credential
+//! whose mints try it. For a plain provider, they are the same. For a connector, the holder stores
+//! the OAuth client, and the tester is one user's connection. The ticket of each mint records
+//! whether it uses the amendment. The tester's tickets alternate between the amendment and the
+//! stored material, and comparing the results shows which of the two is at fault.
 //!
 //! `apply/mint.rs` calls `assign_amendment` when it grants a ticket, `judge_success` and `continue_test` when it commits a mint,
 //! and `judge_failure` when a mint fails. Functions that return `Option<()>` do so only to use `?`; `None` is not an error.

@@ -1,16 +1,15 @@
 //! Applies the commands that change how a credential gets its tokens, without risking its working grant (guarantee G13 in
 //! `docs/internals/invariants.md`).
 //!
-//! A credential's *refresh* is its configuration and secret *material*, such as a refresh token. A mistake in new material shows
-//! only in a *mint*, a real request to the issuer, and nobody can read the old material back. So the old material is kept until the
-//! new one has minted:
+//! A mistake in new material shows only in a mint, and nobody can read the old material back. So
+//! the old material is kept until the new one has minted:
 //! - [`ReplaceGrant`] stores a new grant beside the working one, as a *trial*. This module also handles the outcome of the trial's
 //!   mint.
 //! - [`AmendRefresh`] keeps the grant, and changes its client, request or timing. A change of the client or the request is stored
 //!   as an *amendment*, which `amendment.rs` tests.
 //!
-//! A *ticket* is the exclusive right to run one mint. A mint is *in doubt* if its outcome is unknown, until the *journal* on the
-//! disk of the replica that sent it supplies the response, or the mint is retried.
+//! A mint stays in doubt until the journal of the replica that sent it supplies the response, or
+//! the mint is retried.
 //!
 //! The API server decrypts the stored material to prepare these commands. Each names the [revision](Refresh::revision) that it saw,
 //! and is refused as stale for another one.

@@ -1,11 +1,11 @@
 //! Creates and removes [derived credentials](crate::derived), and records the results of their requests to the issuer.
 //!
-//! A sandbox or a client can ask for a token with less access than its provider has, such as fewer scopes. That restriction is a
-//! *narrowing*, and the restricted token is held in a *derived credential*, or *child*. It is *minted*, that is, requested from the
-//! issuer, with the secret material of its *parent*, the unrestricted credential.
+//! A sandbox or a client can ask for a narrowed token. Its derived credential, the *child*, is
+//! minted with the secret material of its *parent*, the unrestricted credential.
 //! - A *family* is a parent together with its children.
-//! - A *borrower* is a child that is minted with the parent's refresh token. That token may be single-use, so only one mint of the
-//!   family may run at a time. The parent therefore *lends* its *ticket*, the exclusive right to mint.
+//! - A *borrower* is a child that is minted with the parent's refresh token. That token may be
+//!   single-use, so only one mint of the family may run at a time. The parent therefore *lends* its
+//!   ticket.
 //! - A *spare* is a child that nobody uses, but whose token is kept for the next sandbox with the same narrowing.
 
 use std::collections::{BTreeMap, BTreeSet};

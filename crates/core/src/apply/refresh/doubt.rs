@@ -1,9 +1,10 @@
-//! Puts a *mint*, a request for a new token, *in doubt* when its outcome is unknown, and schedules its retry by the rules in
+//! Puts a mint in doubt when its outcome is unknown, and schedules its retry by the rules in
 //! [`crate::doubt`].
 //!
-//! The issuer may have replaced a single-use refresh token in the lost response, and sending the old one again could revoke the
-//! grant. The cluster therefore prefers to wait for the replica that sent the request, which saves each response in a *journal* on
-//! its own disk. The doubt's [`Prospect`] says whether that journal may still have the response.
+//! The issuer may have replaced a single-use refresh token in the lost response, and sending the
+//! old one again could revoke the grant. The cluster therefore prefers to wait for the replica that
+//! sent the request, which saves each response in its journal. The doubt's [`Prospect`] says
+//! whether that journal may still have the response.
 //!
 //! The retry also depends on the issuer's *replay policy*: whether it accepts a spent refresh token again, for example during a
 //! short *grace period*.

@@ -1,8 +1,8 @@
 //! How a cluster of an earlier release tests a change of the OAuth client or its request, such as a new client secret.
 //!
-//! It stores the change in place, and keeps the previous configuration as an [`Undo`]. If the next *mint*, a request for a token,
-//! succeeds, the undo is dropped. If the issuer refuses it, the undo is restored. Once all replicas support feature level 5,
-//! `amendment.rs` replaces this mechanism.
+//! It stores the change in place, and keeps the previous configuration as an [`Undo`]. If the next
+//! mint succeeds, the undo is dropped. If the issuer refuses it, the undo is restored. Once all
+//! replicas support feature level 5, `amendment.rs` replaces this mechanism.
 //!
 //! This code applies the log entries of such clusters, and finishes the tests that were running during an upgrade. Mints are
 //! numbered by their `attempt`, so one with a higher number than the undo's has used the changed request.

@@ -1,8 +1,6 @@
-//! Applies the commands that configure, rotate and delete a *refresh*: the configuration and the secret *material* (such as a key
-//! or a refresh token) with which a credential gets new tokens.
+//! Applies the commands that configure, rotate and delete a refresh.
 //!
-//! A *mint* is one request to the issuer, and its result becomes the credential's *value*. To *rotate* is to mint ahead of
-//! schedule. A mint runs under a *ticket*, the exclusive right to send it, and is *in doubt* if its outcome is unknown.
+//! The result of a mint becomes the credential's *value*.
 //!
 //! The submodules handle what else can happen to a refresh, such as changes that need a test, mints in doubt, backoff and
 //! revocation.

@@ -1,8 +1,9 @@
 //! Keeps the last token that was issued for a replaced secret, such as a client secret, so that it can still be revoked.
 //!
-//! A secret is often replaced because it has leaked, and then its last token may have leaked too. The first *mint* (request for a
-//! token) with the new secret would drop that token, although it is still valid. So a revocation for it is *held*: it is stored
-//! until the token expires, and sent only if an operator uses `--revoke` before then.
+//! A secret is often replaced because it has leaked, and then its last token may have leaked too.
+//! The first mint with the new secret would drop that token, although it is still valid. So a
+//! revocation for it is *held*: it is stored until the token expires, and sent only if an operator
+//! uses `--revoke` before then.
 //!
 //! Tokens that come from a refresh token are revoked with their grant, which [`replaced`](super::replaced) keeps.
 

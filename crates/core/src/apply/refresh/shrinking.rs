@@ -1,9 +1,10 @@
 //! Detects issuers that *shrink* a grant: asked for an access token with fewer scopes, they also return a refresh token with fewer
 //! scopes.
 //!
-//! Evermint makes such a *narrowed* request for a *child* credential, with the refresh token of its *parent*. At such an issuer,
-//! that takes scopes away from the parent for good. Only a request with all scopes shows whether it has happened. So one is
-//! scheduled immediately after the first narrowed request, or *mint*, that replaces the refresh token.
+//! Evermint makes such a narrowed request for a *child* credential, with the refresh token of its
+//! *parent*. At such an issuer, that takes scopes away from the parent for good. Only a request
+//! with all scopes shows whether it has happened. So one is scheduled immediately after the first
+//! narrowed mint that replaces the refresh token.
 
 use crate::apply::Tx;
 use crate::attachment::{NarrowedGrant, SCOPE};

@@ -3,19 +3,15 @@
 //!
 //! Deleting a credential removes its secrets from Evermint, but the issuer still accepts any copy of them. Revoking them takes
 //! those same secrets, and may need many attempts. So a revocation is a record of its own in the replicated state:
-//! - A deletion or a rotation *opens* it, and copies the tokens and the *material* (such as the client secret and the refresh
-//!   token) into its `Work`.
+//! - A deletion or a rotation *opens* it, and copies the tokens and the material into its `Work`.
 //! - The replica that is responsible for the credential *claims* an attempt in the log, so that no other replica makes one, and
 //!   sends the request.
 //! - That replica *settles* the attempt by reporting the result. A success or a final failure *ends* the revocation, which then
 //!   keeps only its result. Any other failure schedules a retry.
 //!
 //! Other terms in this module:
-//! - A credential's *value* is the token that it currently serves. Its *refresh* is the configuration and the material with which
-//!   new values are requested.
-//! - A *mint* is one such request. It runs under a *ticket*, the exclusive right to send it, and is *in doubt* if its response was
-//!   lost.
-//! - A *derived* credential holds a token with restricted (*narrowed*) access, which is minted with the material of its *parent*.
+//! - A credential's *value* is the token that it currently serves.
+//! - A derived credential is minted with the material of its *parent*.
 //! - A revocation is *held* while it must not be sent yet, for example because it could also revoke a newer login.
 //!
 //! This file has the commands. `build` makes a revocation from a credential, and `records` stores and ends it.
