@@ -1,5 +1,7 @@
 //! Evermint's protocol as state machines without IO: input is events and time, output is actions.
 //!
+//! `docs/concepts/README.md` defines the product's terms.
+//!
 //! Nothing here does IO, reads a clock, draws random numbers or uses tokio. The production code and the
 //! simulation in `tests/sim` run the same state machines.
 //!

@@ -38,12 +38,11 @@
 //!
 //! # Terms
 //! - The *caller* is the credential's actor in the `actors` crate, or the simulation.
-//! - A *ticket* is the replicated, exclusive right to run one mint. To *settle* it is to commit its outcome to the log: a value, a failure,
-//!   or that it was *abandoned* unused.
+//! - To *settle* a ticket is to commit its outcome to the log: a value, a failure, or that it was
+//!   *abandoned* unused.
 //! - A *flight* is one attempt to mint, from the request for a ticket on.
-//! - The *journal* is on this replica's own disk. It records that a request may have been sent, and then the response.
+//! - The journal records that a request may have been sent, and then the response.
 //! - An *admission* is the permission to send one request within the issuer's rate limit, concurrency limit and circuit breaker.
-//! - A mint is *in doubt* if nobody knows whether the issuer has processed it.
 //!
 //! A successful mint passes through the stages `Waiting`, `Requesting`, `JournalingRequest`, `Minting`, `JournalingResponse` and
 //! `Settling`. The numbered guarantees are in `docs/internals/invariants.md`.
