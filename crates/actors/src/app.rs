@@ -1,7 +1,7 @@
 //! `AppState`: the dependencies and the state that all actors of a replica share.
 //!
-//! Most actors exist to *mint* credentials, that is, to request new tokens from their issuers. Credentials are divided into
-//! *shards*, and a replica mints only those in the shards that the leader has assigned to it.
+//! Most actors exist to mint credentials. A replica mints only those in the shards that the leader
+//! has assigned to it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,8 +1,7 @@
 //! The queue of overdue keep-alives in one shard.
 //!
-//! A *connection* holds one user's grant for an OAuth app, the *connector*. A *keep-alive* is a refresh of an idle connection, made
-//! so that the issuer does not expire its grant. Very many can be due at once, for example after an import. Only a few per
-//! connector get an actor at a time, so that this takes little memory.
+//! Very many keep-alives can be due at once, for example after an import. Only a few per connector
+//! get an actor at a time, so that this takes little memory.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,8 +1,8 @@
-//! The actor that keeps one credential fresh, by *minting* it: requesting a new token from its issuer.
+//! The actor that keeps one credential fresh, by minting it.
 //!
-//! A mint has these steps: wait for *admission* by this replica's limits for the issuer, obtain a *ticket* (the exclusive right to
-//! mint) through the Raft log, note the attempt in the *journal* on the local disk, send the request, add the response to the
-//! journal, and commit it to the log.
+//! A mint has these steps: wait for *admission* by this replica's limits for the issuer, obtain a
+//! ticket through the Raft log, note the attempt in the journal, send the request, add the response
+//! to the journal, and commit it to the log.
 //!
 //! The state machine [`Owner`] makes all decisions. This actor passes it events and the current state, and performs the actions
 //! that it returns: proposals, journal writes, the mint and the timer. Each action runs as a task, and its result comes back as

@@ -1,4 +1,4 @@
-//! Keeps a request to an issuer from being sent after its *ticket*, the exclusive right to send it, has expired.
+//! Keeps a request to an issuer from being sent after its ticket has expired.
 //!
 //! Another replica may hold a new ticket by then, and sending the same single-use refresh token twice can revoke the grant. The
 //! HTTP client in the crate `minter` knows nothing about Raft, so it gets a `ClockDeadline` with each request. Through it, the

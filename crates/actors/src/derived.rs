@@ -1,8 +1,8 @@
-//! Prepares and checks the request for a *narrowed* token: one that the issuer restricts, for example to some scopes or
-//! repositories.
+//! Prepares and checks the request for a narrowed token.
 //!
-//! Such a token is held in a [derived credential](evermint_core::derived), the *child*. It has no keys or refresh token of its own,
-//! so its *mint*, the request to the issuer, uses the secret *material* of its *parent*, the unrestricted credential.
+//! Such a token is held in a [derived credential](evermint_core::derived), the *child*. It has no
+//! keys or refresh token of its own, so its mint uses the secret material of its *parent*, the
+//! unrestricted credential.
 
 use std::collections::BTreeMap;
 

@@ -1,9 +1,9 @@
 //! Passes a credential to the next replica while this replica cannot reach its issuer.
 //!
-//! The cause may be local, such as this replica's DNS. When a *mint*, a request for a new token, keeps failing, the rules in
-//! [`evermint_core::failover`] move the credential. But once the issuer's circuit breaker is open, most mints wait in a queue and
-//! never start, so they never fail. A waiting mint therefore *offers* its credential to another replica, by proposing
-//! `PassCredential`.
+//! The cause may be local, such as this replica's DNS. When a mint keeps failing, the rules in
+//! [`evermint_core::failover`] move the credential. But once the issuer's circuit breaker is open,
+//! most mints wait in a queue and never start, so they never fail. A waiting mint therefore
+//! *offers* its credential to another replica, by proposing `PassCredential`.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -22,8 +22,7 @@ use crate::offer_pacer::Backlog;
 /// How long a mint waits for its issuer before it is offered, and the interval between offers.
 const OFFER_DELAY: Duration = Duration::from_secs(1);
 
-/// The same for a keep-alive, a mint that only keeps an unused grant from expiring. Nobody waits for it, and there can be very
-/// many.
+/// The same for a keep-alive. Nobody waits for it, and there can be very many.
 const KEEP_ALIVE_OFFER_DELAY: Duration = Duration::from_secs(60);
 
 /// How often a mint checks whether there is a replica to take it.

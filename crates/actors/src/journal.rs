@@ -1,13 +1,14 @@
 //! The mint journal: a write-ahead record, on this replica's own disk, of its requests to issuers and of their responses.
 //!
-//! A *mint* is one request to an issuer for a new token. It can use up a single-use refresh token, and the response then holds the
-//! only copy of the next one. A crash before that response is in the Raft log would lose the grant. So a replica writes an entry
-//! before it sends the request, and replaces the entry with the encrypted response before it proposes that to the log. Each
-//! credential has at most one entry, which names the mint's *ticket*, the exclusive right to run it.
+//! A mint can use up a single-use refresh token, and the response then holds the only copy of the
+//! next one. A crash before that response is in the Raft log would lose the grant. So a replica
+//! writes an entry before it sends the request, and replaces the entry with the encrypted response
+//! before it proposes that to the log. Each credential has at most one entry, which names the
+//! mint's ticket.
 //!
 //! After a restart, `recovery` finds one of three things for an unfinished mint:
 //! - An entry with a response. The response is committed to the log.
-//! - An entry without one. The request may have been sent, so the mint is *in doubt*: its refresh token may be spent.
+//! - An entry without one. The request may have been sent, so the mint is in doubt.
 //! - No entry. That proves that no request was sent, provided that the journal has lost no file. To detect such a loss, the
 //!   [guard](crate::journal_guard), a separate file, holds a digest of the journal's file names.
 //!

@@ -1,7 +1,8 @@
 //! The actors that keep a replica's credentials fresh, and the journal that lets them survive a crash.
 //!
-//! Credentials are divided into *shards*, and the leader assigns each shard to a replica. That replica *mints* the shard's
-//! credentials: it requests their tokens from the issuers. Start reading at `credential`.
+//! `docs/concepts/README.md` defines the product's terms.
+//!
+//! A replica mints the credentials of the shards that it owns. Start reading at `credential`.
 //!
 //! ```text
 //! Root ─┬─ Placement ─── Shard (one for each shard owned here) ─── Credential (one for each refresh)

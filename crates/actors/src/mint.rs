@@ -1,13 +1,13 @@
-//! Runs one *mint*, a request to an issuer for a new token: decrypts the credential's *material* (its keys, client secret or
-//! refresh token), calls the issuer, and encrypts ("seals") the result.
+//! Runs one mint: decrypts the credential's material, calls the issuer, and seals the result.
 //!
-//! The caller, `credential`, already holds the mint's *ticket*, the exclusive right to run it, and commits the result to the log.
-//! The class of a failure matters to it: `Unsent` promises that the issuer got no request, while `Unclear` means that a refresh
-//! token may have been used up.
+//! The caller, `credential`, already holds the mint's ticket, and commits the result to the log.
+//! The class of a failure matters to it: `Unsent` promises that the issuer got no request, while
+//! `Unclear` means that a refresh token may have been used up.
 //!
 //! The material does not always come from the credential itself:
-//! - A *derived* credential holds a token with restricted access, and uses its parent's material. `Derivation` names both.
-//! - A *connection* holds one user's refresh token, and takes the OAuth client from its connector's *template*.
+//! - A derived credential uses its parent's material. `Derivation` names both.
+//! - A connection has its own refresh token, and takes the OAuth client from its connector's
+//!   *template*.
 //! - A new grant (a *trial*) or a changed client (an *amendment*) is stored beside the working material until a mint has tested it.
 //!
 //! The checks for a `Feature` keep fields out of the log that replicas of an earlier release could not read during an upgrade.

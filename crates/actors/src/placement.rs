@@ -1,11 +1,10 @@
 //! Follows the replicated state, starts the actors of shards, and tells them which of their credentials may have changed.
 //!
-//! Credentials are divided into *shards*, and each replica refreshes the shards that the leader has assigned to it. A credential's
-//! id decides its *home* shard. It can join another shard when its replica cannot reach the issuer, but its actor always runs under
-//! the actor of the home shard.
+//! A credential's id decides its *home* shard. It can join another shard when its replica cannot
+//! reach the issuer, but its actor always runs under the actor of the home shard.
 //!
-//! Two timers cover what no change of the state announces: a jump of the cluster clock, and a *connection* (one user's grant) that
-//! becomes due while it is idle and has no actor.
+//! Two timers cover what no change of the state announces: a jump of the cluster clock, and a
+//! connection that becomes due while it is idle and has no actor.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;

@@ -1,9 +1,9 @@
-//! Finishes the *mints* (requests for new tokens) that a crash or a restart of this replica has interrupted.
+//! Finishes the mints that a crash or a restart of this replica has interrupted.
 //!
-//! The replicated state still shows such a mint's *ticket*, its exclusive right to run, with an earlier *session*, that is, an
-//! earlier run of this process. The journal on the local disk says how far the mint got. This actor commits a response that was
-//! received, and abandons a ticket under which nothing was sent. It also removes journal entries and stored responses that are no
-//! longer needed.
+//! The replicated state still shows such a mint's ticket with an earlier *session*, that is, an
+//! earlier run of this process. The journal says how far the mint got. This actor commits a
+//! response that was received, and abandons a ticket under which nothing was sent. It also removes
+//! journal entries and stored responses that are no longer needed.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

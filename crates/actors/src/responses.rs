@@ -1,8 +1,8 @@
 //! Stores successful responses of issuers that cannot be parsed.
 //!
-//! Such a response may contain the only copy of a new refresh token. It is encrypted and written to disk before the *mint*, the
-//! request for a token, is reported as failed, so that an operator can read it. It is kept until the credential has a newer token
-//! or configuration.
+//! Such a response may contain the only copy of a new refresh token. It is encrypted and written to
+//! disk before the mint is reported as failed, so that an operator can read it. It is kept until
+//! the credential has a newer token or configuration.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

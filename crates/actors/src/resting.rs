@@ -1,4 +1,4 @@
-//! Decides when a *connection*, one user's grant for an OAuth app (a *connector*), needs no actor.
+//! Decides when a connection needs no actor.
 //!
 //! A connector can have very many connections, most of them idle, and an actor takes more memory than a connection's records. So
 //! each one gets an actor only around its requests to the issuer, and is *resting* in between. The connector's *template*, the

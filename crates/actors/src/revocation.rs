@@ -1,9 +1,10 @@
 //! Schedules the attempts to revoke tokens at their issuers.
 //!
-//! A *revocation* is a record in the replicated state, which a deletion or a rotation creates. It belongs to a *shard*, a group of
-//! credentials, and the replica that owns the shard carries it out. Each one has a state machine, an
-//! [`evermint_protocol::revoker`], that decides when to claim an attempt in the log and when to send it. This actor performs those
-//! actions, and limits how many attempts run at once. `revoke` sends the request.
+//! A *revocation* is a record in the replicated state, which a deletion or a rotation creates. It
+//! belongs to a shard, and the replica that owns the shard carries it out. Each one has a state
+//! machine, an [`evermint_protocol::revoker`], that decides when to claim an attempt in the log and
+//! when to send it. This actor performs those actions, and limits how many attempts run at once.
+//! `revoke` sends the request.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,9 +1,9 @@
 //! Runs one attempt to revoke a token or a grant: decrypts the secrets in its record, and calls the issuer. [`crate::revocation`]
 //! schedules the attempts.
 //!
-//! One attempt can take several requests. If the issuer refuses the OAuth client, it is repeated with the secrets of each
-//! *amendment*, a change of the client that has not been tested yet. And some issuers need a valid access token, which may have to
-//! be requested (*minted*) first.
+//! One attempt can take several requests. If the issuer refuses the OAuth client, it is repeated
+//! with the secrets of each *amendment*, a change of the client that has not been tested yet. And
+//! some issuers need a valid access token, which may have to be minted first.
 
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;

@@ -1,8 +1,8 @@
 //! Runs one actor for each credential of a shard that this replica has to refresh, and restarts the actors that fail.
 //!
-//! A *shard* is a group of credentials that the leader assigns to one replica. A credential whose replica cannot reach the issuer
-//! *fails over* to a shard of another replica. Its actor still runs under the actor of its original, *home* shard, whoever owns
-//! that. So a process never has two actors for one credential.
+//! A credential whose replica cannot reach the issuer *fails over* to a shard of another replica.
+//! Its actor still runs under the actor of its original, *home* shard, whoever owns that. So a
+//! process never has two actors for one credential.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -46,7 +46,7 @@ pub(crate) struct ShardState {
     delayed: BTreeSet<CredentialId>,
     /// The timers that send `Restart`.
     restarts: JoinSet<()>,
-    /// The overdue keep-alives that wait for an actor. A keep-alive is a refresh that only keeps an unused grant from expiring.
+    /// The overdue keep-alives that wait for an actor.
     backlog: Backlog,
 }
 

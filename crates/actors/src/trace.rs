@@ -2,7 +2,7 @@
 
 /// The credential, as `provider id:key`.
 pub const CREDENTIAL: &str = "credential";
-/// The id of a ticket, the exclusive right to send one request for a new token.
+/// The id of a mint's ticket.
 pub const TICKET: &str = "ticket";
 /// The number of the ticket for its credential.
 pub const ATTEMPT: &str = "attempt";
