@@ -1,5 +1,7 @@
 //! Consensus: the log, state machine and membership of one replica, and its messages to other replicas.
 //!
+//! `docs/concepts/README.md` defines the product's terms.
+//!
 //! Only this crate knows openraft and sled. [`Node`] implements the ports [`Proposer`](evermint_core::port::Proposer) and
 //! [`StateView`](evermint_core::port::StateView), and owns everything here.
 //!

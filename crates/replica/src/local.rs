@@ -6,7 +6,6 @@
 //!   that has applied that position is *caught up* as of that time, and may answer reads for a short while: it holds a *read lease*.
 //! - A position is *settled* once every holder of a read lease has applied it. HTTP readers, who remember no position, get only settled
 //!   values, so that they never go back to an older token.
-//! - A replica is *impaired* if it runs but cannot do its work, for example because its disk is full.
 //!
 //! `docs/internals/health.md` explains the design.
 

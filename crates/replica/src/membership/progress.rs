@@ -1,8 +1,9 @@
 //! Watches whether this replica makes progress, and keeps it from leading while it does not.
 //!
-//! Heartbeats need no disk, so a replica can keep sending them while its disk hangs or while it applies nothing. It is then *impaired*. The
-//! two tasks here probe the disk and watch the applied index. They stop an impaired replica from standing for election, and hand its
-//! leadership to another voter. The decisions themselves are in `evermint_protocol::progress`.
+//! Heartbeats need no disk, so a replica can keep sending them while its disk hangs or while it
+//! applies nothing. It is then impaired. The two tasks here probe the disk and watch the applied
+//! index. They stop an impaired replica from standing for election, and hand its leadership to
+//! another voter. The decisions themselves are in `evermint_protocol::progress`.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
