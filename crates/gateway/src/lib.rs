@@ -1,5 +1,7 @@
 //! The API of a replica: the gRPC services of `evermint.v1`, their JSON form, OAuth 2.0 and the pages of logins.
 //!
+//! `docs/concepts/README.md` defines the product's terms.
+//!
 //! [`serve`] is the entry point. The gateway knows nothing of Raft, issuers or actors: it reaches them through the traits
 //! in [`Ports`].
 //!

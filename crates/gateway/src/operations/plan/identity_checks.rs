@@ -1,8 +1,8 @@
 //! Refuses changes to an identity that would give sandboxes more, or less, than the operator intends.
 //!
-//! A credential's *refresh* says how its tokens are minted, and from which *material*, such as a key or the name of a role. In place of a
-//! key, it can use an *identity*: that of the *host*, which the cloud gives to the machine of a replica, or that of the cluster. A
-//! sandbox or client can get a *narrowed* token, which is minted from the same material with fewer permissions.
+//! In place of a key, a refresh can use an *identity*: that of the *host*, which the cloud gives to
+//! the machine of a replica, or that of the cluster. A narrowed token is minted from the same
+//! material as its parent.
 //!
 //! The checks see the request (`change`), the provider and its credentials before it (`stored`, `credentials()`), and the provider and
 //! the changed refreshes after it (`draft`).
