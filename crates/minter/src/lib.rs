@@ -1,5 +1,7 @@
 //! Requests to token issuers: mints, revocations and the logins of users.
 //!
+//! `docs/concepts/README.md` defines the product's terms.
+//!
 //! Start reading at [`HttpMinter`], which implements the ports of the core crate, and then at [`CredentialRefresher`],
 //! which every strategy implements.
 //!
