@@ -1,4 +1,5 @@
-//! Binds a sealed (encrypted) value to its place in the state, by using that place as the cipher's associated data.
+//! Binds a sealed value to its place in the state, by using that place as the cipher's associated
+//! data.
 
 use derive_more::Display;
 use evermint_core::id::{

@@ -1,8 +1,9 @@
 //! The keyring: a replica's key-encryption keys (KEKs), and the cluster's data keys in plaintext.
 //!
-//! The replicated state stores each data key *wrapped*, that is, encrypted with a KEK. The keyring unwraps them, and uses them to *seal*
-//! (encrypt) and *open* (decrypt) secrets. It also computes the keyed hashes that must be equal on all replicas, and the proofs by which
-//! replicas show each other that they have the KEK.
+//! The replicated state stores each data key *wrapped*, that is, encrypted with a KEK. The keyring
+//! unwraps them, and uses them to seal and *open* (decrypt) secrets. It also computes the keyed
+//! hashes that must be equal on all replicas, and the proofs by which replicas show each other that
+//! they have the KEK.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -1,6 +1,8 @@
 //! Envelope encryption: turns a [`Secret`](evermint_core::secret::Secret) into a
 //! [`Sealed`](evermint_core::secret::Sealed) value and back.
 //!
+//! `docs/concepts/README.md` defines the product's terms.
+//!
 //! The *key-encryption key* ([`Kek`]) comes from outside the cluster and is never stored in it. It wraps
 //! the *data keys* in the replicated state. A [`Keyring`] unwraps them and seals values with the newest.
 //! The cipher is AES-256-GCM-SIV ([RFC 8452](https://www.rfc-editor.org/rfc/rfc8452)) with random nonces
