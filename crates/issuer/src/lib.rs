@@ -1,5 +1,7 @@
-//! A strict OAuth 2.0 token issuer on loopback, for `evermint dev` and for tests. It stands in for a real authorization server, and
-//! checks from the outside how Evermint *mints*, that is, requests new tokens.
+//! A strict OAuth 2.0 token issuer on loopback, for `evermint dev` and for tests. It stands in for
+//! a real authorization server, and checks from the outside how Evermint mints.
+//!
+//! `docs/concepts/README.md` defines the product's terms.
 //!
 //! It has *tokens* (refresh tokens that rotate, with reuse detection as in [RFC 9700 §4.14.2]), a *history*
 //! with the start and end of every token request, and *faults* (hold, lose or truncate a response). It uses
