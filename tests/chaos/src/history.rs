@@ -8,12 +8,9 @@
 //! Replicas are identified by their *place* (0, 1, 2 …): an address and a directory. After its disk was
 //! wiped, the replica at a place has another Raft id; [`Event::ReplicaUp`] records it.
 //!
-//! The workload has *operators*, which change the configuration, and *sandboxes*, which read their *bundle* of current tokens.
-//! Meanwhile the cluster *mints* tokens: it requests them from an OAuth issuer. Each mint runs under a *ticket*, the exclusive
-//! right to send it, and is *in doubt* if its outcome is unknown. A *client* is an OAuth client at an issuer, and a token *family*
-//! is the chain of refresh tokens of one grant.
-//!
-//! The *generation* of a credential counts its committed mints, and that of a bundle is the log position of its newest change.
+//! The workload has operators, which change the configuration, and sandboxes, which read their
+//! bundles. Meanwhile the cluster mints tokens at an OAuth issuer. Here, a *client* is an OAuth
+//! client at an issuer, and a token *family* is the chain of refresh tokens of one grant.
 
 use std::collections::BTreeSet;
 use std::fs::File;

@@ -1,8 +1,9 @@
 //! Checks guarantee G10: the cluster's audit trail explains every token request that an issuer has seen.
 //!
-//! A replica needs a *ticket* for each request, or *mint*, and the trail records how each ticket ended. For each credential, the
-//! counts have to agree: each ticket allows one request, each committed token comes from one successful request, and a successful
-//! request without a commit belongs to a ticket that ended otherwise.
+//! A replica needs a ticket for each mint, and the trail records how each ticket ended. For each
+//! credential, the counts have to agree: each ticket allows one request, each committed token comes
+//! from one successful request, and a successful request without a commit belongs to a ticket that
+//! ended otherwise.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,7 +1,7 @@
 //! Builds short histories by hand, so that the unit tests of each check can show that it accepts a good history and finds a bad
 //! one.
 //!
-//! A *mint* is a token request, and its *ticket* is the cluster's permission to send it. `history.rs` describes the events.
+//! `history.rs` describes the events.
 
 use evermint_issuer::{End, Record};
 

@@ -1,7 +1,6 @@
 //! Checks guarantee G6: reads never go back in time, across replicas, reconnects and restarts.
 //!
-//! A reader gets a *bundle* with all tokens of its sandbox. Both the bundle and each token in it have a *generation*, a version
-//! number, and neither may decrease for one reader.
+//! Both a bundle and each token in it have a generation, and neither may decrease for one reader.
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,6 @@
-//! Checks guarantee G14: a partial failure of one replica, such as a hanging disk, does not stop the others. While it lasts, writes
-//! go on, no token expires, and the leader moves the replica's *shards*, the credentials that it refreshes, to others.
-//! `nemesis/partial.rs` takes the measurements.
+//! Checks guarantee G14: a partial failure of one replica, such as a hanging disk, does not stop
+//! the others. While it lasts, writes go on, no token expires, and the leader moves the replica's
+//! shards to others. `nemesis/partial.rs` takes the measurements.
 
 use super::Violation;
 use super::seen::Seen;

@@ -1,9 +1,9 @@
 //! Checks guarantee G2 against the issuers' own records: token requests for one credential never overlap, and a refresh token that
 //! was replaced is never presented again. At a real issuer, either could revoke the grant.
 //!
-//! Each request, or *mint*, runs under a time-limited *ticket*. Some cases are allowed:
+//! Each request runs under a time-limited ticket. Some cases are allowed:
 //! - A process that is paused cannot close its request when its ticket expires, so the next request may overlap with it.
-//! - A refresh token may be presented again if its last mint ended *in doubt*, that is, with an unknown outcome.
+//! - A refresh token may be presented again if its last mint ended in doubt.
 //! - It may also be presented again if the issuer turned the request away without reading it (busy or down), and once for each mint
 //!   that an operator requests after the issuer refused the token.
 

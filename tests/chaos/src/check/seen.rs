@@ -1,8 +1,8 @@
 //! `Seen`: the history of a chaos run, indexed for the checks. It pairs each call with its outcome and each fault with its end, and
 //! groups token requests and audit records by credential.
 //!
-//! A *mint* is a token request, as the cluster's audit trail records it. The issuers know a credential only by its OAuth *client*,
-//! so several methods translate from a client to its credential. A credential's *generation* counts its committed mints.
+//! Mints are taken from the cluster's audit trail. The issuers know a credential only by its OAuth
+//! client, so several methods translate from a client to its credential.
 
 use std::collections::BTreeMap;
 
@@ -248,8 +248,9 @@ impl<'a> Seen<'a> {
         found.next()
     }
 
-    /// Returns the audited mints that used a client: those of its credential, of the restricted (*narrowed*) tokens derived from
-    /// that, or of its users' connections. Audit records keep the keys of deleted providers, but not their names.
+    /// Returns the audited mints that used a client: those of its credential, of the narrowed
+    /// tokens derived from that, or of its users' connections. Audit records keep the keys of
+    /// deleted providers, but not their names.
     pub(super) fn mints_of(&self, client: &str) -> Vec<&'a AuditedMint> {
         let Some((provider, key)) = self.credential_of(client) else {
             return Vec::new();
@@ -268,7 +269,7 @@ impl<'a> Seen<'a> {
             .collect()
     }
 
-    /// Returns a client's audited mints that ended *in doubt*, with an unknown outcome.
+    /// Returns a client's audited mints that ended in doubt.
     pub(super) fn doubts_of(&self, client: &str) -> Vec<&'a AuditedMint> {
         let mut mints = self.mints_of(client);
         mints.retain(|mint| mint.end == "in_doubt");

@@ -1,5 +1,6 @@
-//! Checks guarantee G16: the cluster does not flood an issuer with token requests (*mints*). Within any one token lifetime, a
-//! credential is minted successfully only as often as it is due or an operator asks for it, and once more for each fault.
+//! Checks guarantee G16: the cluster does not flood an issuer with mints. Within any one token
+//! lifetime, a credential is minted successfully only as often as it is due or an operator asks for
+//! it, and once more for each fault.
 
 use super::Violation;
 use super::seen::{Seen, ms};

@@ -1,8 +1,9 @@
-//! Checks guarantees G1 and G3: a credential has at most one open *ticket*, the exclusive right to request a token from its issuer,
-//! and the result of an outdated ticket is never committed.
+//! Checks guarantees G1 and G3: a credential has at most one open ticket, and the result of an
+//! outdated ticket is never committed.
 //!
-//! The audit trail says when each ticket was granted, and when it was *settled*, that is, closed. A ticket may be settled twice:
-//! first as *in doubt*, with an unknown outcome, and then by a late response, if no newer ticket was granted.
+//! The audit trail says when each ticket was granted, and when it was *settled*, that is, closed. A
+//! ticket may be settled twice: first as in doubt, and then by a late response, if no newer ticket
+//! was granted.
 
 use std::collections::BTreeMap;
 
@@ -52,7 +53,7 @@ fn overlaps(mints: &[&AuditedMint]) -> Vec<String> {
     problems
 }
 
-/// Checks that each commit has the next generation, the version number of the credential's token.
+/// Checks that each commit has the next generation of the credential's token.
 fn generations(mints: &[&AuditedMint]) -> Vec<String> {
     let mut problems = Vec::new();
     let mut last: Option<&AuditedMint> = None;

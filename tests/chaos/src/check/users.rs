@@ -1,6 +1,6 @@
-//! Checks *connections*, the grants that users give to a connector's OAuth app. At the end of a run, the newest webhook event about
-//! each user has to agree with the status of their connection, and the grants of disconnected users have to be revoked at the
-//! issuer.
+//! Checks users' connections. At the end of a run, the newest webhook event about each user has to
+//! agree with the status of their connection, and the grants of disconnected users have to be
+//! revoked at the issuer.
 //!
 //! Each connector in a run has one user, so the connector's name identifies both.
 

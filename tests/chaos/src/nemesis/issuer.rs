@@ -1,9 +1,10 @@
 //! Faults of the OAuth issuers and of the connections to them: unreachable, silent, slow, overloaded, wrong responses, and lost
 //! responses.
 //!
-//! Each replica reaches the issuers through proxies of the harness, which can block or delay it. The *strict* issuer, Evermint's
-//! own test issuer, can also be scripted to misbehave. A fault shows only when the cluster *mints*, that is, requests a token, so
-//! most *nemeses* (fault injectors) here trigger that by a rotation.
+//! Each replica reaches the issuers through proxies of the harness, which can block or delay it.
+//! The *strict* issuer, Evermint's own test issuer, can also be scripted to misbehave. A fault
+//! shows only when the cluster mints, so most *nemeses* (fault injectors) here trigger that by a
+//! rotation.
 
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;

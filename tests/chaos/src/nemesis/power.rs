@@ -1,8 +1,9 @@
 //! Power cuts under running replicas, which lose everything that is not on the disk: of one replica, of a majority, or of all at
 //! once.
 //!
-//! Each replica has its own file system on a loop device, so that a cut drops what it has not synced. Cuts are aimed at writes, at
-//! token requests (*mints*), and at *purges*, in which a replica rewrites its files to erase deleted secrets.
+//! Each replica has its own file system on a loop device, so that a cut drops what it has not
+//! synced. Cuts are aimed at writes, at mints, and at *purges*, in which a replica rewrites its
+//! files to erase deleted secrets.
 //!
 //! For each cut, the harness writes unique *lines* as settings of a separate provider, the *ledger*. Every acknowledged line has to
 //! be on every replica afterwards. A replica is identified by its *place*, its number in the run.

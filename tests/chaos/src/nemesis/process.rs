@@ -3,9 +3,9 @@
 //! Each fault has a *nemesis*, which injects and repairs it. A replica is identified by its *place*, its number in the run. A
 //! nemesis first *claims* the places that it takes down, so that concurrent faults do not interfere with it.
 //!
-//! The most frequent faults kill a replica in the middle of a *mint*, a request to an issuer for a new token. A mint runs under a
-//! *ticket*, a time-limited exclusive right, which has to be closed or expire before another replica can take over. The *strict*
-//! issuer, Evermint's own test issuer, holds the request so that the kill hits it.
+//! The most frequent faults kill a replica in the middle of a mint. Its ticket has to be closed or
+//! expire before another replica can take over. The *strict* issuer, Evermint's own test issuer,
+//! holds the request so that the kill hits it.
 
 use std::sync::Arc;
 use std::time::Duration;

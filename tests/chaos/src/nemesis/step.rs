@@ -1,11 +1,11 @@
 //! Kills replicas at exact steps, which a kill at a random time would rarely hit.
 //!
-//! The test build of the program has *failpoints*: named places in the code at which the harness can *arm* an action, here that the
-//! process kills itself. They are at the steps of a *mint* (a request to an issuer for a new token), in the tasks of the leader,
-//! and around disk writes.
+//! The test build of the program has *failpoints*: named places in the code at which the harness
+//! can *arm* an action, here that the process kills itself. They are at the steps of a mint, in the
+//! tasks of the leader, and around disk writes.
 //!
-//! A credential's *owner* is the replica that mints it, under a time-limited *ticket*. A replica is identified by its *place*, its
-//! number in the run, and is *claimed* before it is killed, so that concurrent faults do not interfere.
+//! A replica is identified by its *place*, its number in the run, and is *claimed* before it is
+//! killed, so that concurrent faults do not interfere.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};

@@ -159,8 +159,7 @@ impl Nemesis for Storage {
 }
 
 impl Storage {
-    /// Fills the disk of the replica, and checks that the others go on and take over its *shards*, the credentials that it
-    /// refreshes.
+    /// Fills the disk of the replica, and checks that the others go on and take over its shards.
     async fn full(
         &self,
         world: &Arc<World>,
