@@ -1,8 +1,9 @@
-//! `Agent`: starts and stops the proxy for a single *sandbox*, a program's identity in the cluster.
+//! `Agent`: starts and stops the proxy for a single sandbox.
 //!
-//! The agent gets the sandbox's *bundle*, its current tokens and model routes, from an `evermint_client::Client`, and adds those
-//! tokens to the program's requests. It has two listeners: one for those requests, and one on loopback for health, metrics and the
-//! credential endpoints of cloud SDKs. `shared.rs` has the variant for many sandboxes.
+//! The agent gets the sandbox's bundle from an `evermint_client::Client`, and adds its tokens to
+//! the program's requests. It has two listeners: one for those requests, and one on loopback for
+//! health, metrics and the credential endpoints of cloud SDKs. `shared.rs` has the variant for many
+//! sandboxes.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;

@@ -1,8 +1,8 @@
-//! Settings of the agent, the proxy that adds a sandbox's tokens to a program's requests.
+//! Settings of the agent.
 //!
-//! The program holds only *placeholders*, which the agent replaces with *live* tokens. Each credential is *bound* to the API
-//! endpoints that may receive it, and any other destination is *unbound*. An *upstream* is an API to which the agent forwards a
-//! request, and an *inference call* is a request to a model's API that the agent routes itself.
+//! Each credential is *bound* to the API endpoints that may receive it, and any other destination
+//! is *unbound*. Here, an upstream is any API to which the agent forwards a request, and an
+//! *inference call* is a request to a model's API that the agent routes itself.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;

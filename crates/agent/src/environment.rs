@@ -1,8 +1,8 @@
 //! Computes the environment variables of a command that runs under this agent, and writes the files that they point to.
 //!
-//! The command must use the agent without being configured for it, and must not get real tokens in its environment. So its
-//! variables name the agent as its HTTP proxy, make it trust the agent's CA, and hold *placeholders*: texts that the agent replaces
-//! with tokens in the command's requests.
+//! The command must use the agent without being configured for it, and must not get real tokens in
+//! its environment. So its variables name the agent as its HTTP proxy, make it trust the agent's
+//! CA, and hold placeholders.
 //!
 //! The crate `evermint-environment` computes most of them from a snapshot of the sandbox's credentials. This file supplies the
 //! details of the running agent, and adds the variables for its *metadata endpoints*. These optional endpoints imitate the local

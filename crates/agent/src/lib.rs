@@ -1,8 +1,8 @@
 //! The Evermint agent: a proxy that runs beside a program, such as an AI agent, and adds real tokens to its calls, so that the
 //! program never sees a secret.
 //!
-//! The program's identity in the cluster is a *sandbox*. The agent watches the sandbox's *bundle*, which has its current tokens and
-//! its *routes*. A route pairs a model with the provider that serves it. In place of each token, the program gets a *placeholder*.
+//! The agent watches the bundle of the program's sandbox. In place of each token, the program gets
+//! a placeholder. `docs/concepts/README.md` defines the product's terms.
 //!
 //! * **`inference.local`** accepts the APIs of OpenAI, Anthropic and Google over HTTP/1.1 or HTTP/2, with
 //!   or without TLS. It removes the caller's credentials, selects a route, sets the route's model and

@@ -1,7 +1,7 @@
 //! `SharedAgent`: one agent for many sandboxes, which runs outside of them, for example as a service beside their containers.
 //!
-//! A *sandbox* is a program's identity in the cluster, with the providers that it may use. The program sends the sandbox's secret
-//! with each request. The agent presents that secret to the cluster, together with its own login, to get the sandbox's tokens.
+//! A program sends its sandbox's secret with each request. The agent presents that secret to the
+//! cluster, together with its own login, to get the sandbox's tokens.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! What the agent keeps for each *sandbox*, the identity of a program that it serves (`AgentState`), and what all sandboxes share
-//! (`Common`).
+//! What the agent keeps for each sandbox that it serves (`AgentState`), and what all sandboxes
+//! share (`Common`).
 //!
 //! `AgentState` dereferences to `Common`, so request handlers reach both through one value.
 

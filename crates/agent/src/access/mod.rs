@@ -2,9 +2,9 @@
 //! enforces rules on HTTP methods and paths (`docs/reference/rules.md`).
 //!
 //! A token's `AccessPolicy` has up to three parts, and a request has to pass all of them:
-//! - The rules of the *attachment*, which an operator set when giving this sandbox the provider.
-//! - The models that are allowed, if a *route* (a model together with the provider that serves it) limits the token to them.
-//! - The rules that the *profile*, the description of the provider's type, has for each API endpoint.
+//! - The rules of the attachment.
+//! - The models that are allowed, if a route limits the token to them.
+//! - The rules that the profile has for each API endpoint.
 //!
 //! Servers can interpret the same request differently, so the rules are checked against every interpretation that `request` finds.
 

@@ -1,8 +1,8 @@
 //! Enforces `--limit-models`: a provider's token may then be used only for the models that an operator has chosen.
 //!
-//! An operator chooses a model by setting a *route*, which pairs it with the provider that serves it. The token itself is valid for
-//! all models of the account, so a program could name another one in a request that the agent adds the token to. The functions here
-//! find the model that a request names, and compare it with the allowed `models`.
+//! An operator chooses a model by setting a route. The token itself is valid for all models of the
+//! account, so a program could name another one in a request that the agent adds the token to. The
+//! functions here find the model that a request names, and compare it with the allowed `models`.
 //!
 //! The caller, `access/mod.rs`, has already let read-only requests such as GET pass. Any other request is refused unless it is a
 //! known call of one allowed model: batches, files and fine-tuning can start other models in ways that the agent does not see.

@@ -1,4 +1,4 @@
-//! Limits the unauthenticated connections of a *shared agent*, which serves many sandboxes over the network.
+//! Limits the unauthenticated connections of a shared agent, which is reached over the network.
 //!
 //! A connection waits in the *lobby* until one of its requests carries the valid secret of a sandbox. When the lobby is full, the
 //! oldest connection is closed to make room, so that nobody can keep others out by holding connections open. There is no limit per

@@ -1,7 +1,7 @@
-//! Identifies the *sandbox* that a request comes from, which decides whose tokens it gets.
+//! Identifies the sandbox that a request comes from, which decides whose tokens it gets.
 //!
-//! An agent serves either one sandbox or, as a *shared agent*, many. A shared agent tells them apart by the secret in each request.
-//! The submodules other than `secret` exist only for that case.
+//! An agent serves either one sandbox or, as a shared agent, many. A shared agent tells them apart
+//! by the secret in each request. The submodules other than `secret` exist only for that case.
 
 pub(crate) mod lobby;
 pub(crate) mod readiness;

@@ -1,4 +1,4 @@
-//! Tells a load balancer whether to send requests to this instance of a *shared agent*, one that serves many sandboxes.
+//! Tells a load balancer whether to send requests to this instance of a shared agent.
 //!
 //! An instance that cannot reach the cluster cannot check the secrets of new sandboxes, but it still serves those that it knows. It
 //! should get no traffic while another instance can reach the cluster, and keep its traffic if the whole cluster is down.

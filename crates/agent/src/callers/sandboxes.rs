@@ -1,4 +1,4 @@
-//! The sandboxes that a *shared agent*, one proxy for many sandboxes, currently serves.
+//! The sandboxes that a shared agent currently serves.
 //!
 //! The agent learns of a sandbox from the first request with its secret. It then starts a task that *follows* the sandbox: it
 //! presents the secret to the cluster, and keeps receiving the sandbox's current tokens. The task stops when the sandbox loses its

@@ -1,4 +1,4 @@
-//! Finds the *sandbox secret* in a request: the password by which a program proves to the agent which sandbox it belongs to.
+//! Finds the sandbox secret in a request.
 //!
 //! A program sends it as its proxy password, or in place of the API key of a model's SDK. The agent removes all of these before it
 //! forwards a request.

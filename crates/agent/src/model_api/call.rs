@@ -1,9 +1,8 @@
 //! Recognizes a program's request to a model API, an *inference call*, by its method and path.
 //!
-//! The agent forwards such a call along a *route*: a model, together with the provider and the base URL that serve it (the
-//! *upstream*). It does not translate between APIs, so each call needs a route with its *protocol*, such as
-//! `openai_chat_completions`. The kind of call also says where the model's name is, so that the agent can replace it with the
-//! route's.
+//! The agent forwards such a call along a route. It does not translate between APIs, so each call
+//! needs a route with its *protocol*, such as `openai_chat_completions`. The kind of call also says
+//! where the model's name is, so that the agent can replace it with the route's.
 
 pub(crate) use evermint_core::profile::pasted_url::is_version;
 use http::{HeaderMap, Method};

@@ -1,8 +1,9 @@
 //! Chooses among several installations of GitHub Apps by the owner in a request's path.
 //!
-//! git and gh use one token per host, but an installation token is valid for only one *owner*, a user or an organization. So if a
-//! sandbox has several, the program may send the wrong *placeholder*, the text that the agent later replaces with a token. This
-//! module then substitutes the placeholder of the right installation. It learns each installation's owner by asking GitHub.
+//! git and gh use one token per host, but an installation token is valid for only one *owner*, a
+//! user or an organization. So if a sandbox has several, the program may send the wrong
+//! placeholder. This module then substitutes the placeholder of the right installation. It learns
+//! each installation's owner by asking GitHub.
 
 use std::time::{Duration, Instant};
 

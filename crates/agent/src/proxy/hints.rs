@@ -1,8 +1,8 @@
 //! Helps the user understand why a program's request failed or got no token.
 //!
-//! A program holds *placeholders*, which the agent replaces with tokens only at the endpoints of their provider. This module warns
-//! if the program connects to a similar host, where that does not happen. It also remembers the hosts that were blocked, so that
-//! the command line can suggest the options that would allow them.
+//! The agent replaces placeholders only at the endpoints of their provider. This module warns if
+//! the program connects to a similar host, where that does not happen. It also remembers the hosts
+//! that were blocked, so that the command line can suggest the options that would allow them.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};

@@ -1,8 +1,9 @@
 //! The forward proxy, which puts tokens into a program's requests.
 //!
-//! The program sends *placeholders* in place of tokens. Each credential is *bound* to the API endpoints that may receive it, and
-//! only in requests to those does the proxy *resolve* its placeholder, that is, replace it with the token. It does not inspect any
-//! other tunnel. `inference.local` is the agent's own host name for calls to models, which `router` handles.
+//! Each credential is *bound* to the API endpoints that may receive it, and only in requests to
+//! those does the proxy *resolve* its placeholder, that is, replace it with the token. It does not
+//! inspect any other tunnel. `inference.local` is the agent's own host name for calls to models,
+//! which `router` handles.
 //!
 //! | request | destination | handling |
 //! | --- | --- | --- |

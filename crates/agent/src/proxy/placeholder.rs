@@ -1,8 +1,9 @@
 //! Puts real tokens into a request that goes through the proxy.
 //!
-//! The program writes a *placeholder* wherever it would write a token: in a header, in the URL, or for some APIs in the body. To
-//! *resolve* a placeholder is to replace it with the current token. The `Resolver` of `evermint-client` decides which placeholder
-//! may be resolved at which endpoint and in which place. This file applies it to the parts of an HTTP request.
+//! The program writes a placeholder wherever it would write a token: in a header, in the URL, or
+//! for some APIs in the body. To *resolve* a placeholder is to replace it with the current token.
+//! The `Resolver` of `evermint-client` decides which placeholder may be resolved at which endpoint
+//! and in which place. This file applies it to the parts of an HTTP request.
 
 use bytes::Bytes;
 use evermint_client::placeholder::{BodyFormat, ResolveError, Resolver};

@@ -1,7 +1,8 @@
 //! Puts real tokens into the body of a request, for APIs that take their token in a form field or a JSON member.
 //!
-//! The program sends a *placeholder* for the token. Only the fields that the provider's profile names are changed: a placeholder in
-//! the text of a message must not become the token, because the API could show or store it.
+//! The program sends a placeholder for the token. Only the fields that the provider's profile names
+//! are changed: a placeholder in the text of a message must not become the token, because the API
+//! could show or store it.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

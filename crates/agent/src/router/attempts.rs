@@ -1,8 +1,8 @@
 //! Decides whether a call to a model is sent again, and how, after the API did not accept it.
 //!
-//! A call goes along a *route*: a model, together with the provider and the API (the *upstream*) that serve it. Another *attempt*
-//! can go to the route's second base URL, go to the route of another provider, or change the request by a [`Repair`]. This happens
-//! only after status 400, 403 or 404, or without a connection. The upstream then did nothing, so a retry cannot repeat an action.
+//! Another *attempt* at a call can go to the route's second base URL, go to the route of another
+//! provider, or change the request by a [`Repair`]. This happens only after status 400, 403 or 404,
+//! or without a connection. The upstream then did nothing, so a retry cannot repeat an action.
 
 use std::collections::VecDeque;
 

@@ -1,5 +1,4 @@
-//! Tests a *route*, a model together with the provider and the URL that serve it, by making the smallest real call that the model
-//! accepts.
+//! Tests a route by making the smallest real call that the model accepts.
 //!
 //! The command line uses this to show a wrong model, URL or key immediately. The request is built and retried by the same code as a
 //! program's call, so that the result says what a program would get.

@@ -1,7 +1,6 @@
 //! Authenticates a call to a model: adds the provider's current token to the request, in the place that the API expects.
 //!
-//! A *route* pairs a model with the provider that serves it, and says how the token is sent. The program's own credentials have
-//! been removed before.
+//! The route says how the token is sent. The program's own credentials have been removed before.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;

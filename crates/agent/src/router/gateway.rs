@@ -1,8 +1,8 @@
 //! Adds secret headers and a fixed query to calls that go to a *model gateway*: a third party's proxy in front of model APIs, such
 //! as LiteLLM. It is unrelated to the gateway of an Evermint replica.
 //!
-//! An operator configures both on the *route*, which names the model, its provider and its URL. A secret header takes its value
-//! from another credential of that provider.
+//! An operator configures both on the route. A secret header takes its value from another
+//! credential of the route's provider.
 
 use evermint_client::{CredentialHeader, Route, Unusable};
 use evermint_core::secret::Secret;

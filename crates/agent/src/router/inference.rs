@@ -1,8 +1,9 @@
 //! Serves a program's calls to model APIs (*inference calls*), from the request to the response.
 //!
-//! The program sends them to the agent without a real key. The agent selects one of the sandbox's *routes*, each of which pairs a
-//! model with a provider. It replaces the program's credentials with that provider's token, and forwards the call to the provider's
-//! API, the *upstream*. Only requests for the list of models and for its entries are answered by the agent itself.
+//! The program sends them to the agent without a real key. The agent selects one of the sandbox's
+//! routes. It replaces the program's credentials with the route's token, and forwards the call to
+//! the upstream. Only requests for the list of models and for its entries are answered by the agent
+//! itself.
 
 use std::sync::Arc;
 

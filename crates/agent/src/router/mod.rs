@@ -1,5 +1,4 @@
-//! `inference.local`: sends a program's calls to model APIs along one of its *routes*. A route pairs a model with the provider that
-//! serves it, whose API is the *upstream*.
+//! `inference.local`: sends a program's calls to model APIs along one of its routes.
 //!
 //! The server has identified the caller. A call then passes through these stages, which `inference` runs in order:
 //!

@@ -1,7 +1,7 @@
 //! Answers `GET /v1/models` and `GET /v1/models/NAME` without calling an API.
 //!
-//! A sandbox's models are those of its *routes*, each of which pairs a model with the provider that serves it. The responses have
-//! the fields of both OpenAI and Anthropic, and Google's for its SDKs.
+//! A sandbox's models are those of its routes. The responses have the fields of both OpenAI and
+//! Anthropic, and Google's for its SDKs.
 
 use evermint_client::{Route, Snapshot};
 use http::{Response, StatusCode};

@@ -1,4 +1,4 @@
-//! Changes to a model call that make the API (the *upstream*) accept it after it has refused it.
+//! Changes to a model call that make the upstream accept it after it has refused it.
 //!
 //! A program writes its request for one vendor and model, but the agent may route it to another: for example to Claude on Vertex
 //! AI, which lacks some of Anthropic's *betas* (opt-in features) and JSON members. Each `Repair` follows from the upstream's own

@@ -1,7 +1,8 @@
-//! Adapts the URL and the body of a program's model call to the API that will get it, the *upstream*.
+//! Adapts the URL and the body of a program's model call to the upstream.
 //!
-//! The upstream and the model come from a *route*, and may differ from what the program assumed. Above all, APIs expect the model
-//! in different places: OpenAI and Anthropic in the JSON body, Google in the path.
+//! The upstream and the model come from a route, and may differ from what the program assumed.
+//! Above all, APIs expect the model in different places: OpenAI and Anthropic in the JSON body,
+//! Google in the path.
 
 use http::{HeaderMap, Uri};
 

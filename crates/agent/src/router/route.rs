@@ -1,5 +1,5 @@
-//! Selects the *route* of a call to a model. A route pairs a model with the provider and the URL that serve it, and has a list of
-//! *protocols*, such as `anthropic_messages`. A sandbox can have several routes, and a call takes:
+//! Selects the route of a call to a model. A route has a list of *protocols*, such as
+//! `anthropic_messages`. A sandbox can have several routes, and a call takes:
 //!
 //! 1. The route named by the header `x-evermint-route: NAME` or by the path prefix `/route/NAME/`.
 //! 2. Otherwise the route whose model the call names.

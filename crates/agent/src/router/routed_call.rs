@@ -1,7 +1,7 @@
 //! Reads a program's call to a model, and builds the request that is sent in its place.
 //!
-//! That request follows a *route*, which names the model, the provider whose token is used, and the API (the *upstream*). A call
-//! may be sent more than once, so each request is built afresh from what the program sent.
+//! That request follows a route. A call may be sent more than once, so each request is built afresh
+//! from what the program sent.
 
 use evermint_client::{Auth, Route};
 use http::header::{CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, EXPECT, UPGRADE};

@@ -1,4 +1,4 @@
-//! Sends one request to a model API, after the token of its *route* (the model and its provider) has been added.
+//! Sends one request to a model API, after the token of its route has been added.
 //!
 //! `Exchange` does the work that is shared with the proxy: it checks the access rules, sends the request and records it. This file
 //! tells it which secrets the request contains, and how to describe a failure.

@@ -1,8 +1,9 @@
 //! Decides who may send a request to the agent, and which part of the agent answers it.
 //!
-//! It refuses other users of the machine and requests from web pages, identifies the *sandbox* whose tokens the request gets, and
-//! counts the request against that sandbox's quota. It then passes the request to `router` (calls to models), `proxy` (any other
-//! API) or `local` (health, metrics and the credential endpoints of cloud SDKs).
+//! It refuses other users of the machine and requests from web pages, identifies the sandbox whose
+//! tokens the request gets, and counts the request against that sandbox's quota. It then passes the
+//! request to `router` (calls to models), `proxy` (any other API) or `local` (health, metrics and
+//! the credential endpoints of cloud SDKs).
 
 use std::net::IpAddr;
 use std::sync::Arc;

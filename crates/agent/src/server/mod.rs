@@ -4,8 +4,8 @@
 //! One port serves both TLS and plain HTTP, which the first byte tells apart. The same code serves the requests inside a `CONNECT`
 //! tunnel that the agent intercepts in order to add tokens.
 //!
-//! A *shared agent* serves many sandboxes that do not trust each other. It has tighter limits, and a *lobby* for the connections
-//! that have not authenticated yet.
+//! The sandboxes of a shared agent do not trust each other. So a shared agent has tighter limits,
+//! and a *lobby* for the connections that have not authenticated yet.
 
 mod dispatch;
 

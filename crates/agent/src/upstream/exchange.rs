@@ -1,10 +1,10 @@
-//! Sends a program's request, with real tokens in it, to an API (the *upstream*), and turns the API's answer into the program's
-//! response.
+//! Sends a program's request, with real tokens in it, to an upstream API, and turns the API's
+//! answer into the program's response.
 //!
-//! Both of the agent's paths end here. A call to a model gets its token from a *route*, which pairs the model with a provider. A
-//! request to the proxy gets its tokens by replacing *placeholders*. For both, `Exchange::send` checks the access rules, applies
-//! the time limits, and keeps the tokens out of the response. If the API refuses a token, it asks the cluster for a new one, and
-//! has the caller send the request again.
+//! Both of the agent's paths end here. A call to a model gets its token from a route. A request to
+//! the proxy gets its tokens by replacing placeholders. For both, `Exchange::send` checks the
+//! access rules, applies the time limits, and keeps the tokens out of the response. If the API
+//! refuses a token, it asks the cluster for a new one, and has the caller send the request again.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The HTTP client with which the agent calls *upstreams*: the APIs to which it forwards a program's requests.
+//! The HTTP client with which the agent forwards a program's requests to upstream APIs.
 //!
 //! This file has the connection pools and their limits. Start with `exchange` for what happens to a request and its response.
 

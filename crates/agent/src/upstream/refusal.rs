@@ -1,7 +1,7 @@
 //! Recognizes the responses by which an API refuses a token, so that the agent can get a new one and retry.
 //!
-//! Status 401 is the standard way, but some APIs use another status, or an error code in the body. The *profile* that describes a
-//! type of provider lists such responses as rules.
+//! Status 401 is the standard way, but some APIs use another status, or an error code in the body.
+//! The provider's profile lists such responses as rules.
 
 use std::io::Read;
 

@@ -1,7 +1,6 @@
 //! Reports a token that an API has rejected to the cluster, which may then replace it early, and waits for the replacement.
 //!
-//! A token is identified by its provider, the key of its credential, and its *generation*, a version number that grows with each
-//! new token.
+//! A token is identified by its provider, the key of its credential, and its generation.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -1,8 +1,9 @@
 //! Signs requests to AWS again ([Signature Version 4](https://docs.aws.amazon.com/IAM/latest/UserGuide/reference_sigv.html)).
 //!
-//! A program under the agent has only *placeholders* for its keys. Replacing those is not enough for AWS, because the secret key is
-//! never sent, but only used to sign. So the agent removes the SDK's signature (`take`), finds the real keys (`keys`), and signs
-//! for the same time, region, service and headers (`renew`).
+//! A program under the agent has only placeholders for its keys. Replacing those is not enough for
+//! AWS, because the secret key is never sent, but only used to sign. So the agent removes the SDK's
+//! signature (`take`), finds the real keys (`keys`), and signs for the same time, region, service
+//! and headers (`renew`).
 
 mod chunks;
 
