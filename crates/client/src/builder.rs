@@ -1,7 +1,7 @@
 //! `Builder`: the settings of a client, and the start of its background tasks.
 //!
-//! A client acts as one *sandbox*, a program's identity in the cluster. It logs in with the *sandbox token*, and follows the
-//! sandbox's *bundle*: the tokens for external APIs that the program may use. An *endpoint* is an address of a replica.
+//! A client acts as one sandbox. It logs in with the sandbox token, and follows the sandbox's
+//! bundle. An *endpoint* is an address of a replica.
 
 use std::collections::HashMap;
 use std::fmt;

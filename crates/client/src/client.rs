@@ -1,6 +1,7 @@
-//! `Client`: the handle through which a program reads the tokens of its *sandbox*, its identity in the cluster.
+//! `Client`: the handle through which a program reads the tokens of its sandbox.
 //!
-//! The cluster sends them together as a *bundle*. Background tasks keep that current, so reading never waits for the network.
+//! The cluster sends them together as a bundle. Background tasks keep that current, so reading
+//! never waits for the network.
 
 use std::fmt;
 use std::sync::Arc;

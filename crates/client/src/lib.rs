@@ -1,8 +1,7 @@
 //! Client library for programs that get their tokens from an Evermint cluster.
 //!
-//! A *sandbox* is a program's identity in the cluster. Its *bundle* has the current tokens of the providers that it may use, and
-//! its *routes*, each of which pairs a model with the provider that serves it. The client follows the bundle at any replica, and
-//! returns live tokens, never an expired or revoked one. A *gateway* is the API server inside a replica.
+//! The client follows a sandbox's bundle at any replica, and returns live tokens, never an expired
+//! or revoked one. `docs/concepts/README.md` defines the product's terms.
 //!
 //! ```no_run
 //! # async fn demo() -> Result<(), evermint_client::Error> {

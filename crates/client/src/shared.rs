@@ -1,4 +1,4 @@
-//! Creates the clients of a *shared agent*: one proxy that serves many sandboxes, and gets each one's tokens by presenting that
+//! Creates the clients of a shared agent, which gets each sandbox's tokens by presenting that
 //! sandbox's secret together with its own login.
 
 use std::fmt;

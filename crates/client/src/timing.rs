@@ -1,5 +1,5 @@
-//! Timeouts and intervals of the client's requests to the cluster. An *endpoint* is an address of a replica, and a *gateway* is the
-//! API server in it.
+//! Timeouts and intervals of the client's requests to the cluster. An *endpoint* is an address of a
+//! replica.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The URLs at which a program reaches the Evermint agent, the proxy that adds tokens to its requests.
+//! The URLs at which a program reaches the Evermint agent.
 
 pub(crate) struct AgentAddress<'a> {
     /// Scheme, host and port.

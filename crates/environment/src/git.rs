@@ -1,7 +1,8 @@
 //! Makes git authenticate through the Evermint agent, at the hosting services for which the sandbox has a credential.
 //!
-//! git does not read tokens from variables, so it gets a credential helper for each host. The helper returns the credential's
-//! *placeholder* as the password, and the agent replaces that with the real token.
+//! git does not read tokens from variables, so it gets a credential helper for each host. The
+//! helper returns the credential's placeholder as the password, and the agent replaces that with
+//! the real token.
 
 use evermint_client::Snapshot;
 

@@ -1,8 +1,8 @@
-//! Computes the environment variables that make an unmodified program use the Evermint agent, the proxy that adds tokens to its
-//! requests.
+//! Computes the environment variables that make an unmodified program use the Evermint agent.
 //!
-//! They name the agent as the HTTP proxy, make the program trust the agent's CA, and hold *placeholders*, which the agent replaces
-//! with real tokens. They never hold such a token.
+//! They name the agent as the HTTP proxy, make the program trust the agent's CA, and hold
+//! placeholders. They never hold a live token. `docs/concepts/README.md` defines the product's
+//! terms.
 //!
 //! [`LocalAgent`] computes them for a program that the agent starts, and [`RemoteAgent`] for one that runs elsewhere. `runtimes`
 //! leads HTTP clients to the proxy, `models` leads the SDKs of model APIs to the agent, and `git` gives placeholders to git.

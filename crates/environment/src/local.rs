@@ -1,8 +1,8 @@
 //! Computes the environment of a program that the Evermint agent starts on its own machine.
 //!
-//! The program gets the agent as its proxy, and a *placeholder* for each of its sandbox's credentials, which the agent replaces
-//! with the real token. A *metadata endpoint* is the alternative for cloud SDKs: they fetch real tokens from it, as they would in
-//! the cloud.
+//! The program gets the agent as its proxy, and a placeholder for each of its sandbox's
+//! credentials. A *metadata endpoint* is the alternative for cloud SDKs: they fetch real tokens
+//! from it, as they would in the cloud.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;

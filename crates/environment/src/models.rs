@@ -1,11 +1,11 @@
-//! Points the SDKs of a model API at the Evermint agent, if one of the sandbox's *routes* serves that API. A route pairs a model
-//! with the provider whose token the agent adds.
+//! Points the SDKs of a model API at the Evermint agent, if one of the sandbox's routes serves that
+//! API.
 //!
 //! Without such a route, the API's variables are left alone: a program may have its key in a variable, in a `.env` file or in a
 //! stored login, and a base URL or key of the agent would take precedence over each of them.
 //!
-//! `set` replaces any value, `impose` replaces only the user's, and `offer` replaces none. `own` returns a value from the sandbox
-//! or the agent, such as a *placeholder*, which the agent replaces with a token.
+//! `set` replaces any value, `impose` replaces only the user's, and `offer` replaces none. `own`
+//! returns a value from the sandbox or the agent, such as a placeholder.
 
 use evermint_client::{PlainVariable, Route, Snapshot};
 use evermint_core::profile::pasted_url::AZURE_API_VERSION;

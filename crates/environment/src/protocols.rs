@@ -1,5 +1,4 @@
-//! Which model APIs a *route* serves. A route pairs a model with a provider and a base URL, and each kind of call is a *protocol*,
-//! such as `openai_embeddings`.
+//! Which model APIs a route serves. Each kind of call is a *protocol*, such as `openai_embeddings`.
 //!
 //! A route *declares* the protocols in the profile of its provider's type. Some APIs are known to serve *further* ones. The agent
 //! selects routes by both, and a program gets the variables of only those APIs.

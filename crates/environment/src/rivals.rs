@@ -1,8 +1,8 @@
 //! Keeps the user's own credentials from overriding those of the sandbox.
 //!
-//! Many tools read a token from several variables. If the user has set one that a tool prefers, a *rival*, the tool would use that
-//! instead of the sandbox's *placeholder*, which the agent replaces with the intended token. So a command does not inherit rivals.
-//! An *alias*, another name for the same credential, gets the placeholder instead.
+//! Many tools read a token from several variables. If the user has set one that a tool prefers, a
+//! *rival*, the tool would use that instead of the sandbox's placeholder. So a command does not
+//! inherit rivals. An *alias*, another name for the same credential, gets the placeholder instead.
 
 use std::collections::BTreeSet;
 

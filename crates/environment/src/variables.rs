@@ -1,7 +1,7 @@
 //! `Variables`: the environment that is being built for a command, in two layers.
 //!
-//! The command inherits the user's variables. On top of those come the sandbox's, such as the *placeholders* that stand for its
-//! tokens, and those that the agent sets. The methods differ in which layer they may replace.
+//! The command inherits the user's variables. On top of those come the sandbox's, such as its
+//! placeholders, and those that the agent sets. The methods differ in which layer they may replace.
 
 use std::collections::BTreeMap;
 

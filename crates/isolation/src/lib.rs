@@ -1,6 +1,7 @@
-//! Implements `evermint agent run --isolate`: runs an untrusted *command*, such as a coding agent, in Linux namespaces of its own,
-//! with bubblewrap. In this crate, *sandbox* means those namespaces, and *the agent* is Evermint's proxy, which stays outside and
-//! adds tokens to the command's requests.
+//! Implements `evermint agent run --isolate`: runs an untrusted *command*, such as a coding agent,
+//! in Linux namespaces of its own, with bubblewrap. In this crate, *sandbox* means those
+//! namespaces. The Evermint agent stays outside them and adds tokens to the command's requests.
+//! `docs/concepts/README.md` defines the product's other terms.
 //!
 //! `plan` decides what the command sees, and `guard` protects the files that would run outside the sandbox later.
 //! `clone` gives the command a private clone instead of the user's checkout.

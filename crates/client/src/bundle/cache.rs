@@ -1,8 +1,8 @@
-//! Keeps the newest *bundle*, a sandbox's current tokens and routes, that any replica has sent, and tracks how old it is.
+//! Keeps the newest bundle that any replica has sent, and tracks how old it is.
 //!
-//! A client can move to a replica that lags behind, and must not go back to older or revoked tokens. So it rejects a bundle whose
-//! *generation*, the log position of its newest change, is lower than one it has seen. A bundle's *revision* identifies its
-//! content, so that unchanged content is not sent or installed again.
+//! A client can move to a replica that lags behind, and must not go back to older or revoked
+//! tokens. So it rejects a bundle whose generation is lower than one it has seen. A bundle's
+//! *revision* identifies its content, so that unchanged content is not sent or installed again.
 //!
 //! Each update also carries the time on the cluster's clock, against which tokens expire.
 

@@ -1,5 +1,5 @@
-//! Converts a *bundle*, a sandbox's current tokens and model routes, from its API messages to the form that this library serves,
-//! with secrets wrapped in [`Secret`]. A *reader* is the program that uses the library.
+//! Converts a bundle from its API messages to the form that this library serves, with secrets
+//! wrapped in [`Secret`]. A *reader* is the program that uses the library.
 //!
 //! The cluster sends a token with access rules in a separate field, `restricted_token` or `confined_token`, so that a
 //! reader which cannot enforce these rules never uses it. [`Enforcement`] says which fields this reader accepts.
@@ -104,8 +104,8 @@ impl BundleContent {
         bundle.into()
     }
 
-    /// Computes the *placeholders*, the stand-ins that a child process gets for this bundle's secrets. It builds on those `before`
-    /// it, which running processes still use.
+    /// Computes the placeholders that a child process gets for this bundle's secrets. It builds on
+    /// those `before` it, which running processes still use.
     pub(crate) fn placeholders(&self, before: &Placeholders) -> Placeholders {
         let given = self.credentials.iter().flat_map(|credential| {
             credential.variables.iter().map(|variable| {

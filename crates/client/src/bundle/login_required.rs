@@ -1,5 +1,5 @@
-//! Tells an application that its user has to log in at a *connector*, an OAuth app through which users connect their own accounts,
-//! before the user's sandbox can get a token.
+//! Tells an application that its user has to log in at a connector before the user's sandbox can
+//! get a token.
 
 use std::fmt;
 

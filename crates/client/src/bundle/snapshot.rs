@@ -1,18 +1,13 @@
 //! The read side of the client: `Snapshot`, and the views into it.
 //!
-//! A *bundle* is everything that the cluster currently gives one *sandbox*, a program's identity:
-//! - Its `Credential`s: the secrets of the providers that are attached to the sandbox.
-//! - Its `Route`s, each of which pairs a model with the provider and the URL (the *upstream*) that serve it.
-//! - A `Token` for each of those, or the reason why there is none.
+//! A snapshot has the bundle's `Credential`s and `Route`s, and for each of them a `Token` or the
+//! reason why there is none.
 //!
 //! A snapshot holds one version of the bundle, and never changes. But a token expires, and may be revoked while the client is out
 //! of contact. So every access to a secret checks the time again, on the client's estimate of the cluster's clock.
 //!
-//! A snapshot also hands out *placeholders*, which a child process gets instead of secrets. A proxy *resolves* them in requests to
-//! the endpoints that each secret is *bound* to.
-//!
-//! "Generation" has two meanings: that of a bundle is a position in the cluster's log, and that of a token counts the tokens of its
-//! credential.
+//! A snapshot also hands out placeholders for child processes. A proxy *resolves* them in requests
+//! to the endpoints that each secret is *bound* to.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -221,7 +216,8 @@ impl Snapshot {
         self.credentials().find(|c| c.key() == key)
     }
 
-    /// The logins that the sandbox's user has to complete before attached *connectors*, which are OAuth apps, can supply tokens.
+    /// The logins that the sandbox's user has to complete before attached connectors can supply
+    /// tokens.
     pub fn logins_required(&self) -> &[LoginRequired] {
         self.content().map_or(&[], |c| &c.logins)
     }

@@ -1,4 +1,4 @@
-//! The connection to the cluster that a *shared agent*, one proxy for many sandboxes, has in its own name.
+//! The connection to the cluster that a shared agent has in its own name.
 //!
 //! One task sends a *check-in* to a replica every few seconds, and whenever there are records of calls to report. Its result tells
 //! the agent whether it can still reach a replica that has a leader, and so whether it can admit new sandboxes. A check-in carries

@@ -1,5 +1,5 @@
-//! Opens gRPC connections to the replicas, and sends the two requests for a *bundle*, a sandbox's current tokens and routes: a
-//! single call, and a stream of updates. An *endpoint* is one IP address of one configured URL.
+//! Opens gRPC connections to the replicas, and sends the two requests for a bundle: a single call,
+//! and a stream of updates. An *endpoint* is one IP address of one configured URL.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The background task that keeps a client's *bundle*, the current tokens and routes of its sandbox, up to date.
+//! The background task that keeps a client's bundle up to date.
 //!
 //! It streams or polls the bundle from one *endpoint* (an address of a replica), and moves to another when that fails. Each update
 //! is published as a new `Snapshot` for the program to read. In an outage, the last bundle stays. It is dropped only when the
@@ -46,7 +46,8 @@ pub(crate) struct Driver {
     pub(crate) max_staleness: Duration,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) cache: NewestBundle,
-    /// The stand-ins for secrets that were handed to child processes. They are carried over from one bundle to the next.
+    /// The placeholders that were handed to child processes. They are carried over from one bundle
+    /// to the next.
     pub(crate) placeholders: Arc<Placeholders>,
     pub(crate) endpoints: Endpoints,
     pub(crate) scheduler: Scheduler,

@@ -1,7 +1,8 @@
 //! Classifies the failed calls and streams with which a client asks the cluster for its sandbox's tokens.
 //!
-//! It matters who produced an error. The *gateway*, the API server of a replica, adds a reason code to its own. An error without
-//! one may come from a proxy or load balancer in between, and must not make the client drop its tokens.
+//! It matters who produced an error. The gateway adds a reason code to its own. An error without
+//! one may come from a proxy or load balancer in between, and must not make the client drop its
+//! tokens.
 
 use std::time::Duration;
 

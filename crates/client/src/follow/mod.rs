@@ -1,4 +1,4 @@
-//! Keeps the sandbox's *bundle*, its current tokens and routes, up to date, with failover between replicas.
+//! Keeps the sandbox's bundle up to date, with failover between replicas.
 //!
 //! [`driver`] is the background task. It lets [`endpoints`] choose a replica, and [`scheduler`] choose between
 //! streaming and polling, and sends the requests through [`connections`]. [`failure`] classifies the errors. An

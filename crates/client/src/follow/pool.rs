@@ -1,6 +1,6 @@
 //! Connections and DNS lookups that the clients of many sandboxes share.
 //!
-//! A *shared agent*, one proxy for many sandboxes, runs one client per sandbox. These clients form groups, and each group
+//! A shared agent runs one client per sandbox. These clients form groups, and each group
 //! multiplexes its calls over one HTTP/2 connection per replica address.
 
 use std::collections::HashMap;

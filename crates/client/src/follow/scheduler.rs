@@ -1,7 +1,7 @@
 //! Decides how the client gets updates of its tokens: by a stream (*watch*), or by single requests (*calls*).
 //!
-//! A stream is preferred, because changes arrive immediately. But some proxies cut long-lived streams, and the client then has to
-//! poll. A *gateway* is the API server of a replica, and an *endpoint* is one of its addresses.
+//! A stream is preferred, because changes arrive immediately. But some proxies cut long-lived
+//! streams, and the client then has to poll. An *endpoint* is one address of a gateway.
 //!
 //! ```text
 //!            answered                 ended early without a status

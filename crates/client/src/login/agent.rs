@@ -1,4 +1,4 @@
-//! How a *shared agent*, one proxy for many sandboxes, authenticates to the cluster.
+//! How a shared agent authenticates to the cluster.
 
 use std::sync::Arc;
 

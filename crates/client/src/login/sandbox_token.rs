@@ -1,5 +1,5 @@
-//! Renews the *sandbox token*: the bearer token with which the client logs in to the cluster as its sandbox. It is unrelated to the
-//! tokens for external APIs that the client then receives.
+//! Renews the sandbox token. It is unrelated to the tokens for external APIs that the client
+//! receives in the bundle.
 //!
 //! A renewal does not invalidate the previous token. So a process that crashes between a renewal and
 //! the write to the file continues with the previous token, and several processes can start with one

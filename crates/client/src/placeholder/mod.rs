@@ -17,8 +17,8 @@
 //! one request to one endpoint: it resolves every placeholder or rejects the request. This module
 //! reads no clock: time is an argument.
 //!
-//! A *static* value, such as an API key, changes only when an operator replaces it. A *minted* value is a token that the cluster
-//! keeps renewing. A *bundle* is one version of all the values that the cluster gives a sandbox.
+//! A static value changes only when an operator replaces it, while the cluster keeps renewing a
+//! minted one.
 
 mod deprecated;
 mod pattern;

@@ -1,9 +1,9 @@
 //! Decides, for each placeholder in one request, whether the secret behind it may be sent.
 //!
-//! A program gets *placeholders* instead of secrets, and a proxy *resolves* them, that is, replaces them with the secrets. The
-//! program could try to have a secret sent to its own server, or into a field that an API echoes. So a secret is released only to
-//! an endpoint that it is *bound* to, and only in the part of the request where the API expects it. `rewrite.rs` finds the
-//! placeholders in each part.
+//! A proxy *resolves* a program's placeholders, that is, replaces them with the secrets. The
+//! program could try to have a secret sent to its own server, or into a field that an API echoes.
+//! So a secret is released only to an endpoint that it is *bound* to, and only in the part of the
+//! request where the API expects it. `rewrite.rs` finds the placeholders in each part.
 
 use std::borrow::Cow;
 use std::cell::RefCell;

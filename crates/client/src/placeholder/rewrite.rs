@@ -1,5 +1,5 @@
-//! Finds the *placeholders* in each part of an HTTP request, the stand-ins that a program sends for its secrets, and replaces them
-//! with the secrets in that part's encoding.
+//! Finds the placeholders in each part of an HTTP request, and replaces them with the secrets in
+//! that part's encoding.
 //!
 //! `resolver.rs` decides whether a secret may be released. The result contains no placeholder, or the request is rejected. A
 //! *marker* is the fixed text by which a placeholder is recognized.

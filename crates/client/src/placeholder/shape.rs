@@ -1,5 +1,4 @@
-//! Gives a *placeholder*, the stand-in that a program gets for a token, the shape of that token, for SDKs that inspect a token
-//! before they send it.
+//! Gives a placeholder the shape of its token, for SDKs that inspect a token before they send it.
 //!
 //! Such a placeholder has a *lead* in front of it: the header and payload of a dummy JWT, or a vendor's prefix.
 

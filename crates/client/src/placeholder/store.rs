@@ -1,12 +1,12 @@
 //! Remembers which placeholders were issued, and which secret each of them stands for.
 //!
-//! A program gets *placeholders* instead of secrets, and a proxy *resolves* them in its requests, but only at the endpoints that
-//! the secret's *bindings* name. The program keeps its placeholders while the secrets change with each *bundle*, the cluster's
-//! update of a sandbox's tokens. So each bundle's `Placeholders` are built from the previous ones. There are two kinds:
-//! - A *minted* credential is one whose token the cluster keeps renewing. Its placeholder contains a *handle*, an opaque id, and
-//!   always resolves to the newest token.
-//! - A *static* credential, such as an API key, has a placeholder with the *revision* of the environment in which its value first
-//!   appeared.
+//! A proxy resolves a program's placeholders only at the endpoints that the secret's *bindings*
+//! name. The program keeps its placeholders while the secrets change with each bundle. So each
+//! bundle's `Placeholders` are built from the previous ones. There are two kinds:
+//! - A minted credential's placeholder contains a *handle*, an opaque id, and always resolves to
+//!   the newest token.
+//! - A static credential has a placeholder with the *revision* of the environment in which its
+//!   value first appeared.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,11 +1,11 @@
-//! Parses and writes *placeholders*, the stand-ins that a program gets for its secrets. The syntax is that of OpenShell, so that
-//! programs written for its sandboxes work unchanged.
+//! Parses and writes placeholders. The syntax is that of OpenShell, so that programs written for
+//! its sandboxes work unchanged.
 //!
 //! A placeholder is [`PREFIX`] followed by one of these, where `KEY` is the name of the variable:
 //! - `KEY`, for a value that is not secret.
-//! - `vREVISION_KEY`, for a *static* secret such as an API key. The revision says which of its values is meant.
-//! - `sHANDLE_KEY`, where the *handle* is an opaque id that stands for the newest value. This is for a *minted* secret, a token
-//!   that the cluster keeps renewing.
+//! - `vREVISION_KEY`, for a static secret. The revision says which of its values is meant.
+//! - `sHANDLE_KEY`, for a minted secret. The *handle* is an opaque id that stands for the newest
+//!   value.
 //!
 //! An *alias* has other text and [`ALIAS`] in place of the prefix, so that it can look like a real token.
 
