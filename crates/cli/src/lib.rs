@@ -3,6 +3,8 @@
 //! The `mod.rs` of a folder declares the clap arguments and makes the calls. Its `view.rs` renders the responses as
 //! text. [`common`] has what all commands share; start with [`common::gateways`], which sends the calls. Doc comments
 //! on clap items are the text of `--help`.
+//!
+//! `docs/concepts/README.md` defines the product's terms.
 #![allow(
     missing_docs,
     unreachable_pub,

@@ -12,6 +12,8 @@
 //! | `objects` | lists, links and fields that several nouns share |
 //! | `trail` | the search in the audit trail, and plots |
 //! | the others | the pages and forms of one noun |
+//!
+//! `docs/concepts/README.md` defines the product's terms.
 
 mod clients;
 mod connectors;

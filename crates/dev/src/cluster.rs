@@ -96,8 +96,7 @@ impl DemoCluster {
         Ok(cluster)
     }
 
-    /// Waits until all replicas vote, there is a leader, and every shard has an owner. A shard is a group of credentials, and only
-    /// its owner refreshes them.
+    /// Waits until all replicas vote, there is a leader, and every shard has an owner.
     async fn wait_until_formed(&self) -> Result<()> {
         let deadline = Instant::now() + FORM;
         let is_formed = |replica: &RunningReplica| {

@@ -1,8 +1,9 @@
 //! `evermint dev`: a demonstration on loopback. Three replicas keep tokens of a test issuer fresh while a client calls a model with
 //! them, and the leader can be killed.
 //!
-//! A *mint* is one request to the issuer for a new token. The client holds no token itself: it calls through the *agent*,
-//! Evermint's proxy, which adds the current one. With `--for`, the run ends with a check that the kill did no harm.
+//! The client holds no token itself: it calls through the agent, which adds the current one. With
+//! `--for`, the run ends with a check that the kill did no harm. `docs/concepts/README.md` defines
+//! the product's terms.
 
 mod cluster;
 mod keys;

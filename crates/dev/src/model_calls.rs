@@ -1,8 +1,8 @@
 //! The workload of the demonstration `evermint dev`: a client that calls a model API several times a second, and counts the
 //! failures.
 //!
-//! The client has no token. It calls `inference.local` through the *agent*, Evermint's proxy, which forwards the call along a
-//! *route* (the configured model API and credential) and adds the current token.
+//! The client has no token. It calls `inference.local` through the agent, which forwards the call
+//! along a route and adds the current token.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -49,7 +49,7 @@ pub(super) struct ModelCalls {
 impl ModelCalls {
     /// Starts the agent, and the client as soon as the agent has a token.
     pub(super) async fn start(urls: &[String], state_dir: PathBuf) -> Result<Self> {
-        // Follows the *bundle* of the demonstration's sandbox: the tokens and routes that the cluster gives to this workload.
+        // Follows the bundle of the demonstration's sandbox.
         let bundles = Client::builder()
             .endpoints(urls)
             .sandbox(SANDBOX)

@@ -1,8 +1,7 @@
 //! The final check of `evermint dev --for`: compares what the cluster committed with what the issuer saw and how the model calls
 //! ended.
 //!
-//! A *mint* is one request for a new token, and a credential's *generation* counts its committed mints. A mint is *in doubt* while
-//! the cluster does not know whether the issuer has answered it, for example because its replica was killed.
+//! A mint can be in doubt, for example because its replica was killed.
 
 use evermint_core::credential::{Credential, Phase};
 use evermint_core::id::{CredentialId, CredentialKey, Name, Workspace};

@@ -1,7 +1,7 @@
 //! Sets up the demonstration `evermint dev`: starts the test issuer, and registers two accounts with it and with the cluster.
 //!
-//! In the cluster, each account is a *provider* with one credential. A *sandbox* is the workload that may use both, and a *route*
-//! sends its model calls to the first provider's API.
+//! In the cluster, each account is a provider with one credential. A sandbox may use both, and a
+//! route sends its model calls to the first provider's API.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;

@@ -1,7 +1,5 @@
 //! The display of the demonstration `evermint dev`. It takes snapshots of the cluster, draws the newest one on a terminal, and
 //! turns the differences between two into event lines.
-//!
-//! A *mint* is one request to the issuer for a new token, and a credential's *generation* counts its committed mints.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Instant;

@@ -1,7 +1,5 @@
 //! The command line of the `evermint` program: declares its commands, adjusts their help and environment variables, parses the
 //! arguments, and passes each command to the code that implements it.
-//!
-//! A *context* is a saved set of client options for one cluster (address, CA, credentials), as in `kubectl`.
 
 use std::process::ExitCode;
 

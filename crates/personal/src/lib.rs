@@ -1,9 +1,9 @@
 //! `evermint up` and `evermint down`: start and stop the *personal replica*, a cluster of one replica on loopback that keeps its
 //! key, data and settings in `~/.evermint`.
 //!
-//! `up` can be repeated at any time. It creates what is missing, saves changed options, and then runs this program again as
-//! `up --prepared`, which is the replica itself. A *context* is a named entry in the user's configuration that tells other commands
-//! how to reach a cluster.
+//! `up` can be repeated at any time. It creates what is missing, saves changed options, and then
+//! runs this program again as `up --prepared`, which is the replica itself.
+//! `docs/concepts/README.md` defines the product's terms.
 
 mod process;
 mod settings;

@@ -1,7 +1,7 @@
 //! `evermint connector`: manages connectors.
 //!
-//! A *connector* is an OAuth app to which many users connect their own accounts. The grant of one user is a
-//! *connection*. This file has the commands about the connector itself; the submodules have those about its users.
+//! This file has the commands about the connector itself; the submodules have those about its
+//! users.
 
 mod connections;
 pub(crate) mod explain;

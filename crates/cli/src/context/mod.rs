@@ -1,7 +1,7 @@
 //! `evermint context` and `evermint whoami`.
 //!
-//! As in kubectl, a *context* stores the options for one cluster under a name: its gateways, its CA, the paths of the
-//! operator's credentials, and a workspace. `choice` decides how a context combines with flags and variables.
+//! A context stores a cluster's gateways, its CA, the paths of the operator's credentials, and a
+//! workspace. `choice` decides how a context combines with flags and variables.
 
 mod choice;
 mod given;

@@ -1,4 +1,4 @@
-//! Keeps a context that points to the *personal replica*: the single local replica that `evermint up` runs.
+//! Keeps a context that points to the personal replica.
 
 use anyhow::Result;
 

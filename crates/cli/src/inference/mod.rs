@@ -1,5 +1,4 @@
-//! `evermint inference`: manages routes. A *route* tells the agent which provider and model serve a sandbox's model
-//! calls.
+//! `evermint inference`: manages routes.
 
 pub mod route_check;
 pub mod view;

@@ -1,6 +1,6 @@
 //! `evermint keys`: shows and rotates the cluster's keys.
 //!
-//! *Data keys* encrypt the secrets, and are themselves encrypted with the *key-encryption key* (KEK). The *signing key*
+//! *Data keys* encrypt the secrets, and are themselves encrypted with the KEK. The *signing key*
 //! signs sandbox tokens, and the *certificate authority* issues the certificates of the replicas.
 
 pub mod view;

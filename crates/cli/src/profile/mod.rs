@@ -1,4 +1,4 @@
-//! `evermint provider profile`: manages profiles, the YAML documents that describe a type of provider.
+//! `evermint provider profile`: manages profiles.
 
 pub mod view;
 

@@ -1,4 +1,4 @@
-//! `evermint provider`: manages providers. A *provider* is a named account at an issuer or API, with its credentials.
+//! `evermint provider`: manages providers.
 
 pub(crate) mod calls;
 mod cloud_login;

@@ -1,5 +1,4 @@
-//! `evermint provider refresh`: configures and rotates credentials. A *refresh* is the configuration with which the
-//! cluster mints a credential: its strategy, its material and its timing.
+//! `evermint provider refresh`: configures and rotates credentials.
 
 pub mod dry_run;
 pub mod explain;

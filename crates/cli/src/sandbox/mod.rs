@@ -1,5 +1,4 @@
-//! `evermint sandbox`: manages sandboxes. A *sandbox* is a workload that may use the tokens of its attached providers.
-//! It reads them as one *bundle*.
+//! `evermint sandbox`: manages sandboxes.
 
 pub mod attach;
 pub mod bundle;

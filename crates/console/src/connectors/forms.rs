@@ -1,4 +1,4 @@
-//! The forms that create, change and delete a connector: an OAuth app through which many users connect their accounts.
+//! The forms that create, change and delete a connector.
 //!
 //! Each form has two functions: `ask_*` describes it, and the next one sends its values to the API (see `crate::form`).
 

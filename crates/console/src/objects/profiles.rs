@@ -1,6 +1,6 @@
 //! The catalogue of provider types, and the form fields for a type's settings and material.
 //!
-//! A *profile* describes a type of provider. The forms for providers and connectors are generated from it.
+//! The forms for providers and connectors are generated from profiles.
 
 use std::collections::{BTreeMap, BTreeSet};
 

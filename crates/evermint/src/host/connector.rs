@@ -1,9 +1,8 @@
 //! `evermint connector …`: adds `export`, which reads a backup, to the commands that call a cluster.
 //!
-//! A *connector* lets the users of an app connect their own accounts at some service. Each user's *connection* is stored as a
-//! provider with one credential, whose refresh token is the user's *grant*. `export` decrypts these tokens and writes one JSON line
-//! for each user, so that they can be moved to another cluster or product. A *mint* is one use of a refresh token to get a new
-//! access token.
+//! Each user's connection is stored as a provider with one credential, whose refresh token is the
+//! user's grant. `export` decrypts these tokens and writes one JSON line for each user, so that
+//! they can be moved to another cluster or product.
 
 use std::io::{BufWriter, Write as _};
 use std::path::{Path, PathBuf};

@@ -1,9 +1,9 @@
 //! Sends calls to the cluster, preferring a gateway that is in contact with a leader.
 //!
-//! A *gateway* is the API server of one replica. Commands call [`Gateways::read`] or [`Gateways::write`], or one of
-//! their variants. They differ in one point: after a connection breaks, an idempotent call is retried at the next
-//! gateway, while any other call fails, because it may have taken effect. Each call sees the earlier writes of the same
-//! command, whichever replica serves it.
+//! Commands call [`Gateways::read`] or [`Gateways::write`], or one of their variants. They differ
+//! in one point: after a connection breaks, an idempotent call is retried at the next gateway,
+//! while any other call fails, because it may have taken effect. Each call sees the earlier writes
+//! of the same command, whichever replica serves it.
 
 mod args;
 mod connection;

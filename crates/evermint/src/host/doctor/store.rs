@@ -1,7 +1,7 @@
 //! The part of `evermint doctor` that checks whether a replica would start: its store opens, and it has the right key.
 //!
-//! Secrets in the store are encrypted with *data keys*, and those with the *key-encryption key* (KEK), which the replica's settings
-//! supply.
+//! Secrets in the store are encrypted with *data keys*, and those with the KEK, which the replica's
+//! settings supply.
 
 use anyhow::{Context as _, Result};
 use evermint_cli::common::context::ClientContext;
