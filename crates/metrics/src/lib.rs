@@ -3,6 +3,8 @@
 //! [`metrics!`] declares a struct of metrics. Names follow the
 //! [conventions](https://prometheus.io/docs/practices/naming/): counters end in `_total`, and units are
 //! seconds and bytes. No label may have an unbounded number of values.
+//!
+//! `docs/concepts/README.md` defines the product's terms.
 
 use prometheus::core::Collector;
 use prometheus::{Encoder as _, HistogramOpts, Opts, Registry, TextEncoder};

@@ -26,10 +26,11 @@ pub fn no_core_dumps() -> Result<()> {
     protect()
 }
 
-/// Blocks core dumps, `ptrace`, `/proc/PID/mem` and `/proc/PID/environ` of this process for other processes of the same user.
-/// Otherwise a program that the agent runs, and that is meant to see only stand-ins for tokens, could read the real ones from the
-/// agent's memory. Users with `CAP_SYS_PTRACE`, such as root, still can. Children are not affected. Other systems than Linux have
-/// no such switch.
+/// Blocks core dumps, `ptrace`, `/proc/PID/mem` and `/proc/PID/environ` of this process for other
+/// processes of the same user. Otherwise a program that the agent runs, and that is meant to see
+/// only placeholders, could read the live tokens from the agent's memory. Users with
+/// `CAP_SYS_PTRACE`, such as root, still can. Children are not affected. Other systems than Linux
+/// have no such switch.
 pub fn protect() -> Result<()> {
     system::forbid_inspection().context("cannot forbid core dumps")
 }

@@ -1,5 +1,5 @@
-//! Works out which HTTP requests a sandboxed program may send to an API endpoint of a provider profile. The *agent*, the proxy that
-//! adds tokens to these requests, enforces the result.
+//! Works out which HTTP requests a sandboxed program may send to an API endpoint of a provider
+//! profile. The agent enforces the result.
 //!
 //! The rules come from the fields `access`, `rules`, `deny_rules` and `enforcement` of OpenShell, a sandbox runtime whose profile
 //! format Evermint reads. The agent supports only a part of OpenShell's policy, so this file also warns of the rest.

@@ -1,8 +1,7 @@
 //! Reads, checks and writes provider profiles in YAML, and contains the built-in ones.
 //!
-//! A *provider* is an account at some service, with its credentials. A *profile* describes one type of provider, such as `github`:
-//! which credentials it has, how to get new tokens for them, and which hosts may receive those tokens. The format extends that of
-//! OpenShell, NVIDIA's sandbox runtime for AI agents.
+//! The format extends that of OpenShell, NVIDIA's sandbox runtime for AI agents.
+//! `docs/concepts/README.md` defines the product's terms.
 //!
 //! The profile type is [`evermint_core::profile::Profile`]. [`yaml`] parses a text into a tree with line
 //! numbers, [`mod@read`] converts the tree to a profile, [`mod@lint`] checks rules that the types cannot

@@ -1,8 +1,7 @@
 //! Reads and checks the field `narrow` of a provider profile.
 //!
-//! *Narrowing* means asking the issuer for a token with fewer rights than the account has, such as fewer scopes or repositories,
-//! for one sandbox or client. `keys` lists what can be restricted, `by` how the issuer is asked, and `grant` whether a narrowed
-//! refresh also reduces the rights of the refresh token.
+//! `keys` lists what a narrowing can restrict, `by` how the issuer is asked, and `grant` whether a
+//! narrowed refresh also reduces the rights of the refresh token.
 
 use evermint_core::attachment::{GrantEffect, NarrowBy, NarrowSpec, narrowing_keys};
 use evermint_core::profile::RefreshSpec;

@@ -1,8 +1,6 @@
 //! Converts the YAML mappings of a provider profile to their types, with one function for each kind of mapping.
 //!
-//! A profile describes a type of provider: its credentials, their API endpoints, and for each credential its *refreshes*, the ways
-//! to get a new token. A refresh has a *strategy* (the protocol, such as an OAuth grant) and *material* (its inputs, such as a
-//! client secret).
+//! A credential in a profile can have several refreshes, each with its own strategy and material.
 //!
 //! Profiles written for OpenShell, a sandbox runtime whose format this one extends, must be readable too. Therefore some fields
 //! have two spellings, and some are only stored or dropped.

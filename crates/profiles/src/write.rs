@@ -1,8 +1,8 @@
 //! Writes a profile as YAML that [`read`](crate::read()) converts back to the same profile.
 //!
-//! A profile describes a type of provider: its credentials, how to refresh them, and their endpoints. Each function below `tree`
-//! writes one kind of mapping into `e`, the entries of that mapping, and mirrors a reader in `read_parts.rs`, `login.rs` or
-//! `behavior.rs`. Empty and default values are mostly left out.
+//! Each function below `tree` writes one kind of mapping into `e`, the entries of that mapping, and
+//! mirrors a reader in `read_parts.rs`, `login.rs` or `behavior.rs`. Empty and default values are
+//! mostly left out.
 
 use std::collections::BTreeMap;
 

@@ -2,6 +2,8 @@
 //! replicas.
 //!
 //! Secrets in messages are `…` in `{:?}`, and are left out of JSON.
+//!
+//! `docs/concepts/README.md` defines the product's terms.
 
 pub mod json;
 

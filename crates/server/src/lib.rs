@@ -1,6 +1,8 @@
 //! `evermint serve`: the settings of a replica, and the code that connects its crates.
 //!
 //! Start reading at `serve`, which runs the process, and at `wire`, which starts and stops the parts of a replica.
+//!
+//! `docs/concepts/README.md` defines the product's terms.
 
 mod backups;
 pub mod key_file;

@@ -1,10 +1,9 @@
 //! Checks a profile for mistakes that its types cannot rule out: unknown names, invalid defaults, and URL templates that could lead
 //! to any host.
 //!
-//! A profile describes a type of provider: its credentials, how to get new tokens for them (a *refresh*), and the API endpoints
-//! that may receive the tokens. Whoever creates a provider fills in *settings* (the profile's `config` keys) and *material* (the
-//! inputs of a refresh, such as a client ID or a refresh token). URLs and hosts can contain these values as `{NAME}` placeholders.
-//! Secrets are sent to the resulting URL, so a free-form value must not be able to choose its domain.
+//! Whoever creates a provider fills in *settings* (the profile's `config` keys) and material. URLs
+//! and hosts can contain these values as `{NAME}` placeholders. Secrets are sent to the resulting
+//! URL, so a free-form value must not be able to choose its domain.
 
 mod login;
 

@@ -1,7 +1,8 @@
 //! The keys of a replica: its key-encryption keys (KEKs), the data keys in the state, and on the leader the rotation of both.
 //!
-//! A KEK encrypts (*wraps*) the data keys, and a data key encrypts (*seals*) the secrets. After an operator has given all replicas a new
-//! KEK, the leader *rewraps* the data keys. After a new data key was added, it *reseals* the secrets.
+//! A KEK encrypts (*wraps*) the data keys, and a data key seals the secrets. After an operator has
+//! given all replicas a new KEK, the leader *rewraps* the data keys. After a new data key was
+//! added, it *reseals* the secrets.
 //!
 //! Each replica that believes itself to be the leader rotates keys. This is safe: a command names the state that it is based on, and has no
 //! effect on a newer one. So a rotation continues after a crash of the leader, and two leaders do no harm.
