@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::process::{Child, ChildStdin, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::site::{BOUND, Site};
+use crate::test_env::{TIMEOUT, TestEnv};
 
 /// An agent whose command prints `ready` and its environment, and ends when its standard input closes.
 struct Agent {
@@ -16,11 +16,11 @@ struct Agent {
 }
 
 impl Agent {
-    fn start(site: &Site, options: &[&str], token: Option<&str>) -> Self {
+    fn start(env: &TestEnv, options: &[&str], token: Option<&str>) -> Self {
         let script = "echo ready; env; echo; exec cat";
         let command = ["--", "sh", "-c", script];
         let mut command =
-            site.command(&[&["agent", "run", "--sandbox", "agent-1"], options, &command].concat());
+            env.command(&[&["agent", "run", "--sandbox", "agent-1"], options, &command].concat());
         if let Some(token) = token {
             command.env("EVERMINT_SANDBOX_TOKEN", token);
         }
@@ -53,64 +53,61 @@ impl Agent {
 }
 
 /// A sandbox, and its first token, which expires soon.
-async fn site() -> (Site, String) {
-    let site = Site::guarded().await;
-    site.done(&["sandbox", "create", "agent-1"]);
+async fn test_env() -> (TestEnv, String) {
+    let env = TestEnv::start().await;
+    env.run_ok(&["sandbox", "create", "agent-1"]);
     let issue = ["sandbox", "token", "agent-1", "--lifetime=5s", "--out"];
-    site.done(&[&issue[..], &["token"]].concat());
-    let first = fs::read_to_string(site.path().join("token")).unwrap();
-    site.write("first", &first);
-    (site, first)
+    env.run_ok(&[&issue[..], &["token"]].concat());
+    let first = fs::read_to_string(env.path().join("token")).unwrap();
+    env.write("first", &first);
+    (env, first)
 }
 
 /// Waits until the first token has expired.
-async fn over(site: &Site) {
+async fn over(env: &TestEnv) {
     let read = ["--admin-token-file=first", "sandbox", "bundle", "agent-1"];
-    site.until(&read, |ran| ran.code != Some(0)).await;
+    env.run_until(&read, |ran| ran.code != Some(0)).await;
 }
 
 async fn until(what: &str, test: impl Fn() -> bool) {
     let started = Instant::now();
     while !test() {
-        assert!(started.elapsed() < BOUND, "never: {what}");
+        assert!(started.elapsed() < TIMEOUT, "never: {what}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_agent_keeps_its_token_in_the_file_and_the_next_one_goes_on_from_it() {
-    let (site, first) = site().await;
+    let (env, first) = test_env().await;
     let options = ["--sandbox-token-file=token", "--keep-sandbox-token"];
-    let agent = Agent::start(&site, &options, None);
-    let path = site.path().join("token");
+    let agent = Agent::start(&env, &options, None);
+    let path = env.path().join("token");
     let held = || fs::read_to_string(&path).unwrap();
     until("a new token in the file", || held() != first).await;
     let mode = fs::metadata(&path).unwrap().permissions().mode();
     assert_eq!(mode & 0o777, 0o600);
-    over(&site).await;
+    over(&env).await;
     agent.end();
-    Agent::start(&site, &options, None).end();
-    site.stop().await;
+    Agent::start(&env, &options, None).end();
+    env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_agent_writes_no_token_unless_it_is_asked_to_and_its_command_is_told_none() {
-    let (site, first) = site().await;
-    let by_file = Agent::start(&site, &["--sandbox-token-file=token"], None);
-    let by_variable = Agent::start(&site, &["--state-dir=other"], Some(&first));
+    let (env, first) = test_env().await;
+    let by_file = Agent::start(&env, &["--sandbox-token-file=token"], None);
+    let by_variable = Agent::start(&env, &["--state-dir=other"], Some(&first));
     for agent in [&by_file, &by_variable] {
         assert!(!agent.environment.contains("EVERMINT_"));
         assert!(!agent.environment.contains(&first));
         assert!(agent.environment.contains("HTTPS_PROXY="));
     }
-    over(&site).await;
+    over(&env).await;
     by_file.end();
     by_variable.end();
-    assert_eq!(
-        fs::read_to_string(site.path().join("token")).unwrap(),
-        first
-    );
-    let both = site
+    assert_eq!(fs::read_to_string(env.path().join("token")).unwrap(), first);
+    let both = env
         .command(&[
             "agent",
             "run",
@@ -122,7 +119,7 @@ async fn an_agent_writes_no_token_unless_it_is_asked_to_and_its_command_is_told_
         .output()
         .unwrap();
     assert_eq!(both.status.code(), Some(2), "{both:?}");
-    let alone = site.run(&[
+    let alone = env.run(&[
         "agent",
         "run",
         "--sandbox=a",
@@ -131,5 +128,5 @@ async fn an_agent_writes_no_token_unless_it_is_asked_to_and_its_command_is_told_
         "true",
     ]);
     assert_eq!(alone.code, Some(2), "{alone:?}");
-    site.stop().await;
+    env.stop().await;
 }

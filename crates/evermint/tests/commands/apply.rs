@@ -3,7 +3,7 @@
 use evermint_issuer::{Client, Seeded};
 use serde_json::{Value, json};
 
-use crate::site::{Ran, Site, ran};
+use crate::test_env::{CommandResult, TestEnv, run_with_input};
 
 const GUIDE: &str = include_str!("../../../../docs/guides/as-code.md");
 
@@ -16,8 +16,8 @@ providers:
       OPENAI_API_KEY: {file: key.txt}
 ";
 
-pub(crate) fn changes(site: &Site, args: &[&str]) -> Vec<String> {
-    let ran = site.run(&[args, &["-o", "json"]].concat());
+pub(crate) fn changes(env: &TestEnv, args: &[&str]) -> Vec<String> {
+    let ran = env.run(&[args, &["-o", "json"]].concat());
     let report: Value = serde_json::from_str(&ran.out).unwrap_or_else(|_| panic!("{ran:#?}"));
     let changes = report["changes"].as_array().unwrap();
     let is_difference = args[0] == "diff" && !changes.is_empty();
@@ -31,15 +31,15 @@ pub(crate) fn changes(site: &Site, args: &[&str]) -> Vec<String> {
 }
 
 #[track_caller]
-pub(crate) fn refused(ran: &Ran, parts: &[&str]) {
+pub(crate) fn refused(ran: &CommandResult, parts: &[&str]) {
     assert_eq!(ran.code, Some(2), "{ran:#?}");
     for part in parts {
         assert!(ran.err.contains(part), "{part}: {ran:#?}");
     }
 }
 
-pub(crate) fn names(site: &Site, more: &[&str]) -> Vec<String> {
-    let list = site.json(&[&["provider", "list"], more].concat());
+pub(crate) fn names(env: &TestEnv, more: &[&str]) -> Vec<String> {
+    let list = env.json(&[&["provider", "list"], more].concat());
     let providers = list["providers"].as_array().unwrap().iter();
     let mut names: Vec<_> = providers
         .map(|p| p["name"].as_str().unwrap().to_owned())
@@ -49,11 +49,11 @@ pub(crate) fn names(site: &Site, more: &[&str]) -> Vec<String> {
 }
 
 /// Writes the secrets of a provider with a single-use grant, and returns its declaration.
-pub(crate) fn with_grant(site: &Site) -> (Seeded, String) {
-    let grant = site.handle().seed(Client::new("app").secret("app-secret"));
-    site.write("token.txt", grant.refresh_token.expose());
-    site.write("secret.txt", "app-secret\n");
-    let url = site.issuer.token_url();
+pub(crate) fn with_grant(env: &TestEnv) -> (Seeded, String) {
+    let grant = env.issuer().seed(Client::new("app").secret("app-secret"));
+    env.write("token.txt", grant.refresh_token.expose());
+    env.write("secret.txt", "app-secret\n");
+    let url = env.issuer.token_url();
     let text = format!(
         "providers:
   - name: crm
@@ -70,8 +70,8 @@ pub(crate) fn with_grant(site: &Site) -> (Seeded, String) {
     (grant, text)
 }
 
-async fn minted(site: &Site) {
-    site.until(&["provider", "refresh", "status", "crm"], |ran| {
+async fn minted(env: &TestEnv) {
+    env.run_until(&["provider", "refresh", "status", "crm"], |ran| {
         ran.out.contains("fresh")
     })
     .await;
@@ -79,68 +79,68 @@ async fn minted(site: &Site) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn applying_again_touches_no_grant_and_a_changed_setting_keeps_it() {
-    let site = Site::start().await;
-    let (grant, text) = with_grant(&site);
-    site.write("e.yaml", &text);
+    let env = TestEnv::start().await;
+    let (grant, text) = with_grant(&env);
+    env.write("e.yaml", &text);
     assert_eq!(
-        changes(&site, &["diff", "-f", "e.yaml"]),
+        changes(&env, &["diff", "-f", "e.yaml"]),
         ["create provider crm"]
     );
-    assert!(names(&site, &[]).is_empty());
-    assert_eq!(site.handle().history().records().count(), 0);
+    assert!(names(&env, &[]).is_empty());
+    assert_eq!(env.issuer().history().records().count(), 0);
     assert_eq!(
-        changes(&site, &["apply", "-f", "e.yaml"]),
+        changes(&env, &["apply", "-f", "e.yaml"]),
         ["create provider crm"]
     );
-    minted(&site).await;
-    site.done(&["provider", "rotate", "crm", "--wait"]);
+    minted(&env).await;
+    env.run_ok(&["provider", "rotate", "crm", "--wait"]);
 
-    let position = || site.json(&["cluster", "status"])["position"].clone();
+    let position = || env.json(&["cluster", "status"])["position"].clone();
     let before = position();
-    assert!(changes(&site, &["apply", "-f", "e.yaml"]).is_empty());
-    assert_eq!(site.done(&["diff", "-f", "e.yaml"]).out, "");
+    assert!(changes(&env, &["apply", "-f", "e.yaml"]).is_empty());
+    assert_eq!(env.run_ok(&["diff", "-f", "e.yaml"]).out, "");
     assert_eq!(
-        (position(), site.handle().history().records().count()),
+        (position(), env.issuer().history().records().count()),
         (before, 2)
     );
 
-    site.write("e.yaml", &format!("{text}      refresh_before: 7m\n"));
-    let diff = site.run(&["diff", "-f", "e.yaml"]);
+    env.write("e.yaml", &format!("{text}      refresh_before: 7m\n"));
+    let diff = env.run(&["diff", "-f", "e.yaml"]);
     assert!(
         diff.out
             .contains("refresh.T.refresh_before_ms: (none) -> 420000"),
         "{diff:#?}"
     );
     assert_eq!(
-        changes(&site, &["apply", "-f", "e.yaml"]),
+        changes(&env, &["apply", "-f", "e.yaml"]),
         ["update provider crm"]
     );
-    assert!(changes(&site, &["diff", "-f", "e.yaml"]).is_empty());
+    assert!(changes(&env, &["diff", "-f", "e.yaml"]).is_empty());
 
     // A file without the refresh leaves the grant, as one from `provider login`.
-    site.write("e.yaml", "providers: [{name: crm, type: generic-oauth2}]");
-    assert!(changes(&site, &["apply", "-f", "e.yaml"]).is_empty());
-    site.done(&["provider", "rotate", "crm", "--wait"]);
-    let history = site.handle().history();
+    env.write("e.yaml", "providers: [{name: crm, type: generic-oauth2}]");
+    assert!(changes(&env, &["apply", "-f", "e.yaml"]).is_empty());
+    env.run_ok(&["provider", "rotate", "crm", "--wait"]);
+    let history = env.issuer().history();
     assert_eq!(history.reuse_detected(), 0);
     assert_eq!(
         history.records().next_back().unwrap().grant_id.as_ref(),
         Some(&grant.grant_id)
     );
-    site.stop().await;
+    env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_changed_secret_is_told_but_not_shown_and_a_stored_one_goes_to_no_other_endpoint() {
-    let site = Site::start().await;
-    let (_, text) = with_grant(&site);
-    site.write("key.txt", "sk-first");
-    site.write("e.yaml", &format!("{text}---\n{STATIC}"));
-    site.done(&["apply", "-f", "e.yaml"]);
-    minted(&site).await;
-    site.write("key.txt", "sk-second");
-    site.write("secret.txt", "app-secret-2");
-    let diff = site.run(&["diff", "-f", "e.yaml"]);
+    let env = TestEnv::start().await;
+    let (_, text) = with_grant(&env);
+    env.write("key.txt", "sk-first");
+    env.write("e.yaml", &format!("{text}---\n{STATIC}"));
+    env.run_ok(&["apply", "-f", "e.yaml"]);
+    minted(&env).await;
+    env.write("key.txt", "sk-second");
+    env.write("secret.txt", "app-secret-2");
+    let diff = env.run(&["diff", "-f", "e.yaml"]);
     for field in ["credentials.OPENAI_API_KEY", "refresh.T.client_secret"] {
         assert!(
             diff.out
@@ -155,37 +155,37 @@ async fn a_changed_secret_is_told_but_not_shown_and_a_stored_one_goes_to_no_othe
         "{diff:#?}"
     );
 
-    let exported = site.done(&["export"]).out;
-    site.write(
+    let exported = env.run_ok(&["export"]).out;
+    env.write(
         "moved.yaml",
         &exported.replace(
-            &site.issuer.token_url().to_string(),
+            &env.issuer.token_url().to_string(),
             "http://127.0.0.1:9/token",
         ),
     );
     refused(
-        &site.run(&["apply", "-f", "moved.yaml"]),
+        &env.run(&["apply", "-f", "moved.yaml"]),
         &["another endpoint"],
     );
     // With a refresh that takes no material, the stored secret would be served.
     let served = "providers: [{name: crm, type: generic-oauth2, allow_long_lived: true, \
                   credentials: {client_secret: {env: NOT_SET_ANYWHERE, optional: true}}, \
                   refresh: {credential_key: T, strategy: external}}]";
-    site.write("served.yaml", served);
+    env.write("served.yaml", served);
     refused(
-        &site.run(&["apply", "-f", "served.yaml"]),
+        &env.run(&["apply", "-f", "served.yaml"]),
         &["served.yaml:1: provider crm"],
     );
-    site.stop().await;
+    env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_problem_is_told_with_its_line_before_anything_changes() {
-    let site = Site::start().await;
-    site.write("key.txt", "sk-1");
+    let env = TestEnv::start().await;
+    env.write("key.txt", "sk-1");
     let apply = |text: &str| {
-        site.write("e.yaml", &format!("{STATIC}{text}"));
-        site.run(&["apply", "-f", "e.yaml"])
+        env.write("e.yaml", &format!("{STATIC}{text}"));
+        env.run(&["apply", "-f", "e.yaml"])
     };
     let literal = apply("      OTHER: sk-literal\n    colour: red\n");
     refused(
@@ -230,17 +230,17 @@ async fn every_problem_is_told_with_its_line_before_anything_changes() {
         )),
         &["too large"],
     );
-    assert!(names(&site, &[]).is_empty());
-    site.stop().await;
+    assert!(names(&env, &[]).is_empty());
+    env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn files_as_people_save_them_give_the_same_result() {
-    let site = Site::start().await;
-    site.write("key.txt", "sk-1");
-    site.write("e.yaml", STATIC);
+    let env = TestEnv::start().await;
+    env.write("key.txt", "sk-1");
+    env.write("e.yaml", STATIC);
     assert_eq!(
-        changes(&site, &["apply", "-f", "e.yaml"]),
+        changes(&env, &["apply", "-f", "e.yaml"]),
         ["create provider 007"]
     );
     let anchored = "providers:\n  - <<: &base {type: &type openai, allow_long_lived: True}\n    type: *type\n    name: '007'\n    \
@@ -250,9 +250,9 @@ async fn files_as_people_save_them_give_the_same_result() {
         format!("# comment\n---\nroutes:\n---\n{STATIC}...\n---\n"),
         anchored.to_owned(),
     ] {
-        site.write("e.yaml", &text);
+        env.write("e.yaml", &text);
         assert!(
-            changes(&site, &["diff", "-f", "e.yaml", "--prune"]).is_empty(),
+            changes(&env, &["diff", "-f", "e.yaml", "--prune"]).is_empty(),
             "{text}"
         );
     }
@@ -260,44 +260,44 @@ async fn files_as_people_save_them_give_the_same_result() {
         .encode_utf16()
         .flat_map(u16::to_le_bytes)
         .collect();
-    std::fs::write(site.path().join("e.yaml"), utf16).unwrap();
-    assert!(changes(&site, &["diff", "-f", "e.yaml", "--prune"]).is_empty());
-    let piped = ran(&mut site.command(&["diff", "-f", "-"]), STATIC);
+    std::fs::write(env.path().join("e.yaml"), utf16).unwrap();
+    assert!(changes(&env, &["diff", "-f", "e.yaml", "--prune"]).is_empty());
+    let piped = run_with_input(&mut env.command(&["diff", "-f", "-"]), STATIC);
     assert_eq!(piped.code, Some(0), "{piped:#?}");
-    let schema: Value = serde_json::from_str(&site.done(&["apply", "--schema"]).out).unwrap();
+    let schema: Value = serde_json::from_str(&env.run_ok(&["apply", "--schema"]).out).unwrap();
     assert_eq!(
         schema["$defs"]["provider"]["required"],
         json!(["name", "type"])
     );
-    site.stop().await;
+    env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn prune_deletes_only_what_the_same_files_created_and_asks_for_a_grant() {
-    let site = Site::start().await;
-    let (_, text) = with_grant(&site);
-    site.write("key.txt", "sk-1");
+    let env = TestEnv::start().await;
+    let (_, text) = with_grant(&env);
+    env.write("key.txt", "sk-1");
     let plain = |name: &str| format!("providers: [{{name: {name}, type: generic-oauth2}}]\n");
-    site.done(&["provider", "create", "adopted", "--type=generic-oauth2"]);
-    site.write("other.yaml", &plain("other"));
-    site.done(&["apply", "-f", "other.yaml"]);
+    env.run_ok(&["provider", "create", "adopted", "--type=generic-oauth2"]);
+    env.write("other.yaml", &plain("other"));
+    env.run_ok(&["apply", "-f", "other.yaml"]);
     let all = format!(
         "{text}---\n{}---\n{STATIC}sandboxes: [{{name: s, providers: [007]}}]\n---\nworkspace: b\n{}",
         plain("adopted"),
         plain("far")
     );
-    site.write("e.yaml", &all);
-    site.done(&["apply", "-f", "e.yaml"]);
-    site.done(&["sandbox", "create", "manual", "--provider=007"]);
+    env.write("e.yaml", &all);
+    env.run_ok(&["apply", "-f", "e.yaml"]);
+    env.run_ok(&["sandbox", "create", "manual", "--provider=007"]);
 
-    site.write("e.yaml", "providers: []\n");
-    assert!(changes(&site, &["apply", "-f", "e.yaml"]).is_empty());
+    env.write("e.yaml", "providers: []\n");
+    assert!(changes(&env, &["apply", "-f", "e.yaml"]).is_empty());
     let prune = ["apply", "-f", "./e.yaml", "--prune"];
-    refused(&site.run(&prune), &["sandbox manual uses provider 007"]);
-    site.done(&["sandbox", "delete", "manual"]);
-    refused(&site.run(&prune), &["the grant of provider crm", "--yes"]);
-    assert_eq!(names(&site, &["-A"]).len(), 5);
-    let deleted = changes(&site, &[&prune[..], &["--yes"]].concat());
+    refused(&env.run(&prune), &["sandbox manual uses provider 007"]);
+    env.run_ok(&["sandbox", "delete", "manual"]);
+    refused(&env.run(&prune), &["the grant of provider crm", "--yes"]);
+    assert_eq!(names(&env, &["-A"]).len(), 5);
+    let deleted = changes(&env, &[&prune[..], &["--yes"]].concat());
     assert_eq!(
         deleted,
         [
@@ -306,14 +306,14 @@ async fn prune_deletes_only_what_the_same_files_created_and_asks_for_a_grant() {
             "delete provider crm"
         ]
     );
-    assert_eq!(names(&site, &["-A"]), ["adopted", "far", "other"]);
-    site.stop().await;
+    assert_eq!(names(&env, &["-A"]), ["adopted", "far", "other"]);
+    env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_example_of_the_guide_is_exported_and_applied_to_another_cluster() {
-    let (site, other) = (Site::start().await, Site::start().await);
-    let (_, crm) = with_grant(&site);
+    let (env, other) = (TestEnv::start().await, TestEnv::start().await);
+    let (_, crm) = with_grant(&env);
     let example = GUIDE
         .split("```yaml\n")
         .nth(1)
@@ -323,7 +323,7 @@ async fn the_example_of_the_guide_is_exported_and_applied_to_another_cluster() {
         .unwrap();
     let example = example.replace(
         "https://idp.example/oauth2/token",
-        &site.issuer.token_url().to_string(),
+        &env.issuer.token_url().to_string(),
     );
     let profile = "\
 profiles:
@@ -334,14 +334,14 @@ profiles:
 providers: [{name: inhouse, type: inhouse, credentials: {INHOUSE_KEY: {file: secret.txt, expires_at: 2099-01-01T00:00:00Z}}}]
 sandboxes: [{name: reader, providers: [{name: inhouse, access: read-only, deny: ['GET /admin/**']}]}]
 ";
-    std::fs::create_dir(site.path().join("secrets")).unwrap();
-    site.write("secrets/billing.txt", "billing-secret");
-    site.write("e.yaml", &format!("{example}---\n{crm}---\n{profile}"));
-    let run = |site: &Site, args: &[&str], variables: &[(&str, &str)]| {
-        ran(site.command(args).envs(variables.iter().copied()), "")
+    std::fs::create_dir(env.path().join("secrets")).unwrap();
+    env.write("secrets/billing.txt", "billing-secret");
+    env.write("e.yaml", &format!("{example}---\n{crm}---\n{profile}"));
+    let run = |env: &TestEnv, args: &[&str], variables: &[(&str, &str)]| {
+        run_with_input(env.command(args).envs(variables.iter().copied()), "")
     };
     let applied = run(
-        &site,
+        &env,
         &["apply", "-f", "e.yaml"],
         &[("OPENAI_API_KEY", "sk-1")],
     );
@@ -351,7 +351,7 @@ sandboxes: [{name: reader, providers: [{name: inhouse, access: read-only, deny: 
     );
     assert_eq!(
         run(
-            &site,
+            &env,
             &["diff", "-f", "e.yaml"],
             &[("OPENAI_API_KEY", "sk-1")]
         )
@@ -359,13 +359,13 @@ sandboxes: [{name: reader, providers: [{name: inhouse, access: read-only, deny: 
         ""
     );
 
-    let exported = site.done(&["export"]).out;
+    let exported = env.run_ok(&["export"]).out;
     assert!(
         !exported.contains("sk-1") && !exported.contains("app-secret"),
         "{exported}"
     );
-    site.write("out.yaml", &exported);
-    assert!(changes(&site, &["diff", "-f", "out.yaml"]).is_empty());
+    env.write("out.yaml", &exported);
+    assert!(changes(&env, &["diff", "-f", "out.yaml"]).is_empty());
     other.write("out.yaml", &exported);
     refused(
         &other.run(&["apply", "-f", "out.yaml"]),
@@ -383,32 +383,32 @@ sandboxes: [{name: reader, providers: [{name: inhouse, access: read-only, deny: 
     assert_eq!(applied.code, Some(0), "{applied:#?}");
     let diff = run(&other, &["diff", "-f", "out.yaml"], &variables);
     assert_eq!((diff.code, diff.out.as_str()), (Some(0), ""), "{diff:#?}");
-    assert_eq!(other.done(&["export"]).out, exported);
+    assert_eq!(other.run_ok(&["export"]).out, exported);
 
-    site.write(
+    env.write(
         "e.yaml",
         &exported
             .replace("read-only", "full")
             .replace("10.0.0.0/8", "10.1.0.0/16"),
     );
     assert_eq!(
-        changes(&site, &["apply", "-f", "e.yaml"]),
+        changes(&env, &["apply", "-f", "e.yaml"]),
         [
             "update sandbox agent-1",
             "update sandbox reader",
             "update client reports"
         ]
     );
-    assert!(changes(&site, &["diff", "-f", "e.yaml"]).is_empty());
-    site.stop().await;
+    assert!(changes(&env, &["diff", "-f", "e.yaml"]).is_empty());
+    env.stop().await;
     other.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_keeps_its_secret_through_updates_and_reads_providers_by_label() {
-    let site = Site::start().await;
+    let env = TestEnv::start().await;
     let create = |name: &str, more: &[&str]| {
-        site.done(
+        env.run_ok(
             &[
                 &[
                     "provider",
@@ -426,16 +426,16 @@ async fn a_client_keeps_its_secret_through_updates_and_reads_providers_by_label(
     create("b", &["--label=team=sales"]);
     create("c", &[]);
     create("far", &["--label=team=sales", "--workspace=other"]);
-    assert_eq!(names(&site, &["-l", "team=sales"]), ["a", "b"]);
+    assert_eq!(names(&env, &["-l", "team=sales"]), ["a", "b"]);
     assert_eq!(
-        names(&site, &["-l", "team=sales", "-l", "stage=prod"]),
+        names(&env, &["-l", "team=sales", "-l", "stage=prod"]),
         ["a"]
     );
-    let client = site.json(&["client", "create", "ci", "--label=team=sales"]);
+    let client = env.json(&["client", "create", "ci", "--label=team=sales"]);
     let readable = async || {
         let mut readable = Vec::new();
         for name in ["a", "b", "c", "far"] {
-            let request = reqwest::Client::new().get(format!("{}/v1/token/{name}", site.url));
+            let request = reqwest::Client::new().get(format!("{}/v1/token/{name}", env.url));
             let request = request.basic_auth(
                 client["client_id"].as_str().unwrap(),
                 client["client_secret"].as_str(),
@@ -447,16 +447,16 @@ async fn a_client_keeps_its_secret_through_updates_and_reads_providers_by_label(
         readable
     };
     assert_eq!(readable().await, ["a", "b"]);
-    site.done(&["provider", "update", "b", "--delete-label=team"]);
+    env.run_ok(&["provider", "update", "b", "--delete-label=team"]);
     assert_eq!(readable().await, ["a"]);
-    site.done(&["client", "update", "ci", "--provider=c"]);
+    env.run_ok(&["client", "update", "ci", "--provider=c"]);
     assert!(
-        site.done(&["client", "update", "ci", "--provider=c"])
+        env.run_ok(&["client", "update", "ci", "--provider=c"])
             .out
             .contains("is unchanged")
     );
     assert_eq!(readable().await, ["a", "c"]);
-    site.done(&[
+    env.run_ok(&[
         "client",
         "update",
         "ci",
@@ -465,67 +465,67 @@ async fn a_client_keeps_its_secret_through_updates_and_reads_providers_by_label(
         "--remove-provider=c",
     ]);
     assert_eq!(readable().await, ["b"]);
-    site.done(&["client", "update", "ci", "--allow-network=10.0.0.0/8"]);
+    env.run_ok(&["client", "update", "ci", "--allow-network=10.0.0.0/8"]);
     assert!(readable().await.is_empty());
     assert_eq!(
-        site.run(&["provider", "update", "a", "--label=team=two words"])
+        env.run(&["provider", "update", "a", "--label=team=two words"])
             .code,
         Some(1)
     );
-    site.stop().await;
+    env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn two_providers_get_no_copy_of_one_single_use_token() {
-    let site = Site::start().await;
-    let (_, crm) = with_grant(&site);
+    let env = TestEnv::start().await;
+    let (_, crm) = with_grant(&env);
     // More than a batch lies between them.
     let others: String = (0..260)
         .map(|n| format!("  - {{name: p{n}, type: generic-oauth2}}\n"))
         .collect();
     let text = format!("{crm}{others}---\n{}", crm.replace("crm", "zoo"));
-    site.write("e.yaml", &text);
+    env.write("e.yaml", &text);
     refused(
-        &site.run(&["apply", "-f", "e.yaml"]),
+        &env.run(&["apply", "-f", "e.yaml"]),
         &["e.yaml:273: provider zoo", "also that of provider crm"],
     );
-    assert!(names(&site, &[]).is_empty());
+    assert!(names(&env, &[]).is_empty());
 
     let reusable = "credential_key: T\n      replay_policy: reusable";
-    site.write("e.yaml", &text.replace("credential_key: T", reusable));
-    assert_eq!(changes(&site, &["diff", "-f", "e.yaml"]).len(), 262);
-    assert_eq!(site.handle().history().records().count(), 0);
-    site.stop().await;
+    env.write("e.yaml", &text.replace("credential_key: T", reusable));
+    assert_eq!(changes(&env, &["diff", "-f", "e.yaml"]).len(), 262);
+    assert_eq!(env.issuer().history().records().count(), 0);
+    env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_quota_counts_for_all_files_together() {
-    let site = Site::start_by(|_, settings| settings.limit_credentials = 300).await;
+    let env = TestEnv::start_without_auth(|_, settings| settings.limit_credentials = 300).await;
     let sandboxes: String = (0..301).map(|n| format!("  - name: s{n:03}\n")).collect();
-    site.write("e.yaml", &format!("sandboxes:\n{sandboxes}"));
+    env.write("e.yaml", &format!("sandboxes:\n{sandboxes}"));
     refused(
-        &site.run(&["apply", "-f", "e.yaml"]),
+        &env.run(&["apply", "-f", "e.yaml"]),
         &[
             "nothing was changed",
             "e.yaml:302: sandbox s300",
             "room for 300",
         ],
     );
-    assert_eq!(site.json(&["sandbox", "list"])["sandboxes"], json!([]));
-    site.stop().await;
+    assert_eq!(env.json(&["sandbox", "list"])["sandboxes"], json!([]));
+    env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_secret_of_a_client_is_neither_overwritten_nor_printed_for_a_wrong_file() {
-    let site = Site::start().await;
-    site.write("key.txt", "sk-1");
+    let env = TestEnv::start().await;
+    env.write("key.txt", "sk-1");
     let apply = |a: &str, b: &str| {
         let clients = format!(
             "x-client: &client {{providers: [007]}}\n\
              clients: [{{<<: *client, name: a, secret_file: {a}}}, {{<<: *client, name: b, secret_file: {b}}}]"
         );
-        site.write("e.yaml", &format!("{STATIC}{clients}"));
-        site.run(&["apply", "-f", "e.yaml"])
+        env.write("e.yaml", &format!("{STATIC}{clients}"));
+        env.run(&["apply", "-f", "e.yaml"])
     };
     refused(
         &apply("a.txt", "./a.txt"),
@@ -535,34 +535,34 @@ async fn the_secret_of_a_client_is_neither_overwritten_nor_printed_for_a_wrong_f
         &apply("a.txt", "key.txt/b"),
         &["client b: secret_file cannot be written"],
     );
-    assert!(names(&site, &[]).is_empty());
+    assert!(names(&env, &[]).is_empty());
 
     let applied = apply("a.txt", "new/b.txt");
-    let secret = std::fs::read_to_string(site.path().join("new/b.txt")).unwrap();
+    let secret = std::fs::read_to_string(env.path().join("new/b.txt")).unwrap();
     assert!(
         applied.code == Some(0) && !applied.out.contains(&secret),
         "{applied:#?}"
     );
-    site.stop().await;
+    env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rules_end_when_the_file_drops_them_but_not_when_a_value_is_missing() {
-    let site = Site::start().await;
-    site.write("key.txt", "sk-1");
+    let env = TestEnv::start().await;
+    env.write("key.txt", "sk-1");
     let declare = |terms: &str| {
-        site.write(
+        env.write(
             "e.yaml",
             &format!("{STATIC}sandboxes:\n- name: s\n  providers:\n  - name: 007\n    {terms}\n"),
         );
     };
     let is_restricted = || {
-        site.done(&["sandbox", "get", "s"])
+        env.run_ok(&["sandbox", "get", "s"])
             .out
             .contains("read-only")
     };
     declare("access: read-only");
-    site.done(&["apply", "-f", "e.yaml"]);
+    env.run_ok(&["apply", "-f", "e.yaml"]);
     for empty in [
         "access:",
         "access: ''",
@@ -572,7 +572,7 @@ async fn rules_end_when_the_file_drops_them_but_not_when_a_value_is_missing() {
     ] {
         declare(empty);
         refused(
-            &site.run(&["apply", "-f", "e.yaml"]),
+            &env.run(&["apply", "-f", "e.yaml"]),
             &["e.yaml:11: ", "is empty"],
         );
     }
@@ -580,10 +580,10 @@ async fn rules_end_when_the_file_drops_them_but_not_when_a_value_is_missing() {
 
     declare("");
     assert_eq!(
-        changes(&site, &["apply", "-f", "e.yaml"]),
+        changes(&env, &["apply", "-f", "e.yaml"]),
         ["update sandbox s"]
     );
     assert!(!is_restricted());
-    assert!(changes(&site, &["diff", "-f", "e.yaml"]).is_empty());
-    site.stop().await;
+    assert!(changes(&env, &["diff", "-f", "e.yaml"]).is_empty());
+    env.stop().await;
 }

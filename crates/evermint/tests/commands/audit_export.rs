@@ -4,7 +4,7 @@ use std::io::{BufRead as _, BufReader};
 use std::os::unix::net::UnixListener;
 use std::sync::mpsc::{Receiver, channel};
 
-use crate::site::{BOUND, Site};
+use crate::test_env::{TIMEOUT, TestEnv};
 
 const ADMIN: &str = "an-admin-token-that-is-long-enough";
 const CREATE: [&str; 5] = [
@@ -17,28 +17,28 @@ const CREATE: [&str; 5] = [
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_record_is_exported_once_and_the_files_are_a_whole_trail() {
-    let site = Site::start_by(|dir, settings| {
+    let env = TestEnv::start_without_auth(|dir, settings| {
         let path = dir.join("audit.jsonl").display().to_string();
         settings.audit_export = Some(path.parse().unwrap());
     })
     .await;
-    let path = site.path().join("audit.jsonl");
+    let path = env.path().join("audit.jsonl");
     let exported = async |word: &str| {
         let started = std::time::Instant::now();
         while !std::fs::read_to_string(&path).is_ok_and(|text| text.contains(word)) {
-            assert!(started.elapsed() < BOUND, "{word} is not exported");
+            assert!(started.elapsed() < TIMEOUT, "{word} is not exported");
             tokio::time::sleep(std::time::Duration::from_millis(50)).await;
         }
     };
-    site.done(&CREATE);
+    env.run_ok(&CREATE);
     exported("create-provider").await;
     // As logrotate does.
-    std::fs::rename(&path, site.path().join("audit-1.jsonl")).unwrap();
-    site.done(&["sandbox", "create", "box", "--provider=p"]);
+    std::fs::rename(&path, env.path().join("audit-1.jsonl")).unwrap();
+    env.run_ok(&["sandbox", "create", "box", "--provider=p"]);
     exported("create-sandbox").await;
-    let verified = site.done(&["audit", "verify", "audit-1.jsonl", "audit.jsonl"]);
+    let verified = env.run_ok(&["audit", "verify", "audit-1.jsonl", "audit.jsonl"]);
     assert!(verified.out.contains("are unchanged"), "{verified:#?}");
-    site.stop().await;
+    env.stop().await;
 }
 
 /// Receives records until the receiver of the lines is dropped.
@@ -59,15 +59,15 @@ fn listen(listener: UnixListener) -> Receiver<String> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn calls_that_need_an_audit_record_are_refused_while_none_can_be_written() {
-    let site = Site::start_with(Some(ADMIN), |dir, settings| {
+    let env = TestEnv::start_with(Some(ADMIN), |dir, settings| {
         let socket = format!("unix:{}", dir.join("siem").display());
         settings.audit_export = Some(socket.parse().unwrap());
         settings.audit_required = true;
     })
     .await;
-    let socket = site.path().join("siem");
+    let socket = env.path().join("siem");
     let refused = |args: &[&str]| {
-        let ran = site.run(args);
+        let ran = env.run(args);
         assert_ne!(ran.code, Some(0), "{args:?}: {ran:#?}");
         assert!(
             ran.err.contains("audit records cannot be written"),
@@ -76,19 +76,19 @@ async fn calls_that_need_an_audit_record_are_refused_while_none_can_be_written()
     };
     refused(&CREATE);
     assert_eq!(
-        site.json(&["provider", "list"])["providers"],
+        env.json(&["provider", "list"])["providers"],
         serde_json::json!([])
     );
 
     let lines = listen(UnixListener::bind(&socket).unwrap());
-    site.until(&CREATE, |ran| ran.code == Some(0)).await;
-    site.done(&["sandbox", "create", "box", "--provider=p"]);
+    env.run_until(&CREATE, |ran| ran.code == Some(0)).await;
+    env.run_ok(&["sandbox", "create", "box", "--provider=p"]);
     let read = ["sandbox", "bundle", "box"];
-    site.done(&read);
+    env.run_ok(&read);
     let received = |word: &str| {
         let mut line = String::new();
         while !line.contains(word) {
-            line = lines.recv_timeout(BOUND).unwrap();
+            line = lines.recv_timeout(TIMEOUT).unwrap();
         }
     };
     received("create-provider");
@@ -98,51 +98,51 @@ async fn calls_that_need_an_audit_record_are_refused_while_none_can_be_written()
     drop(lines);
     std::fs::remove_file(&socket).unwrap();
     let started = std::time::Instant::now();
-    while site.run(&read).code == Some(0) {
+    while env.run(&read).code == Some(0) {
         assert!(
-            started.elapsed() < BOUND,
+            started.elapsed() < TIMEOUT,
             "tokens are read without a record"
         );
     }
     refused(&read);
     refused(&["sandbox", "token", "box"]);
-    site.stop().await;
+    env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn blank_lines_are_no_tampering_and_an_empty_export_is_not_verified() {
-    let site = Site::start().await;
-    let export = site.done(&["audit", "export"]).out;
+    let env = TestEnv::start().await;
+    let export = env.run_ok(&["audit", "export"]).out;
 
     for (content, code) in [
         (format!("{export}\n\r\n"), 0),
         (String::new(), 1),
         ("\n".to_owned(), 1),
     ] {
-        let verified = site.run(&["audit", "verify", &site.write("export", &content)]);
+        let verified = env.run(&["audit", "verify", &env.write("export", &content)]);
         assert_eq!(verified.code, Some(code), "{verified:?}");
     }
-    site.stop().await;
+    env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_read_through_a_sandbox_is_found_under_both_names_of_a_renamed_provider() {
-    let site = Site::start().await;
-    site.done(&CREATE);
-    site.done(&["sandbox", "create", "box", "--provider=p"]);
-    site.done(&["sandbox", "bundle", "box"]);
-    site.until(&["audit"], |ran| ran.out.contains("read-bundle"))
+    let env = TestEnv::start().await;
+    env.run_ok(&CREATE);
+    env.run_ok(&["sandbox", "create", "box", "--provider=p"]);
+    env.run_ok(&["sandbox", "bundle", "box"]);
+    env.run_until(&["audit"], |ran| ran.out.contains("read-bundle"))
         .await;
 
-    let file = site.write(
+    let file = env.write(
         "renamed.yaml",
         "providers:\n  - name: q\n    renamed_from: p\n    type: generic\n",
     );
-    site.done(&["apply", "-f", &file]);
+    env.run_ok(&["apply", "-f", &file]);
 
     for name in ["p", "q"] {
-        let found = site.done(&["audit", "--provider", name]);
+        let found = env.run_ok(&["audit", "--provider", name]);
         assert!(found.out.contains("read-bundle"), "{found:?}");
     }
-    site.stop().await;
+    env.stop().await;
 }

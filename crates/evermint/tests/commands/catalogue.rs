@@ -9,7 +9,7 @@ use evermint_core::strategy::Strategy;
 use serde::Deserialize;
 
 use crate::registration::{Cloud, everything, on_disk, secret_lines};
-use crate::site::{Ran, Site, ran};
+use crate::test_env::{CommandResult, TestEnv, run_with_input};
 
 /// An issuer and what it needs, from the simulations that the minter's tests use.
 #[derive(Clone, Deserialize)]
@@ -132,7 +132,7 @@ async fn every_built_in_type_that_mints_is_registered_by_one_command() {
         let response = response(&issuers, request, token);
         ("200 OK", "application/json", response)
     });
-    let site = Site::start_by(|dir, settings| {
+    let env = TestEnv::start_without_auth(|dir, settings| {
         settings.issuers_endpoint_overrides.clear();
         for (n, simulation) in all.iter().enumerate() {
             let endpoint = &simulation.endpoint;
@@ -144,9 +144,9 @@ async fn every_built_in_type_that_mints_is_registered_by_one_command() {
         settings.issuers_token_file_dirs = vec![dir.to_owned().into()];
     })
     .await;
-    let account = site.handle().service_account("robot@example.test").unwrap();
+    let account = env.issuer().service_account("robot@example.test").unwrap();
     let pem = account.private_key_pem.expose();
-    let token_file = site.write("token", "subject-token");
+    let token_file = env.write("token", "subject-token");
 
     let registered = all
         .iter()
@@ -161,23 +161,23 @@ async fn every_built_in_type_that_mints_is_registered_by_one_command() {
         types.iter().copied().eq(minting.map(|p| p.id.as_str())),
         "{types:?}"
     );
-    let commands = registered.iter().map(|(_, args)| site.command(&strs(args)));
+    let commands = registered.iter().map(|(_, args)| env.command(&strs(args)));
     let mut commands: Vec<_> = commands.collect();
     let failed = std::thread::scope(|scope| {
         let parts = commands.chunks_mut(registered.len().div_ceil(THREADS));
         let run = |part: &mut [Command]| {
-            let created = part.iter_mut().map(|command| ran(command, ""));
+            let created = part.iter_mut().map(|command| run_with_input(command, ""));
             created
                 .filter(|created| created.code != Some(0))
                 .collect::<Vec<_>>()
         };
         let threads: Vec<_> = parts.map(|part| scope.spawn(move || run(part))).collect();
         let failed = threads.into_iter().map(|thread| thread.join().unwrap());
-        failed.flatten().collect::<Vec<Ran>>()
+        failed.flatten().collect::<Vec<CommandResult>>()
     });
     assert!(failed.is_empty(), "{failed:#?}");
 
-    let status = site.json(&["provider", "refresh-status"]);
+    let status = env.json(&["provider", "refresh-status"]);
     // A sandbox has each credential only once.
     let mut sandboxes: Vec<BTreeMap<&str, String>> = Vec::new();
     for (simulation, _) in &registered {
@@ -201,7 +201,7 @@ async fn every_built_in_type_that_mints_is_registered_by_one_command() {
         let mut registered = registered.iter();
         let (simulation, _) = registered.find(|(s, _)| s.profile == profile).unwrap();
         let provider = format!("--provider={}", simulation.name());
-        site.done(&["inference", "set", profile, "--model=m", &provider]);
+        env.run_ok(&["inference", "set", profile, "--model=m", &provider]);
     }
 
     let (mut told, mut routes) = (String::new(), 0);
@@ -209,8 +209,8 @@ async fn every_built_in_type_that_mints_is_registered_by_one_command() {
         let sandbox = format!("agent-{n}");
         let attached = providers.values().map(|name| format!("--provider={name}"));
         let attached: Vec<String> = attached.collect();
-        site.done(&[&["sandbox", "create", &sandbox], &strs(&attached)[..]].concat());
-        let bundle = site.json(&["sandbox", "bundle", &sandbox, "--reveal"]);
+        env.run_ok(&[&["sandbox", "create", &sandbox], &strs(&attached)[..]].concat());
+        let bundle = env.json(&["sandbox", "bundle", &sandbox, "--reveal"]);
         let credentials = bundle["credentials"].as_array().unwrap();
         for (key, name) in providers {
             let mut credentials = credentials.iter();
@@ -220,15 +220,15 @@ async fn every_built_in_type_that_mints_is_registered_by_one_command() {
             assert!(is_minted, "{name}: {bundle:#}");
         }
         routes += bundle["routes"].as_array().unwrap().len();
-        let environment = site.json(&["sandbox", "environment", &sandbox, "--reveal"]);
+        let environment = env.json(&["sandbox", "environment", &sandbox, "--reveal"]);
         told.push_str(&format!("{bundle}{environment}"));
     }
     assert_eq!(routes, ROUTED.len());
-    told.push_str(&everything(&site, &registered[0].0.name(), "agent-0"));
+    told.push_str(&everything(&env, &registered[0].0.name(), "agent-0"));
     let texts = [SECRET, secret_lines(pem)[0]];
     for text in texts {
         assert!(!told.contains(text), "{text} is in {told}");
     }
-    assert_eq!(on_disk(&site.path().join("data"), &texts), None);
-    site.stop().await;
+    assert_eq!(on_disk(&env.path().join("data"), &texts), None);
+    env.stop().await;
 }

@@ -2,16 +2,16 @@
 
 use evermint_issuer::Client;
 
-use crate::site::Site;
+use crate::test_env::TestEnv;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_second_secret_passes_a_test_and_hides_no_typo_in_a_new_first_one() {
-    let site = Site::start().await;
-    let url = format!("--token-url={}", site.issuer.token_url());
+    let env = TestEnv::start().await;
+    let url = format!("--token-url={}", env.issuer.token_url());
 
     // A new secret is tested by a probe without a grant, and by a mint with one.
     for (name, has_grant) in [("batch", false), ("ann", true)] {
-        let seeded = site.handle().seed(Client::new(name).secret("first"));
+        let seeded = env.issuer().seed(Client::new(name).secret("first"));
         let client = format!("--config=client_id={name}");
         let grant = format!(
             "--credential=refresh_token={}",
@@ -29,18 +29,18 @@ async fn the_second_secret_passes_a_test_and_hides_no_typo_in_a_new_first_one() 
         if has_grant {
             create.push(&grant);
         }
-        site.done(&create);
-        site.done(&[
+        env.run_ok(&create);
+        env.run_ok(&[
             "provider",
             "update",
             name,
             "--credential=client_secret_next=second",
         ]);
-        site.handle().register(Client::new(name).secret("second"));
-        site.done(&["provider", "rotate", name, "--wait"]);
+        env.issuer().register(Client::new(name).secret("second"));
+        env.run_ok(&["provider", "rotate", name, "--wait"]);
 
-        site.done(&["provider", "test", name]);
-        let typo = site.run(&[
+        env.run_ok(&["provider", "test", name]);
+        let typo = env.run(&[
             "provider",
             "update",
             name,
@@ -48,14 +48,14 @@ async fn the_second_secret_passes_a_test_and_hides_no_typo_in_a_new_first_one() 
         ]);
         assert_eq!(typo.code, Some(1), "{typo:?}");
 
-        site.handle().register(Client::new(name).secret("third"));
-        site.done(&[
+        env.issuer().register(Client::new(name).secret("third"));
+        env.run_ok(&[
             "provider",
             "update",
             name,
             "--credential=client_secret=third",
         ]);
-        site.done(&["provider", "rotate", name, "--wait"]);
+        env.run_ok(&["provider", "rotate", name, "--wait"]);
     }
-    site.stop().await;
+    env.stop().await;
 }

@@ -16,7 +16,7 @@ use jsonwebtoken::{Algorithm, EncodingKey, Header};
 use serde_json::json;
 use tempfile::TempDir;
 
-use crate::site::{BOUND, Ran, program, ran};
+use crate::test_env::{CommandResult, TIMEOUT, program, run_with_input};
 
 /// Three replicas in this process, and an operator.
 struct Cluster {
@@ -79,13 +79,13 @@ impl Cluster {
     }
 
     async fn start(settings: Settings) -> RunningReplica {
-        let starting = crate::site::start_replica(settings);
-        let started = tokio::time::timeout(BOUND, starting).await;
+        let starting = crate::test_env::start_replica(settings);
+        let started = tokio::time::timeout(TIMEOUT, starting).await;
         started.expect("in time").unwrap()
     }
 
     /// Runs a command at the first two replicas, with the admin token or another one.
-    fn run(&self, token: &Path, args: &[&str]) -> Ran {
+    fn run(&self, token: &Path, args: &[&str]) -> CommandResult {
         let urls = self.addresses[..2]
             .iter()
             .map(|(api, _)| format!("http://{api}"));
@@ -95,18 +95,18 @@ impl Cluster {
             .current_dir(self.dir.path())
             .env("EVERMINT_GATEWAY", urls.collect::<Vec<_>>().join(","))
             .env("EVERMINT_ADMIN_TOKEN_FILE", token);
-        ran(&mut command, "")
+        run_with_input(&mut command, "")
     }
 
     /// Repeats a command until it succeeds: replicas may be electing a leader.
-    async fn done(&self, args: &[&str]) -> Ran {
+    async fn run_ok(&self, args: &[&str]) -> CommandResult {
         let started = Instant::now();
         loop {
             let ran = self.run(&self.path("admin"), args);
             if ran.code == Some(0) {
                 return ran;
             }
-            assert!(started.elapsed() < BOUND, "{args:?}: {ran:#?}");
+            assert!(started.elapsed() < TIMEOUT, "{args:?}: {ran:#?}");
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
     }
@@ -123,7 +123,7 @@ impl Cluster {
 async fn until(what: &str, test: impl Fn() -> bool) {
     let started = Instant::now();
     while !test() {
-        assert!(started.elapsed() < BOUND, "never: {what}");
+        assert!(started.elapsed() < TIMEOUT, "never: {what}");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
@@ -168,12 +168,12 @@ async fn nothing_that_a_compromised_replica_had_opens_anything_after_the_drill()
     let first = cluster.settings(0, "kek", None);
     let data_dir = first.data_dir.display().to_string();
     cluster
-        .done(&["cluster", "init", "--data-dir", &data_dir])
+        .run_ok(&["cluster", "init", "--data-dir", &data_dir])
         .await;
     let mut replicas = vec![Cluster::start(first).await];
     for n in [1, 2] {
         let out = format!("--out=join-{n}");
-        cluster.done(&["cluster", "join-token", &out]).await;
+        cluster.run_ok(&["cluster", "join-token", &out]).await;
         replicas.push(Cluster::start(cluster.settings(n, "kek", None)).await);
     }
     cluster.write("value", "a-static-secret");
@@ -184,12 +184,12 @@ async fn nothing_that_a_compromised_replica_had_opens_anything_after_the_drill()
         "--type=generic",
         "--credential=KEY=@value",
     ];
-    cluster.done(&create).await;
+    cluster.run_ok(&create).await;
     cluster
-        .done(&["sandbox", "create", "box", "--provider=p"])
+        .run_ok(&["sandbox", "create", "box", "--provider=p"])
         .await;
     cluster
-        .done(&["sandbox", "token", "box", "--out=good"])
+        .run_ok(&["sandbox", "token", "box", "--out=good"])
         .await;
     let third = replicas.pop().unwrap();
     until("the third replica has everything", || {
@@ -212,7 +212,7 @@ async fn nothing_that_a_compromised_replica_had_opens_anything_after_the_drill()
     assert!(stolen.opens(&replicas[0].node.state()) > 0);
 
     let id = third.node.identity().0.to_string();
-    cluster.done(&["cluster", "remove", &id, "--yes"]).await;
+    cluster.run_ok(&["cluster", "remove", &id, "--yes"]).await;
     // Its host is disconnected from the network.
     third.kill().await;
     for former in [Some("kek"), None] {
@@ -233,15 +233,17 @@ async fn nothing_that_a_compromised_replica_had_opens_anything_after_the_drill()
         })
         .await;
     }
-    cluster.done(&["keys", "rotate", "--wait"]).await;
-    cluster.done(&["keys", "replace-authority", "--wait"]).await;
+    cluster.run_ok(&["keys", "rotate", "--wait"]).await;
     cluster
-        .done(&["keys", "rotate-signing-key", "--revoke"])
+        .run_ok(&["keys", "replace-authority", "--wait"])
+        .await;
+    cluster
+        .run_ok(&["keys", "rotate-signing-key", "--revoke"])
         .await;
     cluster.write("admin", "another-admin-token-of-good-length");
-    cluster.done(&list).await;
+    cluster.run_ok(&list).await;
     cluster
-        .done(&["sandbox", "token", "box", "--out=next"])
+        .run_ok(&["sandbox", "token", "box", "--out=next"])
         .await;
 
     let state = replicas[0].node.state();

@@ -2,25 +2,25 @@
 
 use serde_json::{Value, json};
 
-use crate::site::{Ran, Site, program, ran};
+use crate::test_env::{CommandResult, TestEnv, program, run_with_input};
 
 /// Runs a command without the variables of the site, outside of its directory.
-fn bare(site: &Site, line: &str) -> Ran {
+fn bare(env: &TestEnv, line: &str) -> CommandResult {
     let mut command = program();
-    command.env("XDG_CONFIG_HOME", site.path()).current_dir("/");
-    ran(command.args(line.split(' ')), "")
+    command.env("XDG_CONFIG_HOME", env.path()).current_dir("/");
+    run_with_input(command.args(line.split(' ')), "")
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_context_supplies_the_login_but_not_to_a_gateway_that_is_given() {
-    let site = Site::guarded().await;
-    let mut set = site.command(&["context", "set", "prod", "--admin-token-file=admin"]);
+    let env = TestEnv::start().await;
+    let mut set = env.command(&["context", "set", "prod", "--admin-token-file=admin"]);
     assert_eq!(
-        ran(set.env("XDG_CONFIG_HOME", site.path()), "").code,
+        run_with_input(set.env("XDG_CONFIG_HOME", env.path()), "").code,
         Some(0)
     );
     let json = |line: &str| {
-        let done = bare(&site, &format!("{line} -o json"));
+        let done = bare(&env, &format!("{line} -o json"));
         assert_eq!(done.code, Some(0), "{line}: {done:#?}");
         serde_json::from_str::<Value>(&done.out).unwrap()
     };
@@ -37,8 +37,8 @@ async fn a_context_supplies_the_login_but_not_to_a_gateway_that_is_given() {
     );
     assert_eq!(me["caller"]["roles"], json!({"*": "admin"}));
 
-    let given = format!("whoami --gateway {}", site.url);
-    let refused = bare(&site, &given);
+    let given = format!("whoami --gateway {}", env.url);
+    let refused = bare(&env, &given);
     assert!(
         refused.err.contains("missing authorization"),
         "{refused:#?}"
@@ -52,30 +52,30 @@ async fn a_context_supplies_the_login_but_not_to_a_gateway_that_is_given() {
         "--tls-ca none",
     ] {
         assert_ne!(
-            bare(&site, &format!("context set prod {wrong}")).code,
+            bare(&env, &format!("context set prod {wrong}")).code,
             Some(0),
             "{wrong}"
         );
     }
-    assert!(bare(&site, "context use other").err.contains("no context"));
+    assert!(bare(&env, "context use other").err.contains("no context"));
     assert_eq!(json("context set other")["current"], "prod");
     assert_eq!(json("whoami"), me);
     assert_eq!(json("context delete prod")["current"], Value::Null);
 
-    site.write("evermint/contexts.toml", "\ntoken = hunter2");
-    let broken = bare(&site, "context set prod").err;
+    env.write("evermint/contexts.toml", "\ntoken = hunter2");
+    let broken = bare(&env, "context set prod").err;
     assert!(
         broken.contains("line 2") && !broken.contains("hunter2"),
         "{broken}"
     );
-    site.stop().await;
+    env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn lists_take_labels_without_brackets_and_a_page_size() {
-    let site = Site::start().await;
+    let env = TestEnv::start().await;
     for team in ["sales", "ops"] {
-        site.done(&[
+        env.run_ok(&[
             "provider",
             "create",
             team,
@@ -86,8 +86,8 @@ async fn lists_take_labels_without_brackets_and_a_page_size() {
     let http = reqwest::Client::builder().no_proxy().build().unwrap();
     let get = async |path: &str| {
         let answer = http
-            .get(format!("{}/v1/{path}", site.url))
-            .bearer_auth(crate::site::ADMIN_TOKEN)
+            .get(format!("{}/v1/{path}", env.url))
+            .bearer_auth(crate::test_env::ADMIN_TOKEN)
             .send()
             .await;
         serde_json::from_str::<Value>(&answer.unwrap().text().await.unwrap()).unwrap()
@@ -117,15 +117,15 @@ async fn lists_take_labels_without_brackets_and_a_page_size() {
         }
         assert_eq!(get(list).await[list], json!(paged));
     }
-    site.stop().await;
+    env.stop().await;
 }
 
 /// Both clusters accept the same token, so a command succeeds exactly if the token was sent.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_gateway_and_its_credentials_come_from_one_source() {
-    let (prod, staging) = tokio::join!(Site::guarded(), Site::guarded());
-    prod.done(&["sandbox", "create", "in-prod"]);
-    staging.done(&["sandbox", "create", "in-staging"]);
+    let (prod, staging) = tokio::join!(TestEnv::start(), TestEnv::start());
+    prod.run_ok(&["sandbox", "create", "in-prod"]);
+    staging.run_ok(&["sandbox", "create", "in-staging"]);
 
     let token = prod.path().join("admin").display().to_string();
     let run = |variables: &[(&str, &str)], line: &str| {
@@ -133,7 +133,7 @@ async fn a_gateway_and_its_credentials_come_from_one_source() {
         command
             .env("XDG_CONFIG_HOME", prod.path())
             .envs(variables.iter().copied());
-        ran(command.args(line.split_whitespace()), "")
+        run_with_input(command.args(line.split_whitespace()), "")
     };
     for (name, url) in [("prod", &prod.url), ("staging", &staging.url)] {
         run(
@@ -302,18 +302,18 @@ impl Given {
 
 /// Two clusters that accept the same token, and the context `prod` for the first one.
 struct Clusters {
-    prod: Site,
-    other: Site,
+    prod: TestEnv,
+    other: TestEnv,
 }
 
 impl Clusters {
     async fn start() -> Self {
-        let (prod, other) = tokio::join!(Site::guarded(), Site::guarded());
-        prod.write("exported", crate::site::ADMIN_TOKEN);
+        let (prod, other) = tokio::join!(TestEnv::start(), TestEnv::start());
+        prod.write("exported", crate::test_env::ADMIN_TOKEN);
 
         let mut set = prod.command(&["context", "set", "prod", "--workspace=sales"]);
         assert_eq!(
-            ran(set.env("XDG_CONFIG_HOME", prod.path()), "").code,
+            run_with_input(set.env("XDG_CONFIG_HOME", prod.path()), "").code,
             Some(0)
         );
         Self { prod, other }
@@ -327,7 +327,7 @@ impl Clusters {
         }
     }
 
-    fn run(&self, given: Given, line: &str) -> Ran {
+    fn run(&self, given: Given, line: &str) -> CommandResult {
         let mut command = program();
         command
             .env("XDG_CONFIG_HOME", self.prod.path())
@@ -354,7 +354,7 @@ impl Clusters {
                 self.prod.path().join("exported"),
             );
         }
-        ran(&mut command, "")
+        run_with_input(&mut command, "")
     }
 }
 
@@ -458,16 +458,16 @@ async fn a_conflict_names_both_values_and_flags_settle_it() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_token_follows_the_gateway_flag_with_a_warning_while_its_own_gateway_is_down() {
-    let site = Site::guarded().await;
-    let mut command = site.command(&["sandbox", "list", "--gateway", &site.url]);
+    let env = TestEnv::start().await;
+    let mut command = env.command(&["sandbox", "list", "--gateway", &env.url]);
     // Port 1 on loopback has no listener.
-    let listed = ran(command.env("EVERMINT_GATEWAY", "http://127.0.0.1:1"), "");
+    let listed = run_with_input(command.env("EVERMINT_GATEWAY", "http://127.0.0.1:1"), "");
 
     assert!(
         listed.code == Some(0) && listed.err.contains("sent there anyway"),
         "{listed:#?}"
     );
-    site.stop().await;
+    env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -478,7 +478,7 @@ async fn an_empty_workspace_does_not_override_the_context() {
         command
             .env("XDG_CONFIG_HOME", clusters.prod.path())
             .env("EVERMINT_WORKSPACE", "");
-        let deleted = ran(command.args(["sandbox", "delete", "absent"]).args(flag), "");
+        let deleted = run_with_input(command.args(["sandbox", "delete", "absent"]).args(flag), "");
 
         assert!(
             format!("{deleted:?}").contains(", workspace sales"),

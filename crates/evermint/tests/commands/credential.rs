@@ -19,7 +19,7 @@ use tempfile::TempDir;
 
 /// `ci:secret`.
 const LOGIN: &str = "Basic Y2k6c2VjcmV0";
-const BOUND: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// Expiry of the tokens, as text and in seconds since 1970.
 const END: (&str, i64) = ("2100-01-01T00:00:00Z", 4_102_444_800);
 
@@ -147,7 +147,7 @@ fn succeeded(output: &Output) -> String {
 async fn until(what: &str, mut is_so: impl FnMut() -> bool) {
     let started = Instant::now();
     while !is_so() {
-        assert!(started.elapsed() < BOUND, "{what}");
+        assert!(started.elapsed() < TIMEOUT, "{what}");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }

@@ -2,45 +2,45 @@
 
 use serde_json::Value;
 
-use crate::site::{Ran, Site};
+use crate::test_env::{CommandResult, TestEnv};
 
 const GATEWAY: &str = "https://llm.corp.example/v1";
 const AT_GATEWAY: &str = "llm.corp.example:443/v1/**";
 const VENDOR: &str = "api.openai.com:443";
 
-fn run(site: &Site, line: &str) -> Ran {
-    site.run(&Vec::from_iter(line.split(' ')))
+fn run(env: &TestEnv, line: &str) -> CommandResult {
+    env.run(&Vec::from_iter(line.split(' ')))
 }
 
 #[track_caller]
-fn done(site: &Site, line: &str) -> Ran {
-    site.done(&Vec::from_iter(line.split(' ')))
+fn run_ok(env: &TestEnv, line: &str) -> CommandResult {
+    env.run_ok(&Vec::from_iter(line.split(' ')))
 }
 
 #[track_caller]
-fn refused(site: &Site, line: &str, reason: &str) {
-    let ran = run(site, line);
+fn refused(env: &TestEnv, line: &str, reason: &str) {
+    let ran = run(env, line);
     assert!(
         ran.code != Some(0) && ran.err.contains(reason),
         "{line}: {ran:#?}"
     );
 }
 
-/// A site whose provider `corp` has the type `openai`, and is attached to the sandbox `box`.
-async fn site_with_provider(options: &str) -> Site {
-    let site = Site::start().await;
-    done(
-        &site,
+/// A test environment whose provider `corp` has the type `openai`, and is attached to the sandbox `box`.
+async fn site_with_provider(options: &str) -> TestEnv {
+    let env = TestEnv::start().await;
+    run_ok(
+        &env,
         format!("provider create corp --type openai --credential OPENAI_API_KEY=key {options}")
             .trim_end(),
     );
-    done(&site, "sandbox create box --provider corp");
-    site
+    run_ok(&env, "sandbox create box --provider corp");
+    env
 }
 
 /// Whether the vendor gets a credential of `corp`. The listed destinations and the bundle have to agree.
 #[track_caller]
-fn vendor_gets(site: &Site, key: &str) -> bool {
+fn vendor_gets(env: &TestEnv, key: &str) -> bool {
     let has_vendor = |credentials: &Value, field: &str| {
         let credential = credentials
             .as_array()
@@ -55,11 +55,11 @@ fn vendor_gets(site: &Site, key: &str) -> bool {
             .any(|entry| entry.to_string().contains("api.openai.com"))
     };
     let listed = has_vendor(
-        &site.json(&["provider", "get", "corp"])["provider"]["credentials"],
+        &env.json(&["provider", "get", "corp"])["provider"]["credentials"],
         "destinations",
     );
     let bound = has_vendor(
-        &site.json(&["sandbox", "bundle", "box"])["credentials"],
+        &env.json(&["sandbox", "bundle", "box"])["credentials"],
         "endpoints",
     );
 
@@ -69,21 +69,21 @@ fn vendor_gets(site: &Site, key: &str) -> bool {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_key_of_a_gateway_stays_there_whatever_happens_to_its_route() {
-    let site = site_with_provider("").await;
-    done(
-        &site,
+    let env = site_with_provider("").await;
+    run_ok(
+        &env,
         "provider create direct --type openai --credential OPENAI_API_KEY=other",
     );
-    assert!(vendor_gets(&site, "OPENAI_API_KEY"));
+    assert!(vendor_gets(&env, "OPENAI_API_KEY"));
 
     let set = format!("inference set --provider corp --model m --url {GATEWAY}");
     for change in [
         "inference delete inference.local",
         "inference set --provider direct --model m",
     ] {
-        done(&site, &set);
-        assert!(!vendor_gets(&site, "OPENAI_API_KEY"));
-        let shown = done(&site, "provider get corp").out;
+        run_ok(&env, &set);
+        assert!(!vendor_gets(&env, "OPENAI_API_KEY"));
+        let shown = run_ok(&env, "provider get corp").out;
         assert!(
             shown.contains(&format!("OPENAI_API_KEY may be sent to {AT_GATEWAY}\n")),
             "{shown}"
@@ -95,110 +95,110 @@ async fn the_key_of_a_gateway_stays_there_whatever_happens_to_its_route() {
             "second --model other",
         ] {
             refused(
-                &site,
+                &env,
                 &format!("inference set --provider corp {omitted}"),
                 "allow_vendor_hosts=true",
             );
         }
 
-        done(&site, change);
-        assert!(!vendor_gets(&site, "OPENAI_API_KEY"), "{change}");
+        run_ok(&env, change);
+        assert!(!vendor_gets(&env, "OPENAI_API_KEY"), "{change}");
         refused(
-            &site,
+            &env,
             "inference set --provider corp --model m",
             "allow_vendor_hosts=true",
         );
 
-        let removed = done(
-            &site,
+        let removed = run_ok(
+            &env,
             "provider update corp --remove-config allow_vendor_hosts",
         );
         assert!(removed.err.contains(VENDOR), "{removed:#?}");
     }
-    site.stop().await;
+    env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_vendor_gets_a_key_when_the_operator_says_so() {
-    let site = site_with_provider("--credential SECOND_KEY=second").await;
-    done(
-        &site,
+    let env = site_with_provider("--credential SECOND_KEY=second").await;
+    run_ok(
+        &env,
         &format!("inference set --provider corp --model m --url {GATEWAY}"),
     );
 
     // A URL speaks only for the credential of its route.
-    done(
-        &site,
+    run_ok(
+        &env,
         "inference set direct --provider corp --model m --credential-key SECOND_KEY --url https://api.openai.com/v1",
     );
-    assert!(vendor_gets(&site, "SECOND_KEY") && !vendor_gets(&site, "OPENAI_API_KEY"));
+    assert!(vendor_gets(&env, "SECOND_KEY") && !vendor_gets(&env, "OPENAI_API_KEY"));
 
     refused(
-        &site,
+        &env,
         "provider update corp --config allow_vendor_hosts=yes",
         "true or false",
     );
-    done(
-        &site,
+    run_ok(
+        &env,
         "provider update corp --config allow_vendor_hosts=true",
     );
-    assert!(vendor_gets(&site, "OPENAI_API_KEY"));
-    done(&site, "inference set --provider corp --model m");
-    site.stop().await;
+    assert!(vendor_gets(&env, "OPENAI_API_KEY"));
+    run_ok(&env, "inference set --provider corp --model m");
+    env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_base_url_that_is_omitted_or_empty_does_not_lead_to_the_vendor() {
-    let site = site_with_provider(&format!("--config base_url={GATEWAY}")).await;
-    done(&site, "inference set --provider corp --model m");
-    assert!(!vendor_gets(&site, "OPENAI_API_KEY"));
+    let env = site_with_provider(&format!("--config base_url={GATEWAY}")).await;
+    run_ok(&env, "inference set --provider corp --model m");
+    assert!(!vendor_gets(&env, "OPENAI_API_KEY"));
 
     let declare = |config: &str| {
         let provider = format!(
             "{{name: corp, type: openai, config: {config}, credentials: {{OPENAI_API_KEY: {{file: key}}}}}}"
         );
-        site.write("key", "key");
-        site.write("corp.yaml", &format!("providers: [{provider}]"));
+        env.write("key", "key");
+        env.write("corp.yaml", &format!("providers: [{provider}]"));
     };
     declare("{}");
-    refused(&site, "apply -f corp.yaml", "allow_vendor_hosts=true");
+    refused(&env, "apply -f corp.yaml", "allow_vendor_hosts=true");
     assert_ne!(
-        run(&site, "provider update corp --config base_url=").code,
+        run(&env, "provider update corp --config base_url=").code,
         Some(0)
     );
-    assert!(!vendor_gets(&site, "OPENAI_API_KEY"));
+    assert!(!vendor_gets(&env, "OPENAI_API_KEY"));
 
     declare("{allow_vendor_hosts: 'true'}");
-    let diff = run(&site, "diff -f corp.yaml").out;
+    let diff = run(&env, "diff -f corp.yaml").out;
     assert!(
         diff.contains("config.allow_vendor_hosts: (none) -> true (widens access)"),
         "{diff}"
     );
-    done(&site, "apply -f corp.yaml");
-    assert!(vendor_gets(&site, "OPENAI_API_KEY"));
-    site.stop().await;
+    run_ok(&env, "apply -f corp.yaml");
+    assert!(vendor_gets(&env, "OPENAI_API_KEY"));
+    env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn pruning_all_routes_to_a_gateway_does_not_release_its_key() {
-    let site = site_with_provider("").await;
+    let env = site_with_provider("").await;
     let route = |name| format!("{{name: {name}, provider: corp, model: m, url: '{GATEWAY}'}}");
-    site.write(
+    env.write(
         "routes.yaml",
         &format!("routes: [{}, {}]", route("a"), route("b")),
     );
-    done(&site, "apply -f routes.yaml --set team");
+    run_ok(&env, "apply -f routes.yaml --set team");
 
-    site.write("routes.yaml", "routes: []");
-    let pruned = done(&site, "apply -f routes.yaml --set team --prune");
+    env.write("routes.yaml", "routes: []");
+    let pruned = run_ok(&env, "apply -f routes.yaml --set team --prune");
     assert!(pruned.out.contains("2 deleted"), "{pruned:#?}");
-    assert!(!vendor_gets(&site, "OPENAI_API_KEY"));
-    site.stop().await;
+    assert!(!vendor_gets(&env, "OPENAI_API_KEY"));
+    env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn diff_marks_new_objects_that_reach_a_stored_credential() {
-    let site = site_with_provider("--label team=sales").await;
+    let env = site_with_provider("--label team=sales").await;
     let profile = "profiles: [{id: openai, credentials: [{name: key, env_vars: [OPENAI_API_KEY]}], \
                    endpoints: [{host: other.example, port: 443}]}]";
 
@@ -218,8 +218,8 @@ async fn diff_marks_new_objects_that_reach_a_stored_credential() {
         ("sandboxes: [{name: new}]", None),
         ("routes: [{provider: corp, model: m}]", None),
     ] {
-        site.write("new.yaml", declaration);
-        let diff = run(&site, "diff -f new.yaml");
+        env.write("new.yaml", declaration);
+        let diff = run(&env, "diff -f new.yaml");
         assert!(diff.out.contains("1 to create"), "{declaration}: {diff:#?}");
 
         let line = diff
@@ -233,37 +233,37 @@ async fn diff_marks_new_objects_that_reach_a_stored_credential() {
             "{declaration}: {diff:#?}"
         );
     }
-    site.stop().await;
+    env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_credential_that_a_route_uses_cannot_be_removed() {
-    let site = site_with_provider("--credential SUBSCRIPTION_KEY=second").await;
+    let env = site_with_provider("--credential SUBSCRIPTION_KEY=second").await;
     let set = format!("inference set --provider corp --model m --url {GATEWAY}");
-    done(
-        &site,
+    run_ok(
+        &env,
         &format!("{set} --header X-Subscription={{SUBSCRIPTION_KEY}}"),
     );
 
     for key in ["SUBSCRIPTION_KEY", "OPENAI_API_KEY"] {
         refused(
-            &site,
+            &env,
             &format!("provider update corp --remove-credential {key}"),
             "route inference.local uses",
         );
     }
 
-    done(&site, &set);
-    done(
-        &site,
+    run_ok(&env, &set);
+    run_ok(
+        &env,
         "provider update corp --remove-credential SUBSCRIPTION_KEY",
     );
-    site.stop().await;
+    env.stop().await;
 }
 
 /// The credential that the sandbox `box` gets for its route; empty if there is none.
-fn key_of_route(site: &Site) -> String {
-    let bundle = site.json(&["sandbox", "bundle", "box"]);
+fn key_of_route(env: &TestEnv) -> String {
+    let bundle = env.json(&["sandbox", "bundle", "box"]);
     bundle["routes"][0]["credential_key"]
         .as_str()
         .unwrap_or_default()
@@ -272,7 +272,7 @@ fn key_of_route(site: &Site) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_route_keeps_its_credential_when_others_come_and_go() {
-    let site = site_with_provider("").await;
+    let env = site_with_provider("").await;
     let set = "inference set --provider corp --model m";
 
     #[rustfmt::skip]
@@ -286,16 +286,16 @@ async fn a_route_keeps_its_credential_when_others_come_and_go() {
         (set, "SPARE_KEY"),
     ];
     for (command, key) in steps {
-        done(&site, command);
-        assert_eq!(key_of_route(&site), key, "{command}");
+        run_ok(&env, command);
+        assert_eq!(key_of_route(&env), key, "{command}");
     }
-    site.stop().await;
+    env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_base_url_works_without_a_route_and_the_url_of_a_route_is_marked() {
-    let site = site_with_provider(&format!("--config base_url={GATEWAY}")).await;
-    let bundle = site.json(&["sandbox", "bundle", "box"]);
+    let env = site_with_provider(&format!("--config base_url={GATEWAY}")).await;
+    let bundle = env.json(&["sandbox", "bundle", "box"]);
     let endpoints = bundle["credentials"][0]["endpoints"].to_string();
     assert!(endpoints.contains("llm.corp.example"), "{bundle}");
     let plain = bundle["plain"].to_string();
@@ -305,17 +305,17 @@ async fn a_base_url_works_without_a_route_and_the_url_of_a_route_is_marked() {
     );
 
     // The key now belongs to another server.
-    done(
-        &site,
+    run_ok(
+        &env,
         "inference set --provider corp --model m --url https://other.example",
     );
-    let bundle = site.json(&["sandbox", "bundle", "box"]);
+    let bundle = env.json(&["sandbox", "bundle", "box"]);
     assert_eq!(bundle["credentials"][0]["endpoints"], serde_json::json!([]));
-    let shown = done(&site, "provider get corp").out;
+    let shown = run_ok(&env, "provider get corp").out;
     assert!(
         shown
             .contains("may be sent to other.example:443\n  only through routes: other.example:443"),
         "{shown}"
     );
-    site.stop().await;
+    env.stop().await;
 }

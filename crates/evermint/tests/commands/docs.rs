@@ -2,7 +2,7 @@
 
 use std::process::{Child, Command};
 
-use crate::site::program;
+use crate::test_env::program;
 
 /// The shell blocks of a section.
 pub(crate) fn blocks<'a>(page: &'a str, section: &str) -> Vec<&'a str> {

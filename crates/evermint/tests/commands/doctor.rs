@@ -10,7 +10,7 @@ use evermint_ports::free_port;
 use serde_json::{Value, json};
 
 use crate::operations::Host;
-use crate::site::{Site, ran};
+use crate::test_env::{TestEnv, run_with_input};
 
 /// The findings of a check that are problems.
 fn problems(output: &str, check: &str) -> Vec<Value> {
@@ -190,36 +190,36 @@ async fn one_command_of_the_remedy_revives_the_grants_of_all_workspaces_after_a_
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_remedy_for_a_provider_without_a_login_page_takes_a_new_refresh_token() {
-    let site = Site::start().await;
-    let [old, new] = [(); 2].map(|()| site.handle().seed(Client::new("app")));
-    site.write("old-token", old.refresh_token.expose());
-    site.write("new-token", new.refresh_token.expose());
+    let env = TestEnv::start().await;
+    let [old, new] = [(); 2].map(|()| env.issuer().seed(Client::new("app")));
+    env.write("old-token", old.refresh_token.expose());
+    env.write("new-token", new.refresh_token.expose());
     let create = format!(
         "provider create p --workspace team --type generic-oauth2 --credential-key TOKEN --token-url {} \
          --config client_id=app --credential refresh_token=@old-token",
-        site.issuer.token_url()
+        env.issuer.token_url()
     );
-    site.done(&Vec::from_iter(create.split_whitespace()));
+    env.run_ok(&Vec::from_iter(create.split_whitespace()));
 
-    assert!(site.handle().revoke(&old.grant_id));
-    site.done(&["provider", "rotate", "p", "--workspace", "team"]);
+    assert!(env.issuer().revoke(&old.grant_id));
+    env.run_ok(&["provider", "rotate", "p", "--workspace", "team"]);
     let status = ["provider", "refresh", "status", "-A", "-o=json"];
-    let failed = site.until(&status, |ran| ran.out.contains("provider update"));
+    let failed = env.run_until(&status, |ran| ran.out.contains("provider update"));
     let failed: Value = serde_json::from_str(&failed.await.out).unwrap();
     let command = advised(&failed["refreshes"][0]).replace("FILE", "new-token");
-    site.done(&Vec::from_iter(command.split_whitespace().skip(1)));
+    env.run_ok(&Vec::from_iter(command.split_whitespace().skip(1)));
 
-    site.done(&["provider", "rotate", "p", "--workspace", "team", "--wait"]);
+    env.run_ok(&["provider", "rotate", "p", "--workspace", "team", "--wait"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_further_gateway_that_does_not_respond_is_a_warning() {
-    let site = Site::start().await;
+    let env = TestEnv::start().await;
     let stopped = format!("http://127.0.0.1:{}", free_port());
-    let mut command = site.command(&["doctor", "-o=json"]);
-    command.env("EVERMINT_GATEWAY", format!("{},{stopped}", site.url));
+    let mut command = env.command(&["doctor", "-o=json"]);
+    command.env("EVERMINT_GATEWAY", format!("{},{stopped}", env.url));
 
-    let findings: Value = serde_json::from_str(&ran(&mut command, "").out).unwrap();
+    let findings: Value = serde_json::from_str(&run_with_input(&mut command, "").out).unwrap();
 
     let expected = format!("{stopped} did not report its own checks");
     let mut findings = findings.as_array().unwrap().iter();
@@ -256,12 +256,12 @@ fn platform(serves: Arc<AtomicBool>) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_issuer_of_an_identity_rule_without_keys_is_a_problem() {
-    let site = Site::start().await;
+    let env = TestEnv::start().await;
     let serves = Arc::new(AtomicBool::new(false));
     let issuer = format!("--issuer={}", platform(Arc::clone(&serves)));
     let rule = [&issuer, "--audience=evermint", "--claim=sub=box"];
-    site.done(&[&["sandbox", "create", "box", "--workspace=team"], &rule[..]].concat());
-    let ran = site.run(&["doctor", "-o=json"]);
+    env.run_ok(&[&["sandbox", "create", "box", "--workspace=team"], &rule[..]].concat());
+    let ran = env.run(&["doctor", "-o=json"]);
     let found = problems(&ran.out, "identity");
     assert_eq!((ran.code, found.len()), (Some(1), 1), "{ran:#?}");
     let finding = found[0]["finding"].as_str().unwrap();
@@ -269,23 +269,23 @@ async fn an_issuer_of_an_identity_rule_without_keys_is_a_problem() {
         finding.contains("sandbox team/box") && finding.contains("404"),
         "{finding}"
     );
-    site.done(&["doctor", "--workspace=other"]);
+    env.run_ok(&["doctor", "--workspace=other"]);
 
     serves.store(true, Ordering::Relaxed);
-    let healthy = site.done(&["doctor"]);
+    let healthy = env.run_ok(&["doctor"]);
     assert!(healthy.out.contains("gets the keys of"), "{healthy:#?}");
-    site.stop().await;
+    env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_refused_client_secret_and_an_expired_static_key_are_found_until_they_are_replaced() {
-    let site = Site::start().await;
-    site.crm("wrong");
+    let env = TestEnv::start().await;
+    env.create_crm_with_secret("wrong");
     let key = ["--credential=KEY=value", "--expires-at=KEY=+3s"];
-    site.done(&[&["provider", "create", "key", "--type=generic"], &key[..]].concat());
+    env.run_ok(&[&["provider", "create", "key", "--type=generic"], &key[..]].concat());
     let expired = "1 static credential has expired; for example, default/key/KEY";
-    let ran = site
-        .until(&["doctor", "--problems"], |ran| ran.out.contains(expired))
+    let ran = env
+        .run_until(&["doctor", "--problems"], |ran| ran.out.contains(expired))
         .await;
     assert_eq!(ran.code, Some(1));
     assert!(
@@ -294,14 +294,14 @@ async fn a_refused_client_secret_and_an_expired_static_key_are_found_until_they_
     );
     assert!(!ran.out.contains("ok   "), "{ran:#?}");
 
-    site.done(&[
+    env.run_ok(&[
         "provider",
         "update",
         "crm",
         "--credential=client_secret=crm-secret",
     ]);
-    site.done(&["provider", "update", "key", "--credential=KEY=new"]);
-    let ran = site.done(&["doctor", "--problems"]);
+    env.run_ok(&["provider", "update", "key", "--credential=KEY=new"]);
+    let ran = env.run_ok(&["doctor", "--problems"]);
     assert!(!ran.out.contains("credentials"), "{ran:#?}");
-    site.stop().await;
+    env.stop().await;
 }

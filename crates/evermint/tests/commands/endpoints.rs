@@ -1,7 +1,7 @@
 //! Token endpoints that operators may use without an entry in the replicas' configuration: only those of
 //! built-in profiles and of the platform's profiles.
 
-use crate::site::{Ran, Site};
+use crate::test_env::{CommandResult, TestEnv};
 
 /// A profile that fixes its endpoint. Google's is answered by the issuer of the test.
 const PROFILE: &str = "\
@@ -18,9 +18,9 @@ credentials:
         - {name: client_secret, required: true, secret: true}
 ";
 
-impl Site {
-    fn configure(&self, kind: &str, more: &[&str]) -> Ran {
-        self.done(&["provider", "create", kind, &format!("--type={kind}")]);
+impl TestEnv {
+    fn configure(&self, kind: &str, more: &[&str]) -> CommandResult {
+        self.run_ok(&["provider", "create", kind, &format!("--type={kind}")]);
         let args = [
             "provider",
             "refresh",
@@ -37,23 +37,23 @@ impl Site {
 
     fn import(&self, id: &str, more: &[&str]) {
         let path = self.write(&format!("{id}.yaml"), &PROFILE.replace("ID", id));
-        self.done(&[&["provider", "profile", "import", &path][..], more].concat());
+        self.run_ok(&[&["provider", "profile", "import", &path][..], more].concat());
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_endpoint_is_an_admins_to_name() {
-    let site = Site::start().await;
-    site.import("ours", &[]);
-    site.import("everyones", &["--platform"]);
+    let env = TestEnv::start().await;
+    env.import("ours", &[]);
+    env.import("everyones", &["--platform"]);
     let google = "https://oauth2.googleapis.com/token";
     let token_url = format!("--token-url={google}");
-    let loopback = format!("--token-url={}", site.issuer.token_url());
+    let loopback = format!("--token-url={}", env.issuer.token_url());
     for (kind, more, field) in [
         ("generic-oauth2", vec![token_url.as_str()], "token_url"),
         ("ours", vec![], "token_url"),
     ] {
-        let refused = site.configure(kind, &more);
+        let refused = env.configure(kind, &more);
         assert_eq!(refused.code, Some(1), "{kind}: {refused:?}");
         for words in [
             field,
@@ -63,35 +63,35 @@ async fn an_endpoint_is_an_admins_to_name() {
         ] {
             assert!(refused.err.contains(words), "{kind}: {words}: {refused:?}");
         }
-        site.done(&["provider", "delete", kind]);
+        env.run_ok(&["provider", "delete", kind]);
     }
     // The revocation endpoint receives secrets too.
     let elsewhere = [loopback.as_str(), "--revoke-url=https://idp.example/revoke"];
-    let refused = site.configure("generic-oauth2", &elsewhere);
+    let refused = env.configure("generic-oauth2", &elsewhere);
     assert_eq!(refused.code, Some(1), "{refused:?}");
     assert!(
         refused.err.contains("idp.example is not among"),
         "{refused:?}"
     );
 
-    let configured = site.configure("everyones", &[]);
+    let configured = env.configure("everyones", &[]);
     assert_eq!(configured.code, Some(0), "{configured:?}");
     assert!(configured.out.contains("minted"), "{configured:?}");
-    site.stop().await;
+    env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_endpoint_that_the_replicas_list_is_an_operators_to_name() {
-    let site = Site::start_by(|_, settings| {
+    let env = TestEnv::start_without_auth(|_, settings| {
         settings.issuers_allow_endpoints = vec!["*.googleapis.com".parse().unwrap()];
     })
     .await;
-    site.import("ours", &[]);
+    env.import("ours", &[]);
     let token_url = "--token-url=https://oauth2.googleapis.com/token";
     for (kind, more) in [("generic-oauth2", &[token_url][..]), ("ours", &[])] {
-        let configured = site.configure(kind, more);
+        let configured = env.configure(kind, more);
         assert_eq!(configured.code, Some(0), "{kind}: {configured:?}");
         assert!(configured.out.contains("minted"), "{kind}: {configured:?}");
     }
-    site.stop().await;
+    env.stop().await;
 }

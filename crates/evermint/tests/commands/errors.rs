@@ -1,12 +1,12 @@
 //! Errors of refused commands contain the field and a remedy.
 
-use crate::site::Site;
+use crate::test_env::TestEnv;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_wrong_field_has_a_line_of_its_own() {
-    let site = Site::start().await;
-    site.done(&["provider", "create", "crm", "--type=generic-oauth2"]);
-    let refused = site.run(&[
+    let env = TestEnv::start().await;
+    env.run_ok(&["provider", "create", "crm", "--type=generic-oauth2"]);
+    let refused = env.run(&[
         "provider",
         "refresh",
         "configure",
@@ -33,5 +33,5 @@ async fn every_wrong_field_has_a_line_of_its_own() {
         assert!(line(start), "{start}: {}", refused.err);
     }
     assert!(refused.err.starts_with("error: "), "{}", refused.err);
-    site.stop().await;
+    env.stop().await;
 }

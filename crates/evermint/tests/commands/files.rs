@@ -9,10 +9,10 @@ use serde_json::{Value, json};
 
 use crate::docs::shell;
 use crate::registration::Cloud;
-use crate::site::{Site, program, ran};
+use crate::test_env::{TestEnv, program, run_with_input};
 
 fn sh(dir: &Path, script: &str) -> String {
-    let done = ran(shell(dir, &[]).args(["-ec", script]), "");
+    let done = run_with_input(shell(dir, &[]).args(["-ec", script]), "");
     assert_eq!(done.code, Some(0), "{script}: {done:#?}");
     done.out
 }
@@ -27,7 +27,7 @@ fn save_on_windows(path: &Path) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_and_its_clients_read_files_from_windows_and_from_openssl() {
-    let site = Site::start_with(
+    let env = TestEnv::start_with(
         Some("an-admin-token-that-is-long-enough"),
         |dir, settings| {
             // Self-signed with CA:TRUE, in DER.
@@ -48,30 +48,30 @@ async fn a_replica_and_its_clients_read_files_from_windows_and_from_openssl() {
         },
     )
     .await;
-    let gateway = format!("--gateway={}", site.url.replace("http:", "https:"));
+    let gateway = format!("--gateway={}", env.url.replace("http:", "https:"));
     let with = |line: &'static str| {
         let tls = [gateway.as_str(), "--tls-ca=ca.pem"];
         line.split(' ').chain(tls).collect::<Vec<_>>()
     };
-    site.until(&with("provider list"), |ran| ran.code == Some(0))
+    env.run_until(&with("provider list"), |ran| ran.code == Some(0))
         .await;
-    site.done(&with(
+    env.run_ok(&with(
         "provider create p --type=generic --credential=K=@key",
     ));
-    let client = site.json(&with("client create c --provider=p --out=secret"));
-    save_on_windows(&site.path().join("secret"));
+    let client = env.json(&with("client create c --provider=p --out=secret"));
+    save_on_windows(&env.path().join("secret"));
     let mut read = with("credential env --provider=p --client-secret-file=secret --client-id");
     read.insert(5, client["client_id"].as_str().unwrap());
-    assert_eq!(site.done(&read).out, "K='the key'\n");
-    site.write("two", "one\ntwo\n");
-    let refused = site.run(&with("credential env --provider=p --token-file=two"));
+    assert_eq!(env.run_ok(&read).out, "K='the key'\n");
+    env.write("two", "one\ntwo\n");
+    let refused = env.run(&with("credential env --provider=p --token-file=two"));
     let is_named = refused.err.contains("several lines") && refused.err.contains("--token-file");
     assert!(is_named, "{refused:#?}");
-    let as_client = site.run(&with(
+    let as_client = env.run(&with(
         "provider list --client-cert=tls.cer --client-key=tls.key",
     ));
     assert!(as_client.err.contains("CA:FALSE"), "{as_client:#?}");
-    site.stop().await;
+    env.stop().await;
 }
 
 /// The RSA key in `key.pem` as a JWK. The order of the numbers is that of RFC 8017 §A.1.2.
@@ -114,7 +114,7 @@ fn issuer_for(audience: &'static str, public: &str) -> EndpointOverride {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_mints_with_its_private_key_in_any_form() {
-    let site = Site::start_by(|dir, settings| {
+    let env = TestEnv::start_without_auth(|dir, settings| {
         let public = sh(
             dir,
             "openssl genrsa -out key.pem 2048; openssl pkey -in key.pem -outform DER -out key.der
@@ -129,16 +129,16 @@ async fn a_client_mints_with_its_private_key_in_any_form() {
         ];
     })
     .await;
-    let key = jwk(site.path());
+    let key = jwk(env.path());
     let mut other = key.clone();
     (other["kid"], other["d"]) = ("key-0".into(), "AQAB".into());
-    site.write("key.json", &key.to_string());
-    site.write("set.json", &json!({ "keys": [key, other] }).to_string());
+    env.write("key.json", &key.to_string());
+    env.write("set.json", &json!({ "keys": [key, other] }).to_string());
     let create = |name: &str, file: &str, more: &str| {
         let key = format!("--credential=client_private_key=@{file}");
         let line =
             format!("provider create {name} --config=client_id=app --scope=read {key} {more}");
-        site.run(&line.split(' ').collect::<Vec<_>>())
+        env.run(&line.split(' ').collect::<Vec<_>>())
     };
     let okta = "--type=okta --config=org=org";
     let named = "--type=okta --config=org=org --config=client_key_id=key-1";
@@ -163,7 +163,7 @@ async fn a_client_mints_with_its_private_key_in_any_form() {
         let refused = create("refused", file, okta);
         assert!(refused.err.contains(told), "{refused:#?}");
     }
-    let served = site.run(&[
+    let served = env.run(&[
         "provider",
         "create",
         "p",
@@ -172,20 +172,20 @@ async fn a_client_mints_with_its_private_key_in_any_form() {
     ]);
     let advice = "--config OKTA_CLIENT_ID=VALUE --credential OKTA_PRIVATE_KEY=@FILE`";
     assert!(served.err.contains(advice), "{served:#?}");
-    site.stop().await;
+    env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn public_keys_and_profiles_are_read_in_their_usual_forms() {
-    let site = Site::start().await;
+    let env = TestEnv::start().await;
     sh(
-        site.path(),
+        env.path(),
         "openssl req -x509 -newkey rsa:2048 -nodes -keyout key.pem -subj /CN=c -outform DER -out c.cer",
     );
-    let mut key = jwk(site.path());
+    let mut key = jwk(env.path());
     key.as_object_mut().unwrap().remove("d");
-    site.write("jwks.json", &json!({ "keys": [key] }).to_string());
-    site.done(&[
+    env.write("jwks.json", &json!({ "keys": [key] }).to_string());
+    env.run_ok(&[
         "provider",
         "create",
         "p",
@@ -193,7 +193,7 @@ async fn public_keys_and_profiles_are_read_in_their_usual_forms() {
         "--credential=K=v",
     ]);
     let create = |file| {
-        site.run(&[
+        env.run(&[
             "client",
             "create",
             file,
@@ -209,11 +209,11 @@ async fn public_keys_and_profiles_are_read_in_their_usual_forms() {
     assert!(refused.err.contains("-in key.pem -pubout"), "{refused:#?}");
 
     let yaml = "id: mine\ndisplay_name: Mine\ncredentials:\n  - {name: key, env_vars: [KEY], required: TRUE}\n";
-    save_on_windows(site.write("mine.yaml", yaml).as_ref());
-    site.done(&["provider", "profile", "import", "mine.yaml"]);
-    let exported = site.done(&["provider", "profile", "export", "mine"]);
+    save_on_windows(env.write("mine.yaml", yaml).as_ref());
+    env.run_ok(&["provider", "profile", "import", "mine.yaml"]);
+    let exported = env.run_ok(&["provider", "profile", "export", "mine"]);
     assert!(exported.out.contains("required: true"), "{exported:#?}");
-    site.stop().await;
+    env.stop().await;
 }
 
 #[test]
@@ -237,7 +237,7 @@ fn no_message_repeats_a_secret_or_a_huge_value() {
         let gateway = format!("--gateway=http://127.0.0.1:{}", evermint_ports::free_port());
         let mut doctor = program();
         doctor.args(["doctor", "--config=settings", "--deadline=1s", &gateway]);
-        let done = ran(doctor.current_dir(&dir), "");
+        let done = run_with_input(doctor.current_dir(&dir), "");
         let all = done.out + &done.err;
         assert!(all.len() < 5_000, "{told}: {} bytes", all.len());
         let all = all.split_whitespace().collect::<Vec<_>>().join(" ");

@@ -2,7 +2,7 @@
 
 use evermint::settings::{PeerTls, Settings, former};
 
-use crate::site::program;
+use crate::test_env::program;
 
 fn load(text: &str) -> Settings {
     Settings::from_toml(text).unwrap()

@@ -1,16 +1,16 @@
 //! Credentials that are found on the operator's machine.
 
-use crate::site::{Site, ran};
+use crate::test_env::{TestEnv, run_with_input};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_service_accounts_key_file_is_all_that_a_provider_needs() {
-    let site = Site::start().await;
-    let account = site.handle().service_account("robot@example.test").unwrap();
+    let env = TestEnv::start().await;
+    let account = env.issuer().service_account("robot@example.test").unwrap();
     let key = account
         .key_file("https://oauth2.googleapis.com")
         .to_string();
-    let path = site.write("key.json", &key);
-    let created = site.done(&[
+    let path = env.write("key.json", &key);
+    let created = env.run_ok(&[
         "provider",
         "create",
         "vertex",
@@ -24,7 +24,7 @@ async fn a_service_accounts_key_file_is_all_that_a_provider_needs() {
     let shown = format!("{created:?}");
     assert!(!shown.contains("BEGIN PRIVATE KEY"), "{shown}");
     let status = ["provider", "refresh", "status", "vertex", "-o=json"];
-    site.until(&status, |ran| ran.out.contains("\"generation\": 1"))
+    env.run_until(&status, |ran| ran.out.contains("\"generation\": 1"))
         .await;
 
     // The same file, as gcloud's application default credentials.
@@ -37,15 +37,15 @@ async fn a_service_accounts_key_file_is_all_that_a_provider_needs() {
         "--from-gcloud-adc",
         "--wait",
     ];
-    let mut command = site.command(&configure);
+    let mut command = env.command(&configure);
     command.env("GOOGLE_APPLICATION_CREDENTIALS", &path);
-    let configured = ran(&mut command, "");
+    let configured = run_with_input(&mut command, "");
     assert_eq!(configured.code, Some(0), "{configured:#?}");
-    let mut nothing = site.command(&configure);
+    let mut nothing = env.command(&configure);
     nothing
-        .env("HOME", site.path())
+        .env("HOME", env.path())
         .env_remove("CLOUDSDK_CONFIG");
-    let nothing = ran(&mut nothing, "");
+    let nothing = run_with_input(&mut nothing, "");
     assert_eq!(nothing.code, Some(1), "{nothing:#?}");
     assert!(
         nothing
@@ -53,19 +53,19 @@ async fn a_service_accounts_key_file_is_all_that_a_provider_needs() {
             .contains("gcloud auth application-default login"),
         "{nothing:?}"
     );
-    site.stop().await;
+    env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_key_on_the_command_line_wins_over_a_discovered_one() {
-    let site = Site::start().await;
-    let account = site.handle().service_account("robot@example.test").unwrap();
+    let env = TestEnv::start().await;
+    let account = env.issuer().service_account("robot@example.test").unwrap();
     let mut key = account.key_file("https://oauth2.googleapis.com");
-    let chosen = site.write("chosen.json", &key.to_string());
+    let chosen = env.write("chosen.json", &key.to_string());
     key["client_email"] = "unknown@example.test".into();
-    let discovered = site.write("discovered.json", &key.to_string());
+    let discovered = env.write("discovered.json", &key.to_string());
 
-    let mut create = site.command(&[
+    let mut create = env.command(&[
         "provider",
         "create",
         "vertex",
@@ -75,29 +75,29 @@ async fn a_key_on_the_command_line_wins_over_a_discovered_one() {
         &format!("--credential=service_account_json=@{chosen}"),
     ]);
     create
-        .env("HOME", site.path())
+        .env("HOME", env.path())
         .env("GOOGLE_APPLICATION_CREDENTIALS", &discovered);
-    let created = ran(&mut create, "");
+    let created = run_with_input(&mut create, "");
 
     // The issuer would refuse the discovered account.
     assert!(created.err.contains("discovered.json"), "{created:#?}");
     assert_eq!(created.code, Some(0), "{created:#?}");
-    site.stop().await;
+    env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_profile_says_what_is_taken_from_the_machine() {
-    let site = Site::start().await;
+    let env = TestEnv::start().await;
     let create = |kind: &str| {
         let kind = format!("--type={kind}");
-        let mut command = site.command(&[
+        let mut command = env.command(&[
             "provider",
             "create",
             kind.as_str(),
             "--from-existing",
             "found",
         ]);
-        command.env("HOME", site.path());
+        command.env("HOME", env.path());
         for variable in [
             "ANTHROPIC_API_KEY",
             "VERTEX_AI_TOKEN",
@@ -107,17 +107,17 @@ async fn a_profile_says_what_is_taken_from_the_machine() {
         }
         command
     };
-    let nothing = ran(&mut create("anthropic"), "");
+    let nothing = run_with_input(&mut create("anthropic"), "");
     assert_eq!(nothing.code, Some(1), "{nothing:#?}");
     assert!(
         nothing.err.contains("looked at $ANTHROPIC_API_KEY"),
         "{nothing:?}"
     );
-    let unknown = ran(&mut create("nonsense"), "");
+    let unknown = run_with_input(&mut create("nonsense"), "");
     assert_eq!(unknown.code, Some(2), "{unknown:#?}");
     assert!(unknown.err.contains("anthropic"), "{unknown:?}");
 
-    let found = ran(create("Anthropic").env("ANTHROPIC_API_KEY", "sk-ant-1"), "");
+    let found = run_with_input(create("Anthropic").env("ANTHROPIC_API_KEY", "sk-ant-1"), "");
     assert_eq!(found.code, Some(0), "{found:#?}");
     assert!(
         found
@@ -126,28 +126,28 @@ async fn a_profile_says_what_is_taken_from_the_machine() {
         "{found:?}"
     );
     assert!(!format!("{found:?}").contains("sk-ant-1"));
-    site.done(&["provider", "delete", "found"]);
+    env.run_ok(&["provider", "delete", "found"]);
 
-    let account = site.handle().service_account("robot@example.test").unwrap();
+    let account = env.issuer().service_account("robot@example.test").unwrap();
     let key = account
         .key_file("https://oauth2.googleapis.com")
         .to_string();
-    let path = site.write("adc.json", &key);
+    let path = env.write("adc.json", &key);
     let mut vertex = create("vertex");
     vertex
         .env("GOOGLE_APPLICATION_CREDENTIALS", &path)
         .env("VERTEX_AI_PROJECT_ID", "my-project");
-    let vertex = ran(&mut vertex, "");
+    let vertex = run_with_input(&mut vertex, "");
     assert_eq!(vertex.code, Some(0), "{vertex:#?}");
     let status = ["provider", "refresh", "status", "found", "-o=json"];
-    site.until(&status, |ran| ran.out.contains("\"generation\": 1"))
+    env.run_until(&status, |ran| ran.out.contains("\"generation\": 1"))
         .await;
-    let shown = site.json(&["provider", "get", "found"]);
+    let shown = env.json(&["provider", "get", "found"]);
     assert_eq!(
         shown["provider"]["config"]["VERTEX_AI_PROJECT_ID"],
         "my-project"
     );
-    site.stop().await;
+    env.stop().await;
 }
 
 const PROFILE: &str = "\
@@ -171,24 +171,24 @@ discovery:
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_built_in_profile_passes_the_checks_of_an_import() {
-    let site = Site::start().await;
+    let env = TestEnv::start().await;
     for profile in evermint_profiles::catalog().builtin() {
-        let path = site.write("profile.yaml", &evermint_profiles::write(profile));
-        site.done(&["provider", "profile", "lint", &path]);
+        let path = env.write("profile.yaml", &evermint_profiles::write(profile));
+        env.run_ok(&["provider", "profile", "lint", &path]);
     }
-    site.stop().await;
+    env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_profile_of_the_clusters_own_is_as_good_as_a_built_in_one() {
-    let site = Site::start().await;
-    let text = PROFILE.replace("TOKEN_URL", &site.issuer.token_url());
+    let env = TestEnv::start().await;
+    let text = PROFILE.replace("TOKEN_URL", &env.issuer.token_url());
     let wrong = text.replace(
         "required: true, secret: true}",
         "required: true, secret: true}\n        - {name: request_format, default: jsn}\n        - {name: tokn_field}",
     );
-    let path = site.write("wrong.yaml", &wrong);
-    let refused = site.run(&["provider", "profile", "lint", &path]);
+    let path = env.write("wrong.yaml", &wrong);
+    let refused = env.run(&["provider", "profile", "lint", &path]);
     assert_eq!(refused.code, Some(1), "{refused:?}");
     for problem in [
         "wrong.yaml:15: error: credentials[0].refresh.material[2].name must be form or json",
@@ -196,9 +196,9 @@ async fn a_profile_of_the_clusters_own_is_as_good_as_a_built_in_one() {
     ] {
         assert!(refused.out.contains(problem), "{problem}: {refused:?}");
     }
-    let path = site.write("house.yaml", &text);
-    site.done(&["provider", "profile", "import", &path]);
-    let mut create = site.command(&[
+    let path = env.write("house.yaml", &text);
+    env.run_ok(&["provider", "profile", "import", &path]);
+    let mut create = env.command(&[
         "provider",
         "create",
         "home",
@@ -206,13 +206,13 @@ async fn a_profile_of_the_clusters_own_is_as_good_as_a_built_in_one() {
         "--from-existing",
     ]);
     create.env("HOUSE_KEY", "house-key-1");
-    let created = ran(&mut create, "");
+    let created = run_with_input(&mut create, "");
     assert_eq!(created.code, Some(0), "{created:#?}");
     assert!(created.err.contains("found HOUSE_KEY from"), "{created:?}");
     assert!(!format!("{created:?}").contains("house-key-1"));
 
     // Strategy, endpoint and scopes come from the profile.
-    let configured = site.done(&[
+    let configured = env.run_ok(&[
         "provider",
         "refresh",
         "configure",
@@ -229,5 +229,5 @@ async fn a_profile_of_the_clusters_own_is_as_good_as_a_built_in_one() {
     ] {
         assert!(configured.out.contains(words), "{words}: {configured:?}");
     }
-    site.stop().await;
+    env.stop().await;
 }

@@ -9,7 +9,7 @@ use evermint_ports::free_port;
 use personal::User;
 
 use crate::docs::shell;
-use crate::site::ran;
+use crate::test_env::run_with_input;
 
 const PAGE: &str = include_str!("../../../../docs/getting-started.md");
 
@@ -47,7 +47,7 @@ async fn the_first_steps_lead_to_a_live_token() {
     let steps = blocks()
         .concat()
         .replace("evermint agent run", ": evermint agent run");
-    let done = ran(shell(dir.path(), &environment).args(["-exc", &steps]), "");
+    let done = run_with_input(shell(dir.path(), &environment).args(["-exc", &steps]), "");
     let log = std::fs::read_to_string(dir.path().join(".evermint/replica.log")).unwrap();
     assert_eq!(done.code, Some(0), "{done:#?}\n{log}");
     for words in ["provider my-vertex created", "fresh"] {
@@ -57,7 +57,7 @@ async fn the_first_steps_lead_to_a_live_token() {
     // The program under the agent has no login, and the replica answers nobody without one.
     let program = format!("env; evermint --gateway http://{api} sandbox bundle agent-1 --reveal");
     let run = format!("evermint agent run --sandbox agent-1 -- sh -c '{program}'");
-    let run = ran(shell(dir.path(), &environment).args(["-ec", &run]), "");
+    let run = run_with_input(shell(dir.path(), &environment).args(["-ec", &run]), "");
     assert!(run.err.contains("missing authorization header"), "{run:#?}");
     assert!(run.out.contains("HTTPS_PROXY="), "{run:#?}");
     assert!(run.out.contains("EVERMINT_CONTEXT=\n"), "{run:#?}");
@@ -67,7 +67,7 @@ async fn the_first_steps_lead_to_a_live_token() {
     }
 
     let reveal = "evermint sandbox bundle agent-1 --reveal -o json";
-    let bundle = ran(shell(dir.path(), &environment).args(["-ec", reveal]), "");
+    let bundle = run_with_input(shell(dir.path(), &environment).args(["-ec", reveal]), "");
     let bundle: serde_json::Value = serde_json::from_str(&bundle.out).expect("JSON");
     assert_eq!(bundle["problems"], serde_json::json!([]), "{bundle:#}");
     let token = &bundle["credentials"][0]["token"]["values"]["VERTEX_AI_TOKEN"];
@@ -80,7 +80,7 @@ async fn the_first_steps_lead_to_a_live_token() {
 fn an_init_that_fails_replaces_no_key_and_leaves_no_new_one() {
     let dir = tempfile::tempdir().unwrap();
     let init = |more: &str| {
-        ran(
+        run_with_input(
             shell(dir.path(), &[]).args(["-c", &format!("evermint cluster init {more}")]),
             "",
         )

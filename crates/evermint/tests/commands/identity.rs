@@ -12,7 +12,7 @@ use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
 };
 
-use crate::site::{Ran, Site, ran};
+use crate::test_env::{CommandResult, TestEnv, run_with_input};
 
 /// An authority for operators.
 struct TestCa {
@@ -46,7 +46,7 @@ impl TestCa {
 async fn an_operator_is_known_by_a_certificate() {
     let (ours, theirs) = (TestCa::new(), TestCa::new());
     let tls = Path::new(env!("CARGO_MANIFEST_DIR")).join("../gateway/tests/tls");
-    let site = Site::start_by(|dir, settings| {
+    let env = TestEnv::start_without_auth(|dir, settings| {
         let ca = dir.join("operators-ca.pem");
         std::fs::write(&ca, &ours.pem).unwrap();
         ours.sign(dir, "alice");
@@ -62,27 +62,31 @@ async fn an_operator_is_known_by_a_certificate() {
     })
     .await;
     let ca = format!("--tls-ca={}", tls.join("server.pem").display());
-    let port = site.url.rsplit(':').next().unwrap();
+    let port = env.url.rsplit(':').next().unwrap();
     let gateway = format!("--gateway=https://localhost:{port}");
-    let list = |caller: &[&str]| -> Ran {
+    let list = |caller: &[&str]| -> CommandResult {
         let args = [&["provider", "list", &ca, &gateway][..], caller].concat();
-        ran(&mut site.command(&args), "")
+        run_with_input(&mut env.command(&args), "")
     };
     let by = ["--client-cert=alice.pem", "--client-key=alice.key"];
     let started = std::time::Instant::now();
     while list(&by).code != Some(0) {
-        assert!(started.elapsed() < crate::site::BOUND, "{:#?}", list(&by));
+        assert!(
+            started.elapsed() < crate::test_env::TIMEOUT,
+            "{:#?}",
+            list(&by)
+        );
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 
-    let other_ca = site.run(&["provider", "list", "--tls-ca=operators-ca.pem", &gateway]);
+    let other_ca = env.run(&["provider", "list", "--tls-ca=operators-ca.pem", &gateway]);
     assert!(other_ca.err.contains("set --tls-ca"), "{other_ca:#?}");
 
     // The environment variable has the same effect.
-    let mut from_environment = site.command(&["provider", "list", &ca, &gateway]);
+    let mut from_environment = env.command(&["provider", "list", &ca, &gateway]);
     from_environment.env("EVERMINT_CLIENT_CERT", "alice.pem");
     from_environment.env("EVERMINT_CLIENT_KEY", "alice.key");
-    assert_eq!(ran(&mut from_environment, "").code, Some(0));
+    assert_eq!(run_with_input(&mut from_environment, "").code, Some(0));
 
     for (caller, code, words) in [
         (&[][..], 1, "--client-cert"),
@@ -117,10 +121,10 @@ async fn an_operator_is_known_by_a_certificate() {
         &by,
     ]
     .concat();
-    let refused = ran(&mut site.command(&plain), "");
+    let refused = run_with_input(&mut env.command(&plain), "");
     assert_eq!(refused.code, Some(2), "{refused:#?}");
     assert!(refused.err.contains("use https"), "{refused:#?}");
-    site.stop().await;
+    env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -137,7 +141,7 @@ async fn a_workspace_uses_only_the_commands_and_token_files_that_are_for_it() {
             .map(|name| (*name).to_owned().try_into().unwrap())
             .collect(),
     };
-    let site = Site::start_by(|dir, settings| {
+    let env = TestEnv::start_without_auth(|dir, settings| {
         let ca = dir.join("operators-ca.pem");
         std::fs::write(&ca, &authority.pem).unwrap();
         for name in ["team", "home", "ops"] {
@@ -167,21 +171,21 @@ async fn a_workspace_uses_only_the_commands_and_token_files_that_are_for_it() {
         };
     })
     .await;
-    let port = site.url.rsplit(':').next().unwrap();
+    let port = env.url.rsplit(':').next().unwrap();
     let gateway = format!("--gateway=https://localhost:{port}");
     let ca = format!("--tls-ca={}", tls.join("server.pem").display());
-    let run = |caller: &str, workspace: &str, args: &[&str]| -> Ran {
+    let run = |caller: &str, workspace: &str, args: &[&str]| -> CommandResult {
         let cert = format!("--client-cert={caller}.pem");
         let key = format!("--client-key={caller}.key");
         let workspace = format!("--workspace={workspace}");
         let access = [&*gateway, &ca, &cert, &key, &workspace];
-        ran(&mut site.command(&[args, &access].concat()), "")
+        run_with_input(&mut env.command(&[args, &access].concat()), "")
     };
     for workspace in ["team-a", "default"] {
         let create = ["provider", "create", "p", "--type=generic-oauth2"];
         let started = std::time::Instant::now();
         while run("ops", workspace, &create).code != Some(0) {
-            assert!(started.elapsed() < crate::site::BOUND);
+            assert!(started.elapsed() < crate::test_env::TIMEOUT);
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     }
@@ -189,7 +193,7 @@ async fn a_workspace_uses_only_the_commands_and_token_files_that_are_for_it() {
         let strategy = format!("--strategy={strategy}");
         let url = match strategy.ends_with("exec") {
             true => String::new(),
-            false => format!("--token-url={}", site.issuer.token_url()),
+            false => format!("--token-url={}", env.issuer.token_url()),
         };
         let material = material.iter().map(|m| format!("--material={m}"));
         let given: Vec<String> = material.chain([strategy, url]).collect();
@@ -208,7 +212,7 @@ async fn a_workspace_uses_only_the_commands_and_token_files_that_are_for_it() {
         ("home", "default", "vault", "home", true),
         ("ops", "team-a", "vault", "home", true),
     ] {
-        let file = site.path().join(directory).join("token");
+        let file = env.path().join(directory).join("token");
         let assertion = [
             "client_id=crm".to_owned(),
             format!("client_assertion_file={}", file.display()),
@@ -226,23 +230,23 @@ async fn a_workspace_uses_only_the_commands_and_token_files_that_are_for_it() {
             assert_eq!(is_named, !is_allowed, "{what}");
         }
     }
-    site.stop().await;
+    env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_watch_goes_on_with_the_token_that_took_the_place_of_its_own() {
-    let site = Site::guarded().await;
-    site.done(&["sandbox", "create", "agent-1"]);
+    let env = TestEnv::start().await;
+    env.run_ok(&["sandbox", "create", "agent-1"]);
     let token = |lifetime: &str, out: &str| {
         let issue = ["sandbox", "token", "agent-1", lifetime, "--out", out];
-        site.done(&issue);
-        std::fs::read_to_string(site.path().join(out)).unwrap()
+        env.run_ok(&issue);
+        std::fs::read_to_string(env.path().join(out)).unwrap()
     };
     let first = token("--lifetime=8s", "first");
-    site.write("kept", &first);
+    env.write("kept", &first);
     let watch = |file: &str| {
         let file = format!("--admin-token-file={file}");
-        let mut command = site.command(&[&file, "sandbox", "watch", "agent-1", "--count=2"]);
+        let mut command = env.command(&[&file, "sandbox", "watch", "agent-1", "--count=2"]);
         command
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
@@ -256,8 +260,8 @@ async fn a_watch_goes_on_with_the_token_that_took_the_place_of_its_own() {
     };
     let ((kept, _kept_out), (mut lost, _lost_out)) = (watch("kept"), watch("first"));
     let next = token("--lifetime=10m", "next");
-    site.write("beside", &next);
-    std::fs::rename(site.path().join("beside"), site.path().join("kept")).unwrap();
+    env.write("beside", &next);
+    std::fs::rename(env.path().join("beside"), env.path().join("kept")).unwrap();
 
     // The other file still has the first token, which has expired.
     let ended = lost.wait().unwrap();
@@ -270,15 +274,15 @@ async fn a_watch_goes_on_with_the_token_that_took_the_place_of_its_own() {
     assert_eq!(ended.code(), Some(1), "{told}");
     assert!(told.contains("the token has expired"), "{told}");
 
-    site.done(&[
+    env.run_ok(&[
         "provider",
         "create",
         "p",
         "--type=generic",
         "--credential=A_KEY=env:HOME",
     ]);
-    site.done(&["sandbox", "attach", "agent-1", "p"]);
+    env.run_ok(&["sandbox", "attach", "agent-1", "p"]);
     let ended = kept.wait_with_output().unwrap();
     assert!(ended.status.success(), "{ended:?}");
-    site.stop().await;
+    env.stop().await;
 }

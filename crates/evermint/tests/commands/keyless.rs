@@ -1,7 +1,7 @@
 //! Keyless providers after their first day. `tests/e2e/platforms` has the clouds' verifiers.
 
 use crate::registration::Cloud;
-use crate::site::Site;
+use crate::test_env::TestEnv;
 
 const ROLE: &str = "arn:aws:iam::123456789012:role/agent";
 const POOL: &str = "//iam.googleapis.com/projects/1234/locations/global/workloadIdentityPools/agents/providers/evermint";
@@ -11,7 +11,7 @@ const SESSION: &str = "<AssumeRoleResponse><AssumeRoleResult><Credentials><Acces
     <Expiration>2099-01-01T00:00:00Z</Expiration></Credentials></AssumeRoleResult></AssumeRoleResponse>";
 
 /// A replica with both identities. The endpoints of the clouds lead to a mock that only knows AWS's `AssumeRole`.
-async fn start() -> Site {
+async fn start() -> TestEnv {
     let cloud = Cloud::start(|request| {
         let name = if request.contains("Policy=") {
             "NARROW"
@@ -20,7 +20,7 @@ async fn start() -> Site {
         };
         ("200 OK", "text/xml", SESSION.replace("NAME", name))
     });
-    let site = Site::start_by(|_, settings| {
+    let env = TestEnv::start_without_auth(|_, settings| {
         settings.issuers_host_identity = vec!["default".parse().unwrap()];
         settings.issuers_endpoint_overrides = [
             "https://sts.us-east-1.amazonaws.com/",
@@ -31,25 +31,25 @@ async fn start() -> Site {
     })
     .await;
     run(
-        &site,
+        &env,
         0,
         "cluster identity set --issuer=https://id.example --allow-workspace=default",
     );
-    site
+    env
 }
 
 /// Returns both outputs of a command that has to exit with `code`.
 #[track_caller]
-fn run(site: &Site, code: i32, line: &str) -> String {
-    let ran = site.run(&Vec::from_iter(line.split_whitespace()));
+fn run(env: &TestEnv, code: i32, line: &str) -> String {
+    let ran = env.run(&Vec::from_iter(line.split_whitespace()));
     assert_eq!(ran.code, Some(code), "{line}: {ran:#?}");
     ran.out + &ran.err
 }
 
-fn create_vertex(site: &Site) {
+fn create_vertex(env: &TestEnv) {
     let settings = format!("--config=audience={POOL} --config=project=models");
     run(
-        site,
+        env,
         0,
         &format!("provider create old --type=vertex --identity=cluster --no-wait {settings}"),
     );
@@ -57,10 +57,10 @@ fn create_vertex(site: &Site) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_misnamed_role_never_falls_back_to_the_host() {
-    let site = start().await;
+    let env = start().await;
     for option in ["--config=role", "--config=target", "--credential=ROLE"] {
         let said = run(
-            &site,
+            &env,
             1,
             &format!("provider create aws --type=aws --identity=host {option}={ROLE}"),
         );
@@ -69,68 +69,68 @@ async fn a_misnamed_role_never_falls_back_to_the_host() {
             "{said}"
         );
     }
-    site.stop().await;
+    env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_key_stays_while_a_narrowed_sandbox_needs_it() {
-    let site = start().await;
+    let env = start().await;
     let key = "--credential=AWS_ACCESS_KEY_ID=AKIATEST --credential=AWS_SECRET_ACCESS_KEY=made-up";
     let policy = r#"{"Version":"2012-10-17","Statement":[{"Effect":"Allow","Action":"s3:Get*","Resource":"*"}]}"#;
     run(
-        &site,
+        &env,
         0,
         &format!("provider create aws --type=aws --config=AWS_ROLE_ARN={ROLE} {key}"),
     );
-    run(&site, 0, "sandbox create task");
+    run(&env, 0, "sandbox create task");
     run(
-        &site,
+        &env,
         0,
         &format!("sandbox attach task aws --narrow=policy={policy}"),
     );
 
-    let said = run(&site, 1, "provider update aws --identity=cluster");
+    let said = run(&env, 1, "provider update aws --identity=cluster");
 
     assert!(
         said.contains("the narrowed tokens of sandbox task"),
         "{said}"
     );
-    site.stop().await;
+    env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_export_names_the_subject_that_a_renamed_provider_has_kept() {
-    let site = start().await;
-    create_vertex(&site);
-    run(&site, 0, "provider rename old new");
+    let env = start().await;
+    create_vertex(&env);
+    run(&env, 0, "provider rename old new");
 
-    let said = run(&site, 0, "export");
+    let said = run(&env, 0, "export");
 
     assert!(said.contains("workspace:default:provider:old"), "{said}");
-    site.stop().await;
+    env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_key_that_was_never_exported_does_not_begin_to_sign() {
-    let site = start().await;
-    run(&site, 0, "cluster identity export --out=bucket");
-    run(&site, 0, "cluster identity rotate");
+    let env = start().await;
+    run(&env, 0, "cluster identity export --out=bucket");
+    run(&env, 0, "cluster identity rotate");
 
-    let said = run(&site, 1, "cluster identity activate");
+    let said = run(&env, 1, "cluster identity activate");
     assert!(said.contains("--force"), "{said}");
 
-    run(&site, 0, "cluster identity export --out=bucket");
-    run(&site, 0, "cluster identity activate");
-    site.stop().await;
+    run(&env, 0, "cluster identity export --out=bucket");
+    run(&env, 0, "cluster identity activate");
+    env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn google_gets_the_role_in_the_providers_project_and_a_way_to_replace_the_keys() {
-    let site = start().await;
-    create_vertex(&site);
-    run(&site, 0, "cluster identity export --out=bucket");
+    let env = start().await;
+    create_vertex(&env);
+    run(&env, 0, "cluster identity export --out=bucket");
 
-    let script = run(&site, 0, "integrate google --provider=old");
+    let script = run(&env, 0, "integrate google --provider=old");
 
     let grant = script
         .lines()
@@ -140,5 +140,5 @@ async fn google_gets_the_role_in_the_providers_project_and_a_way_to_replace_the_
         "{script}"
     );
     assert!(script.contains("update-oidc"), "{script}");
-    site.stop().await;
+    env.stop().await;
 }

@@ -7,7 +7,7 @@ use evermint_ports::free_port;
 use serde_json::Value;
 
 use crate::docs::{Serving, shell};
-use crate::site::ran;
+use crate::test_env::run_with_input;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn json_log_lines_name_a_mint_by_its_ticket_in_the_audit_trail() {
@@ -25,7 +25,7 @@ async fn json_log_lines_name_a_mint_by_its_ticket_in_the_audit_trail() {
         ("EVERMINT_LOG_FORMAT", "json".to_owned()),
     ];
     let run = |commands: &str| {
-        let ran = ran(shell(dir.path(), &environment).args(["-ec", commands]), "");
+        let ran = run_with_input(shell(dir.path(), &environment).args(["-ec", commands]), "");
         assert_eq!(ran.code, Some(0), "{ran:#?}");
         ran.out
     };

@@ -42,7 +42,7 @@ mod rules;
 mod sandboxes;
 mod services;
 mod settings;
-mod site;
+mod test_env;
 mod trial;
 mod tutorials;
 mod values;

@@ -1,7 +1,7 @@
 //! Profiles in the forms that OpenShell publishes: each one can be imported, and mints if its strategy exists here.
 
 use crate::registration::Cloud;
-use crate::site::Site;
+use crate::test_env::TestEnv;
 
 /// Each profile with the warnings of its import.
 const PROFILES: [(&str, &[&str]); 5] = [
@@ -125,18 +125,18 @@ endpoints:
 
 #[tokio::test(flavor = "multi_thread")]
 async fn openshells_profiles_are_imported_and_mint() {
-    let site = Cloud::site().await;
+    let env = Cloud::test_env().await;
     for (text, warnings) in PROFILES {
-        let path = site.write("profile.yaml", text);
-        let imported = site.done(&["provider", "profile", "import", "--platform", &path]);
+        let path = env.write("profile.yaml", text);
+        let imported = env.run_ok(&["provider", "profile", "import", "--platform", &path]);
         let told = format!("{}{}", imported.out, imported.err);
         assert_eq!(told.matches("warning:").count(), warnings.len(), "{told}");
         for warning in warnings {
             assert!(told.contains(warning), "{told}");
         }
     }
-    let account = site.handle().service_account("robot@example.test").unwrap();
-    site.write("app.pem", account.private_key_pem.expose());
+    let account = env.issuer().service_account("robot@example.test").unwrap();
+    env.write("app.pem", account.private_key_pem.expose());
     for (kind, values) in [
         (
             "os-github",
@@ -168,16 +168,16 @@ async fn openshells_profiles_are_imported_and_mint() {
         ),
     ] {
         let kind_option = format!("--type={kind}");
-        let created = site.done(&[&["provider", "create", kind, &kind_option], values].concat());
+        let created = env.run_ok(&[&["provider", "create", kind, &kind_option], values].concat());
         assert!(created.out.contains("fresh"), "{created:#?}");
     }
-    site.stop().await;
+    env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_printed_profile_for_openshell_has_no_problems() {
-    let site = Site::start().await;
-    let printed = site.done(&[
+    let env = TestEnv::start().await;
+    let printed = env.run_ok(&[
         "integrate",
         "openshell",
         "--provider=crm",
@@ -185,22 +185,22 @@ async fn the_printed_profile_for_openshell_has_no_problems() {
         "--client-id=ci",
     ]);
     let profile = printed.out.split("EOF_PROFILE").nth(1).unwrap();
-    let path = site.write("crm.yaml", profile.trim_start_matches('\''));
-    let checked = site.done(&["provider", "profile", "lint", &path]);
+    let path = env.write("crm.yaml", profile.trim_start_matches('\''));
+    let checked = env.run_ok(&["provider", "profile", "lint", &path]);
     // Only OpenShell enforces `binaries`.
     let rest = checked.out.replace("warning: binaries", "");
     assert!(!rest.contains("warning:"), "{checked:#?}");
-    site.stop().await;
+    env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn printed_configurations_name_the_hosts_of_the_provider() {
-    let site = Site::start().await;
+    let env = TestEnv::start().await;
     let create = ["provider", "create", "github", "--type=github"];
-    site.done(&[&create[..], &["--credential=GITHUB_TOKEN=ghp_1"]].concat());
+    env.run_ok(&[&create[..], &["--credential=GITHUB_TOKEN=ghp_1"]].concat());
     let print = |more: &[&str]| {
         let integrate = ["integrate", "--provider=github", "--client-id=ci"];
-        site.done(&[&integrate[..], more].concat()).out
+        env.run_ok(&[&integrate[..], more].concat()).out
     };
     for more in [&["openshell"][..], &["openshell", "--token-grant"]] {
         let script = print(more);
@@ -220,5 +220,5 @@ async fn printed_configurations_name_the_hosts_of_the_provider() {
     assert!(script.contains(r#"{host: ghe.test, port: 8443, path: "/api/**", "#));
     assert!(print(&["litellm"]).contains("url: https://api.github.com/mcp\n"));
     assert!(print(&["litellm", "--url=https://m.test/a"]).contains("url: https://m.test/a\n"));
-    site.stop().await;
+    env.stop().await;
 }

@@ -6,7 +6,7 @@ use std::process::Stdio;
 use evermint_ports::free_port;
 
 use crate::docs::{Serving, blocks, shell};
-use crate::site::ran;
+use crate::test_env::run_with_input;
 
 const PAGE: &str = include_str!("../../../../docs/guides/operations.md");
 
@@ -34,7 +34,7 @@ impl Host {
     /// Runs shell commands that have to succeed, and returns their output.
     #[track_caller]
     pub(crate) fn run(&self, commands: &str) -> String {
-        let ran = ran(
+        let ran = run_with_input(
             shell(self.dir.path(), &self.environment).args(["-exc", commands]),
             "",
         );

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use crate::site::{Site, program, ran};
+use crate::test_env::{TestEnv, program, run_with_input};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_command_answers_in_json_and_yaml() {
-    let site = Site::start().await;
-    assert_eq!(site.crm("crm-secret").code, Some(0));
-    site.done(&["sandbox", "create", "box", "--provider=crm"]);
+    let env = TestEnv::start().await;
+    assert_eq!(env.create_crm_with_secret("crm-secret").code, Some(0));
+    env.run_ok(&["sandbox", "create", "box", "--provider=crm"]);
     for args in [
         &["provider", "list"][..],
         &["provider", "get", "crm"],
@@ -20,8 +20,8 @@ async fn every_command_answers_in_json_and_yaml() {
         &["cluster", "status"],
         &["audit"],
     ] {
-        let json = site.json(args);
-        let yaml = site.done(&[args, &["-o=yaml"]].concat()).out;
+        let json = env.json(args);
+        let yaml = env.run_ok(&[args, &["-o=yaml"]].concat()).out;
         let keys: Vec<_> = json.as_object().unwrap().keys().collect();
         for key in keys {
             let line = format!("{key}:");
@@ -32,13 +32,13 @@ async fn every_command_answers_in_json_and_yaml() {
         }
         assert!(!yaml.contains('\x1b'), "{yaml}");
     }
-    let table = site.done(&["provider", "list"]).out;
+    let table = env.run_ok(&["provider", "list"]).out;
     assert!(table.starts_with("NAME"), "{table}");
     assert!(
         !table.contains('\x1b'),
         "colours are for terminals: {table}"
     );
-    site.stop().await;
+    env.stop().await;
 }
 
 #[test]
@@ -51,7 +51,7 @@ fn every_command_has_a_manual_page() {
     }
     let dir = tempfile::tempdir().unwrap();
     let pages = dir.path().join("man1");
-    let made = ran(program().args(["man", "--dir"]).arg(&pages), "");
+    let made = run_with_input(program().args(["man", "--dir"]).arg(&pages), "");
     assert_eq!(made.code, Some(0), "{made:#?}");
     let mut expected = BTreeSet::new();
     walk(&evermint::cli::command(), "evermint", &mut expected);
@@ -63,6 +63,6 @@ fn every_command_has_a_manual_page() {
     assert!(missing.is_empty(), "{missing:?} of {found:?}");
     let page = std::fs::read_to_string(pages.join("evermint-provider-create.1")).unwrap();
     assert!(page.contains("KEY=@FILE") || page.contains("KEY=@FILE".replace('-', "\\-").as_str()));
-    let first = ran(program().arg("man"), "");
+    let first = run_with_input(program().arg("man"), "");
     assert!(first.out.contains(".TH evermint 1"), "{first:?}");
 }

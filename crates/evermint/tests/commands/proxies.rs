@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use evermint_ports::free_port;
 
 use crate::docs::{Serving, shell};
-use crate::site::ran;
+use crate::test_env::run_with_input;
 
 /// Starts a proxy that refuses all requests. Returns its address and the heads of the requests.
 fn proxy() -> (String, Arc<Mutex<String>>) {
@@ -48,7 +48,8 @@ fn issuers_are_reached_through_the_proxy_of_the_settings() {
             "proxy".to_owned(),
         ),
     ];
-    let run = |script: &str| ran(shell(dir.path(), &environment).args(["-ec", script]), "");
+    let run =
+        |script: &str| run_with_input(shell(dir.path(), &environment).args(["-ec", script]), "");
     let made = run("evermint keygen --out kek && evermint cluster init");
     assert_eq!(made.code, Some(0), "{made:#?}");
     let serving = shell(dir.path(), &environment)

@@ -4,12 +4,12 @@ use std::time::{Duration, Instant};
 
 use evermint_issuer::{Fault, Mode, Release};
 
-use crate::site::{BOUND, Ran, Site};
+use crate::test_env::{CommandResult, TIMEOUT, TestEnv};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_refresh_is_configured_shown_rotated_and_deleted() {
-    let site = Site::start().await;
-    let configured = site.crm("crm-secret\n");
+    let env = TestEnv::start().await;
+    let configured = env.create_crm_with_secret("crm-secret\n");
     assert_eq!(configured.code, Some(0), "{configured:#?}");
     assert!(
         configured.out.starts_with("crm/CRM_TOKEN minted\n"),
@@ -17,16 +17,16 @@ async fn a_refresh_is_configured_shown_rotated_and_deleted() {
     );
     assert!(!configured.err.contains("warning"), "{configured:?}");
 
-    let status = site.json(&["provider", "refresh-status", "crm"]);
+    let status = env.json(&["provider", "refresh-status", "crm"]);
     let status = &status["refreshes"][0];
     assert_eq!(
         (&status["verdict"], &status["generation"]),
         (&"fresh".into(), &1.into())
     );
-    let rotated = site.json(&["provider", "rotate", "crm", "--wait"]);
+    let rotated = env.json(&["provider", "rotate", "crm", "--wait"]);
     assert_eq!(rotated["outcome"], "minted");
     assert_eq!(rotated["refresh"]["generation"], 2);
-    let rotated = site.json(&["provider", "refresh", "rotate", "crm"]);
+    let rotated = env.json(&["provider", "refresh", "rotate", "crm"]);
     assert_eq!(rotated["outcome"], "due");
 
     let deleted = [
@@ -36,20 +36,20 @@ async fn a_refresh_is_configured_shown_rotated_and_deleted() {
         "crm",
         "--credential-key=CRM_TOKEN",
     ];
-    let first = site.done(&deleted).out;
+    let first = env.run_ok(&deleted).out;
     assert_eq!(first, "refresh of crm/CRM_TOKEN deleted\n");
-    let second = site.done(&deleted).out;
+    let second = env.run_ok(&deleted).out;
     assert_eq!(second, "there was no refresh of crm/CRM_TOKEN\n");
-    let gone = site.run(&["provider", "rotate", "crm"]);
+    let gone = env.run(&["provider", "rotate", "crm"]);
     assert_eq!(gone.code, Some(1));
     assert!(gone.err.contains("refresh configure"), "{gone:?}");
-    site.stop().await;
+    env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_command_that_waits_tells_the_outcome_by_its_exit_code() {
-    let site = Site::start().await;
-    let refused = site.crm("wrong");
+    let env = TestEnv::start().await;
+    let refused = env.create_crm_with_secret("wrong");
     assert_eq!(refused.code, Some(1), "{refused:#?}");
     for words in [
         "could not be minted",
@@ -60,21 +60,21 @@ async fn a_command_that_waits_tells_the_outcome_by_its_exit_code() {
         assert!(refused.out.contains(words), "{words}: {refused:?}");
     }
 
-    site.done(&["provider", "delete", "crm"]);
-    assert_eq!(site.crm("crm-secret").code, Some(0));
-    site.handle().fault(Fault::once("crm", Mode::HoldBefore));
-    let late = site.run(&["provider", "rotate", "crm", "--wait=1s", "-o=json"]);
+    env.run_ok(&["provider", "delete", "crm"]);
+    assert_eq!(env.create_crm_with_secret("crm-secret").code, Some(0));
+    env.issuer().fault(Fault::once("crm", Mode::HoldBefore));
+    let late = env.run(&["provider", "rotate", "crm", "--wait=1s", "-o=json"]);
     assert_eq!(late.code, Some(3), "{late:#?}");
     assert!(late.out.contains("\"outcome\": \"due\""), "{late:?}");
     let started = Instant::now();
-    while site.handle().release("crm", Release::Answer) == 0 {
-        assert!(started.elapsed() < BOUND, "the mint did not come");
+    while env.issuer().release("crm", Release::Answer) == 0 {
+        assert!(started.elapsed() < TIMEOUT, "the mint did not come");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     let status = ["provider", "refresh", "status", "crm", "-o=json"];
-    site.until(&status, |ran| ran.out.contains("\"generation\": 2"))
+    env.run_until(&status, |ran| ran.out.contains("\"generation\": 2"))
         .await;
-    site.stop().await;
+    env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -82,11 +82,11 @@ async fn a_mint_gets_a_ticket_only_when_its_issuer_admits_a_request() {
     // Connections are established, and nobody answers.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}/token", silent.local_addr().unwrap());
-    let site = Site::start_by(|_, settings| settings.issuers_concurrency = 2).await;
-    let secret = site.write("secret", "s");
+    let env = TestEnv::start_without_auth(|_, settings| settings.issuers_concurrency = 2).await;
+    let secret = env.write("secret", "s");
     for n in 0..6 {
         let (name, secret) = (format!("p{n}"), format!("client_secret=@{secret}"));
-        site.done(&[
+        env.run_ok(&[
             "provider",
             "create",
             &name,
@@ -99,10 +99,10 @@ async fn a_mint_gets_a_ticket_only_when_its_issuer_admits_a_request() {
             "--no-wait",
         ]);
     }
-    let minting = |ran: &Ran| ran.out.contains("(2 minting)");
-    site.until(&["cluster", "status"], minting).await;
+    let minting = |ran: &CommandResult| ran.out.contains("(2 minting)");
+    env.run_until(&["cluster", "status"], minting).await;
     tokio::time::sleep(Duration::from_secs(1)).await;
-    let later = site.done(&["cluster", "status"]);
+    let later = env.run_ok(&["cluster", "status"]);
     assert!(minting(&later), "{later:#?}");
-    site.stop().await;
+    env.stop().await;
 }

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use serde_json::Value;
 
-use crate::site::{Ran, Site, ran};
+use crate::test_env::{CommandResult, TestEnv, run_with_input};
 
 /// The lines of a PEM key that are unique to it.
 pub(crate) fn secret_lines(pem: &str) -> Vec<&str> {
@@ -35,7 +35,7 @@ pub(crate) fn on_disk(dir: &Path, texts: &[&str]) -> Option<String> {
 }
 
 /// Everything that the API returns about a provider, its route and the sandbox.
-pub(crate) fn everything(site: &Site, provider: &str, sandbox: &str) -> String {
+pub(crate) fn everything(env: &TestEnv, provider: &str, sandbox: &str) -> String {
     let commands: [&[&str]; 10] = [
         &["provider", "get", provider],
         &["provider", "list", "-A"],
@@ -49,7 +49,7 @@ pub(crate) fn everything(site: &Site, provider: &str, sandbox: &str) -> String {
         &["audit"],
     ];
     let told = commands.map(|command| {
-        let ran = site.run(&[command, &["-o=json"]].concat());
+        let ran = env.run(&[command, &["-o=json"]].concat());
         format!("{command:?}: {}{}\n", ran.out, ran.err)
     });
     told.concat()
@@ -57,13 +57,13 @@ pub(crate) fn everything(site: &Site, provider: &str, sandbox: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn three_commands_lead_from_a_key_file_to_a_live_token() {
-    let site = Site::start().await;
-    let account = site.handle().service_account("robot@example.test").unwrap();
+    let env = TestEnv::start().await;
+    let account = env.issuer().service_account("robot@example.test").unwrap();
     let google = "https://oauth2.googleapis.com";
-    site.write("sa.json", &account.key_file(google).to_string());
+    env.write("sa.json", &account.key_file(google).to_string());
 
     // As operators write them, with dots.
-    let mut create = site.command(&[
+    let mut create = env.command(&[
         "provider",
         "create",
         "my-vertex",
@@ -74,7 +74,7 @@ async fn three_commands_lead_from_a_key_file_to_a_live_token() {
         "--config",
         "VERTEX_BASE_URL=https://us-east1-aiplatform.googleapis.com/v1/...",
     ]);
-    let created = ran(&mut create, "");
+    let created = run_with_input(&mut create, "");
     assert_eq!(created.code, Some(0), "{created:#?}");
     for words in [
         "provider my-vertex created",
@@ -84,7 +84,7 @@ async fn three_commands_lead_from_a_key_file_to_a_live_token() {
     ] {
         assert!(created.out.contains(words), "{words}: {created:#?}");
     }
-    let set = site.done(&[
+    let set = env.run_ok(&[
         "inference",
         "set",
         "--provider",
@@ -93,7 +93,7 @@ async fn three_commands_lead_from_a_key_file_to_a_live_token() {
         "claude-sonnet-5-5",
     ]);
     assert_eq!(set.err, "", "{set:#?}");
-    let bundle = site.json(&["sandbox", "bundle", "agent-1", "--reveal"]);
+    let bundle = env.json(&["sandbox", "bundle", "agent-1", "--reveal"]);
 
     assert_eq!(bundle["problems"], serde_json::json!([]), "{bundle:#}");
     let route = &bundle["routes"][0];
@@ -103,25 +103,25 @@ async fn three_commands_lead_from_a_key_file_to_a_live_token() {
     );
     let token = &route["token"]["values"]["VERTEX_AI_TOKEN"];
     let token = token.as_str().unwrap_or_else(|| panic!("{bundle:#}"));
-    assert!(site.handle().is_live(token), "{bundle:#}");
-    let status = site.json(&["provider", "refresh-status", "my-vertex"]);
+    assert!(env.issuer().is_live(token), "{bundle:#}");
+    let status = env.json(&["provider", "refresh-status", "my-vertex"]);
     assert_eq!(status["refreshes"][0]["verdict"], "fresh", "{status:#}");
 
     // The key is only in the operator's own file.
     let key = account.private_key_pem.expose();
     let lines = secret_lines(key);
-    let mut told = everything(&site, "my-vertex", "agent-1");
+    let mut told = everything(&env, "my-vertex", "agent-1");
     told.push_str(&format!("{created:?}{set:?}{bundle}"));
     assert!(told.contains("VERTEX_AI_TOKEN"), "{told}");
     for line in &lines {
         assert!(!told.contains(line), "the private key is in {told}");
     }
-    assert_eq!(on_disk(&site.path().join("data"), &lines), None);
+    assert_eq!(on_disk(&env.path().join("data"), &lines), None);
     assert!(
-        on_disk(site.path(), &lines).is_some(),
+        on_disk(env.path(), &lines).is_some(),
         "the search finds nothing"
     );
-    site.stop().await;
+    env.stop().await;
 }
 
 /// Simulates the issuers that are not plain OAuth issuers, and checks nothing.
@@ -168,8 +168,8 @@ impl Cloud {
         address
     }
 
-    /// A site whose replica sends all issuer requests to such a server.
-    pub(crate) async fn site() -> Site {
+    /// A test environment whose replica sends all issuer requests to such a server.
+    pub(crate) async fn test_env() -> TestEnv {
         let tokens = AtomicU32::new(0);
         let cloud = Self::start(move |request| {
             let n = tokens.fetch_add(1, Ordering::Relaxed);
@@ -195,7 +195,7 @@ impl Cloud {
                 ("200 OK", "application/json", json)
             }
         });
-        Site::start_by(|_, settings| {
+        TestEnv::start_without_auth(|_, settings| {
             let allowed =
                 ["idp.example.com", "github.example.com"].map(|host| host.parse().unwrap());
             settings.issuers_allow_endpoints.extend(allowed);
@@ -220,17 +220,17 @@ impl Cloud {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_key_that_the_issuer_refuses_registers_nothing() {
-    let site = Site::start().await;
-    let known = site.handle().service_account("robot@example.test").unwrap();
+    let env = TestEnv::start().await;
+    let known = env.issuer().service_account("robot@example.test").unwrap();
     let foreign = evermint_issuer::ServiceAccount::generate("foreign@example.test").unwrap();
     let google = "https://oauth2.googleapis.com";
-    site.write("wrong.json", &foreign.key_file(google).to_string());
+    env.write("wrong.json", &foreign.key_file(google).to_string());
     // Written by Windows PowerShell.
     let right: Vec<u8> = format!("\u{feff}{}\r\n", known.key_file(google))
         .encode_utf16()
         .flat_map(u16::to_le_bytes)
         .collect();
-    std::fs::write(site.path().join("right.json"), right).unwrap();
+    std::fs::write(env.path().join("right.json"), right).unwrap();
     let create = |file: &str| {
         let credential = format!("GOOGLE_APPLICATION_CREDENTIALS={file}");
         let args = [
@@ -240,12 +240,12 @@ async fn a_key_that_the_issuer_refuses_registers_nothing() {
             "--name=v",
             "--credential",
         ];
-        site.run(&[&args[..], &[&credential]].concat())
+        env.run(&[&args[..], &[&credential]].concat())
     };
     let refused = create("wrong.json");
     assert_eq!(refused.code, Some(1), "{refused:#?}");
     assert!(refused.err.contains("nothing was changed"), "{refused:#?}");
-    let list = site.json(&["provider", "list"]);
+    let list = env.json(&["provider", "list"]);
     assert_eq!(list["providers"], serde_json::json!([]));
 
     let created = create("right.json");
@@ -254,29 +254,29 @@ async fn a_key_that_the_issuer_refuses_registers_nothing() {
     // The same check applies to a new key; a valid one is accepted at once.
     let update = |file: &str| {
         let credential = format!("GOOGLE_SERVICE_ACCOUNT_JSON=@{file}");
-        site.run(&["provider", "update", "v", "--credential", &credential])
+        env.run(&["provider", "update", "v", "--credential", &credential])
     };
     let refused = update("wrong.json");
     assert_eq!(refused.code, Some(1), "{refused:#?}");
-    let generation = |site: &Site| -> Value {
-        site.json(&["provider", "refresh-status", "v"])["refreshes"][0]["generation"].clone()
+    let generation = |env: &TestEnv| -> Value {
+        env.json(&["provider", "refresh-status", "v"])["refreshes"][0]["generation"].clone()
     };
-    assert_eq!(generation(&site), 1);
+    assert_eq!(generation(&env), 1);
     let updated = update("right.json");
     assert_eq!(updated.code, Some(0), "{updated:#?}");
-    assert_eq!(generation(&site), 2);
-    site.stop().await;
+    assert_eq!(generation(&env), 2);
+    env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_long_lived_secret_is_served_only_if_that_is_asked_for() {
-    let site = Site::start().await;
-    let account = site.handle().service_account("robot@example.test").unwrap();
+    let env = TestEnv::start().await;
+    let account = env.issuer().service_account("robot@example.test").unwrap();
     let google = "https://oauth2.googleapis.com";
-    site.write("sa.json", &account.key_file(google).to_string());
-    let create = |more: &[&str]| -> Ran {
+    env.write("sa.json", &account.key_file(google).to_string());
+    let create = |more: &[&str]| -> CommandResult {
         let args = ["provider", "create", "v", "--type=vertex"];
-        site.run(&[&args[..], &["--credential=VERTEX_AI_TOKEN=@sa.json"], more].concat())
+        env.run(&[&args[..], &["--credential=VERTEX_AI_TOKEN=@sa.json"], more].concat())
     };
     let refused = create(&[]);
     assert_eq!(refused.code, Some(1), "{refused:#?}");
@@ -286,29 +286,29 @@ async fn a_long_lived_secret_is_served_only_if_that_is_asked_for() {
     let (advice, _) = advice.split_once('`').unwrap();
     let advice = advice.replace("@FILE", "@sa.json");
     let words: Vec<&str> = advice.split(' ').skip(1).collect();
-    let created = site.done(&words);
+    let created = env.run_ok(&words);
     assert!(created.out.contains("fresh"), "{created:#?}");
-    site.done(&["provider", "delete", "v"]);
+    env.run_ok(&["provider", "delete", "v"]);
 
     let allowed = create(&["--allow-long-lived"]);
     assert_eq!(allowed.code, Some(0), "{allowed:#?}");
     assert!(allowed.out.contains("static"), "{allowed:#?}");
-    site.stop().await;
+    env.stop().await;
 }
 
 /// The Azure CLI writes a certificate and its private key into one file, and users give that file for the
 /// certificate.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_private_key_beside_a_certificate_is_never_stored_in_clear_text() {
-    let site = Cloud::site().await;
-    let account = site.handle().service_account("robot@example.test").unwrap();
+    let env = Cloud::test_env().await;
+    let account = env.issuer().service_account("robot@example.test").unwrap();
     let pem = account.private_key_pem.expose();
     let key = rcgen::KeyPair::from_pem(pem).unwrap();
     let certificate = rcgen::CertificateParams::new(vec!["app".to_owned()]).unwrap();
     let certificate = certificate.self_signed(&key).unwrap().pem();
-    site.write("both.pem", &format!("{pem}{certificate}"));
+    env.write("both.pem", &format!("{pem}{certificate}"));
 
-    let created = site.done(&[
+    let created = env.run_ok(&[
         "provider",
         "create",
         "graph",
@@ -318,7 +318,7 @@ async fn a_private_key_beside_a_certificate_is_never_stored_in_clear_text() {
         "--credential=AZURE_CLIENT_CERTIFICATE_PATH=both.pem",
     ]);
     assert!(created.out.contains("fresh"), "{created:#?}");
-    let configured = site.done(&[
+    let configured = env.run_ok(&[
         "provider",
         "refresh-config",
         "graph",
@@ -331,19 +331,19 @@ async fn a_private_key_beside_a_certificate_is_never_stored_in_clear_text() {
     ]);
     assert!(configured.out.contains("minted"), "{configured:#?}");
     let secret = secret_lines(pem);
-    let data = site.path().join("data");
+    let data = env.path().join("data");
     assert_eq!(on_disk(&data, &secret), None);
     let public = secret_lines(&certificate);
     assert!(
         on_disk(&data, &public[..1]).is_some(),
         "the certificate is public"
     );
-    site.stop().await;
+    env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_login_without_a_client_says_how_to_give_it() {
-    let site = Site::start().await;
+    let env = TestEnv::start().await;
     for (kind, expected) in [
         (
             "calendly",
@@ -351,8 +351,8 @@ async fn a_login_without_a_client_says_how_to_give_it() {
         ),
         ("figma", "the profile has no endpoint for a login"),
     ] {
-        let login = site.run(&["provider", "login", "mine", "--type", kind]);
+        let login = env.run(&["provider", "login", "mine", "--type", kind]);
         assert!(login.err.contains(expected), "{login:?}");
     }
-    site.stop().await;
+    env.stop().await;
 }

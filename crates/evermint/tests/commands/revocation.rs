@@ -2,15 +2,15 @@
 
 use evermint_issuer::{Client, Fault, Mode};
 
-use crate::site::Site;
+use crate::test_env::TestEnv;
 
-impl Site {
+impl TestEnv {
     /// Registers a provider with a refresh token, revoked at `path` of the issuer.
     fn user(&self, name: &str, path: &str) {
-        let seeded = self.handle().seed(Client::new(name));
+        let seeded = self.issuer().seed(Client::new(name));
         let token = self.write("rt", seeded.refresh_token.expose());
-        self.done(&["provider", "create", name, "--type=generic-oauth2"]);
-        self.done(&[
+        self.run_ok(&["provider", "create", name, "--type=generic-oauth2"]);
+        self.run_ok(&[
             "provider",
             "refresh",
             "configure",
@@ -26,7 +26,7 @@ impl Site {
     }
 
     fn is_alive(&self, client: &str) -> bool {
-        let families = self.handle().families();
+        let families = self.issuer().families();
         let mut of_client = families.iter().filter(|family| family.client == client);
         of_client.any(|family| family.is_alive())
     }
@@ -34,7 +34,7 @@ impl Site {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_grant_is_revoked_with_its_refresh_or_its_provider() {
-    let site = Site::start().await;
+    let env = TestEnv::start().await;
     for (name, delete) in [
         (
             "ann",
@@ -48,45 +48,45 @@ async fn a_grant_is_revoked_with_its_refresh_or_its_provider() {
         ),
         ("bob", &["provider", "delete", "bob"]),
     ] {
-        site.user(name, "revoke");
-        assert!(site.is_alive(name));
-        let deleted = site.done(&[delete, &["--revoke", "--wait", "--wait-erased"]].concat());
+        env.user(name, "revoke");
+        assert!(env.is_alive(name));
+        let deleted = env.run_ok(&[delete, &["--revoke", "--wait", "--wait-erased"]].concat());
         let told = format!("grant of {name}/USER_TOKEN was revoked at the issuer");
         assert!(deleted.out.contains(&told), "{deleted:?}");
         assert!(deleted.err.contains("erased from the logs"), "{deleted:?}");
-        assert!(!site.is_alive(name));
+        assert!(!env.is_alive(name));
     }
-    let listed = site.json(&["provider", "refresh", "revocations", "bob"]);
+    let listed = env.json(&["provider", "refresh", "revocations", "bob"]);
     let bob = &listed["revocations"][0];
     assert_eq!(
         (&bob["state"], &bob["tries"]),
         (&"revoked".into(), &1.into())
     );
-    let audit = site.done(&["audit"]).out;
+    let audit = env.run_ok(&["audit"]).out;
     assert!(audit.contains("revocation (grant)"), "{audit}");
-    site.stop().await;
+    env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_issuer_that_was_not_told_is_said_and_the_material_is_gone() {
-    let site = Site::start().await;
-    site.user("ann", "nowhere");
-    let deleted = site.run(&["provider", "delete", "ann", "--revoke", "--wait"]);
+    let env = TestEnv::start().await;
+    env.user("ann", "nowhere");
+    let deleted = env.run(&["provider", "delete", "ann", "--revoke", "--wait"]);
     assert_eq!(deleted.code, Some(1), "{deleted:?}");
     for words in ["provider ann deleted", "was not revoked: HTTP 404", "try: "] {
         assert!(deleted.out.contains(words), "{words}: {deleted:?}");
     }
-    assert!(site.is_alive("ann"));
-    let gone = site.run(&["provider", "get", "ann"]);
+    assert!(env.is_alive("ann"));
+    let gone = env.run(&["provider", "get", "ann"]);
     assert_eq!(gone.code, Some(1));
 
     // If the issuer does not answer, the revocation stays open, and the command does not wait.
-    site.user("bob", "revoke");
+    env.user("bob", "revoke");
     let dark = "--revoke-url=http://127.0.0.1:9/revoke";
-    let url = format!("--token-url={}", site.issuer.token_url());
-    let seeded = site.handle().seed(Client::new("bob"));
-    let token = site.write("rt", seeded.refresh_token.expose());
-    site.done(&[
+    let url = format!("--token-url={}", env.issuer.token_url());
+    let seeded = env.issuer().seed(Client::new("bob"));
+    let token = env.write("rt", seeded.refresh_token.expose());
+    env.run_ok(&[
         "provider",
         "refresh",
         "configure",
@@ -98,77 +98,77 @@ async fn an_issuer_that_was_not_told_is_said_and_the_material_is_gone() {
         &url,
         dark,
     ]);
-    let deleted = site.run(&["provider", "delete", "bob", "--revoke", "--wait=1s"]);
+    let deleted = env.run(&["provider", "delete", "bob", "--revoke", "--wait=1s"]);
     assert_eq!(deleted.code, Some(3), "{deleted:?}");
     assert!(deleted.out.contains("is not revoked yet"), "{deleted:?}");
-    site.stop().await;
+    env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rotation_revokes_the_old_value_and_never_a_grant() {
-    let site = Site::start().await;
-    site.done(&["provider", "create", "crm", "--type=generic-oauth2"]);
-    let secret = site.write("secret", "crm-secret");
-    site.done(&[
+    let env = TestEnv::start().await;
+    env.run_ok(&["provider", "create", "crm", "--type=generic-oauth2"]);
+    let secret = env.write("secret", "crm-secret");
+    env.run_ok(&[
         "provider",
         "refresh-config",
         "crm",
         "--credential-key=CRM_TOKEN",
         "--strategy=oauth2-client-credentials",
         "--material=client_id=crm",
-        &format!("--token-url={}", site.issuer.token_url()),
-        &format!("--revoke-url={}", site.issuer.revoke_url()),
+        &format!("--token-url={}", env.issuer.token_url()),
+        &format!("--revoke-url={}", env.issuer.revoke_url()),
         &format!("--secret-material=client_secret=@{secret}"),
         "--wait",
     ]);
-    let rotated = site.done(&["provider", "rotate", "crm", "--revoke=1s", "--wait"]);
+    let rotated = env.run_ok(&["provider", "rotate", "crm", "--revoke=1s", "--wait"]);
     let told = "value of crm/CRM_TOKEN was revoked at the issuer";
     assert!(rotated.out.contains(told), "{rotated:?}");
-    let later = site.done(&["provider", "rotate", "crm", "--revoke", "--wait"]);
+    let later = env.run_ok(&["provider", "rotate", "crm", "--revoke", "--wait"]);
     assert!(
         later.out.contains("is not revoked yet; next attempt in"),
         "{later:?}"
     );
 
-    site.user("ann", "revoke");
-    let refused = site.run(&["provider", "rotate", "ann", "--revoke", "--wait"]);
+    env.user("ann", "revoke");
+    let refused = env.run(&["provider", "rotate", "ann", "--revoke", "--wait"]);
     assert_eq!(refused.code, Some(1), "{refused:?}");
     assert!(refused.err.contains("come from one grant"), "{refused:?}");
-    assert!(site.is_alive("ann"));
+    assert!(env.is_alive("ann"));
 
-    assert_eq!(site.crm_without_revocation(), Some(1));
-    site.stop().await;
+    assert_eq!(env.crm_without_revocation(), Some(1));
+    env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_token_that_was_not_revoked_is_never_reported_as_revoked() {
-    let site = Site::start().await;
-    site.until(&["audit"], |ran| ran.out.contains("raise-feature-level"))
+    let env = TestEnv::start().await;
+    env.run_until(&["audit"], |ran| ran.out.contains("raise-feature-level"))
         .await;
-    site.done(&["provider", "create", "crm", "--type=generic-oauth2"]);
+    env.run_ok(&["provider", "create", "crm", "--type=generic-oauth2"]);
     let configure = |secret: &str, token_path: &str| {
-        site.run(&[
+        env.run(&[
             "provider",
             "refresh-config",
             "crm",
             "--credential-key=CRM_TOKEN",
             "--strategy=oauth2-client-credentials",
             "--material=client_id=crm",
-            &format!("--token-url={}/{token_path}", site.issuer.url()),
-            &format!("--revoke-url={}/nowhere", site.issuer.url()),
+            &format!("--token-url={}/{token_path}", env.issuer.url()),
+            &format!("--revoke-url={}/nowhere", env.issuer.url()),
             &format!(
                 "--secret-material=client_secret=@{}",
-                site.write("secret", secret)
+                env.write("secret", secret)
             ),
             "--wait=20s",
         ])
     };
     assert_eq!(configure("crm-secret", "token").code, Some(0));
-    let rotated = site.run(&["provider", "rotate", "crm", "--revoke=1s", "--wait"]);
+    let rotated = env.run(&["provider", "rotate", "crm", "--revoke=1s", "--wait"]);
     assert_eq!(rotated.code, Some(1), "{rotated:?}");
 
     assert_ne!(configure("another-secret", "elsewhere").code, Some(0));
-    site.done(&["sandbox", "create", "box", "--provider=crm"]);
+    env.run_ok(&["sandbox", "create", "box", "--provider=crm"]);
     let delete = [
         "provider",
         "refresh",
@@ -178,59 +178,63 @@ async fn a_token_that_was_not_revoked_is_never_reported_as_revoked() {
         "--revoke",
         "--wait",
     ];
-    let deleted = site.run(&delete);
+    let deleted = env.run(&delete);
     assert_eq!(deleted.code, Some(1), "{deleted:?}");
     assert!(deleted.out.contains("was not revoked"), "{deleted:?}");
-    let bundle = site.json(&["sandbox", "bundle", "box", "--reveal"]);
+    let bundle = env.json(&["sandbox", "bundle", "box", "--reveal"]);
     assert!(bundle["credentials"][0]["token"].is_null(), "{bundle:#}");
-    site.stop().await;
+    env.stop().await;
 }
 
-impl Site {
+impl TestEnv {
     /// The exit code of `--revoke` without a revocation endpoint.
     fn crm_without_revocation(&self) -> Option<i32> {
-        self.done(&["provider", "delete", "crm"]);
-        assert_eq!(self.crm("crm-secret").code, Some(0));
+        self.run_ok(&["provider", "delete", "crm"]);
+        assert_eq!(self.create_crm_with_secret("crm-secret").code, Some(0));
         let refused = self.run(&["provider", "delete", "crm", "--revoke"]);
         assert!(refused.err.contains("--revoke-url"), "{refused:?}");
-        self.done(&["provider", "get", "crm"]);
+        self.run_ok(&["provider", "get", "crm"]);
         refused.code
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_revocation_of_an_earlier_namesake_is_not_reported_for_a_valid_grant() {
-    let site = Site::start().await;
+    let env = TestEnv::start().await;
     let revoke = ["provider", "delete", "ann", "--revoke", "--wait"];
-    site.user("ann", "revoke");
-    site.done(&revoke);
-    assert!(site.done(&revoke).out.contains("was revoked at the issuer"));
+    env.user("ann", "revoke");
+    env.run_ok(&revoke);
+    assert!(
+        env.run_ok(&revoke)
+            .out
+            .contains("was revoked at the issuer")
+    );
 
-    site.user("ann", "revoke");
-    site.done(&["provider", "delete", "ann"]);
-    let repeated = site.run(&revoke);
+    env.user("ann", "revoke");
+    env.run_ok(&["provider", "delete", "ann"]);
+    let repeated = env.run(&revoke);
 
-    assert!(site.is_alive("ann"));
+    assert!(env.is_alive("ann"));
     assert_eq!(repeated.code, Some(1), "{repeated:?}");
     assert!(
         repeated.err.contains("not known to be revoked"),
         "{repeated:?}"
     );
-    site.stop().await;
+    env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_revocation_warns_of_a_mint_in_doubt_and_leaves_no_fresh_credential() {
-    let site = Site::start().await;
-    site.user("ann", "revoke");
-    site.handle().fault(Fault::once("ann", Mode::DropAfter));
-    site.done(&["provider", "rotate", "ann"]);
-    site.until(&["provider", "refresh", "status", "ann"], |ran| {
+    let env = TestEnv::start().await;
+    env.user("ann", "revoke");
+    env.issuer().fault(Fault::once("ann", Mode::DropAfter));
+    env.run_ok(&["provider", "rotate", "ann"]);
+    env.run_until(&["provider", "refresh", "status", "ann"], |ran| {
         ran.out.contains("in-doubt")
     })
     .await;
 
-    let revoked = site.done(&[
+    let revoked = env.run_ok(&[
         "provider",
         "refresh",
         "delete",
@@ -246,15 +250,15 @@ async fn a_revocation_warns_of_a_mint_in_doubt_and_leaves_no_fresh_credential() 
             .contains("may have produced a newer refresh token"),
         "{revoked:?}"
     );
-    let listed = site.json(&["provider", "list"]);
+    let listed = env.json(&["provider", "list"]);
     assert_eq!(
         listed["providers"][0]["credentials"][0]["verdict"],
         "expired"
     );
     assert!(
-        site.run(&["doctor", "--problems"])
+        env.run(&["doctor", "--problems"])
             .out
             .contains("default/ann/USER_TOKEN")
     );
-    site.stop().await;
+    env.stop().await;
 }

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::docs::{blocks, shell};
 use crate::model_apis::{CENTRAL, COMPACTION_BETA, GLOBAL, KEY, ModelApis};
-use crate::site::{BOUND, Ran, Site, ran};
+use crate::test_env::{CommandResult, TIMEOUT, TestEnv, run_with_input};
 
 const README: &str = include_str!("../../../../README.md");
 
@@ -33,27 +33,27 @@ print(json.load(urllib.request.urlopen(request, timeout=60))["content"][0]["text
 "#;
 
 struct Operator {
-    site: Site,
+    env: TestEnv,
     apis: ModelApis,
 }
 
 impl Operator {
     async fn start() -> Self {
-        let site = Site::start().await;
-        let account = site.handle().service_account("robot@example.test").unwrap();
+        let env = TestEnv::start().await;
+        let account = env.issuer().service_account("robot@example.test").unwrap();
         let key = account.key_file("https://oauth2.googleapis.com");
-        site.write("sa.json", &key.to_string());
-        site.write("key", KEY);
-        let apis = ModelApis::start(site.handle());
-        site.write("ca.pem", &apis.certificate);
-        Self { site, apis }
+        env.write("sa.json", &key.to_string());
+        env.write("key", KEY);
+        let apis = ModelApis::start(env.issuer());
+        env.write("ca.pem", &apis.certificate);
+        Self { env, apis }
     }
 
     /// Runs a script on a machine whose way out is the proxy of the mocks.
-    fn run(&self, script: &str) -> Ran {
-        let ca = self.site.path().join("ca.pem").display().to_string();
+    fn run(&self, script: &str) -> CommandResult {
+        let ca = self.env.path().join("ca.pem").display().to_string();
         let environment = [
-            ("EVERMINT_GATEWAY", self.site.url.clone()),
+            ("EVERMINT_GATEWAY", self.env.url.clone()),
             ("EVERMINT_ADMIN_TOKEN_FILE", "admin".to_owned()),
             ("EVERMINT_NO_CHECK", "false".to_owned()),
             ("EVERMINT_AGENT_PROXIES", self.apis.proxy.clone()),
@@ -63,8 +63,8 @@ impl Operator {
             ("no_proxy", String::new()),
             ("SSL_CERT_FILE", ca),
         ];
-        let done = ran(
-            shell(self.site.path(), &environment).args(["-ec", script]),
+        let done = run_with_input(
+            shell(self.env.path(), &environment).args(["-ec", script]),
             "",
         );
         assert_eq!(done.code, Some(0), "{script}: {done:#?}");
@@ -90,19 +90,19 @@ impl Operator {
         let config = Config {
             listen: any,
             local_listen: any,
-            state_dir: self.site.path().join(workspace),
+            state_dir: self.env.path().join(workspace),
             proxies: Proxies::new(&[self.apis.proxy.parse().unwrap()], None, |_| None).unwrap(),
             authorities: self.apis.certificate.clone().into_bytes(),
             ..Config::default()
         };
-        let token = std::fs::read_to_string(self.site.path().join("token")).unwrap();
+        let token = std::fs::read_to_string(self.env.path().join("token")).unwrap();
         let client = Client::builder()
-            .endpoints([&self.site.url])
+            .endpoints([&self.env.url])
             .enforces_destinations()
             .sandbox_token(token.trim());
         let client = client.workspace(workspace).sandbox("s").build().unwrap();
         let agent = Agent::start(config, client).await.unwrap();
-        agent.ready(BOUND).await.unwrap();
+        agent.ready(TIMEOUT).await.unwrap();
         Program(agent)
     }
 
@@ -128,7 +128,7 @@ impl Program {
         if !betas.is_empty() {
             request = request.header("anthropic-beta", betas);
         }
-        request.timeout(BOUND).send().await.unwrap()
+        request.timeout(TIMEOUT).send().await.unwrap()
     }
 
     async fn send(&self, path: &str, body: Option<Value>, betas: &str) -> (u16, Value) {
@@ -155,8 +155,8 @@ impl Program {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_commands_of_the_readme_end_with_the_answer_of_claude() {
     let operator = Operator::start().await;
-    operator.site.write("agent.py", AGENT_PY);
-    // The site has its own replica, and `cargo test` needs no bubblewrap. `.ci/run` also runs the example unchanged.
+    operator.env.write("agent.py", AGENT_PY);
+    // The test environment has its own replica, and `cargo test` needs no bubblewrap. `.ci/run` also runs the example unchanged.
     let commands = blocks(README, "Example: Vertex AI")
         .concat()
         .replace("evermint up\n", "")
@@ -173,7 +173,7 @@ async fn the_commands_of_the_readme_end_with_the_answer_of_claude() {
     let statuses: Vec<u16> = calls.iter().map(|call| call.status).collect();
     assert_eq!(statuses, [200, 200], "{calls:#?}");
     assert_eq!(calls[1].body["anthropic_version"], "2026-10-21");
-    operator.site.stop().await;
+    operator.env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -241,7 +241,7 @@ async fn the_requested_model_selects_the_route_in_each_protocol_of_vertex() {
         assert_eq!(one, list["models"][2]);
     }
     assert!(operator.apis.calls().is_empty());
-    operator.site.stop().await;
+    operator.env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -276,7 +276,7 @@ async fn only_a_provider_without_a_region_uses_a_second_one() {
     operator.apis.block(GLOBAL);
     assert_eq!(free.ask(MESSAGES, models[0]).await.0, 503);
     assert_eq!(operator.trail(), [at(CENTRAL, 400)]);
-    operator.site.stop().await;
+    operator.env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -319,7 +319,7 @@ async fn a_request_of_claude_code_is_fitted_to_vertex_and_to_the_model_of_the_ro
         let (status, calls) = send(&body, betas).await;
         assert_eq!((status, calls.len()), (400, 1), "{body}");
     }
-    operator.site.stop().await;
+    operator.env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -358,7 +358,7 @@ async fn a_feature_of_a_beta_reaches_vertex_or_fails_visibly() {
         response.headers()["x-evermint-changed"],
         "without the betas new-2020-01-01"
     );
-    operator.site.stop().await;
+    operator.env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -380,7 +380,7 @@ async fn a_context_cache_names_its_model_in_the_project_of_the_route() {
             "gemini-2.5-pro"
         );
     }
-    operator.site.stop().await;
+    operator.env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -421,7 +421,7 @@ async fn each_url_from_the_azure_portal_serves_every_api_of_its_resource() {
     let checked =
         operator.run("evermint inference set --workspace w0 --provider p0 --model responses-only");
     assert!(checked.out.contains("answered 200"), "{checked:#?}");
-    operator.site.stop().await;
+    operator.env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -444,7 +444,7 @@ async fn a_route_reaches_a_watsonx_deployment_by_each_form_of_its_url() {
         assert!(checked.out.contains("answered 200"), "{url}: {checked:#?}");
         assert_eq!(operator.apis.calls().len(), 1, "{url}");
     }
-    operator.site.stop().await;
+    operator.env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -452,10 +452,10 @@ async fn calls_name_a_quota_project_if_the_provider_has_one_or_google_asks_for_i
     let operator = Operator::start().await;
     let models = ["claude-sonnet-5-5"];
     let plain = operator.agent("plain", &[(VERTEX, &models)]).await;
-    let key = std::fs::read_to_string(operator.site.path().join("sa.json")).unwrap();
+    let key = std::fs::read_to_string(operator.env.path().join("sa.json")).unwrap();
     let mut key: Value = serde_json::from_str(&key).unwrap();
     key["quota_project_id"] = "billed".into();
-    operator.site.write("sa.json", &key.to_string());
+    operator.env.write("sa.json", &key.to_string());
     let billed = operator.agent("billed", &[(VERTEX, &models)]).await;
     let projects = async |program: &Program| {
         program.answerer(MESSAGES, "any").await;
@@ -466,7 +466,7 @@ async fn calls_name_a_quota_project_if_the_provider_has_one_or_google_asks_for_i
     assert_eq!(projects(&billed).await, ["billed"]);
     operator.apis.require_quota_project();
     assert_eq!(projects(&plain).await, ["", "evermint-test"]);
-    operator.site.stop().await;
+    operator.env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -505,7 +505,7 @@ async fn other_calls_reach_the_api_that_has_their_object() {
         (call.method.as_str(), &call.body["model"]),
         ("POST", &json!("painter"))
     );
-    operator.site.stop().await;
+    operator.env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -532,13 +532,13 @@ async fn watsonx_answers_without_a_model_gateway_and_with_one() {
         let call = operator.apis.calls().pop().unwrap();
         assert_eq!(call.header("x-ibm-project-id"), PROJECT);
     }
-    operator.site.stop().await;
+    operator.env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_check_makes_one_call_and_its_failure_is_a_warning() {
     let operator = Operator::start().await;
-    operator.site.write("wrong", "a-wrong-secret");
+    operator.env.write("wrong", "a-wrong-secret");
     operator.run(&format!(
         "evermint provider create vertex {VERTEX} --config region=global
          evermint provider create azure {AZURE} --config resource=two
@@ -581,22 +581,22 @@ async fn the_check_makes_one_call_and_its_failure_is_a_warning() {
     }
     assert_eq!(set("vertex --model claude-typo --no-check").err, "");
     assert!(operator.apis.calls().is_empty());
-    operator.site.stop().await;
+    operator.env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_audit_trail_records_that_the_check_read_a_token() {
-    let site = Site::guarded().await;
-    site.write("key", KEY);
+    let env = TestEnv::start().await;
+    env.write("key", KEY);
     let closed = format!("--config=base_url=http://{}", free_address());
     let key = "--credential=OPENAI_API_KEY=@key";
-    site.done(&["provider", "create", "p", "--type=openai", key, &closed]);
-    let mut set = site.command(&["inference", "set", "--provider=p", "--model=m"]);
-    let done = ran(set.env_remove("EVERMINT_NO_CHECK"), "");
+    env.run_ok(&["provider", "create", "p", "--type=openai", key, &closed]);
+    let mut set = env.command(&["inference", "set", "--provider=p", "--model=m"]);
+    let done = run_with_input(set.env_remove("EVERMINT_NO_CHECK"), "");
     assert!(done.err.contains("its check failed"), "{done:#?}");
-    let is_recorded = |ran: &Ran| ran.out.contains("read-token");
-    site.until(&["audit", "export"], is_recorded).await;
-    site.stop().await;
+    let is_recorded = |ran: &CommandResult| ran.out.contains("read-token");
+    env.run_until(&["audit", "export"], is_recorded).await;
+    env.stop().await;
 }
 
 /// When a model ends, its row in the table is replaced, and this test finds its other places.

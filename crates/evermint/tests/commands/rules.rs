@@ -7,34 +7,34 @@ use std::process::{Child, Stdio};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
-use crate::site::Site;
+use crate::test_env::TestEnv;
 
-/// A site with a provider `crm`, whose API answers everything. Returns the URL of the API.
-async fn site(endpoint: &str) -> (Site, String) {
+/// A test environment with a provider `crm`, whose API answers everything. Returns the URL of the API.
+async fn test_env(endpoint: &str) -> (TestEnv, String) {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
     let answer = async || r#"{"usage":{"prompt_tokens":11,"completion_tokens":5}}"#;
     tokio::spawn(axum::serve(listener, axum::Router::new().fallback(answer)).into_future());
-    let site = Site::guarded().await;
+    let env = TestEnv::start().await;
     let profile = format!(
         "id: crm\ncredentials: [{{name: key, env_vars: [CRM_KEY], auth_style: bearer}}]\n\
          endpoints: [{{host: 127.0.0.1, port: {port}, {endpoint}}}]\n\
          inference: [{{base_url: 'http://127.0.0.1:{port}/v1'}}]\n"
     );
-    site.done(&[
+    env.run_ok(&[
         "provider",
         "profile",
         "import",
-        &site.write("crm.yaml", &profile),
+        &env.write("crm.yaml", &profile),
     ]);
-    site.done(&[
+    env.run_ok(&[
         "provider",
         "create",
         "crm",
         "--type=crm",
         "--credential=CRM_KEY=the-live-key",
     ]);
-    (site, format!("http://127.0.0.1:{port}"))
+    (env, format!("http://127.0.0.1:{port}"))
 }
 
 /// A command under an agent, which waits for the end of its input.
@@ -44,10 +44,10 @@ struct Program {
 }
 
 impl Program {
-    fn start(site: &Site, options: &[&str]) -> Self {
+    fn start(env: &TestEnv, options: &[&str]) -> Self {
         let command = ["--", "sh", "-c", "env; echo; cat; exit 7"];
-        let mut command = site.command(&[&["agent", "run"], options, &command].concat());
-        let admin = site.path().join("admin");
+        let mut command = env.command(&[&["agent", "run"], options, &command].concat());
+        let admin = env.path().join("admin");
         let header = format!("Bearer {}", std::fs::read_to_string(&admin).unwrap());
         command
             .env("OWN_HEADER", header)
@@ -88,8 +88,8 @@ impl Program {
     }
 }
 
-fn sandboxes(site: &Site) -> Vec<Value> {
-    site.json(&["sandbox", "list"])["sandboxes"]
+fn sandboxes(env: &TestEnv) -> Vec<Value> {
+    env.json(&["sandbox", "list"])["sandboxes"]
         .as_array()
         .unwrap()
         .clone()
@@ -97,17 +97,18 @@ fn sandboxes(site: &Site) -> Vec<Value> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rules_of_profile_and_attachment_bind_the_calls_of_a_task() {
-    let (site, api) =
-        site("protocol: rest, access: read-write, deny_rules: [{method: GET, path: /admin/**}]")
-            .await;
+    let (env, api) = test_env(
+        "protocol: rest, access: read-write, deny_rules: [{method: GET, path: /admin/**}]",
+    )
+    .await;
     let options = [
         "--provider=crm",
         "--access=read-only",
         "--allow=POST /v1/chat/*",
         "--call-log=calls",
     ];
-    let program = Program::start(&site, &options);
-    let name = sandboxes(&site)[0]["name"].as_str().unwrap().to_owned();
+    let program = Program::start(&env, &options);
+    let name = sandboxes(&env)[0]["name"].as_str().unwrap().to_owned();
     let calls = [
         ("GET", "/items?key=private", 200, ""),
         (
@@ -129,8 +130,8 @@ async fn rules_of_profile_and_attachment_bind_the_calls_of_a_task() {
     }
     assert_eq!(program.end(), Some(7));
 
-    let listed = site.json(&["sandbox", "calls", &name]);
-    let written = std::fs::read_to_string(site.path().join("calls")).unwrap();
+    let listed = env.json(&["sandbox", "calls", &name]);
+    let written = std::fs::read_to_string(env.path().join("calls")).unwrap();
     let lines: Vec<Value> = written
         .lines()
         .map(|line| serde_json::from_str(line).unwrap())
@@ -161,29 +162,29 @@ async fn rules_of_profile_and_attachment_bind_the_calls_of_a_task() {
         totals["usage"]["input_tokens"]
     ]);
     assert_eq!(found, json!([4, 2, 11]));
-    let table = site.done(&["sandbox", "calls", &name, "--limit=1"]).out;
+    let table = env.run_ok(&["sandbox", "calls", &name, "--limit=1"]).out;
     assert!(
         table.contains("11 in, 5 out") && !table.contains("/admin"),
         "{table}"
     );
-    let elsewhere = site.run(&["--workspace=other", "sandbox", "calls", &name]);
+    let elsewhere = env.run(&["--workspace=other", "sandbox", "calls", &name]);
     assert!(
         elsewhere.code != Some(0) && elsewhere.out.is_empty(),
         "{elsewhere:?}"
     );
-    site.stop().await;
+    env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_reader_that_would_ignore_rules_gets_no_token() {
-    let (site, api) = site("protocol: rest").await;
-    site.done(&["sandbox", "create", "box", "--provider=crm"]);
-    let token = site.json(&["sandbox", "token", "box"])["token"]
+    let (env, api) = test_env("protocol: rest").await;
+    env.run_ok(&["sandbox", "create", "box", "--provider=crm"]);
+    let token = env.json(&["sandbox", "token", "box"])["token"]
         .as_str()
         .unwrap()
         .to_owned();
     let is_served = async || {
-        let request = reqwest::Client::new().get(format!("{}/v1/token/crm", site.url));
+        let request = reqwest::Client::new().get(format!("{}/v1/token/crm", env.url));
         let by_http = request
             .bearer_auth(&token)
             .send()
@@ -192,14 +193,14 @@ async fn a_reader_that_would_ignore_rules_gets_no_token() {
             .text()
             .await
             .unwrap();
-        let bundle = site.done(&["sandbox", "bundle", "box", "--reveal"]).out;
+        let bundle = env.run_ok(&["sandbox", "bundle", "box", "--reveal"]).out;
         [by_http, bundle].map(|answer| answer.contains("the-live-key"))
     };
     assert_eq!(is_served().await, [true; 2]);
-    site.done(&["sandbox", "attach", "box", "crm", "--deny=DELETE"]);
+    env.run_ok(&["sandbox", "attach", "box", "crm", "--deny=DELETE"]);
     assert_eq!(is_served().await, [false; 2]);
 
-    let before = sandboxes(&site);
+    let before = sandboxes(&env);
     assert_eq!(
         before[0]["attachments"][0]["deny_rules"],
         json!(["DELETE /**"])
@@ -211,17 +212,17 @@ async fn a_reader_that_would_ignore_rules_gets_no_token() {
         "--variable=CRM_KEY=KEY",
     ] {
         assert_ne!(
-            site.run(&["sandbox", "attach", "box", "crm", wrong]).code,
+            env.run(&["sandbox", "attach", "box", "crm", wrong]).code,
             Some(0),
             "{wrong}"
         );
     }
-    site.done(&["sandbox", "attach", "box", "crm"]);
-    assert_eq!(sandboxes(&site), before);
-    site.done(&["sandbox", "attach", "box", "crm", "--access=full"]);
+    env.run_ok(&["sandbox", "attach", "box", "crm"]);
+    assert_eq!(sandboxes(&env), before);
+    env.run_ok(&["sandbox", "attach", "box", "crm", "--access=full"]);
     assert_eq!(is_served().await, [true; 2]);
 
-    site.done(&[
+    env.run_ok(&[
         "inference",
         "set",
         "--provider=crm",
@@ -229,7 +230,7 @@ async fn a_reader_that_would_ignore_rules_gets_no_token() {
         "--limit-models",
     ]);
     assert_eq!(is_served().await, [false; 2]);
-    let program = Program::start(&site, &["--sandbox=box"]);
+    let program = Program::start(&env, &["--sandbox=box"]);
     for (model, status) in [("small", 200), ("large", 403)] {
         let call = program.call(
             "POST",
@@ -239,15 +240,15 @@ async fn a_reader_that_would_ignore_rules_gets_no_token() {
         assert_eq!(call.await, status);
     }
     program.end();
-    site.stop().await;
+    env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_sandbox_of_a_command_ends_with_it_in_any_case() {
-    let (site, _) = site("protocol: rest").await;
+    let (env, _) = test_env("protocol: rest").await;
     for signal in [Signal::TERM, Signal::HUP] {
-        let mut program = Program::start(&site, &["--provider=crm"]);
-        assert!(sandboxes(&site)[0]["expires_at"].is_string());
+        let mut program = Program::start(&env, &["--provider=crm"]);
+        assert!(sandboxes(&env)[0]["expires_at"].is_string());
         let variables = format!("{:?}", program.variables);
         assert!(
             !variables.contains("OWN_") && !variables.contains("EVERMINT_"),
@@ -257,7 +258,7 @@ async fn the_sandbox_of_a_command_ends_with_it_in_any_case() {
         let _input = program.process.stdin.take();
         kill_process(Pid::from_child(&program.process), signal).unwrap();
         assert_eq!(program.end(), Some(128 + signal.as_raw()));
-        assert_eq!(sandboxes(&site), Vec::<Value>::new());
+        assert_eq!(sandboxes(&env), Vec::<Value>::new());
     }
     for wrong in [
         &["--provider=crm", "--provider=missing", "--", "true"][..],
@@ -267,21 +268,21 @@ async fn the_sandbox_of_a_command_ends_with_it_in_any_case() {
         &["--sandbox=box", "--access=read-only", "--", "true"],
         &["--", "true"],
     ] {
-        let ran = site.run(&[&["agent", "run"], wrong].concat());
+        let ran = env.run(&[&["agent", "run"], wrong].concat());
         assert!(matches!(ran.code, Some(1..=9)), "{wrong:?}: {ran:?}");
-        assert_eq!(sandboxes(&site), Vec::<Value>::new(), "{wrong:?}");
+        assert_eq!(sandboxes(&env), Vec::<Value>::new(), "{wrong:?}");
     }
-    let mut killed = Program::start(&site, &["--provider=crm", "--ttl=4s"]);
+    let mut killed = Program::start(&env, &["--provider=crm", "--ttl=4s"]);
     killed.process.kill().unwrap();
     killed.end();
-    site.until(&["sandbox", "list"], |ran| !ran.out.contains("run-"))
+    env.run_until(&["sandbox", "list"], |ran| !ran.out.contains("run-"))
         .await;
-    site.stop().await;
+    env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_protection_that_is_not_enforced_gives_a_warning() {
-    let site = Site::start().await;
+    let env = TestEnv::start().await;
     for (n, (fields, warned)) in [
         (
             "protocol: rest, access: read-only, enforcement: enforce",
@@ -311,11 +312,11 @@ async fn a_protection_that_is_not_enforced_gives_a_warning() {
     {
         let profile =
             format!("id: p{n}\nendpoints: [{{host: api.example, port: 443, {fields}}}]\n");
-        let ran = site.done(&[
+        let ran = env.run_ok(&[
             "provider",
             "profile",
             "import",
-            &site.write("p.yaml", &profile),
+            &env.write("p.yaml", &profile),
         ]);
         let told = ran.out + &ran.err;
         assert_eq!(
@@ -325,5 +326,5 @@ async fn a_protection_that_is_not_enforced_gives_a_warning() {
         );
         assert!(told.contains(warned), "{fields}: {told}");
     }
-    site.stop().await;
+    env.stop().await;
 }

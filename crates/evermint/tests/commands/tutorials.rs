@@ -2,7 +2,7 @@
 
 use crate::docs::shell;
 use crate::registration::Cloud;
-use crate::site::ran;
+use crate::test_env::run_with_input;
 
 const PAGES: [(&str, &str, &str); 4] = [
     (
@@ -29,22 +29,22 @@ const PAGES: [(&str, &str, &str); 4] = [
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_tutorial_leads_to_a_live_token() {
-    let site = Cloud::site().await;
-    let account = site.handle().service_account("robot@example.test").unwrap();
-    site.write("app.pem", account.private_key_pem.expose());
-    site.write("secret.txt", "long-lived-secret");
+    let env = Cloud::test_env().await;
+    let account = env.issuer().service_account("robot@example.test").unwrap();
+    env.write("app.pem", account.private_key_pem.expose());
+    env.write("secret.txt", "long-lived-secret");
     let environment = [
-        ("EVERMINT_GATEWAY", site.url.clone()),
+        ("EVERMINT_GATEWAY", env.url.clone()),
         ("AWS_ACCESS_KEY_ID", "AKIAIOSFODNN7EXAMPLE".to_owned()),
         ("AWS_SECRET_ACCESS_KEY", "long-lived-secret-key".to_owned()),
     ];
     for (page, sandbox, variable) in PAGES {
         let blocks = page.split("```sh\n").skip(1);
         let commands: String = blocks.map(|b| b.split("```").next().unwrap()).collect();
-        let mut shell = shell(site.path(), &environment);
-        let done = ran(shell.args(["-exc", &commands]), "");
+        let mut shell = shell(env.path(), &environment);
+        let done = run_with_input(shell.args(["-exc", &commands]), "");
         assert_eq!(done.code, Some(0), "{done:#?}");
-        let bundle = site.json(&["sandbox", "bundle", sandbox, "--reveal"]);
+        let bundle = env.json(&["sandbox", "bundle", sandbox, "--reveal"]);
         let token = &bundle["credentials"][0]["token"]["values"][variable];
         let is_minted = token.as_str().is_some_and(|token| token.contains("minted"));
         assert!(is_minted, "{variable}: {bundle:#}");
@@ -55,5 +55,5 @@ async fn each_tutorial_leads_to_a_live_token() {
             "other secrets stay in the cluster: {bundle:#}"
         );
     }
-    site.stop().await;
+    env.stop().await;
 }

@@ -1,12 +1,12 @@
 //! Sources of values: no secret has to be on the command line.
 
-use crate::site::{Site, ran};
+use crate::test_env::{TestEnv, run_with_input};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_value_is_read_from_a_file_standard_input_the_environment_or_the_line() {
-    let site = Site::start().await;
-    let file = site.write("value", "from-a-file\n");
-    let mut create = site.command(&[
+    let env = TestEnv::start().await;
+    let file = env.write("value", "from-a-file\n");
+    let mut create = env.command(&[
         "provider",
         "create",
         "api",
@@ -21,7 +21,7 @@ async fn a_value_is_read_from_a_file_standard_input_the_environment_or_the_line(
         .env("C_VALUE", "from-the-environment")
         .env("D", "by-its-name")
         .env("REGION", "europe-west4");
-    let created = ran(&mut create, "from-standard-input\r\n");
+    let created = run_with_input(&mut create, "from-standard-input\r\n");
     assert_eq!(created.code, Some(0), "{created:#?}");
     assert_eq!(created.err, "");
     assert!(created.out.contains("region=europe-west4"), "{created:?}");
@@ -32,7 +32,7 @@ async fn a_value_is_read_from_a_file_standard_input_the_environment_or_the_line(
         "--credential=E=plain-e",
         "--credential=F=plain-f",
     ];
-    let warned = site.done(&plain);
+    let warned = env.run_ok(&plain);
     assert_eq!(warned.err.matches("warning").count(), 1, "{warned:?}");
     assert!(
         warned.err.contains("E, F on the command line"),
@@ -40,8 +40,8 @@ async fn a_value_is_read_from_a_file_standard_input_the_environment_or_the_line(
     );
     assert!(!format!("{warned:?}").contains("plain-e"));
 
-    site.done(&["sandbox", "create", "box", "--provider=api"]);
-    let bundle = site.json(&["sandbox", "bundle", "box", "--reveal"]);
+    env.run_ok(&["sandbox", "create", "box", "--provider=api"]);
+    let bundle = env.json(&["sandbox", "bundle", "box", "--reveal"]);
     let credentials = bundle["credentials"].as_array().unwrap();
     for (key, value) in [
         ("A", "from-a-file"),
@@ -54,15 +54,15 @@ async fn a_value_is_read_from_a_file_standard_input_the_environment_or_the_line(
         let found = credentials.iter().find(|c| c["key"] == key).unwrap();
         assert_eq!(found["token"]["values"][key], value);
     }
-    site.stop().await;
+    env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_value_that_cannot_be_read_is_told_by_its_source() {
-    let site = Site::start().await;
-    let empty = site.write("empty", "\n");
-    let huge = site.write("huge", &"x".repeat((1 << 20) + 1));
-    let long = site.write("long", &"x".repeat(9000));
+    let env = TestEnv::start().await;
+    let empty = env.write("empty", "\n");
+    let huge = env.write("huge", &"x".repeat((1 << 20) + 1));
+    let long = env.write("long", &"x".repeat(9000));
     for (sources, code, told) in [
         (&["A=@/nonexistent"][..], 1, "cannot read /nonexistent"),
         (&[&format!("A=@{empty}")], 2, "empty is empty"),
@@ -86,20 +86,20 @@ async fn a_value_that_cannot_be_read_is_told_by_its_source() {
         for source in sources {
             args.extend(["--credential", *source]);
         }
-        let refused = site.run(&args);
+        let refused = env.run(&args);
         assert_eq!(refused.code, Some(code), "{sources:?}: {refused:#?}");
         assert!(refused.err.contains(told), "{sources:?}: {refused:#?}");
     }
-    let list = site.json(&["provider", "list"]);
+    let list = env.json(&["provider", "list"]);
     assert_eq!(list["providers"], serde_json::json!([]));
-    site.stop().await;
+    env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn material_that_a_strategy_knows_to_be_secret_is_warned_of_and_kept_secret() {
-    let site = Site::start().await;
-    site.done(&["provider", "create", "crm", "--type=generic-oauth2"]);
-    let url = format!("--token-url={}", site.issuer.token_url());
+    let env = TestEnv::start().await;
+    env.run_ok(&["provider", "create", "crm", "--type=generic-oauth2"]);
+    let url = format!("--token-url={}", env.issuer.token_url());
     let configure = [
         "provider",
         "refresh",
@@ -112,7 +112,7 @@ async fn material_that_a_strategy_knows_to_be_secret_is_warned_of_and_kept_secre
         "--secret-material-key=client_id",
         &url,
     ];
-    let warned = site.done(&configure);
+    let warned = env.run_ok(&configure);
     assert!(
         warned
             .err
@@ -120,8 +120,8 @@ async fn material_that_a_strategy_knows_to_be_secret_is_warned_of_and_kept_secre
         "{warned:?}"
     );
     for output in ["json", "yaml", "table"] {
-        let shown = site.done(&["provider", "refresh", "status", "crm", "-o", output]);
+        let shown = env.run_ok(&["provider", "refresh", "status", "crm", "-o", output]);
         assert!(!shown.out.contains("crm-secret"), "{shown:?}");
     }
-    site.stop().await;
+    env.stop().await;
 }

@@ -10,7 +10,7 @@ use evermint::settings::Settings;
 use evermint_core::port::StateView as _;
 use evermint_ports::free_port;
 
-use crate::site::{program, start_replica as start};
+use crate::test_env::{program, start_replica as start};
 
 const FREE: (Ipv4Addr, u16) = (Ipv4Addr::LOCALHOST, 0);
 

@@ -8,7 +8,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::docs::{Serving, shell};
-use crate::site::ran;
+use crate::test_env::run_with_input;
 
 pub(super) const FREE_PORTS: &str = "--peer-listen 127.0.0.1:0 --admin-listen 127.0.0.1:0";
 const CREATE: &str =
@@ -35,7 +35,7 @@ impl User {
 
     #[track_caller]
     pub(super) fn expect(&self, script: &str, code: i32, words: &str) {
-        let done = ran(&mut self.shell(script), "");
+        let done = run_with_input(&mut self.shell(script), "");
         assert!(
             done.code == Some(code) && done.out.contains(words),
             "{script}: {done:#?}"
@@ -64,7 +64,7 @@ impl User {
 
 impl Drop for User {
     fn drop(&mut self) {
-        ran(&mut self.shell("evermint down"), "");
+        run_with_input(&mut self.shell("evermint down"), "");
     }
 }
 

@@ -10,7 +10,7 @@ use axum::routing::post;
 use reqwest::Url;
 
 use super::service::{Request, Service, redirect};
-use crate::site::Site;
+use crate::test_env::TestEnv;
 
 /// A token endpoint that grants every request.
 struct Recorder {
@@ -58,7 +58,7 @@ impl Recorder {
     }
 
     /// Runs the command, and returns to it as the browser does after a login here.
-    async fn log_in(&self, site: &Site, more: &[&str]) {
+    async fn log_in(&self, env: &TestEnv, more: &[&str]) {
         let (page, token_url) = (self.page(), self.token_url());
         let login = [
             "provider",
@@ -69,7 +69,7 @@ impl Recorder {
             &page,
             &token_url,
         ];
-        let mut command = site.command(&[&login[..], more].concat());
+        let mut command = env.command(&[&login[..], more].concat());
         command.stdin(Stdio::null()).stdout(Stdio::null());
         let mut child = command.stderr(Stdio::piped()).spawn().unwrap();
         let (mut err, mut said) = (BufReader::new(child.stderr.take().unwrap()), String::new());
@@ -93,7 +93,7 @@ impl Recorder {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_login_at_another_issuer_sends_neither_issuer_anything_of_the_other() {
-    let site = Site::start().await;
+    let env = TestEnv::start().await;
     let (old, new, public) = (
         Recorder::start("old").await,
         Recorder::start("new").await,
@@ -102,7 +102,7 @@ async fn a_login_at_another_issuer_sends_neither_issuer_anything_of_the_other() 
     let secret = |name: &str| {
         format!(
             "--credential=client_secret=@{}",
-            site.write(name, &format!("secret-of-{name}"))
+            env.write(name, &format!("secret-of-{name}"))
         )
     };
     let create = [
@@ -111,13 +111,13 @@ async fn a_login_at_another_issuer_sends_neither_issuer_anything_of_the_other() 
         "--config=client_id=crm",
         &secret("old"),
     ];
-    old.log_in(&site, &create).await;
+    old.log_in(&env, &create).await;
 
     for (half, missing) in [
         (new.page(), "--token-url"),
         (new.token_url(), "--authorization-endpoint"),
     ] {
-        let refused = site.run(&[
+        let refused = env.run(&[
             "provider",
             "login",
             "crm",
@@ -128,8 +128,8 @@ async fn a_login_at_another_issuer_sends_neither_issuer_anything_of_the_other() 
         assert_eq!(refused.code, Some(2), "{refused:?}");
         assert!(refused.err.contains(missing), "{refused:?}");
     }
-    new.log_in(&site, &[&secret("new")]).await;
-    public.log_in(&site, &[]).await;
+    new.log_in(&env, &[&secret("new")]).await;
+    public.log_in(&env, &[]).await;
 
     for issuer in [&old, &new, &public] {
         let (name, received) = (issuer.name, issuer.received());
@@ -147,17 +147,17 @@ async fn a_login_at_another_issuer_sends_neither_issuer_anything_of_the_other() 
             "{received}"
         );
     }
-    let status = site.json(&["provider", "refresh", "status", "crm"]);
+    let status = env.json(&["provider", "refresh", "status", "crm"]);
     assert_eq!(
         status["refreshes"][0]["token_url"],
         format!("{}/token", public.url)
     );
     assert!(
-        site.done(&["provider", "get", "crm"])
+        env.run_ok(&["provider", "get", "crm"])
             .out
             .contains(&format!("{}/auth", public.url))
     );
-    site.stop().await;
+    env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -165,11 +165,11 @@ async fn a_redirect_that_names_another_issuer_than_the_setting_is_refused() {
     let play = |request: &Request| {
         (request.path == "/authorize").then(|| redirect(request, "&iss=https://other.example"))
     };
-    let (site, service) = (Site::start().await, Service::start(play).await);
+    let (env, service) = (TestEnv::start().await, Service::start(play).await);
     let options = "--type=generic-oauth2 --config=client_id=app --token-url=URL/token \
         --authorization-endpoint=URL/authorize --config=authorization_issuer=URL";
-    let said = service.log_in(&site, options).await.unwrap_err();
+    let said = service.log_in(&env, options).await.unwrap_err();
     assert!(said.contains("RFC 9207"), "{said}");
     assert!(service.requests("/token").is_empty());
-    site.stop().await;
+    env.stop().await;
 }

@@ -7,7 +7,7 @@ use serde_json::json;
 use super::browser::Browser;
 use super::connector::App;
 use super::service::{Request, Service, redirect, tokens};
-use crate::site::Site;
+use crate::test_env::TestEnv;
 
 /// A connector at an issuer that has its tenants in the path, and never grants `write`.
 async fn of_tenants() -> App {
@@ -20,7 +20,7 @@ async fn of_tenants() -> App {
         _ => None,
     };
     let app = App {
-        site: Site::start().await,
+        env: TestEnv::start().await,
         service: Service::start(play).await,
     };
     let at = |page: &str| format!("{}/{{ORG}}/{page}", app.service.url);
@@ -33,9 +33,9 @@ async fn of_tenants() -> App {
         "config": [{"name": "ORG", "aliases": ["org"], "required": true, "format": "label"}],
         "credentials": [{"name": "token", "env_vars": ["TOKEN"], "auth_style": "bearer", "refresh": refresh}],
     });
-    app.site.write("crm.yaml", &profile.to_string());
-    app.done("provider profile import crm.yaml");
-    let created = app.done(
+    app.env.write("crm.yaml", &profile.to_string());
+    app.run_ok("provider profile import crm.yaml");
+    let created = app.run_ok(
         "connector create calendar --type crm --config client_id=app --scope read --app-name Acme",
     );
     assert!(created.err.contains("--config ORG="), "{created:#?}");
@@ -45,7 +45,7 @@ async fn of_tenants() -> App {
 async fn connect_ann(app: &App) {
     let link = app.link("ann", "--config org=acme --scope files --scope write");
     let returned = Browser::default().follow(&link).await.unwrap();
-    let confirmed = app.done(&format!("connector confirm calendar --user ann {returned}"));
+    let confirmed = app.run_ok(&format!("connector confirm calendar --user ann {returned}"));
     assert!(
         confirmed.err.contains("has not granted write"),
         "{confirmed:#?}"
@@ -61,7 +61,7 @@ async fn a_later_link_keeps_the_tenant_and_the_granted_scopes() {
         app.service.received("/acme/authorize", "scope"),
         ["read files write", "read files"]
     );
-    app.done("connector update calendar --scope read --scope admin");
+    app.run_ok("connector update calendar --scope read --scope admin");
     let shown = &app.json("explain calendar --user ann")["connection"];
     let facts = ["scopes", "missing_scopes", "account", "account_name"].map(|name| &shown[name]);
     assert_eq!(
@@ -69,35 +69,35 @@ async fn a_later_link_keeps_the_tenant_and_the_granted_scopes() {
         json!([["files", "read"], ["admin"], "U1", "a@acme.example"])
     );
 
-    let declared = app.done("export").out;
-    app.site.write(
+    let declared = app.run_ok("export").out;
+    app.env.write(
         "all.yaml",
         &declared.replace("app_name: Acme", "app_name: Other"),
     );
-    app.done("apply -f all.yaml");
-    assert!(app.done("connector get calendar").out.contains("Other"));
-    app.done("connector rotate calendar --user ann");
-    app.site.stop().await;
+    app.run_ok("apply -f all.yaml");
+    assert!(app.run_ok("connector get calendar").out.contains("Other"));
+    app.run_ok("connector rotate calendar --user ann");
+    app.env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn grants_from_a_backup_work_in_another_cluster() {
     let (old, new) = (of_tenants().await, of_tenants().await);
     connect_ann(&old).await;
-    old.done("connector rotate calendar --user ann");
-    old.site.write(
+    old.run_ok("connector rotate calendar --user ann");
+    old.env.write(
         "bob.jsonl",
         r#"{"user": "bob", "access_token": "lasting:1", "config": {"org": "other"}}"#,
     );
-    old.done("connector import calendar bob.jsonl");
-    old.done("cluster backup --out backup");
-    let file = new.site.path().join("grants.jsonl");
+    old.run_ok("connector import calendar bob.jsonl");
+    old.run_ok("cluster backup --out backup");
+    let file = new.env.path().join("grants.jsonl");
     let export = format!(
         "connector export calendar --gateway http://127.0.0.1:9 --backup backup --out {} --kek-file",
         file.display()
     );
     old.fails(
-        &format!("{export} {}/kek", new.site.path().display()),
+        &format!("{export} {}/kek", new.env.path().display()),
         "cannot read",
     );
     old.fails(
@@ -108,14 +108,14 @@ async fn grants_from_a_backup_work_in_another_cluster() {
     old.fails(&format!("{export} kek"), "new file");
     assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, 0o600);
 
-    new.done("connector import calendar grants.jsonl");
-    new.done("connector rotate calendar --user ann");
+    new.run_ok("connector import calendar grants.jsonl");
+    new.run_ok("connector rotate calendar --user ann");
     assert_eq!(
         new.service.received("/acme/token", "refresh_token"),
         ["rt-1"]
     );
     assert!(
-        new.done("connector get calendar --user ann")
+        new.run_ok("connector get calendar --user ann")
             .out
             .contains("a@acme.example")
     );
@@ -124,8 +124,8 @@ async fn grants_from_a_backup_work_in_another_cluster() {
         new.read(&client, "calendar?user=bob").await,
         (200, "lasting:1".to_owned())
     );
-    old.site.stop().await;
-    new.site.stop().await;
+    old.env.stop().await;
+    new.env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -133,16 +133,16 @@ async fn doctor_and_explain_sum_up_the_users_of_each_cause() {
     let app = App::start().await;
     let lines = ["user-1", "user-2", "user-3", "dead"]
         .map(|user| json!({"user": user, "refresh_token": user}).to_string());
-    app.site.write("grants.jsonl", &lines.join("\n"));
-    app.done("connector import calendar grants.jsonl");
+    app.env.write("grants.jsonl", &lines.join("\n"));
+    app.run_ok("connector import calendar grants.jsonl");
     app.run("connector rotate calendar --user dead");
     assert!(
-        app.done("doctor -o=json")
+        app.run_ok("doctor -o=json")
             .out
             .contains("1 of 4 users have to log in again")
     );
 
-    app.done("connector update calendar --credential client_secret=typo --no-check");
+    app.run_ok("connector update calendar --credential client_secret=typo --no-check");
     for user in ["user-1", "user-2"] {
         app.run(&format!("connector rotate calendar --user {user}"));
     }
@@ -151,11 +151,11 @@ async fn doctor_and_explain_sum_up_the_users_of_each_cause() {
         doctor.code == Some(1) && doctor.out.contains("1 connectors fail"),
         "{doctor:#?}"
     );
-    for said in [doctor.out, app.done("explain calendar").out] {
+    for said in [doctor.out, app.run_ok("explain calendar").out] {
         assert!(
             said.contains("calendar: 2 of 4 users") && said.contains("invalid_client"),
             "{said}"
         );
     }
-    app.site.stop().await;
+    app.env.stop().await;
 }

@@ -5,14 +5,14 @@ use serde_json::{Value, json};
 
 use super::browser::Browser;
 use super::service::{Request, Service, answer};
-use crate::site::{Ran, Site, ran};
+use crate::test_env::{CommandResult, TestEnv, run_with_input};
 
 const APP: &str = "https://app.example/done";
 const ALICE: &str = "alice+1@example.com";
 
 /// A replica with the connector `calendar`, and its issuer.
 pub(super) struct App {
-    pub(super) site: Site,
+    pub(super) env: TestEnv,
     pub(super) service: Service,
 }
 
@@ -29,11 +29,11 @@ impl App {
             _ => None,
         };
         let app = Self {
-            site: Site::start().await,
+            env: TestEnv::start().await,
             service: Service::start(play).await,
         };
-        app.site.write("secret.txt", "first-secret\n");
-        let created = app.done(
+        app.env.write("secret.txt", "first-secret\n");
+        let created = app.run_ok(
             "connector create calendar --type generic-oauth2 --config client_id=app --credential client_secret=@secret.txt \
              --authorization-endpoint URL/authorize --token-url URL/token --revoke-url URL/revoke --scope read",
         );
@@ -43,13 +43,13 @@ impl App {
     }
 
     /// `URL/` in `line` stands for the issuer. Without the slash, the placeholder could occur in a random confirmation.
-    pub(super) fn run(&self, line: &str) -> Ran {
+    pub(super) fn run(&self, line: &str) -> CommandResult {
         let line = line.replace("URL/", &format!("{}/", self.service.url));
-        self.site.run(&line.split_whitespace().collect::<Vec<_>>())
+        self.env.run(&line.split_whitespace().collect::<Vec<_>>())
     }
 
     #[track_caller]
-    pub(super) fn done(&self, line: &str) -> Ran {
+    pub(super) fn run_ok(&self, line: &str) -> CommandResult {
         let ran = self.run(line);
         assert_eq!(ran.code, Some(0), "{line}: {ran:#?}");
         ran
@@ -66,11 +66,11 @@ impl App {
 
     #[track_caller]
     pub(super) fn json(&self, line: &str) -> Value {
-        serde_json::from_str(&self.done(&format!("{line} -o=json")).out).unwrap()
+        serde_json::from_str(&self.run_ok(&format!("{line} -o=json")).out).unwrap()
     }
 
     pub(super) fn link(&self, user: &str, options: &str) -> Url {
-        let link = self.done(&format!(
+        let link = self.run_ok(&format!(
             "connector link calendar --user {user} --return-to {APP} {options}"
         ));
         link.out.trim().parse().unwrap()
@@ -81,7 +81,7 @@ impl App {
             .follow(&self.link(user, ""))
             .await
             .unwrap();
-        self.done(&format!(
+        self.run_ok(&format!(
             "connector confirm calendar --user {user} {returned}"
         ));
     }
@@ -99,7 +99,7 @@ impl App {
     /// Reads `/v1/token/PATH` as this client.
     pub(super) async fn read(&self, client: &Value, path: &str) -> (u16, String) {
         let http = reqwest::Client::builder().no_proxy().build().unwrap();
-        let request = http.get(format!("{}/v1/token/{path}", self.site.url));
+        let request = http.get(format!("{}/v1/token/{path}", self.env.url));
         let (id, secret) = (
             client["client_id"].as_str(),
             client["client_secret"].as_str(),
@@ -123,11 +123,11 @@ fn token_in(bundle: &Value) -> Option<&str> {
 #[tokio::test(flavor = "multi_thread")]
 async fn each_sandbox_gets_the_token_of_its_user_from_the_login_until_the_disconnect() {
     let app = App::start().await;
-    app.done(&format!(
+    app.run_ok(&format!(
         "sandbox create a --user {ALICE} --provider calendar"
     ));
-    app.done("sandbox create b --user bob --provider calendar");
-    assert!(app.done("sandbox get a").out.contains(ALICE));
+    app.run_ok("sandbox create b --user bob --provider calendar");
+    assert!(app.run_ok("sandbox get a").out.contains(ALICE));
     let before = app.bundle("a");
     assert_eq!(
         (token_in(&before), &before["logins"][0]["grant"]),
@@ -142,12 +142,12 @@ async fn each_sandbox_gets_the_token_of_its_user_from_the_login_until_the_discon
     assert!(token_in(&app.bundle("b")).is_some_and(|bobs| Some(bobs) != token_in(&after)));
     assert_eq!(app.users(), [ALICE, "bob"]);
     assert!(
-        app.done("connector get calendar --user bob")
+        app.run_ok("connector get calendar --user bob")
             .out
             .contains("fresh")
     );
 
-    app.done(&format!(
+    app.run_ok(&format!(
         "connector disconnect calendar --user {ALICE} --wait"
     ));
     assert!(
@@ -158,7 +158,7 @@ async fn each_sandbox_gets_the_token_of_its_user_from_the_login_until_the_discon
     );
     assert_eq!(token_in(&app.bundle("a")), None);
     assert_eq!(app.users(), ["bob"]);
-    app.site.stop().await;
+    app.env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -170,13 +170,13 @@ async fn a_sandbox_without_a_user_gets_no_connector() {
         "agent run --sandbox s --user bob -- true",
         "--user needs --provider",
     );
-    let ran = app.done("agent run --provider calendar --user bob -- printenv ACCESS_TOKEN");
+    let ran = app.run_ok("agent run --provider calendar --user bob -- printenv ACCESS_TOKEN");
     assert!(
         ran.err.contains(r#"user "bob" has not connected calendar"#),
         "{ran:#?}"
     );
     assert!(ran.out.starts_with("openshell:resolve:"), "{ran:#?}");
-    app.site.stop().await;
+    app.env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -184,17 +184,17 @@ async fn a_new_secret_applies_to_all_users() {
     let app = App::start().await;
     app.connect(ALICE).await;
     app.connect("bob").await;
-    app.site.write("secret.txt", "second-secret");
-    app.done("connector update calendar --credential client_secret=@secret.txt");
+    app.env.write("secret.txt", "second-secret");
+    app.run_ok("connector update calendar --credential client_secret=@secret.txt");
     let before = app.service.requests("/token").len();
-    app.done(&format!("connector rotate calendar --user {ALICE}"));
-    app.done("connector rotate calendar --user bob");
+    app.run_ok(&format!("connector rotate calendar --user {ALICE}"));
+    app.run_ok("connector rotate calendar --user bob");
     assert_eq!(
         app.service.received("/token", "client_secret")[before..],
         ["second-secret"; 2]
     );
     app.fails("connector update calendar", "nothing to change");
-    app.site.stop().await;
+    app.env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -247,15 +247,15 @@ async fn a_forwarded_replayed_altered_or_expired_link_connects_nobody() {
     );
     assert!(app.service.requests("/token").is_empty());
     assert!(app.users().is_empty());
-    app.site.stop().await;
+    app.env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_login_returns_only_to_listed_addresses() {
     let app = App::start().await;
     let link = |to: &str| format!("connector link calendar --user bob --return-to {to}");
-    assert!(app.done(&link(APP)).err.contains("may return to"));
-    app.done(&link("https://app.example/done?tab=2"));
+    assert!(app.run_ok(&link(APP)).err.contains("may return to"));
+    app.run_ok(&link("https://app.example/done?tab=2"));
     for foreign in [
         "https://other.example/done",
         "https://app.example.other.example/done",
@@ -263,19 +263,19 @@ async fn a_login_returns_only_to_listed_addresses() {
     ] {
         app.fails(&link(foreign), "return_to");
     }
-    app.done("connector update calendar --return-to https://other.example/done");
+    app.run_ok("connector update calendar --return-to https://other.example/done");
     let made = app.json(&link("https://other.example/done"));
     assert!(
         made["url"].as_str().unwrap().contains("/connect/"),
         "{made}"
     );
-    app.site.stop().await;
+    app.env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_client_of_an_app_reads_only_the_users_of_its_connector() {
     let app = App::start().await;
-    app.done("connector create mail --type generic-oauth2 --config client_id=m --authorization-endpoint URL/authorize --token-url URL/token");
+    app.run_ok("connector create mail --type generic-oauth2 --config client_id=m --authorization-endpoint URL/authorize --token-url URL/token");
     let own = app.json("client create own --connector calendar");
     let other = app.json("client create other --connector mail");
     app.fails(
@@ -295,7 +295,7 @@ async fn the_client_of_an_app_reads_only_the_users_of_its_connector() {
     assert_eq!((status, &refusal["error"]), (409, &json!("login-required")));
 
     let helper = |user: &str| {
-        let mut command = app.site.command(&[
+        let mut command = app.env.command(&[
             "credential",
             "kubectl",
             "--provider=calendar",
@@ -303,7 +303,7 @@ async fn the_client_of_an_app_reads_only_the_users_of_its_connector() {
             user,
         ]);
         command.env("EVERMINT_CLIENT_ID", own["client_id"].as_str().unwrap());
-        ran(
+        run_with_input(
             command.env(
                 "EVERMINT_CLIENT_SECRET",
                 own["client_secret"].as_str().unwrap(),
@@ -317,12 +317,12 @@ async fn the_client_of_an_app_reads_only_the_users_of_its_connector() {
         refused.code == Some(1) && refused.err.contains("connector link"),
         "{refused:#?}"
     );
-    let exported = app.done("export").out;
+    let exported = app.run_ok("export").out;
     assert!(
         exported.contains("connector: calendar") && !exported.contains(ALICE),
         "{exported}"
     );
-    app.site.stop().await;
+    app.env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -337,14 +337,14 @@ async fn imported_grants_are_minted_when_they_are_read() {
         r#"{"user": "u ", "refresh_token": "t"}"#,
         &line(7),
     ] {
-        app.site.write("grants", &format!("{lines}\n{wrong}"));
+        app.env.write("grants", &format!("{lines}\n{wrong}"));
         let refused = app.run("connector import calendar grants");
         assert!(
             refused.err.contains("line 502") && !refused.err.contains("old-"),
             "{refused:#?}"
         );
     }
-    app.site.write("grants", &lines);
+    app.env.write("grants", &lines);
     assert_eq!(
         app.json("connector import calendar grants")["imported"],
         501
@@ -355,15 +355,15 @@ async fn imported_grants_are_minted_when_they_are_read() {
         501
     );
     assert!(
-        app.done("connector users calendar --user-prefix u-500")
+        app.run_ok("connector users calendar --user-prefix u-500")
             .out
             .contains("idle")
     );
 
-    app.done("sandbox create s --user u-500 --provider calendar");
+    app.run_ok("sandbox create s --user u-500 --provider calendar");
     assert!(token_in(&app.bundle("s")).is_some());
     assert_eq!(app.service.received("/token", "refresh_token"), ["old-500"]);
-    app.site.stop().await;
+    app.env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -371,16 +371,16 @@ async fn a_connector_with_users_is_deleted_only_together_with_them() {
     let app = App::start().await;
     app.connect("bob").await;
     app.fails("connector delete calendar", "--delete-connections");
-    app.done("connector delete calendar --delete-connections");
+    app.run_ok("connector delete calendar --delete-connections");
     assert_eq!(app.json("connector list")["connectors"], json!([]));
-    app.site.stop().await;
+    app.env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_mcp_server_needs_only_its_url() {
     let app = App::start().await;
-    app.done("connector delete calendar");
-    app.done("connector create calendar --type mcp --discover URL/mcp");
+    app.run_ok("connector delete calendar");
+    app.run_ok("connector create calendar --type mcp --discover URL/mcp");
     app.connect(ALICE).await;
     app.connect("bob").await;
     assert_eq!(
@@ -398,7 +398,7 @@ async fn an_mcp_server_needs_only_its_url() {
             "{path}"
         );
     }
-    app.site.stop().await;
+    app.env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -407,8 +407,8 @@ async fn a_service_of_the_catalogue_needs_only_its_client() {
     let create =
         "connector create google --type google-workspace --credential client_secret=@secret.txt";
     app.fails(create, "client_id");
-    app.done(&format!("{create} --config client_id=0oa1"));
-    let link = app.done(&format!(
+    app.run_ok(&format!("{create} --config client_id=0oa1"));
+    let link = app.run_ok(&format!(
         "connector link google --user u-1042 --return-to {APP}"
     ));
     let page = Browser::default()
@@ -416,7 +416,7 @@ async fn a_service_of_the_catalogue_needs_only_its_client() {
         .await
         .unwrap();
     assert_eq!(page.host_str(), Some("accounts.google.com"));
-    app.site.stop().await;
+    app.env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -424,25 +424,25 @@ async fn one_user_tests_a_new_secret_and_a_dead_grant_does_not_refuse_it() {
     let app = App::start().await;
     let grants = [("ann", "live"), ("zed", "dead")]
         .map(|(user, token)| json!({"user": user, "refresh_token": token}).to_string());
-    app.site.write("users.jsonl", &grants.join("\n"));
-    app.done("connector import calendar users.jsonl");
+    app.env.write("users.jsonl", &grants.join("\n"));
+    app.run_ok("connector import calendar users.jsonl");
     let sent = || {
-        app.done("connector rotate calendar --user ann");
+        app.run_ok("connector rotate calendar --user ann");
         app.service
             .received("/token", "client_secret")
             .pop()
             .unwrap()
     };
-    app.done("connector update calendar --credential client_secret=second");
+    app.run_ok("connector update calendar --credential client_secret=second");
     assert_eq!(sent(), "second");
 
-    let exported = app.done("export").out;
+    let exported = app.run_ok("export").out;
     app.fails(
         &format!("connector update calendar --credential client_secret=typo --return-to {APP}"),
         "invalid_client",
     );
-    let applied = ran(
-        app.site
+    let applied = run_with_input(
+        app.env
             .command(&["apply", "-f=-"])
             .env("CALENDAR_CLIENT_SECRET", "typo"),
         &exported,
@@ -456,15 +456,15 @@ async fn one_user_tests_a_new_secret_and_a_dead_grant_does_not_refuse_it() {
         "would send the code",
     );
     assert_eq!(
-        (sent(), app.done("export").out),
+        (sent(), app.run_ok("export").out),
         ("second".to_owned(), exported)
     );
 
-    app.done("connector update calendar --credential client_secret=third --no-check");
+    app.run_ok("connector update calendar --credential client_secret=third --no-check");
     assert_eq!(
         sent(),
         "third",
         "the user who tested a secret has kept no copy"
     );
-    app.site.stop().await;
+    app.env.stop().await;
 }

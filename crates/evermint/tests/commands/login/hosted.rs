@@ -1,35 +1,35 @@
 //! An operator logs in with the cluster's redirect URI.
 
 use super::service::{Service, token};
-use crate::site::Site;
+use crate::test_env::TestEnv;
 
 const GENERIC: &str = "--type=generic-oauth2 --config=client_id=app --token-url=URL/token --authorization-endpoint=URL/authorize";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_hosted_login_creates_a_provider_and_is_remembered() {
-    let (site, service) = (Site::start().await, Service::start(|_| None).await);
+    let (env, service) = (TestEnv::start().await, Service::start(|_| None).await);
     let said = service
-        .log_in(&site, &format!("{GENERIC} --scope=read --hosted"))
+        .log_in(&env, &format!("{GENERIC} --scope=read --hosted"))
         .await
         .unwrap();
-    let callback = format!("{}/connect/callback", site.url);
+    let callback = format!("{}/connect/callback", env.url);
     assert!(said.contains(&callback), "{said}");
-    let first = token(&site).await;
+    let first = token(&env).await;
     assert!(first.starts_with("at-"), "{first}");
 
-    service.log_in(&site, "").await.unwrap();
-    assert_ne!(token(&site).await, first);
+    service.log_in(&env, "").await.unwrap();
+    assert_ne!(token(&env).await, first);
     assert_eq!(
         service.received("/authorize", "redirect_uri"),
         [callback.clone(), callback]
     );
     assert_eq!(service.received("/authorize", "scope"), ["read", "read"]);
-    site.stop().await;
+    env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_service_that_accepts_only_https_gets_the_redirect_uri_of_the_cluster() {
-    let (site, service) = (Site::start().await, Service::start(|_| None).await);
+    let (env, service) = (TestEnv::start().await, Service::start(|_| None).await);
     let profile = "\
 id: strict
 credentials:
@@ -45,29 +45,29 @@ credentials:
 endpoints:
   - {host: api.example, port: 443}
 ";
-    site.done(&[
+    env.run_ok(&[
         "provider",
         "profile",
         "import",
-        &site.write("strict.yaml", profile),
+        &env.write("strict.yaml", profile),
     ]);
     service
-        .log_in(&site, &GENERIC.replace("generic-oauth2", "strict"))
+        .log_in(&env, &GENERIC.replace("generic-oauth2", "strict"))
         .await
         .unwrap();
-    let callback = format!("{}/connect/callback", site.url);
+    let callback = format!("{}/connect/callback", env.url);
     assert_eq!(service.received("/authorize", "redirect_uri"), [callback]);
-    site.stop().await;
+    env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_discovered_client_is_registered_with_the_redirect_uri_of_the_cluster() {
-    let (site, service) = (Site::start().await, Service::start(|_| None).await);
+    let (env, service) = (TestEnv::start().await, Service::start(|_| None).await);
     service
-        .log_in(&site, "--type=mcp --discover=URL/mcp --hosted")
+        .log_in(&env, "--type=mcp --discover=URL/mcp --hosted")
         .await
         .unwrap();
-    service.log_in(&site, "").await.unwrap();
+    service.log_in(&env, "").await.unwrap();
     let [registration] = &service.requests("/register")[..] else {
         panic!("the second login has the client of the first");
     };
@@ -79,6 +79,6 @@ async fn a_discovered_client_is_registered_with_the_redirect_uri_of_the_cluster(
         service.received("/authorize", "client_id"),
         ["client-0", "client-0"]
     );
-    assert!(token(&site).await.starts_with("at-"));
-    site.stop().await;
+    assert!(token(&env).await.starts_with("at-"));
+    env.stop().await;
 }

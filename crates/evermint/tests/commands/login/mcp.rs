@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::connector::App;
 use super::service::{Request, Service, answer, metadata, redirect, token, tokens};
-use crate::site::Site;
+use crate::test_env::TestEnv;
 
 const DISCOVER: &str = "--type=mcp --discover=URL/mcp";
 const METADATA: &str = "/.well-known/oauth-authorization-server";
@@ -13,9 +13,9 @@ const METADATA: &str = "/.well-known/oauth-authorization-server";
 /// Many servers compare redirect URIs as text (getsentry/sentry-mcp#1190).
 #[tokio::test(flavor = "multi_thread")]
 async fn a_dynamic_client_is_registered_with_its_port_and_kept_until_a_step_up() {
-    let (site, service) = (Site::start().await, Service::start(|_| None).await);
+    let (env, service) = (TestEnv::start().await, Service::start(|_| None).await);
     for options in [DISCOVER, "", "--scope=write"] {
-        service.log_in(&site, options).await.unwrap();
+        service.log_in(&env, options).await.unwrap();
     }
     let clients = service.received("/authorize", "client_id");
     assert_eq!(clients, ["client-0", "client-0", "client-1"]);
@@ -27,8 +27,8 @@ async fn a_dynamic_client_is_registered_with_its_port_and_kept_until_a_step_up()
         let client: Value = serde_json::from_str(&registered[client].body).unwrap();
         assert_eq!(client["redirect_uris"], json!([uri]));
     }
-    assert_eq!(token(&site).await, "at-5");
-    site.stop().await;
+    assert_eq!(token(&env).await, "at-5");
+    env.stop().await;
 }
 
 /// Entra refuses a refresh without scopes (punkpeye/mcp-remote#357), Salesforce one with them (danny-avila/LibreChat#13412).
@@ -43,54 +43,54 @@ async fn a_refresh_has_the_scopes_of_the_login_only_if_the_issuer_needs_them() {
         (entra.await, &["", "", "read", "read"][..]),
         (Service::start(|_| None).await, &["", "", ""][..]),
     ] {
-        let site = Site::start().await;
-        service.log_in(&site, DISCOVER).await.unwrap();
-        site.done(&["provider", "rotate", "p", "--wait"]);
+        let env = TestEnv::start().await;
+        service.log_in(&env, DISCOVER).await.unwrap();
+        env.run_ok(&["provider", "rotate", "p", "--wait"]);
         assert_eq!(service.received("/token", "scope"), scopes);
-        site.stop().await;
+        env.stop().await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_token_without_a_refresh_token_is_served_until_the_next_login() {
-    let site = Site::start().await;
+    let env = TestEnv::start().await;
     let service = Service::start(|r| {
         let alone = json!({"refresh_token": null, "expires_in": 31_536_000});
         (r.path == "/token" && r.count == 0).then(|| tokens(r, &alone))
     })
     .await;
-    service.log_in(&site, DISCOVER).await.unwrap();
-    let rotated = site.run(&["provider", "rotate", "p", "--wait"]);
+    service.log_in(&env, DISCOVER).await.unwrap();
+    let rotated = env.run(&["provider", "rotate", "p", "--wait"]);
     assert!(rotated.err.contains("no refresh token"), "{rotated:#?}");
-    assert_eq!(token(&site).await, "at-0");
-    let status = || site.json(&["provider", "refresh", "status", "p"])["refreshes"][0].clone();
+    assert_eq!(token(&env).await, "at-0");
+    let status = || env.json(&["provider", "refresh", "status", "p"])["refreshes"][0].clone();
     assert!(status()["login_expires_at"].is_string(), "{}", status());
     assert!(!status().to_string().contains("at-0"));
 
-    service.log_in(&site, "").await.unwrap();
-    assert_eq!(token(&site).await, "at-2");
+    service.log_in(&env, "").await.unwrap();
+    assert_eq!(token(&env).await, "at-2");
     assert!(status()["login_expires_at"].is_null(), "{}", status());
-    site.stop().await;
+    env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_login_outlasts_a_passing_error_of_each_endpoint() {
-    let site = Site::start().await;
+    let env = TestEnv::start().await;
     let service = Service::start(|r| {
         (r.count == 0 && r.path != "/authorize").then(|| answer(503, &json!({})))
     })
     .await;
-    service.log_in(&site, DISCOVER).await.unwrap();
+    service.log_in(&env, DISCOVER).await.unwrap();
     assert_eq!(
         service.received("/token", "code"),
         ["the-code", "the-code", ""]
     );
-    site.stop().await;
+    env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_code_is_used_at_a_server_that_fails_a_check_of_the_specification() {
-    let site = Site::start().await;
+    let env = TestEnv::start().await;
     let other_resource = Service::start(|r| {
         let about =
             json!({"resource": "https://other.example/mcp", "authorization_servers": [r.base]});
@@ -113,20 +113,20 @@ async fn no_code_is_used_at_a_server_that_fails_a_check_of_the_specification() {
         (&other_redirect.await, "RFC 9207"),
         (&without_pkce, "--assume-pkce"),
     ] {
-        let said = service.log_in(&site, DISCOVER).await.unwrap_err();
+        let said = service.log_in(&env, DISCOVER).await.unwrap_err();
         assert!(said.contains(expected), "{said}");
         assert!(service.requests("/token").is_empty());
     }
     let assumed = format!("{DISCOVER} --assume-pkce");
-    without_pkce.log_in(&site, &assumed).await.unwrap();
-    without_pkce.log_in(&site, "").await.unwrap();
-    site.stop().await;
+    without_pkce.log_in(&env, &assumed).await.unwrap();
+    without_pkce.log_in(&env, "").await.unwrap();
+    env.stop().await;
 }
 
 /// The requests of draft-ietf-oauth-identity-assertion-authz-grant, §4.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_login_at_the_identity_provider_gives_tokens_for_the_server() {
-    let (site, server) = (Site::start().await, Service::start(|_| None).await);
+    let (env, server) = (TestEnv::start().await, Service::start(|_| None).await);
     let provider = Service::start(|r| match r.get("grant_type") {
         "" => None,
         "authorization_code" => Some(tokens(r, &json!({"id_token": "an-id-token"}))),
@@ -138,7 +138,7 @@ async fn a_login_at_the_identity_provider_gives_tokens_for_the_server() {
     .await;
     let clients = "--config=client_id=app --config=idp_client_id=at-idp";
     let options = format!("{DISCOVER} {clients} --identity-provider={}", provider.url);
-    server.log_in(&site, &options).await.unwrap();
+    server.log_in(&env, &options).await.unwrap();
     let exchange = provider.requests("/token").pop().unwrap();
     for (name, value) in [
         (
@@ -162,36 +162,36 @@ async fn a_login_at_the_identity_provider_gives_tokens_for_the_server() {
         ("an-id-jag", "app")
     );
 
-    server.log_in(&site, "").await.unwrap();
+    server.log_in(&env, "").await.unwrap();
     assert_eq!(provider.requests("/authorize").len(), 2);
     assert_ne!(
         provider.received("/token", "subject_token").pop().unwrap(),
         "rt-0"
     );
     assert!(server.requests("/authorize").is_empty());
-    site.stop().await;
+    env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn apply_leaves_the_login_of_a_declared_provider_as_it_is() {
-    let (site, service) = (Site::start().await, Service::start(|_| None).await);
+    let (env, service) = (TestEnv::start().await, Service::start(|_| None).await);
     let bare = "providers:\n- name: p\n  type: mcp\n  config: {MCP_HOST: 127.0.0.1}\n";
-    site.write("e.yaml", bare);
-    site.done(&["apply", "-f", "e.yaml"]);
-    service.log_in(&site, DISCOVER).await.unwrap();
+    env.write("e.yaml", bare);
+    env.run_ok(&["apply", "-f", "e.yaml"]);
+    service.log_in(&env, DISCOVER).await.unwrap();
     let url = &service.url;
     let with_client = format!(
         "{bare}  refresh: {{credential_key: MCP_ACCESS_TOKEN, token_url: '{url}/token', \
          material: {{client_id: client-0, resource: '{url}/mcp'}}}}"
     );
     for text in [bare, &with_client] {
-        site.write("e.yaml", text);
-        assert_eq!(site.done(&["diff", "-f", "e.yaml"]).out, "");
-        site.done(&["apply", "-f", "e.yaml"]);
+        env.write("e.yaml", text);
+        assert_eq!(env.run_ok(&["diff", "-f", "e.yaml"]).out, "");
+        env.run_ok(&["apply", "-f", "e.yaml"]);
     }
-    service.log_in(&site, "").await.unwrap();
+    service.log_in(&env, "").await.unwrap();
     assert_eq!(service.received("/authorize", "client_id"), ["client-0"; 2]);
-    site.stop().await;
+    env.stop().await;
 }
 
 /// An issuer that deletes its first client after `ALLOWED` requests for tokens.
@@ -204,33 +204,33 @@ fn deletes_client<const ALLOWED: usize>(request: &Request) -> Option<Response> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_login_registers_again_after_the_issuer_has_deleted_the_client() {
-    let (site, service) = (
-        Site::start().await,
+    let (env, service) = (
+        TestEnv::start().await,
         Service::start(deletes_client::<2>).await,
     );
-    service.log_in(&site, DISCOVER).await.unwrap();
+    service.log_in(&env, DISCOVER).await.unwrap();
     assert_eq!(
-        site.run(&["provider", "rotate", "p", "--wait"]).code,
+        env.run(&["provider", "rotate", "p", "--wait"]).code,
         Some(1)
     );
 
-    service.log_in(&site, "").await.unwrap();
+    service.log_in(&env, "").await.unwrap();
 
     assert_eq!(
         service.received("/authorize", "client_id"),
         ["client-0", "client-1"]
     );
-    site.done(&["provider", "rotate", "p", "--wait"]);
-    site.stop().await;
+    env.run_ok(&["provider", "rotate", "p", "--wait"]);
+    env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_connector_registers_again_once_after_the_issuer_has_deleted_the_client() {
     let app = App {
-        site: Site::start().await,
+        env: TestEnv::start().await,
         service: Service::start(deletes_client::<2>).await,
     };
-    app.done(&format!("connector create calendar {DISCOVER}"));
+    app.run_ok(&format!("connector create calendar {DISCOVER}"));
     app.connect("ann").await;
     app.connect("bob").await;
     let refused = app.run("connector rotate calendar --user ann");
@@ -238,9 +238,9 @@ async fn a_connector_registers_again_once_after_the_issuer_has_deleted_the_clien
 
     for user in ["ann", "bob"] {
         app.connect(user).await;
-        app.done(&format!("connector rotate calendar --user {user}"));
+        app.run_ok(&format!("connector rotate calendar --user {user}"));
     }
 
     assert_eq!(app.service.requests("/register").len(), 2);
-    app.site.stop().await;
+    app.env.stop().await;
 }

@@ -12,7 +12,7 @@ use reqwest::Url;
 use serde_json::{Value, json};
 
 use super::browser::Browser;
-use crate::site::Site;
+use crate::test_env::TestEnv;
 
 /// A request, with the parameters of its query and its form.
 #[derive(Clone, Debug)]
@@ -141,10 +141,10 @@ impl Service {
 
     /// Runs `provider login p`, and opens the login page. `URL` in `options` stands for this service. Returns standard
     /// error, as `Err` if the command failed.
-    pub(super) async fn log_in(&self, site: &Site, options: &str) -> Result<String, String> {
+    pub(super) async fn log_in(&self, env: &TestEnv, options: &str) -> Result<String, String> {
         let options = options.replace("URL", &self.url);
         let line = format!("provider login p --no-browser --timeout=1m {options}");
-        let mut command = site.command(&line.split_whitespace().collect::<Vec<_>>());
+        let mut command = env.command(&line.split_whitespace().collect::<Vec<_>>());
         command.stdin(Stdio::null()).stdout(Stdio::null());
         let mut child = command.stderr(Stdio::piped()).spawn().unwrap();
         let mut said = String::new();
@@ -164,11 +164,11 @@ impl Service {
 }
 
 /// The token that the replica serves for the provider `p`.
-pub(super) async fn token(site: &Site) -> String {
+pub(super) async fn token(env: &TestEnv) -> String {
     let client = reqwest::Client::builder().no_proxy().build().unwrap();
     let answer = client
-        .get(format!("{}/v1/token/p", site.url))
-        .bearer_auth(crate::site::ADMIN_TOKEN)
+        .get(format!("{}/v1/token/p", env.url))
+        .bearer_auth(crate::test_env::ADMIN_TOKEN)
         .send()
         .await;
     answer.unwrap().text().await.unwrap().trim().to_owned()

@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::service::{Service, answer, redirect, token, tokens};
-use crate::site::Site;
+use crate::test_env::TestEnv;
 
 const PROFILE: &str = r#"
 id: crm
@@ -38,11 +38,11 @@ endpoints:
 
 const FIRST: &str = "--type=crm --config=client_id=app --scope=a --scope=b";
 
-async fn site_of(service: &Service) -> Site {
-    let site = Site::start().await;
-    let file = site.write("crm.yaml", &PROFILE.replace("URL", &service.url));
-    site.done(&["provider", "profile", "import", &file]);
-    site
+async fn site_of(service: &Service) -> TestEnv {
+    let env = TestEnv::start().await;
+    let file = env.write("crm.yaml", &PROFILE.replace("URL", &service.url));
+    env.run_ok(&["provider", "profile", "import", &file]);
+    env
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -58,47 +58,47 @@ async fn the_values_of_a_connection_reach_the_sandbox_within_the_bounds_of_the_p
         _ => None,
     })
     .await;
-    let site = site_of(&service).await;
+    let env = site_of(&service).await;
     let has = |expected: [&str; 3]| {
-        let bundle = site.json(&["sandbox", "bundle", "s"]).to_string();
+        let bundle = env.json(&["sandbox", "bundle", "s"]).to_string();
         let has_all = expected.iter().all(|value| bundle.contains(value));
         assert!(has_all, "{expected:?}: {bundle}");
     };
-    let said = service.log_in(&site, FIRST).await.unwrap();
+    let said = service.log_in(&env, FIRST).await.unwrap();
     let (before, _) = said.split_once("log in at").unwrap();
     assert!(before.contains("http://localhost/"), "{said}");
     let page = &service.requests("/authorize")[0];
     let asked = ["scope", "prompt", "code_challenge"].map(|name| page.get(name));
     assert_eq!(asked, ["a,b", "consent", ""]);
     assert_eq!(service.requests("/token")[0].get("code_verifier"), "");
-    site.done(&["sandbox", "create", "s", "--provider", "p"]);
+    env.run_ok(&["sandbox", "create", "s", "--provider", "p"]);
     has(["\"70\"", "org0.crm.example", "\"one\""]);
 
     // The user's choice of a site stays.
-    site.done(&["provider", "update", "p", "--config=site=two"]);
-    service.log_in(&site, "").await.unwrap();
+    env.run_ok(&["provider", "update", "p", "--config=site=two"]);
+    service.log_in(&env, "").await.unwrap();
     has(["\"71\"", "org2.crm.example", "\"two\""]);
 
-    let said = service.log_in(&site, "").await.unwrap_err();
+    let said = service.log_in(&env, "").await.unwrap_err();
     assert!(said.contains("instance_url is not at"), "{said}");
     has(["\"71\"", "org2.crm.example", "\"two\""]);
-    assert_eq!(token(&site).await, "at-3");
-    site.stop().await;
+    assert_eq!(token(&env).await, "at-3");
+    env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_second_login_asks_for_the_same_as_the_first() {
-    let (site, service) = (Site::start().await, Service::start(|_| None).await);
+    let (env, service) = (TestEnv::start().await, Service::start(|_| None).await);
     let first = "--type=generic-oauth2 --config=client_id=app --config=audience=api --scope=a \
         --authorization-endpoint=URL/authorize --token-url=URL/token --redirect-uri=http://localhost/back";
     for options in [first, ""] {
-        service.log_in(&site, options).await.unwrap();
+        service.log_in(&env, options).await.unwrap();
         let page = service.requests("/authorize").pop().unwrap();
         assert_eq!([page.get("scope"), page.get("audience")], ["a", "api"]);
         let uri = page.get("redirect_uri");
         assert!(uri.starts_with("http://localhost:") && uri.ends_with("/back"));
     }
-    site.stop().await;
+    env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -115,28 +115,28 @@ async fn a_device_login_outlasts_errors_and_is_remembered() {
         _ => None,
     })
     .await;
-    let site = site_of(&service).await;
+    let env = site_of(&service).await;
     let first = format!("{FIRST} --device");
-    service.log_in(&site, &first).await.unwrap();
-    assert_eq!(token(&site).await, "at-2");
+    service.log_in(&env, &first).await.unwrap();
+    assert_eq!(token(&env).await, "at-2");
     assert!(
-        site.done(&["provider", "get", "p"])
+        env.run_ok(&["provider", "get", "p"])
             .out
             .contains("the-site")
     );
-    service.log_in(&site, "").await.unwrap();
-    assert_eq!(token(&site).await, "at-4");
+    service.log_in(&env, "").await.unwrap();
+    assert_eq!(token(&env).await, "at-4");
     assert_eq!(service.received("/device", "scope"), ["a,b"; 3]);
-    site.stop().await;
+    env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_option_without_an_effect_is_refused_before_the_login() {
     let service = Service::start(|r| (r.path == "/sites").then(|| answer(200, &json!([])))).await;
-    let site = site_of(&service).await;
-    let unscoped = service.log_in(&site, "--type=crm --config=client_id=app");
+    let env = site_of(&service).await;
+    let unscoped = service.log_in(&env, "--type=crm --config=client_id=app");
     assert!(unscoped.await.unwrap_err().contains("--scope"));
-    service.log_in(&site, FIRST).await.unwrap();
+    service.log_in(&env, FIRST).await.unwrap();
     for (options, expected) in [
         ("--config=audience=api", "audience would have no effect"),
         (
@@ -155,9 +155,9 @@ async fn an_option_without_an_effect_is_refused_before_the_login() {
             "without --discover",
         ),
     ] {
-        let said = service.log_in(&site, options).await.unwrap_err();
+        let said = service.log_in(&env, options).await.unwrap_err();
         assert!(said.contains(expected), "{said}");
     }
     assert_eq!(service.requests("/authorize").len(), 1);
-    site.stop().await;
+    env.stop().await;
 }

@@ -4,7 +4,7 @@ use std::os::unix::process::ExitStatusExt as _;
 use std::time::Instant;
 
 use super::{Place, ends, through};
-use crate::site::{BOUND, ran};
+use crate::test_env::{TIMEOUT, run_with_input};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_end_stops_new_calls_and_open_streams() {
@@ -17,11 +17,11 @@ async fn each_end_stops_new_calls_and_open_streams() {
     ] {
         let (_agent, program) = place.run(&format!("--sandbox {sandbox}"), &[]);
         let stream = place.call(&program, "/stream").await;
-        place.done(end);
+        place.run_ok(end);
         ends(stream, end).await;
         assert_eq!(place.call(&program, "/").await.status(), 403, "{end}");
     }
-    place.site.stop().await;
+    place.env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -40,10 +40,10 @@ async fn an_outage_ends_nothing_and_the_ttl_needs_no_cluster() {
             break (agent, short, stream);
         }
         ttl *= 3;
-        assert!(ttl < BOUND.as_secs(), "the agent does not start in time");
+        assert!(ttl < TIMEOUT.as_secs(), "the agent does not start in time");
     };
 
-    place.site.stop().await;
+    place.env.stop().await;
     ends(stream, "the ttl").await;
     for (program, status) in [(short, 403), (lasting, 200)] {
         let answer = through(&program)
@@ -62,7 +62,7 @@ async fn a_placeholder_lasts_as_long_as_its_attachment() {
     let refresh = format!(
         "provider refresh-config a --credential-key CRM_KEY --strategy oauth2-client-credentials --material client_id=crm \
          --secret-material client_secret=crm-secret --wait --token-url {}",
-        place.site.issuer.token_url()
+        place.env.issuer.token_url()
     );
     for change in [
         "provider update a --credential CRM_KEY=the-second-key",
@@ -70,22 +70,22 @@ async fn a_placeholder_lasts_as_long_as_its_attachment() {
         &format!("{refresh} --scope b"),
         "provider rename a renamed",
     ] {
-        place.done(change);
+        place.run_ok(change);
         let (_later_agent, later) = place.run("--sandbox a", &[]);
         let with_newest_token = place.until_answer(&later, "Bearer").await;
         place.until_answer(&program, &with_newest_token).await;
     }
-    place.done("sandbox detach a renamed");
-    place.done("sandbox attach a b");
+    place.run_ok("sandbox detach a renamed");
+    place.run_ok("sandbox attach a b");
     place.until_answer(&program, "credential_unresolved").await;
-    place.site.stop().await;
+    place.env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn inherited_credentials_of_an_attached_service_do_not_reach_the_program() {
     let place = Place::start().await;
-    place.done("provider create gh --type github-app --credential GITHUB_TOKEN=a-token");
-    place.done("provider create claude --type anthropic --credential ANTHROPIC_API_KEY=a-key");
+    place.run_ok("provider create gh --type github-app --credential GITHUB_TOKEN=a-token");
+    place.run_ok("provider create claude --type anthropic --credential ANTHROPIC_API_KEY=a-key");
     let names = [
         "GH_TOKEN",
         "GITHUB_APP_PRIVATE_KEY",
@@ -100,7 +100,7 @@ async fn inherited_credentials_of_an_attached_service_do_not_reach_the_program()
     assert_eq!(program["GH_TOKEN"], program["GITHUB_TOKEN"]);
     program.retain(|_, value| value == "my-own");
     assert_eq!(Vec::from_iter(program.keys()), ["GITLAB_TOKEN"]);
-    place.site.stop().await;
+    place.env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -116,11 +116,11 @@ async fn an_interrupt_that_ends_the_command_ends_the_agent_in_the_same_way() {
         "kill -INT $PPID $$",
     ];
     assert_eq!(
-        place.site.command(&script).status().unwrap().signal(),
+        place.env.command(&script).status().unwrap().signal(),
         Some(2)
     );
-    assert!(!place.done("sandbox list").out.contains("run-"));
-    place.site.stop().await;
+    assert!(!place.run_ok("sandbox list").out.contains("run-"));
+    place.env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -147,13 +147,13 @@ async fn plain_http_goes_through_the_proxy_of_its_own_variable() {
         "{seen}"
     );
     assert!(get("http://mirror.test/a").await.contains("--allow-host"));
-    place.site.stop().await;
+    place.env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn without_bubblewrap_an_isolated_command_does_not_run() {
     let place = Place::start().await;
-    let mut command = place.site.command(&[
+    let mut command = place.env.command(&[
         "agent",
         "run",
         "--isolate",
@@ -162,10 +162,10 @@ async fn without_bubblewrap_an_isolated_command_does_not_run() {
         "/bin/echo",
         "ran",
     ]);
-    let ran = ran(command.env("PATH", "/nowhere").env("HOME", "/nowhere"), "");
+    let ran = run_with_input(command.env("PATH", "/nowhere").env("HOME", "/nowhere"), "");
     assert!(
         ran.code == Some(1) && ran.out.is_empty() && ran.err.contains("cannot isolate"),
         "{ran:?}"
     );
-    place.site.stop().await;
+    place.env.stop().await;
 }

@@ -13,13 +13,13 @@ use reqwest::{Client, Proxy, Response};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::site::{BOUND, Ran, Site};
+use crate::test_env::{CommandResult, TIMEOUT, TestEnv};
 
 type Variables = BTreeMap<String, String>;
 
-/// A site with the sandboxes `a` and `b`, whose providers of the same names have the keys `key-of-a` and `key-of-b`.
+/// A test environment with the sandboxes `a` and `b`, whose providers of the same names have the keys `key-of-a` and `key-of-b`.
 struct Place {
-    site: Site,
+    env: TestEnv,
     api: String,
 }
 
@@ -65,7 +65,7 @@ fn through(variables: &Variables) -> Client {
 async fn ends(stream: Response, why: &str) {
     assert_eq!(stream.status(), 200, "{why}");
     assert!(
-        tokio::time::timeout(BOUND, stream.text())
+        tokio::time::timeout(TIMEOUT, stream.text())
             .await
             .expect(why)
             .is_err(),
@@ -83,7 +83,7 @@ impl Place {
             }
         });
         let place = Self {
-            site: Site::guarded().await,
+            env: TestEnv::start().await,
             api: format!("http://127.0.0.1:{port}"),
         };
         let profile = format!(
@@ -92,25 +92,25 @@ impl Place {
              material: [{{name: client_id}}, {{name: client_secret, secret: true}}]}}}}]\n\
              endpoints: [{{host: 127.0.0.1, port: {port}}}]\ninference: [{{base_url: 'http://127.0.0.1:{port}/v1'}}]\n"
         );
-        place.site.write("crm.yaml", &profile);
-        place.done("provider profile import crm.yaml");
+        place.env.write("crm.yaml", &profile);
+        place.run_ok("provider profile import crm.yaml");
         for name in ["a", "b"] {
-            place.done(&format!(
+            place.run_ok(&format!(
                 "provider create {name} --type crm --credential CRM_KEY=key-of-{name}"
             ));
-            place.done(&format!("sandbox create {name} --provider {name}"));
+            place.run_ok(&format!("sandbox create {name} --provider {name}"));
         }
         place
     }
 
     #[track_caller]
-    fn done(&self, line: &str) -> Ran {
-        self.site.done(&Vec::from_iter(line.split(' ')))
+    fn run_ok(&self, line: &str) -> CommandResult {
+        self.env.run_ok(&Vec::from_iter(line.split(' ')))
     }
 
     /// Starts `agent run` with a command that waits.
     fn run(&self, options: &str, inherited: &[(&str, &str)]) -> (Running, Variables) {
-        let mut command = self.site.command(&["agent", "run"]);
+        let mut command = self.env.command(&["agent", "run"]);
         command
             .args(options.split(' '))
             .args(["--", "sh", "-c", "env; echo started; exec cat"])
@@ -146,8 +146,8 @@ impl Place {
             if answer.contains(text) {
                 return answer;
             }
-            assert!(began.elapsed() < BOUND, "{text}: {answer}");
-            tokio::time::sleep(BOUND / 1_000).await;
+            assert!(began.elapsed() < TIMEOUT, "{text}: {answer}");
+            tokio::time::sleep(TIMEOUT / 1_000).await;
         }
     }
 }

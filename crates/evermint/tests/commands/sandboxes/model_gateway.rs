@@ -42,7 +42,7 @@ async fn urls_work_in_the_forms_that_consoles_show() {
     ];
     let place = Place::start().await;
     for (n, (url, ..)) in cases.iter().enumerate() {
-        place.done(&format!(
+        place.run_ok(&format!(
             "inference set r{n} --provider a --model m --url {}{url}",
             place.api
         ));
@@ -56,14 +56,14 @@ async fn urls_work_in_the_forms_that_consoles_show() {
             "{url}: {seen}"
         );
     }
-    place.site.stop().await;
+    place.env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn headers_are_checked_when_they_are_set_and_secret_ones_stay_hidden() {
     let place = Place::start().await;
-    place.done("provider update a --credential A_KEY=hunter2-hunter2");
-    place.done(&format!("inference set r --provider a --model m --url {} --header X-Key:k={{A_KEY}} --header X-Team=7", place.api));
+    place.run_ok("provider update a --credential A_KEY=hunter2-hunter2");
+    place.run_ok(&format!("inference set r --provider a --model m --url {} --header X-Key:k={{A_KEY}} --header X-Team=7", place.api));
 
     for (option, reason) in [
         ("--header=hunter2", "NAME: VALUE"),
@@ -85,7 +85,7 @@ async fn headers_are_checked_when_they_are_set_and_secret_ones_stay_hidden() {
         ("--url=http://a.invalid", "allow_http_networks"),
     ] {
         let ran = place
-            .site
+            .env
             .run(&["inference", "set", "r", "--provider=a", "--model=m", option]);
         assert!(
             ran.code != Some(0) && ran.err.contains(reason) && !ran.err.contains("hunter2"),
@@ -94,10 +94,10 @@ async fn headers_are_checked_when_they_are_set_and_secret_ones_stay_hidden() {
     }
 
     // The route has survived these commands, and also a round trip through a file.
-    let exported = place.done("export").out;
-    place.site.write("exported.yaml", &exported);
-    place.done("inference delete r");
-    place.done("apply -f exported.yaml");
+    let exported = place.run_ok("export").out;
+    place.env.write("exported.yaml", &exported);
+    place.run_ok("inference delete r");
+    place.run_ok("apply -f exported.yaml");
 
     let (_agent, program) = place.run("--sandbox a", &[]);
     let seen = call(&program, "r", "/v1/chat/completions").await;
@@ -109,19 +109,19 @@ async fn headers_are_checked_when_they_are_set_and_secret_ones_stay_hidden() {
         assert!(seen.contains(header), "{seen}");
     }
     assert!(!format!("{exported}{program:?}").contains("hunter2"));
-    place.site.stop().await;
+    place.env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_further_credential_does_not_replace_the_token_of_a_route() {
     let place = Place::start().await;
-    place.done(&format!(
+    place.run_ok(&format!(
         "inference set r --provider a --model m --url {}",
         place.api
     ));
-    place.done("inference set plain --provider a --model m");
+    place.run_ok("inference set plain --provider a --model m");
 
-    let updated = place.done("provider update a --credential A_KEY=another-secret");
+    let updated = place.run_ok("provider update a --credential A_KEY=another-secret");
     assert!(!updated.err.contains("route "), "{updated:?}");
 
     let (_agent, program) = place.run("--sandbox a", &[]);
@@ -129,13 +129,13 @@ async fn a_further_credential_does_not_replace_the_token_of_a_route() {
         let sent = call(&program, route, "/v1/chat/completions").await;
         assert!(sent.contains("Bearer key-of-a"), "{route}: {sent}");
     }
-    place.site.stop().await;
+    place.env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_agent_refuses_the_vendor_the_key_of_a_gateway_and_names_the_setting() {
     let place = Place::start().await;
-    place.done("inference set r --provider a --model m --url https://gateway.invalid/v1");
+    place.run_ok("inference set r --provider a --model m --url https://gateway.invalid/v1");
     let call_vendor = async || {
         let (_agent, program) = place.run("--sandbox a --allow-host pypi.invalid", &[]);
         let request = super::through(&program)
@@ -151,7 +151,7 @@ async fn the_agent_refuses_the_vendor_the_key_of_a_gateway_and_names_the_setting
         "{status}: {text}"
     );
 
-    place.done("provider update a --config allow_vendor_hosts=true");
+    place.run_ok("provider update a --config allow_vendor_hosts=true");
     assert_eq!(call_vendor().await.0, 200);
-    place.site.stop().await;
+    place.env.stop().await;
 }

@@ -11,7 +11,7 @@ impl Place {
     /// Creates a client, and returns the options with which an agent logs in as it.
     fn client(&self, name: &str, kind: &str) -> String {
         let created = self
-            .site
+            .env
             .json(&["client", "create", name, kind, "--out", name]);
         format!(
             "--client-id {} --client-secret-file {name}",
@@ -25,7 +25,7 @@ impl Place {
     }
 
     fn serve_at(&self, local: &str, options: &str) -> Result<(Running, String), String> {
-        let mut command = self.site.command(&[
+        let mut command = self.env.command(&[
             "agent",
             "serve",
             "--listen=127.0.0.1:0",
@@ -56,9 +56,9 @@ impl Place {
 
     /// Reads a bundle as the admin. `path` is below `/v1/sandboxes`.
     async fn bundle(&self, path: &str) -> Value {
-        let request = direct().get(format!("{}/v1/sandboxes/{path}", self.site.url));
+        let request = direct().get(format!("{}/v1/sandboxes/{path}", self.env.url));
         let answer = request
-            .bearer_auth(crate::site::ADMIN_TOKEN)
+            .bearer_auth(crate::test_env::ADMIN_TOKEN)
             .send()
             .await
             .unwrap();
@@ -75,7 +75,7 @@ impl Place {
 
     fn env(&self, sandbox: &str, url: &str) -> Variables {
         variables(
-            self.done(&format!("agent env --sandbox {sandbox} --url {url}"))
+            self.run_ok(&format!("agent env --sandbox {sandbox} --url {url}"))
                 .out
                 .lines()
                 .map(str::to_owned),
@@ -98,8 +98,8 @@ fn direct() -> reqwest::Client {
 #[tokio::test(flavor = "multi_thread")]
 async fn each_sandbox_has_its_own_tokens_rules_and_record() {
     let place = Place::start().await;
-    place.done("inference set --provider a --model m");
-    place.done("sandbox attach b b --deny GET");
+    place.run_ok("inference set --provider a --model m");
+    place.run_ok("sandbox attach b b --deny GET");
     let (_agent, url) = place.shared();
     let (a, mut b) = (place.env("a", &url), place.env("b", &url));
     assert!(!format!("{a:?}").contains("key-of-a"));
@@ -134,7 +134,7 @@ async fn each_sandbox_has_its_own_tokens_rules_and_record() {
     }
     assert_eq!(
         through(&a)
-            .get(&place.site.url)
+            .get(&place.env.url)
             .send()
             .await
             .unwrap()
@@ -142,13 +142,13 @@ async fn each_sandbox_has_its_own_tokens_rules_and_record() {
         "local-address"
     );
     let calls = place
-        .site
-        .until(&["sandbox", "calls", "a", "-o=json"], |ran| {
+        .env
+        .run_until(&["sandbox", "calls", "a", "-o=json"], |ran| {
             ran.out.contains("/v1/chat")
         })
         .await;
     assert!(!calls.out.contains("rule-refused"));
-    place.site.stop().await;
+    place.env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -159,10 +159,10 @@ async fn neither_a_secret_nor_an_agents_login_reads_a_token_alone() {
     let (a, b) = (secret(&place.env("a", &url)), secret(&place.env("b", &url)));
     let (id, proof) = (
         login.split(' ').nth(1).unwrap(),
-        std::fs::read_to_string(place.site.path().join("agents")).unwrap(),
+        std::fs::read_to_string(place.env.path().join("agents")).unwrap(),
     );
     for path in ["token/a", "sandboxes/a/bundle", "providers"] {
-        let get = || direct().get(format!("{}/v1/{path}", place.site.url));
+        let get = || direct().get(format!("{}/v1/{path}", place.env.url));
         let as_agent = || {
             get()
                 .header("evermint-agent-id", id)
@@ -196,7 +196,7 @@ async fn neither_a_secret_nor_an_agents_login_reads_a_token_alone() {
                 .contains("credentials are refused")
         );
     }
-    place.site.stop().await;
+    place.env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -206,7 +206,7 @@ async fn a_wrong_secret_is_refused_with_the_cause() {
     let (_agent, url) = place
         .serve(&format!("--sandbox a --require-secret {login}"))
         .unwrap();
-    place.done("--workspace other sandbox create a");
+    place.run_ok("--workspace other sandbox create a");
     let mut a = place.env("a", &url);
     place.until_answer(&a, "key-of-a").await;
     let proxy_of = |sandbox| place.env(sandbox, &url).remove("HTTP_PROXY").unwrap();
@@ -227,7 +227,7 @@ async fn a_wrong_secret_is_refused_with_the_cause() {
         );
         assert!(answer.text().await.unwrap().contains(cause), "{cause}");
     }
-    place.site.stop().await;
+    place.env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -235,7 +235,7 @@ async fn a_secret_ends_with_its_sandbox_a_revocation_or_the_agents_login() {
     let place = Place::start().await;
     let (_agent, url) = place.shared();
     let first = place.env("a", &url);
-    place.done("keys rotate-signing-key");
+    place.run_ok("keys rotate-signing-key");
     assert_eq!(place.env("a", &url), first);
     for (sandbox, end, cause) in [
         ("a", "sandbox revoke a", "was revoked"),
@@ -245,29 +245,29 @@ async fn a_secret_ends_with_its_sandbox_a_revocation_or_the_agents_login() {
     ] {
         let program = place.env(sandbox, &url);
         let stream = place.call(&program, "/stream").await;
-        place.done(end);
+        place.run_ok(end);
         ends(stream, end).await;
         place.until_answer(&program, cause).await;
     }
-    place.site.stop().await;
+    place.env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_sidecar_takes_the_placeholders_of_agent_env() {
     let place = Place::start().await;
-    place.done("sandbox token a --out token");
+    place.run_ok("sandbox token a --out token");
     let (_agent, url) = place
         .serve("--sandbox a --sandbox-token-file token")
         .unwrap();
     let program = place.env("a --no-secret --admin-token-file token", &url);
     place.until_answer(&program, "key-of-a").await;
-    let own = std::fs::read(place.site.path().join("evermint-agent/ca-cert.pem")).unwrap();
+    let own = std::fs::read(place.env.path().join("evermint-agent/ca-cert.pem")).unwrap();
     assert!(
         std::fs::read(&program["SSL_CERT_FILE"])
             .unwrap()
             .ends_with(&own)
     );
-    place.site.stop().await;
+    place.env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -277,26 +277,26 @@ async fn a_call_that_ends_with_its_sandbox_is_on_record() {
 
     for (sandbox, end) in [("a", "sandbox delete a"), ("b", "sandbox revoke b")] {
         let stream = place.call(&place.env(sandbox, &url), "/stream").await;
-        place.done(end);
+        place.run_ok(end);
         ends(stream, end).await;
         place
-            .site
-            .until(&["sandbox", "calls", sandbox], |ran| {
+            .env
+            .run_until(&["sandbox", "calls", sandbox], |ran| {
                 ran.out.contains("/stream")
             })
             .await;
     }
     assert!(
-        !place.done("audit -o json").out.contains("read-bundle"),
+        !place.run_ok("audit -o json").out.contains("read-bundle"),
         "`agent env` reads no token"
     );
-    place.site.stop().await;
+    place.env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_agent_reports_only_with_a_genuine_key_of_its_workspace() {
     let place = Place::start().await;
-    place.done("--workspace other sandbox create a");
+    place.run_ok("--workspace other sandbox create a");
     let key_in = async |workspace: &str| {
         place
             .bundle(&format!("a/bundle?workspace={workspace}"))
@@ -313,9 +313,9 @@ async fn an_agent_reports_only_with_a_genuine_key_of_its_workspace() {
         ("agents", "--agent", r#""refused":[0,2]"#),
         ("reader", "--provider=a", "agent-refused"),
     ] {
-        let client = place.site.json(&["client", "create", name, kind]);
+        let client = place.env.json(&["client", "create", name, kind]);
         let request = direct()
-            .post(format!("{}/v1/agents:checkIn", place.site.url))
+            .post(format!("{}/v1/agents:checkIn", place.env.url))
             .header("evermint-agent-id", client["client_id"].as_str().unwrap())
             .header(
                 "evermint-agent-proof",
@@ -329,7 +329,7 @@ async fn an_agent_reports_only_with_a_genuine_key_of_its_workspace() {
             "{answer}"
         );
     }
-    place.site.stop().await;
+    place.env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -341,23 +341,23 @@ async fn a_stream_outlives_a_retired_secret_only_if_the_agent_has_a_newer_one() 
     stream.chunk().await.unwrap();
 
     // The second rotation retires the first secret. The agent has reconnected when it knows the new key.
-    place.done("client rotate agents --out second");
+    place.run_ok("client rotate agents --out second");
     std::fs::rename(
-        place.site.path().join("second"),
-        place.site.path().join("agents"),
+        place.env.path().join("second"),
+        place.env.path().join("agents"),
     )
     .unwrap();
-    place.done("client rotate agents --out third");
-    place.done("provider update a --credential CRM_KEY=the-next-key");
+    place.run_ok("client rotate agents --out third");
+    place.run_ok("provider update a --credential CRM_KEY=the-next-key");
     place.until_answer(&program, "the-next-key").await;
     let is_open = tokio::time::timeout(std::time::Duration::from_millis(100), stream.chunk())
         .await
         .is_err();
     assert!(is_open);
 
-    place.done("client rotate agents --grace 0 --out fourth");
+    place.run_ok("client rotate agents --grace 0 --out fourth");
     ends(stream, "the agent has no valid secret").await;
-    place.site.stop().await;
+    place.env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -379,7 +379,7 @@ async fn a_sandbox_reaches_only_hosts_that_both_it_and_the_agent_allow() {
         ("wider", "--allow-host 127.0.0.2", "127.0.0.2:1", 403),
         ("bound", "--allow-host none --provider a", api, 200),
     ] {
-        place.done(&format!("sandbox create {name} {options}"));
+        place.run_ok(&format!("sandbox create {name} {options}"));
         let answer = through(&place.env(name, &url))
             .get(format!("http://{target}"))
             .send()
@@ -391,8 +391,8 @@ async fn a_sandbox_reaches_only_hosts_that_both_it_and_the_agent_allow() {
         .await;
 
     let empty = direct()
-        .post(format!("{}/v1/sandboxes", place.site.url))
-        .bearer_auth(crate::site::ADMIN_TOKEN)
+        .post(format!("{}/v1/sandboxes", place.env.url))
+        .bearer_auth(crate::test_env::ADMIN_TOKEN)
         .header("content-type", "application/json")
         .body(r#"{"name": "empty", "allowed_hosts": []}"#);
     assert_eq!(empty.send().await.unwrap().status(), 400);
@@ -404,7 +404,7 @@ async fn a_sandbox_reaches_only_hosts_that_both_it_and_the_agent_allow() {
             && credential["restricted_token"].is_null()
             && credential["unavailable"].is_object()
     );
-    place.site.stop().await;
+    place.env.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -434,5 +434,5 @@ async fn prometheus_scrapes_a_shared_agent_by_host_name() {
             .unwrap()
             .contains("evermint_agent_sandboxes 0")
     );
-    place.site.stop().await;
+    place.env.stop().await;
 }

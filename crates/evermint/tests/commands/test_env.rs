@@ -14,12 +14,12 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 /// Timeout of every wait.
-pub(crate) const BOUND: Duration = Duration::from_secs(60);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) const ADMIN_TOKEN: &str = "an-admin-token-that-is-long-enough";
 
 /// The working directory of an operator, with a replica and an issuer.
-pub(crate) struct Site {
+pub(crate) struct TestEnv {
     pub(crate) dir: TempDir,
     pub(crate) issuer: Running,
     pub(crate) url: String,
@@ -30,25 +30,20 @@ pub(crate) struct Site {
 
 /// The result of a command.
 #[derive(Debug)]
-pub(crate) struct Ran {
+pub(crate) struct CommandResult {
     pub(crate) code: Option<i32>,
     pub(crate) out: String,
     pub(crate) err: String,
 }
 
-impl Site {
-    /// Starts a site whose issuer has a client `crm` with the secret `crm-secret` and the scopes `a` and `b`.
+impl TestEnv {
+    /// Starts a test environment whose issuer has a client `crm` with the secret `crm-secret` and the scopes `a` and `b`. Its replica requires the admin token.
     pub(crate) async fn start() -> Self {
-        Self::guarded().await
-    }
-
-    /// Starts a site whose replica requires a token.
-    pub(crate) async fn guarded() -> Self {
         Self::start_with(Some(ADMIN_TOKEN), |_, _| ()).await
     }
 
-    /// Starts a site with changed settings of the replica; one with TLS need not serve yet.
-    pub(crate) async fn start_by(change: impl FnOnce(&Path, &mut Settings)) -> Self {
+    /// Starts a test environment with changed settings of the replica; one with TLS need not serve yet.
+    pub(crate) async fn start_without_auth(change: impl FnOnce(&Path, &mut Settings)) -> Self {
         Self::start_with(None, change).await
     }
 
@@ -91,7 +86,7 @@ impl Site {
         change(dir.path(), &mut settings);
         let is_plain = settings.api_tls_cert.is_none();
         let replica = start_replica(settings).await.unwrap();
-        let site = Self {
+        let env = Self {
             url: format!("http://{}", replica.api_addr),
             dir,
             issuer,
@@ -99,12 +94,12 @@ impl Site {
             replica,
         };
         if is_plain {
-            site.until(&["cluster", "status"], |ran| ran.code == Some(0))
+            env.run_until(&["cluster", "status"], |ran| ran.code == Some(0))
                 .await;
-            site.until(&["provider", "list", "-o=json"], |ran| ran.code == Some(0))
+            env.run_until(&["provider", "list", "-o=json"], |ran| ran.code == Some(0))
                 .await;
         }
-        site
+        env
     }
 
     pub(crate) async fn stop(self) {
@@ -112,7 +107,7 @@ impl Site {
         self.issuer.shutdown().await;
     }
 
-    pub(crate) fn handle(&self) -> &Handle {
+    pub(crate) fn issuer(&self) -> &Handle {
         self.issuer.handle()
     }
 
@@ -140,13 +135,13 @@ impl Site {
     }
 
     /// Runs a command with empty standard input.
-    pub(crate) fn run(&self, args: &[&str]) -> Ran {
-        ran(&mut self.command(args), "")
+    pub(crate) fn run(&self, args: &[&str]) -> CommandResult {
+        run_with_input(&mut self.command(args), "")
     }
 
     /// Runs a command that has to succeed.
     #[track_caller]
-    pub(crate) fn done(&self, args: &[&str]) -> Ran {
+    pub(crate) fn run_ok(&self, args: &[&str]) -> CommandResult {
         let ran = self.run(args);
         assert_eq!(ran.code, Some(0), "{args:?}: {ran:#?}");
         ran
@@ -155,26 +150,30 @@ impl Site {
     /// The JSON output of a command.
     #[track_caller]
     pub(crate) fn json(&self, args: &[&str]) -> Value {
-        let ran = self.done(&[args, &["-o=json"]].concat());
+        let ran = self.run_ok(&[args, &["-o=json"]].concat());
         serde_json::from_str(&ran.out).unwrap_or_else(|e| panic!("{args:?}: {e}: {ran:#?}"))
     }
 
     /// Repeats a command until `test` accepts its result.
-    pub(crate) async fn until(&self, args: &[&str], test: impl Fn(&Ran) -> bool) -> Ran {
+    pub(crate) async fn run_until(
+        &self,
+        args: &[&str],
+        test: impl Fn(&CommandResult) -> bool,
+    ) -> CommandResult {
         let started = Instant::now();
         loop {
             let ran = self.run(args);
             if test(&ran) {
                 return ran;
             }
-            assert!(started.elapsed() < BOUND, "{args:?}: {ran:#?}");
+            assert!(started.elapsed() < TIMEOUT, "{args:?}: {ran:#?}");
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     }
 
     /// Registers a provider `crm`, whose credential is minted by client credentials.
-    pub(crate) fn crm(&self, secret: &str) -> Ran {
-        self.done(&["provider", "create", "crm", "--type=generic-oauth2"]);
+    pub(crate) fn create_crm_with_secret(&self, secret: &str) -> CommandResult {
+        self.run_ok(&["provider", "create", "crm", "--type=generic-oauth2"]);
         let url = format!("--token-url={}", self.issuer.token_url());
         let secret = self.write("secret", secret);
         let secret = format!("--secret-material=client_secret=@{secret}");
@@ -200,7 +199,7 @@ pub(crate) async fn start_replica(settings: Settings) -> anyhow::Result<RunningR
         settings,
         host.into_iter().collect(),
     ));
-    tokio::time::timeout(BOUND, starting).await?
+    tokio::time::timeout(TIMEOUT, starting).await?
 }
 
 thread_local! {
@@ -221,7 +220,7 @@ pub(crate) fn program() -> Command {
 }
 
 /// Runs a command with `stdin` on its standard input.
-pub(crate) fn ran(command: &mut Command, stdin: &str) -> Ran {
+pub(crate) fn run_with_input(command: &mut Command, stdin: &str) -> CommandResult {
     let mut child = command
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -231,7 +230,7 @@ pub(crate) fn ran(command: &mut Command, stdin: &str) -> Ran {
     // A program that has failed already does not read its input.
     let _ = child.stdin.take().unwrap().write_all(stdin.as_bytes());
     let output = child.wait_with_output().unwrap();
-    Ran {
+    CommandResult {
         code: output.status.code(),
         out: String::from_utf8(output.stdout).unwrap(),
         err: String::from_utf8(output.stderr).unwrap(),
