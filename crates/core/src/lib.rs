@@ -17,81 +17,28 @@ pub mod command;
 pub mod port;
 pub mod profile;
 
-// Values without rules of their own: ids, times, secrets, addresses and small collections.
-pub mod access;
-pub mod cause;
-pub mod field;
-pub mod hosts;
-pub mod id;
-mod intern;
-pub mod labels;
-pub mod login_material;
-mod merge;
-pub mod network;
-pub mod proxy;
-pub mod secret;
-pub mod small_map;
-pub mod strategy;
-pub mod time;
-pub mod timing;
-pub mod upstream;
-pub mod variable;
+// These folders group the other modules. A module's public path does not include its folder.
+mod objects;
+mod rules;
+mod stored;
+mod values;
 
-// The objects of the replicated state.
-pub mod assertion;
-pub mod attachment;
-pub mod audit;
-pub mod client;
-pub mod cluster_ca;
-pub mod cluster_issuer;
-pub mod connector;
-pub mod credential;
-pub mod granted;
-pub mod idempotency;
-pub mod identity;
-pub mod involved;
-pub mod keys;
-pub mod kind;
-pub mod mint;
-pub mod provider;
-pub mod revocation;
-pub mod settings;
-pub mod signing;
-pub mod state;
-pub mod webhook;
-
-// Pure functions of the state: what is due, who owns it, what a sandbox gets, and what always holds.
-pub mod amendment;
-pub mod backoff;
-pub mod bundle;
-pub mod change;
-pub mod client_secrets;
-pub mod clock_changes;
-pub mod derived;
-pub mod destinations;
-pub mod doubt;
-pub mod environment;
-pub mod failover;
-pub mod forwarding;
-pub mod invariant;
-pub mod lineage;
-pub mod material_expiry;
-pub mod placement;
-pub mod refresh;
-pub mod refused_token;
-pub mod renewal;
-pub mod requester;
-pub mod shared_grant;
-pub mod spent;
-pub mod superseded;
-pub mod tickets;
-
-// How the state and its commands are stored, and which versions run together.
-pub mod encoding;
-pub mod legacy_causes;
-pub mod record;
-pub mod stored_changes;
-pub mod version;
+pub use objects::{
+    assertion, attachment, audit, client, cluster_ca, cluster_issuer, connector, credential,
+    granted, idempotency, identity, involved, keys, kind, mint, provider, revocation, settings,
+    signing, state, webhook,
+};
+pub use rules::{
+    amendment, backoff, bundle, change, client_secrets, clock_changes, derived, destinations,
+    doubt, environment, failover, forwarding, invariant, lineage, material_expiry, placement,
+    refresh, refused_token, renewal, requester, shared_grant, spent, superseded, tickets,
+};
+pub use stored::{encoding, legacy_causes, record, stored_changes, version};
+pub use values::{
+    access, cause, field, hosts, id, labels, login_material, network, proxy, secret, small_map,
+    strategy, time, timing, upstream, variable,
+};
+use values::{intern, merge};
 
 /// The path of [`cluster_ca`] in release 0.1.1.
 #[doc(hidden)]

@@ -1,0 +1,23 @@
+//! The objects of the replicated state.
+
+pub mod assertion;
+pub mod attachment;
+pub mod audit;
+pub mod client;
+pub mod cluster_ca;
+pub mod cluster_issuer;
+pub mod connector;
+pub mod credential;
+pub mod granted;
+pub mod idempotency;
+pub mod identity;
+pub mod involved;
+pub mod keys;
+pub mod kind;
+pub mod mint;
+pub mod provider;
+pub mod revocation;
+pub mod settings;
+pub mod signing;
+pub mod state;
+pub mod webhook;
