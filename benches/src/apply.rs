@@ -29,7 +29,8 @@ pub(crate) async fn run(count: usize) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The time of each run, as a whole process against three replicas that mint the first tokens meanwhile.
+/// The time of each run, as a whole process against three replicas that mint the first tokens
+/// meanwhile.
 async fn times(count: usize) -> anyhow::Result<Vec<Duration>> {
     let cluster = Cluster::evermint(&["--issuers-allow-loopback"]).await?;
     let (_, url) = Issuer::start().await?;

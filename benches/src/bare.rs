@@ -1,5 +1,5 @@
-//! Bare servers in processes of their own: a tonic server of the services for bundles and providers, and an axum server. They answer
-//! with bytes that they were given, and do nothing else.
+//! Bare servers in processes of their own: a tonic server of the services for bundles and
+//! providers, and an axum server. They answer with bytes that they were given, and do nothing else.
 
 use std::path::Path;
 use std::pin::Pin;
@@ -45,7 +45,8 @@ impl Bare {
         Self::start_kind(GRPC, bundle, dir).await
     }
 
-    /// Starts an axum server that answers each request with the JSON `answer`. It keeps its files in `dir`.
+    /// Starts an axum server that answers each request with the JSON `answer`. It keeps its files
+    /// in `dir`.
     pub(crate) async fn start_http(answer: &Bytes, dir: &Path) -> anyhow::Result<Self> {
         Self::start_kind(HTTP, answer, dir).await
     }

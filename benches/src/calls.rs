@@ -25,7 +25,8 @@ const PATH: &str = "/v1/chat/completions";
 pub(crate) const TOKEN: &str = "live-0123456789abcdefghijklmnopqrstuvwxyz-0123456789";
 const BODY: &str = r#"{"model":"mine","messages":[{"role":"user","content":"hi"}]}"#;
 
-/// Compares an agent that checks rules, reports its calls and encodes them as JSON with one that does none of it.
+/// Compares an agent that checks rules, reports its calls and encodes them as JSON with one that
+/// does none of it.
 pub(crate) async fn run(step: Duration, rounds: usize) -> anyhow::Result<()> {
     let api = Api::checking(Arc::new(|_| async { Ok(()) }.boxed())).await;
     let start = async |access, config| {

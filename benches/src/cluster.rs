@@ -1,5 +1,5 @@
-//! Clusters of three processes on loopback and on one disk, with their default settings: Evermint, and etcd for
-//! comparison.
+//! Clusters of three processes on loopback and on one disk, with their default settings: Evermint,
+//! and etcd for comparison.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
@@ -181,7 +181,8 @@ impl Cluster {
         members.collect()
     }
 
-    /// Sets the requests per minute from one replica to one issuer, for the next start of the replicas.
+    /// Sets the requests per minute from one replica to one issuer, for the next start of the
+    /// replicas.
     pub(crate) fn limit_issuers(&mut self, per_minute: usize) {
         self.set_variable(
             "EVERMINT_ISSUERS_REQUESTS_PER_MINUTE",
@@ -218,7 +219,8 @@ impl Cluster {
         running.map(Process::cpu).sum()
     }
 
-    /// Waits until all members that run have a vote and are up to date; gives the place of the leader.
+    /// Waits until all members that run have a vote and are up to date; gives the place of the
+    /// leader.
     pub(crate) async fn settle(&self) -> anyhow::Result<usize> {
         let deadline = Instant::now() + FORM;
         loop {

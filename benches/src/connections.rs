@@ -1,5 +1,5 @@
-//! Many users of one connector, of whom few are active: the memory of an idle connection, the requests that it causes,
-//! and its first read beside the issuer's own time.
+//! Many users of one connector, of whom few are active: the memory of an idle connection, the
+//! requests that it causes, and its first read beside the issuer's own time.
 
 use std::net::Ipv4Addr;
 use std::sync::{Arc, Mutex};
@@ -38,7 +38,8 @@ const READ_TIMEOUT: Duration = Duration::from_secs(30);
 /// Readers that ask for one idle connection at once.
 const HERD: usize = 60;
 
-/// Counts the requests for each user. Refresh tokens begin with the user's number, and have 100 bytes.
+/// Counts the requests for each user. Refresh tokens begin with the user's number, and have 100
+/// bytes.
 #[derive(Default)]
 struct Issuer(Mutex<Vec<usize>>);
 
@@ -89,8 +90,8 @@ fn is_active(n: usize) -> bool {
     n.is_multiple_of(ACTIVE_ONE_IN)
 }
 
-/// A replica also has caches and a log of bounded size, which a small import does not fill. So the difference between
-/// the two sizes is the cost of each further connection.
+/// A replica also has caches and a log of bounded size, which a small import does not fill. So the
+/// difference between the two sizes is the cost of each further connection.
 pub(crate) async fn run(count: usize) -> anyhow::Result<()> {
     ensure!(count >= 10 * ACTIVE_ONE_IN, "too few connections");
     let (small, large) = (measure(count / 10).await?, measure(count).await?);

@@ -46,7 +46,8 @@ impl Cores {
         pin_threads(pid, |_| self.reads)
     }
 
-    /// Moves the API threads of a process to the cores for reads, and its other threads to the other cores.
+    /// Moves the API threads of a process to the cores for reads, and its other threads to the
+    /// other cores.
     pub(crate) fn pin(&self, pid: u32) -> anyhow::Result<()> {
         pin_threads(pid, |name| match name {
             API_THREAD => self.reads,

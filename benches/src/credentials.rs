@@ -1,4 +1,5 @@
-//! The cost of many credentials: memory, CPU time between mints, and the time from a start to the first read.
+//! The cost of many credentials: memory, CPU time between mints, and the time from a start to the
+//! first read.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -61,8 +62,8 @@ struct Footprint {
     first_read: Option<Duration>,
 }
 
-/// A replica also needs memory for the program, caches and the audit trail. So the memory for each credential is the
-/// difference to a cluster with a quarter of the credentials.
+/// A replica also needs memory for the program, caches and the audit trail. So the memory for each
+/// credential is the difference to a cluster with a quarter of the credentials.
 pub(crate) async fn run(count: usize) -> anyhow::Result<()> {
     say(format_args!(
         "\n{count} credentials with tokens of {TOKEN_BYTES} bytes and {LIFETIME:?}, none of them due"

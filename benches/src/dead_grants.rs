@@ -1,4 +1,5 @@
-//! The cost of reusable grants that their issuer keeps refusing, beside that of the same grants while they were idle.
+//! The cost of reusable grants that their issuer keeps refusing, beside that of the same grants
+//! while they were idle.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -16,7 +17,8 @@ use crate::cluster::Cluster;
 use crate::connections::{each, import_users, memory, register_with_policy};
 use crate::measure::say;
 
-/// How long the replicas get to settle, and how long their CPU time is measured while no mint is due.
+/// How long the replicas get to settle, and how long their CPU time is measured while no mint is
+/// due.
 const QUIET_TIME: Duration = Duration::from_secs(20);
 
 /// How long the retries are counted after the last grant was first refused.
@@ -69,7 +71,8 @@ async fn measure_dead(count: usize) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Starts a cluster with a connector whose issuer refuses everything. Returns the issuer's count of requests too.
+/// Starts a cluster with a connector whose issuer refuses everything. Returns the issuer's count of
+/// requests too.
 async fn start() -> anyhow::Result<(Cluster, Arc<AtomicUsize>)> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
     let url = format!("http://{}", listener.local_addr()?);

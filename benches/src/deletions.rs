@@ -1,4 +1,5 @@
-//! The bytes that replicas write while one user after the other is disconnected, beside another build.
+//! The bytes that replicas write while one user after the other is disconnected, beside another
+//! build.
 
 use std::path::Path;
 use std::process::Command;

@@ -1,4 +1,5 @@
-//! Logins, first reads and tokens in use, while many overdue users are imported and kept alive, with the default limits.
+//! Logins, first reads and tokens in use, while many overdue users are imported and kept alive,
+//! with the default limits.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -149,7 +150,8 @@ async fn log_in(cluster: &Cluster, n: usize) -> anyhow::Result<Duration> {
     Ok(started.elapsed())
 }
 
-/// Starts an issuer whose access tokens contain their expiry. Returns its count of mints, and its URL.
+/// Starts an issuer whose access tokens contain their expiry. Returns its count of mints, and its
+/// URL.
 async fn issuer() -> anyhow::Result<(Arc<AtomicUsize>, String)> {
     let mints = Arc::new(AtomicUsize::new(0));
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;

@@ -1,4 +1,5 @@
-//! Mints of Vertex AI providers with an identity, beside those with a key file. Google is a mock that answers at once.
+//! Mints of Vertex AI providers with an identity, beside those with a key file. Google is a mock
+//! that answers at once.
 
 use std::net::Ipv4Addr;
 use std::process::Command;

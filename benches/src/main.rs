@@ -1,5 +1,5 @@
-//! Benchmarks: each figure stands beside something named that was measured in the same run, on the same machine, by the
-//! same loop. Ratios are what to quote; single figures are the machine's.
+//! Benchmarks: each figure stands beside something named that was measured in the same run, on the
+//! same machine, by the same loop. Ratios are what to quote; single figures are the machine's.
 
 mod agent;
 mod apply;
@@ -49,7 +49,8 @@ struct Args {
     /// Which to run; all but `soak`, `baseline` and `deletions` if none is named.
     #[arg(value_enum)]
     which: Vec<Which>,
-    /// Seconds for each measured step. On a noisy machine, many rounds of a fraction of a second give steadier ratios.
+    /// Seconds for each measured step. On a noisy machine, many rounds of a fraction of a second
+    /// give steadier ratios.
     #[arg(long, default_value_t = 3.0)]
     seconds: f64,
     /// Times that each pair of steps is repeated; the median is reported.
@@ -101,20 +102,24 @@ enum Which {
     Reads,
     /// Requests to the OAuth token endpoint, beside a bare axum server with the same answer.
     Tokens,
-    /// Authenticated reads over HTTP, beside Vault and nginx: their rate, and their longest pause when the token
-    /// changes and when the leader is killed.
+    /// Authenticated reads over HTTP, beside Vault and nginx: their rate, and their longest pause
+    /// when the token changes and when the leader is killed.
     HttpReads,
     /// From a commit to the last watcher, beside a bare tonic fan-out of the same size.
     Watchers,
     /// Mints when many credentials are due at once.
     Mints,
-    /// Mints with the host's and the cluster's identity, beside those with a key file. Needs openssl.
+    /// Mints with the host's and the cluster's identity, beside those with a key file. Needs
+    /// openssl.
     Keyless,
-    /// From `attach` to a narrowed token beside the issuer's time, and the memory after the sandboxes have ended.
+    /// From `attach` to a narrowed token beside the issuer's time, and the memory after the
+    /// sandboxes have ended.
     Narrowings,
-    /// Idle users of a connector: their memory, their requests to the issuer, and the first read beside the issuer's time.
+    /// Idle users of a connector: their memory, their requests to the issuer, and the first read
+    /// beside the issuer's time.
     Connections,
-    /// Logins and first reads beside the issuer's time, while `--connections` overdue users are imported.
+    /// Logins and first reads beside the issuer's time, while `--connections` overdue users are
+    /// imported.
     Import,
     /// Mints for `--narrowings` tasks in a row that have the same narrowing of a refresh token.
     Tasks,
@@ -128,15 +133,19 @@ enum Which {
     Outage,
     /// The size of the store and the memory over an hour of mints.
     Soak,
-    /// Bytes written for one deletion every 5 s over ten minutes, among `--connections` users and a tenth of them.
+    /// Bytes written for one deletion every 5 s over ten minutes, among `--connections` users and a
+    /// tenth of them.
     Deletions,
-    /// Retries, CPU time and memory of `--connections` grants that their issuer keeps refusing, over 20 minutes.
+    /// Retries, CPU time and memory of `--connections` grants that their issuer keeps refusing,
+    /// over 20 minutes.
     DeadGrants,
-    /// Calls through the agent, beside nginx and `--baseline`; what rules and records add; its memory with large bodies.
+    /// Calls through the agent, beside nginx and `--baseline`; what rules and records add; its
+    /// memory with large bodies.
     Calls,
     /// One agent for 1,000 and 10,000 sandboxes, beside an agent for one.
     SharedAgent,
-    /// What --isolate adds to the start and to the whole run of a command, in projects with up to 100,000 files.
+    /// What --isolate adds to the start and to the whole run of a command, in projects with up to
+    /// 100,000 files.
     Isolation,
     /// Reads and writes, beside those of the program `--baseline`.
     Baseline,

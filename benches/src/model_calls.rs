@@ -183,7 +183,8 @@ async fn start_agent(program: Command, api: SocketAddr) -> Result<(Agent, Gatewa
     Ok((Agent::start(program, &gateway).await?, gateway))
 }
 
-/// Like the agent, this proxy reads the request into memory, adds a token, and streams the response.
+/// Like the agent, this proxy reads the request into memory, adds a token, and streams the
+/// response.
 fn reverse_proxy(address: SocketAddr, api: SocketAddr) -> String {
     format!(
         "upstream api {{ server {api}; keepalive 64; keepalive_requests 1000000000; }}

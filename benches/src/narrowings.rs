@@ -1,5 +1,5 @@
-//! Sandboxes with different narrowings: the time from `attach` to a usable token beside the issuer's own time, and the
-//! memory of the replicas before, with and after them.
+//! Sandboxes with different narrowings: the time from `attach` to a usable token beside the
+//! issuer's own time, and the memory of the replicas before, with and after them.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -26,8 +26,8 @@ use crate::measure::{ms, quantile, say};
 const ISSUER_TIME: Duration = Duration::from_millis(10);
 /// Sandboxes that are attached at the same time while only the memory is measured.
 const WORKERS: usize = 32;
-/// The numbers of ended narrowings, in multiples of a round, after which the memory is shown again. The audit trail and
-/// the bounded caches are full before the first.
+/// The numbers of ended narrowings, in multiples of a round, after which the memory is shown again.
+/// The audit trail and the bounded caches are full before the first.
 const MARKS: [usize; 3] = [10, 18, 28];
 /// How long the replicas get to return memory.
 const REST: Duration = Duration::from_secs(5);

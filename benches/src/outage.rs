@@ -1,4 +1,5 @@
-//! The first seconds after an outage of two hours: every token has expired, some issuers hang, and one is down.
+//! The first seconds after an outage of two hours: every token has expired, some issuers hang, and
+//! one is down.
 
 use std::net::Ipv4Addr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -63,7 +64,8 @@ pub(crate) async fn run(count: usize, rate: usize, rounds: usize) -> anyhow::Res
     let idle = cluster(&population(Duration::ZERO), 60 * rate).await?;
     let calm = measure(&idle, &answers, rounds).await?;
     drop(idle);
-    // The cluster forms almost without mints, so that the tokens are still expired when all replicas start together.
+    // The cluster forms almost without mints, so that the tokens are still expired when all
+    // replicas start together.
     let mut busy = cluster(&population(OUTAGE), 1).await?;
     busy.members.iter_mut().for_each(Member::kill);
     busy.limit_issuers(60 * rate);
@@ -130,7 +132,8 @@ async fn term(cluster: &Cluster) -> anyhow::Result<u64> {
     Ok(status.await?.into_inner().term)
 }
 
-/// Starts three replicas, the first one with all credentials. Each sends at most `per_minute` requests to an issuer.
+/// Starts three replicas, the first one with all credentials. Each sends at most `per_minute`
+/// requests to an issuer.
 pub(crate) async fn cluster(population: &Population, per_minute: usize) -> anyhow::Result<Cluster> {
     let mut cluster = Cluster::new_evermint(&["--issuers-allow-loopback"])?;
     cluster.limit_issuers(per_minute);
@@ -144,16 +147,16 @@ pub(crate) async fn cluster(population: &Population, per_minute: usize) -> anyho
 
 /// Reads and mints with one assignment of threads to cores.
 struct Phase {
-    /// Median over the rounds of the p99 latency of reads: from the replicas, and at the same time from a bare tonic server.
-    /// The bare server shows the delay that the busy machine causes.
+    /// Median over the rounds of the p99 latency of reads: from the replicas, and at the same time
+    /// from a bare tonic server. The bare server shows the delay that the busy machine causes.
     p99: [Duration; 2],
     mints_per_second: f64,
     /// CPU time of the replicas, divided by the elapsed time.
     cores: f64,
 }
 
-/// Measures with all cores shared, and then with one core reserved for reads. The second phase shows whether reads wait
-/// for anything but a core.
+/// Measures with all cores shared, and then with one core reserved for reads. The second phase
+/// shows whether reads wait for anything but a core.
 async fn measure(
     cluster: &Cluster,
     answers: &Answers,

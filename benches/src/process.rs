@@ -26,7 +26,8 @@ impl Process {
     /// CPU time so far, of the program and the kernel for it.
     pub(crate) fn cpu(&self) -> anyhow::Result<Duration> {
         let stat = fs::read_to_string(format!("/proc/{}/stat", self.0.id()))?;
-        // The name in parentheses may contain blanks. `utime` and `stime` are fields 14 and 15, in hundredths.
+        // The name in parentheses may contain blanks. `utime` and `stime` are fields 14 and 15, in
+        // hundredths.
         let (_, fields) = stat.rsplit_once(')').context("a name")?;
         let ticks = fields.split_ascii_whitespace().skip(11).take(2);
         let ticks = ticks.map(str::parse::<u64>).sum::<Result<u64, _>>()?;

@@ -29,7 +29,8 @@ pub(crate) struct Sandbox {
 }
 
 impl Sandbox {
-    /// Registers it at the first member, and others with the same credential, so that there are `count`.
+    /// Registers it at the first member, and others with the same credential, so that there are
+    /// `count`.
     pub(crate) async fn create(cluster: &Cluster, count: usize) -> anyhow::Result<Self> {
         let channel = cluster.members[0].connect().await?;
         let create = CreateProviderRequest {

@@ -109,7 +109,8 @@ async fn call_from_each(agent: SocketAddr, secrets: &[String]) -> Result<()> {
 
 /// Measures two agents in turn, and returns their latencies in the round with the median ratio.
 ///
-/// The speed of a shared machine drifts, so only measurements that follow each other directly are comparable.
+/// The speed of a shared machine drifts, so only measurements that follow each other directly are
+/// comparable.
 async fn median_round(
     [ours, theirs]: [SocketAddr; 2],
     secrets: &[String],

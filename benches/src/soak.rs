@@ -1,4 +1,5 @@
-//! The size of the store and the memory over a long time, while many tokens are replaced at a steady rate.
+//! The size of the store and the memory over a long time, while many tokens are replaced at a
+//! steady rate.
 
 use std::path::Path;
 use std::time::Duration;

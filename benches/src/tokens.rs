@@ -1,4 +1,5 @@
-//! Requests to the OAuth token endpoint per second, compared with a bare axum server with the same answer.
+//! Requests to the OAuth token endpoint per second, compared with a bare axum server with the same
+//! answer.
 
 use std::time::Duration;
 

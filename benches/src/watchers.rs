@@ -1,5 +1,5 @@
-//! Time from an acknowledged commit to the last of many watchers, compared with a bare tonic fan-out of the
-//! same size from one server.
+//! Time from an acknowledged commit to the last of many watchers, compared with a bare tonic
+//! fan-out of the same size from one server.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -1,4 +1,5 @@
-//! Replicated durable writes per second, beside etcd, and beside a bare tonic server that stores nothing.
+//! Replicated durable writes per second, beside etcd, and beside a bare tonic server that stores
+//! nothing.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -113,8 +114,8 @@ fn middle(costs: Vec<Cost>) -> Cost {
     (median(samples), cpu[cpu.len() / 2])
 }
 
-/// Each client writes again and again, to each member in turn. A single client with one member would measure
-/// whether that member is the leader.
+/// Each client writes again and again, to each member in turn. A single client with one member
+/// would measure whether that member is the leader.
 pub(crate) async fn writes(
     system: System,
     urls: &[String],

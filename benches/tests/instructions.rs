@@ -1,5 +1,5 @@
-//! Counts the instructions of the operations that a replica repeats most, because times depend on the load of the
-//! machine. valgrind runs this program again for each count.
+//! Counts the instructions of the operations that a replica repeats most, because times depend on
+//! the load of the machine. valgrind runs this program again for each count.
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
@@ -20,7 +20,8 @@ use evermint_proto::v1::sandboxes_client::SandboxesClient;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
-/// Set for a process that repeats an operation: its name, the repetitions, and the providers in the cluster.
+/// Set for a process that repeats an operation: its name, the repetitions, and the providers in the
+/// cluster.
 const MEASURE: &str = "EVERMINT_MEASURE";
 
 /// Repetitions of each operation.
@@ -36,7 +37,8 @@ const GROWTH_MAX: f64 = 1.3;
 enum Operation {
     /// Grants a ticket and commits a new token.
     Mint,
-    /// Encodes the record of a credential 100 times: a single one is too little beside what else the process does.
+    /// Encodes the record of a credential 100 times: a single one is too little beside what else
+    /// the process does.
     Encode,
     /// Answers a sandbox's request for its bundle.
     Read,

@@ -7,7 +7,8 @@
 //! * The server of `Bundles` is generated a second time, with the bundle in its answers as bytes.
 //!   On the wire an embedded message *is* bytes, so that a server can keep a bundle encoded and
 //!   send it to any number of readers without encoding it again.
-//! * Messages of `evermint.v1` can be written as JSON: dates and enum values as text, and no secrets.
+//! * Messages of `evermint.v1` can be written as JSON: dates and enum values as text, and no
+//!   secrets.
 //! * `Method` names the method that takes a request.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -144,7 +145,8 @@ fn generate(
     Ok(())
 }
 
-/// Derives `Serialize` for all messages. The names are those of the proto files; the names of dates lose `_ms`.
+/// Derives `Serialize` for all messages. The names are those of the proto files; the names of dates
+/// lose `_ms`.
 fn json(pool: &DescriptorPool, mut builder: Builder) -> Builder {
     builder = builder
         .message_attribute(".evermint.v1", "#[derive(serde::Serialize)]")

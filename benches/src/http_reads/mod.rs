@@ -1,4 +1,5 @@
-//! Authenticated reads of one token over HTTP, beside Vault, and beside nginx with a constant answer.
+//! Authenticated reads of one token over HTTP, beside Vault, and beside nginx with a constant
+//! answer.
 
 pub(crate) mod connection;
 mod vault;
@@ -210,7 +211,8 @@ pub(crate) async fn targets(cluster: &Cluster) -> anyhow::Result<Vec<Target>> {
         .collect())
 }
 
-/// One process of nginx that answers each request with a constant token; `None` if it is not installed.
+/// One process of nginx that answers each request with a constant token; `None` if it is not
+/// installed.
 async fn nginx(dir: &Path) -> anyhow::Result<Option<(Process, Target)>> {
     if !nginx::is_installed() {
         return Ok(None);

@@ -36,7 +36,8 @@ pub(crate) struct AppState {
     pub(crate) journal: Arc<Journal>,
     /// Responses of issuers that could not be parsed.
     pub(crate) responses: Arc<Responses>,
-    /// Keeps a restarted actor from overlapping with the request or the journal write of its predecessor.
+    /// Keeps a restarted actor from overlapping with the request or the journal write of its
+    /// predecessor.
     pub(crate) mint_locks: KeyedMutex,
     /// Limits how fast credentials are passed to other replicas while their issuer is unreachable.
     pub(crate) offers: OfferPacer,
@@ -68,29 +69,32 @@ impl AppState {
         }
     }
 
-    /// The journal entry of a credential. If the disk may have lost the entry of a mint from before the restart, returns one that
-    /// assumes that the request was sent.
+    /// The journal entry of a credential. If the disk may have lost the entry of a mint from before
+    /// the restart, returns one that assumes that the request was sent.
     pub(crate) fn journal_entry(&self, state: &State, id: &CredentialId) -> Option<JournalEntry> {
         recovery::assumed_entry(state, id, self.journal.entry(id), self.me, |ticket| {
             self.journal.is_complete_for(ticket.session) && self.view.started_with(ticket.id)
         })
     }
 
-    /// The part of the state from which a credential's state machine decides. While draining, this replica owns no shards.
+    /// The part of the state from which a credential's state machine decides. While draining, this
+    /// replica owns no shards.
     pub(crate) fn facts(&self, state: &State, id: &CredentialId) -> Facts {
         let mut facts = Facts::from_state(state, id, self.me);
         if self.is_draining() {
             facts.owned = None;
         }
 
-        // A single replica may have been restored from a disk snapshot without noticing, and then holds spent refresh tokens.
+        // A single replica may have been restored from a disk snapshot without noticing, and then
+        // holds spent refresh tokens.
         if let Some(resumed_at) = self.view.resumed_alone_at() {
             facts.wait_after_resume(resumed_at);
         }
         facts
     }
 
-    /// Whether the next mint only keeps an unused grant from expiring. Such mints have the lowest priority.
+    /// Whether the next mint only keeps an unused grant from expiring. Such mints have the lowest
+    /// priority.
     pub(crate) fn is_keep_alive(&self, credential: &Credential) -> bool {
         credential.is_keep_alive() && self.view.state().has(Feature::FairQueues)
     }

@@ -32,7 +32,8 @@ impl Backlog {
             .insert((due_at, id));
     }
 
-    /// Takes the most overdue connection that may start. `is_running` tells whether an earlier one still needs its place.
+    /// Takes the most overdue connection that may start. `is_running` tells whether an earlier one
+    /// still needs its place.
     pub(crate) fn pop(
         &mut self,
         is_running: impl Fn(&CredentialId) -> bool,

@@ -4,9 +4,9 @@
 //! ticket through the Raft log, note the attempt in the journal, send the request, add the response
 //! to the journal, and commit it to the log.
 //!
-//! The state machine [`Owner`] makes all decisions. This actor passes it events and the current state, and performs the actions
-//! that it returns: proposals, journal writes, the mint and the timer. Each action runs as a task, and its result comes back as
-//! another event.
+//! The state machine [`Owner`] makes all decisions. This actor passes it events and the current
+//! state, and performs the actions that it returns: proposals, journal writes, the mint and the
+//! timer. Each action runs as a task, and its result comes back as another event.
 
 use std::sync::Arc;
 
@@ -36,21 +36,24 @@ pub(crate) struct CredentialState {
     /// Aborts the running mint.
     abort: Option<oneshot::Sender<()>>,
     queue_position: QueuePosition,
-    /// Proposals and the mint; aborted with the actor. Unlike a `JoinSet`, an empty one needs no memory.
+    /// Proposals and the mint; aborted with the actor. Unlike a `JoinSet`, an empty one needs no
+    /// memory.
     tasks: Vec<AbortOnDropHandle<()>>,
 }
 
-/// Where the next mint is in this replica's queue for its issuer. The queue enforces a rate limit, a concurrency limit and a
-/// circuit breaker.
+/// Where the next mint is in this replica's queue for its issuer. The queue enforces a rate limit,
+/// a concurrency limit and a circuit breaker.
 enum QueuePosition {
     /// No mint is due.
     None,
     /// The mint waits for the issuer.
     Waiting {
         admitted: oneshot::Receiver<Admission>,
-        /// Whether it was queued with the lowest priority, because it only keeps an unused grant from expiring.
+        /// Whether it was queued with the lowest priority, because it only keeps an unused grant
+        /// from expiring.
         is_keep_alive: bool,
-        /// Whether it was queued as a mint that somebody is waiting for, which may bypass the circuit breaker.
+        /// Whether it was queued as a mint that somebody is waiting for, which may bypass the
+        /// circuit breaker.
         is_attended: bool,
         /// Holds the place in the queue. Dropping it leaves the queue.
         _task: AbortOnDropHandle<()>,
@@ -60,7 +63,8 @@ enum QueuePosition {
 }
 
 impl QueuePosition {
-    /// Whether a mint that needs admission has to join the issuer's queue, or to rejoin it with a higher priority.
+    /// Whether a mint that needs admission has to join the issuer's queue, or to rejoin it with a
+    /// higher priority.
     fn must_enqueue(&self, facts: &Facts) -> bool {
         match self {
             Self::None => true,
@@ -74,7 +78,8 @@ impl QueuePosition {
                     return false;
                 };
 
-                // A reader or a login needs the token, so the mint leaves the queue for keep-alives.
+                // A reader or a login needs the token, so the mint leaves the queue for
+                // keep-alives.
                 let became_urgent = *is_keep_alive && !credential.is_keep_alive();
                 // A person has asked for the mint, so it stops waiting for the circuit breaker.
                 let became_attended = !*is_attended && mint::is_attended(credential);
@@ -126,8 +131,8 @@ impl Actor for CredentialActor {
 }
 
 impl CredentialState {
-    /// Passes one event to the state machine, and performs the resulting actions. Also joins or leaves the issuer's queue, and
-    /// stops the actor if it has nothing left to do.
+    /// Passes one event to the state machine, and performs the resulting actions. Also joins or
+    /// leaves the issuer's queue, and stops the actor if it has nothing left to do.
     fn step(&mut self, myself: &ActorRef<CredentialMsg>, event: Event) {
         self.tasks.retain(|task| !task.is_finished());
         if let QueuePosition::Waiting { admitted, .. } = &mut self.queue_position
@@ -154,7 +159,8 @@ impl CredentialState {
             self.queue_position = self.wait_for_issuer(myself, &facts);
         }
 
-        // An idle connection of a user gives up its actor to save memory. `placement` starts a new one before the next mint.
+        // An idle connection of a user gives up its actor to save memory. `placement` starts a new
+        // one before the next mint.
         let is_resting = |credential: &Arc<_>| resting::is_resting(credential, self.app.view.now());
         let may_rest = facts.credential.as_ref().is_some_and(is_resting);
         if self.owner.is_done(&facts) || (may_rest && self.owner.is_at_rest(&facts)) {
@@ -162,8 +168,9 @@ impl CredentialState {
         }
     }
 
-    /// Joins the issuer's queue. This happens before the ticket is requested, so that the wait uses none of the ticket's lifetime.
-    /// While the circuit breaker is open, the waiting task also offers the credential to other replicas.
+    /// Joins the issuer's queue. This happens before the ticket is requested, so that the wait uses
+    /// none of the ticket's lifetime. While the circuit breaker is open, the waiting task also
+    /// offers the credential to other replicas.
     fn wait_for_issuer(&self, myself: &ActorRef<CredentialMsg>, facts: &Facts) -> QueuePosition {
         let Some(credential) = &facts.credential else {
             return QueuePosition::None;
@@ -253,8 +260,8 @@ impl CredentialState {
     fn write_journal(&self, entry: JournalEntry, send_event: impl FnOnce(Event) + Send + 'static) {
         let app = Arc::clone(&self.app);
 
-        // The task is detached, so that the issuer's response is written even if this actor fails. Taking the lock
-        // before the task starts makes a restarted actor wait for the write.
+        // The task is detached, so that the issuer's response is written even if this actor fails.
+        // Taking the lock before the task starts makes a restarted actor wait for the write.
         let guard = app.mint_locks.try_lock(&self.id);
         let key = self.id.key.clone();
 
@@ -305,7 +312,8 @@ impl CredentialState {
     }
 }
 
-/// The points before and after a proposal at which tests can stop the replica. They do nothing in normal builds.
+/// The points before and after a proposal at which tests can stop the replica. They do nothing in
+/// normal builds.
 const fn failpoints(command: &Command) -> Option<(Point, Point)> {
     match command {
         Command::GrantTicket(_) => Some((Point::BeforeTicket, Point::AfterTicket)),

@@ -1,8 +1,9 @@
 //! Keeps a request to an issuer from being sent after its ticket has expired.
 //!
-//! Another replica may hold a new ticket by then, and sending the same single-use refresh token twice can revoke the grant. The
-//! HTTP client in the crate `minter` knows nothing about Raft, so it gets a `ClockDeadline` with each request. Through it, the
-//! client checks the time, has the leader confirm the ticket, and saves a response that it cannot parse.
+//! Another replica may hold a new ticket by then, and sending the same single-use refresh token
+//! twice can revoke the grant. The HTTP client in the crate `minter` knows nothing about Raft, so
+//! it gets a `ClockDeadline` with each request. Through it, the client checks the time, has the
+//! leader confirm the ticket, and saves a response that it cannot parse.
 
 use std::future::ready;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -29,7 +30,8 @@ const CONFIRMATION_MAX: Duration = Duration::from_secs(3);
 pub(crate) struct ClockDeadline {
     deadline: Deadline,
     clock: Arc<dyn Clock>,
-    /// Set once the deadline was seen to have passed, so that a clock that is set back cannot reopen it.
+    /// Set once the deadline was seen to have passed, so that a clock that is set back cannot
+    /// reopen it.
     closed: AtomicBool,
     /// The permit from the issuer's queue, until the request takes it.
     admission: Mutex<Option<Admission>>,
@@ -61,8 +63,8 @@ impl ClockDeadline {
         }
     }
 
-    /// Lets the leader confirm the ticket before the request is written. If the hypervisor paused this
-    /// machine, no clock here may show it.
+    /// Lets the leader confirm the ticket before the request is written. If the hypervisor paused
+    /// this machine, no clock here may show it.
     pub(crate) fn with_ticket_check(self, ticket: TicketCheck) -> Self {
         Self {
             ticket: Some(ticket),
@@ -79,7 +81,8 @@ impl ClockDeadline {
     }
 }
 
-/// Encrypts and stores an issuer's response that cannot be parsed, because it may contain the only copy of a new refresh token.
+/// Encrypts and stores an issuer's response that cannot be parsed, because it may contain the only
+/// copy of a new refresh token.
 #[derive(Clone)]
 pub(crate) struct ResponseWriter {
     pub(crate) responses: Arc<Responses>,
@@ -94,7 +97,8 @@ pub(crate) struct ResponseWriter {
 }
 
 impl ResponseWriter {
-    /// Stores the response. Returns a text for the credential's status that says where it is, or `None` if it cannot be encrypted.
+    /// Stores the response. Returns a text for the credential's status that says where it is, or
+    /// `None` if it cannot be encrypted.
     async fn save(self, response: Secret) -> Option<String> {
         let sealed = self.keyring.seal(&Context::journal(self.ticket), &response);
         let response = StoredResponse {
@@ -174,7 +178,8 @@ pub(crate) struct TicketCheck {
 }
 
 impl TicketCheck {
-    /// Does a linearizable read: gets the leader's read index, waits until this replica has applied it, and looks the ticket up.
+    /// Does a linearizable read: gets the leader's read index, waits until this replica has applied
+    /// it, and looks the ticket up.
     async fn confirm(self) -> Result<(), TicketNotConfirmed> {
         let newest = async {
             let position = self.view.read_index().await?;

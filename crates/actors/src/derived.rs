@@ -19,8 +19,8 @@ use crate::app::AppState;
 /// The name of the parent's token in the material of a token exchange.
 const SUBJECT_TOKEN: &str = "subject_token";
 
-/// Builds the configuration of the mint from the parent's. `secrets` is the parent's decrypted material. For a token
-/// exchange, the parent's access token replaces the refresh token in it.
+/// Builds the configuration of the mint from the parent's. `secrets` is the parent's decrypted
+/// material. For a token exchange, the parent's access token replaces the refresh token in it.
 pub(crate) fn configure(
     app: &AppState,
     derivation: &Derivation,
@@ -47,10 +47,12 @@ pub(crate) fn configure(
     Ok(config)
 }
 
-/// Checks that the issuer has narrowed the token, and reduces the result to what a derived credential stores.
+/// Checks that the issuer has narrowed the token, and reduces the result to what a derived
+/// credential stores.
 ///
-/// A token with *excess* access is never served. The mint then fails, unless the child uses its parent's refresh token: that
-/// response may contain the parent's next refresh token, so it is returned with the excess recorded in it.
+/// A token with *excess* access is never served. The mint then fails, unless the child uses its
+/// parent's refresh token: that response may contain the parent's next refresh token, so it is
+/// returned with the excess recorded in it.
 pub(crate) fn check_result(
     app: &AppState,
     derivation: &Derivation,

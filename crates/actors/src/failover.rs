@@ -28,7 +28,8 @@ const KEEP_ALIVE_OFFER_DELAY: Duration = Duration::from_secs(60);
 /// How often a mint checks whether there is a replica to take it.
 const CANDIDATE_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Keeps offering the credential whenever its issuer's breaker is open. Never returns: the caller drops it when the mint may start.
+/// Keeps offering the credential whenever its issuer's breaker is open. Never returns: the caller
+/// drops it when the mint may start.
 pub(crate) async fn offer_during_outage(app: &AppState, id: &CredentialId) -> Infallible {
     let is_keep_alive = app
         .view
@@ -44,13 +45,15 @@ pub(crate) async fn offer_during_outage(app: &AppState, id: &CredentialId) -> In
 
     loop {
         sleep(delay).await;
-        // Nearly all mints are admitted before this point, and should not pay for the size of this future.
+        // Nearly all mints are admitted before this point, and should not pay for the size of this
+        // future.
         Box::pin(offer(app, id)).await;
     }
 }
 
-/// The rate-limited line in which a credential has to wait before it is offered. `None` if it is urgent: its token can still be
-/// replaced before it expires, or a reader or a login is waiting for it.
+/// The rate-limited line in which a credential has to wait before it is offered. `None` if it is
+/// urgent: its token can still be replaced before it expires, or a reader or a login is waiting for
+/// it.
 fn offer_backlog(app: &AppState, credential: &Credential) -> Option<Backlog> {
     let refresh = credential.refresh.as_ref()?;
     let is_urgent =
@@ -62,7 +65,8 @@ fn offer_backlog(app: &AppState, credential: &Credential) -> Option<Backlog> {
     })
 }
 
-/// Makes at most one offer, once there is another replica, the credential may move, and the breaker is open.
+/// Makes at most one offer, once there is another replica, the credential may move, and the breaker
+/// is open.
 async fn offer(app: &AppState, id: &CredentialId) {
     while !failover::is_possible(&app.view.state(), app.me.replica) {
         sleep(CANDIDATE_POLL_INTERVAL).await;

@@ -1,4 +1,5 @@
-//! The mint journal: a write-ahead record, on this replica's own disk, of its requests to issuers and of their responses.
+//! The mint journal: a write-ahead record, on this replica's own disk, of its requests to issuers
+//! and of their responses.
 //!
 //! A mint can use up a single-use refresh token, and the response then holds the only copy of the
 //! next one. A crash before that response is in the Raft log would lose the grant. So a replica
@@ -9,12 +10,14 @@
 //! After a restart, `recovery` finds one of three things for an unfinished mint:
 //! - An entry with a response. The response is committed to the log.
 //! - An entry without one. The request may have been sent, so the mint is in doubt.
-//! - No entry. That proves that no request was sent, provided that the journal has lost no file. To detect such a loss, the
-//!   [guard](crate::journal_guard), a separate file, holds a digest of the journal's file names.
+//! - No entry. That proves that no request was sent, provided that the journal has lost no file. To
+//!   detect such a loss, the [guard](crate::journal_guard), a separate file, holds a digest of the
+//!   journal's file names.
 //!
-//! On disk, the journal is a directory of small files that are never changed. Writes that wait at the same time go into one new
-//! file, so that many mints share one fsync. A file gets its final name when it is complete and synced. It is deleted when all of
-//! its entries have been replaced or removed.
+//! On disk, the journal is a directory of small files that are never changed. Writes that wait at
+//! the same time go into one new file, so that many mints share one fsync. A file gets its final
+//! name when it is complete and synced. It is deleted when all of its entries have been replaced or
+//! removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
@@ -37,17 +40,20 @@ use crate::journal_guard::{self, JournalGuard};
 
 /// First bytes of every file, followed by the version of its format.
 const MAGIC: &[u8; 7] = b"EVMINTJ";
-/// The format of a file with one value. Earlier releases wrote journal entries in it, and `responses` uses it for its own files.
+/// The format of a file with one value. Earlier releases wrote journal entries in it, and
+/// `responses` uses it for its own files.
 pub(crate) const FORMAT_SINGLE: u8 = b'1';
 /// The format of a file with a list of entries, in which all new entries are written.
 const FORMAT_LIST: u8 = b'2';
 /// The extension of a complete journal file.
 const SUFFIX: &str = "mint";
-/// The extension that a damaged file is given. It is no longer read, but is kept for an operator to inspect.
+/// The extension that a damaged file is given. It is no longer read, but is kept for an operator to
+/// inspect.
 const DAMAGED: &str = "damaged";
 
-/// From this number of files on, each write also copies the current entries of the oldest file, which can then be deleted.
-/// Otherwise each entry that stays for days would keep its whole file on disk, including the outdated entries in it.
+/// From this number of files on, each write also copies the current entries of the oldest file,
+/// which can then be deleted. Otherwise each entry that stays for days would keep its whole file on
+/// disk, including the outdated entries in it.
 const FILES_MAX: usize = 32;
 
 /// Interval between test writes while the disk is failing.
@@ -56,8 +62,8 @@ const TEST_INTERVAL: Duration = Duration::from_secs(1);
 /// The size of a test write: enough for the responses of many mints.
 const TEST_BYTES: usize = 64 * 1024;
 
-/// The journal of one replica. `open` reads it, and `begin` prepares it for the writes of this process. Reads are served from
-/// memory.
+/// The journal of one replica. `open` reads it, and `begin` prepares it for the writes of this
+/// process. Reads are served from memory.
 #[derive(Debug)]
 pub struct Journal {
     dir: PathBuf,
@@ -71,8 +77,8 @@ pub struct Journal {
     failed: Notify,
     /// The file with the digest. `None` before `begin`, and if the disk was too full to create it.
     guard: Option<Mutex<JournalGuard>>,
-    /// The previous *session*, that is, the previous run of this replica's process. `None` unless the guard proves that none of its
-    /// entries is lost.
+    /// The previous *session*, that is, the previous run of this replica's process. `None` unless
+    /// the guard proves that none of its entries is lost.
     complete_session: Option<SessionId>,
 }
 
@@ -90,8 +96,8 @@ struct Entries {
     newest: BTreeMap<CredentialId, Stored>,
     /// For each file name, the number of entries in it that are still current.
     ///
-    /// The oldest file sorts first: names from earlier releases begin with a hexadecimal digit, and all others with `j` and a
-    /// sequence number.
+    /// The oldest file sorts first: names from earlier releases begin with a hexadecimal digit, and
+    /// all others with `j` and a sequence number.
     files: BTreeMap<String, usize>,
     /// The sequence number of the next file.
     next: u64,
@@ -154,8 +160,8 @@ impl Journal {
         })
     }
 
-    /// Reads the journal in `dir`. Damaged files are renamed, and their entries count as lost. Also deletes leftover temporary and
-    /// outdated files, and creates the directory if it is missing.
+    /// Reads the journal in `dir`. Damaged files are renamed, and their entries count as lost. Also
+    /// deletes leftover temporary and outdated files, and creates the directory if it is missing.
     ///
     /// # Errors
     /// [`JournalError`].
@@ -176,8 +182,8 @@ impl Journal {
         })
     }
 
-    /// Replaces the guard with one for `session`, the current run of this replica's process. A full disk is tolerated: the journal
-    /// then runs without a guard.
+    /// Replaces the guard with one for `session`, the current run of this replica's process. A full
+    /// disk is tolerated: the journal then runs without a guard.
     ///
     /// # Errors
     /// [`JournalError::Read`] if the guard cannot be written.
@@ -185,7 +191,8 @@ impl Journal {
         let guard = JournalGuard::create(&self.dir, session, lock(&self.entries).digest());
         match guard {
             Ok(guard) => self.guard = Some(Mutex::new(guard)),
-            // The replica must still serve reads. Without a guard, the next start only treats more mints as in doubt.
+            // The replica must still serve reads. Without a guard, the next start only treats more
+            // mints as in doubt.
             Err(error) if is_disk_full(&error) => {
                 tracing::warn!(%error, "cannot write the guard of the mint journal");
                 JournalGuard::remove(&self.dir).map_err(unreadable(&self.dir))?;
@@ -195,7 +202,8 @@ impl Journal {
         Ok(self)
     }
 
-    /// Whether it is certain that no entry of the earlier `session` was lost, so that a missing entry proves that nothing was sent.
+    /// Whether it is certain that no entry of the earlier `session` was lost, so that a missing
+    /// entry proves that nothing was sent.
     pub(crate) fn is_complete_for(&self, session: SessionId) -> bool {
         self.complete_session == Some(session)
     }
@@ -232,7 +240,8 @@ impl Journal {
     /// # Errors
     /// The error of the file system. The entry may or may not be on disk.
     pub async fn write(self: &Arc<Self>, entry: JournalEntry) -> io::Result<()> {
-        // Always false in normal builds. The simulation plants this defect to show that its checks notice a missing journal.
+        // Always false in normal builds. The simulation plants this defect to show that its checks
+        // notice a missing journal.
         if has_defect(Defect::NoJournal) {
             return Ok(());
         }
@@ -245,7 +254,8 @@ impl Journal {
         };
 
         if is_first {
-            // Only the first writer starts the job. It also writes the entries that queue up while it waits for the disk.
+            // Only the first writer starts the job. It also writes the entries that queue up while
+            // it waits for the disk.
             let journal = Arc::clone(self);
             evermint_runtime::on_disk(move || journal.write_file());
         }
@@ -256,8 +266,9 @@ impl Journal {
         }
     }
 
-    /// Monitors the disk, and never returns. After a failed write, it repeats a test write until one succeeds, and tells `report`
-    /// each time whether the journal works. While it does not, the cluster has other replicas mint this replica's credentials.
+    /// Monitors the disk, and never returns. After a failed write, it repeats a test write until
+    /// one succeeds, and tells `report` each time whether the journal works. While it does not, the
+    /// cluster has other replicas mint this replica's credentials.
     pub(crate) async fn watch(self: Arc<Self>, report: impl Fn(bool)) {
         loop {
             self.failed.notified().await;
@@ -281,8 +292,8 @@ impl Journal {
         .await
     }
 
-    /// Writes all waiting entries into one new file, updates the guard, notifies the writers, and deletes the files that have
-    /// become obsolete. This blocks on disk IO.
+    /// Writes all waiting entries into one new file, updates the guard, notifies the writers, and
+    /// deletes the files that have become obsolete. This blocks on disk IO.
     fn write_file(&self) {
         let _disk = lock(&self.disk);
         let waiting = std::mem::take(&mut *lock(&self.waiting));
@@ -291,7 +302,8 @@ impl Journal {
             .map(|w| ((w.entry.credential.clone(), w.entry), w.written))
             .unzip();
 
-        // Entries of the oldest file may have to move into this one, unless this write replaces them anyway.
+        // Entries of the oldest file may have to move into this one, unless this write replaces
+        // them anyway.
         let (name, mut moved) = lock(&self.entries).begin_file();
         moved.retain(|entry| !entries.contains_key(&entry.credential));
 
@@ -321,13 +333,14 @@ impl Journal {
         }
 
         for file in obsolete {
-            // A file that remains is harmless: its entries have been replaced, or belong to mints that have ended.
+            // A file that remains is harmless: its entries have been replaced, or belong to mints
+            // that have ended.
             let _ = fs::remove_file(self.dir.join(file));
         }
     }
 
-    /// Removes the credential's entry once the mint with `ticket` has ended. An entry of another ticket stays. The file is deleted
-    /// only when it has no other current entry.
+    /// Removes the credential's entry once the mint with `ticket` has ended. An entry of another
+    /// ticket stays. The file is deleted only when it has no other current entry.
     ///
     /// # Errors
     /// The error of the file system. An entry that remains is harmless.
@@ -353,7 +366,8 @@ impl Entries {
         journal_guard::digest(self.files.keys())
     }
 
-    /// Allocates the name of the next file. Also returns the entries that have to move there because of `FILES_MAX`.
+    /// Allocates the name of the next file. Also returns the entries that have to move there
+    /// because of `FILES_MAX`.
     fn begin_file(&mut self) -> (String, Vec<JournalEntry>) {
         let name = format!("j{:016x}.{SUFFIX}", self.next);
         self.next += 1;
@@ -369,7 +383,8 @@ impl Entries {
         (name, moved)
     }
 
-    /// Makes the entries of the file `name` the current ones of their credentials. Returns the files that are not needed any more.
+    /// Makes the entries of the file `name` the current ones of their credentials. Returns the
+    /// files that are not needed any more.
     fn add(&mut self, name: &str, entries: impl IntoIterator<Item = JournalEntry>) -> Vec<String> {
         let mut obsolete = Vec::new();
         let mut added = 0;
@@ -389,7 +404,8 @@ impl Entries {
         obsolete
     }
 
-    /// Removes the credential's entry if it belongs to `ticket`. Returns its file if that is not needed any more.
+    /// Removes the credential's entry if it belongs to `ticket`. Returns its file if that is not
+    /// needed any more.
     fn remove(&mut self, credential: &CredentialId, ticket: TicketId) -> Option<String> {
         let stored = self.newest.get(credential)?;
         if stored.entry.ticket != ticket {
@@ -438,8 +454,8 @@ fn unreadable(path: &Path) -> impl FnOnce(io::Error) -> JournalError + use<> {
     move |source| JournalError::Read { path, source }
 }
 
-/// Reads the entries in `dir`, and returns whether the directory existed and all files in it were intact. Renames damaged files,
-/// and deletes those whose entries have all been replaced.
+/// Reads the entries in `dir`, and returns whether the directory existed and all files in it were
+/// intact. Renames damaged files, and deletes those whose entries have all been replaced.
 fn load(dir: &Path) -> Result<(Entries, bool), JournalError> {
     let mut is_intact = dir.exists();
     if !is_intact {
@@ -448,8 +464,8 @@ fn load(dir: &Path) -> Result<(Entries, bool), JournalError> {
     }
 
     let names = scan_directory(dir)?;
-    // A process that was killed may have renamed its last file without syncing the directory. Make that file durable before acting
-    // on it.
+    // A process that was killed may have renamed its last file without syncing the directory. Make
+    // that file durable before acting on it.
     sync_dir(dir).map_err(unreadable(dir))?;
 
     let mut entries = Entries::default();
@@ -483,7 +499,8 @@ fn load(dir: &Path) -> Result<(Entries, bool), JournalError> {
     Ok((entries, is_intact))
 }
 
-/// Returns the names of the journal files, oldest first, and deletes what interrupted writes left behind.
+/// Returns the names of the journal files, oldest first, and deletes what interrupted writes left
+/// behind.
 fn scan_directory(dir: &Path) -> Result<BTreeSet<String>, JournalError> {
     let mut names = BTreeSet::new();
     for file in fs::read_dir(dir).map_err(unreadable(dir))? {

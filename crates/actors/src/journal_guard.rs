@@ -1,15 +1,15 @@
 //! Detects a mint journal that has lost files.
 //!
-//! A replica writes a journal entry before each request to an issuer, so after a restart, a missing entry normally proves that no
-//! request was sent. That is wrong if a file was deleted, or if the directory was restored from an older copy, and a spent refresh
-//! token could then be sent again.
+//! A replica writes a journal entry before each request to an issuer, so after a restart, a missing
+//! entry normally proves that no request was sent. That is wrong if a file was deleted, or if the
+//! directory was restored from an older copy, and a spent refresh token could then be sent again.
 //!
-//! The *guard* is a file next to the journal's directory. It holds the id of the *session*, the run of the process that writes the
-//! journal, and a digest of the journal's file names. At the next start, a missing entry counts as proof only if the digest
-//! matches.
+//! The *guard* is a file next to the journal's directory. It holds the id of the *session*, the run
+//! of the process that writes the journal, and a digest of the journal's file names. At the next
+//! start, a missing entry counts as proof only if the digest matches.
 //!
-//! The guard is not synced with each write. After a crash it can be out of date, which only means that more requests count as
-//! possibly sent.
+//! The guard is not synced with each write. After a crash it can be out of date, which only means
+//! that more requests count as possibly sent.
 
 use std::fs::{self, File};
 use std::io;
@@ -30,7 +30,8 @@ pub(crate) struct JournalGuard {
 }
 
 impl JournalGuard {
-    /// The session that left the journal in `dir`, if the journal still has the files with this `digest`.
+    /// The session that left the journal in `dir`, if the journal still has the files with this
+    /// `digest`.
     pub(crate) fn last_session(dir: &Path, digest: u64) -> Option<SessionId> {
         let bytes = fs::read(path(dir)).ok()?;
         let (session, rest) = bytes.split_first_chunk()?;

@@ -1,8 +1,9 @@
 //! A mutex for each credential of this process.
 //!
-//! Two requests to an issuer for the same credential must never overlap, because both could send the same single-use refresh token.
-//! The replicated state prevents that between replicas. This mutex covers a case inside the process: an actor panicked, and its
-//! request or its write to the journal on disk is still running while a new actor starts.
+//! Two requests to an issuer for the same credential must never overlap, because both could send
+//! the same single-use refresh token. The replicated state prevents that between replicas. This
+//! mutex covers a case inside the process: an actor panicked, and its request or its write to the
+//! journal on disk is still running while a new actor starts.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};

@@ -1,4 +1,5 @@
-//! The actors that keep a replica's credentials fresh, and the journal that lets them survive a crash.
+//! The actors that keep a replica's credentials fresh, and the journal that lets them survive a
+//! crash.
 //!
 //! `docs/concepts/README.md` defines the product's terms.
 //!
@@ -10,10 +11,10 @@
 //!       └─ Revocation  (revokes tokens at issuers)
 //! ```
 //!
-//! The actors only run the state machines [`evermint_protocol::owner`], [`evermint_protocol::recovery`]
-//! and [`evermint_protocol::revoker`]. Messages say that something may have changed; the actors read the
-//! replicated state to decide. So a lost message only causes a delay, and an actor that panics is
-//! restarted from the state and the journal.
+//! The actors only run the state machines [`evermint_protocol::owner`],
+//! [`evermint_protocol::recovery`] and [`evermint_protocol::revoker`]. Messages say that something
+//! may have changed; the actors read the replicated state to decide. So a lost message only causes
+//! a delay, and an actor that panics is restarted from the state and the journal.
 //!
 //! Only this crate uses ractor. It reaches consensus, issuers and clocks through the traits in
 //! [`evermint_core::port`].

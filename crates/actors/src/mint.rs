@@ -8,9 +8,11 @@
 //! - A derived credential uses its parent's material. `Derivation` names both.
 //! - A connection has its own refresh token, and takes the OAuth client from its connector's
 //!   *template*.
-//! - A new grant (a *trial*) or a changed client (an *amendment*) is stored beside the working material until a mint has tested it.
+//! - A new grant (a *trial*) or a changed client (an *amendment*) is stored beside the working
+//!   material until a mint has tested it.
 //!
-//! The checks for a `Feature` keep fields out of the log that replicas of an earlier release could not read during an upgrade.
+//! The checks for a `Feature` keep fields out of the log that replicas of an earlier release could
+//! not read during an upgrade.
 
 use std::collections::BTreeMap;
 use std::future::ready;
@@ -45,7 +47,8 @@ use crate::app::AppState;
 use crate::deadline::{ClockDeadline, ResponseWriter, TicketCheck};
 use crate::{derived, trace};
 
-/// Waits until this replica's rate limit, concurrency limit and circuit breaker for the issuer allow the credential's next mint.
+/// Waits until this replica's rate limit, concurrency limit and circuit breaker for the issuer
+/// allow the credential's next mint.
 pub(crate) fn admission(
     app: &AppState,
     credential: &Arc<Credential>,
@@ -56,8 +59,9 @@ pub(crate) fn admission(
         .unwrap_or_else(|| Box::pin(ready(Box::new(()) as Admission)))
 }
 
-/// Describes the next mint of a credential to `inspect`, with the details that decide its issuer's queue and its priority there.
-/// Returns `None` if its material cannot be decrypted or put together.
+/// Describes the next mint of a credential to `inspect`, with the details that decide its issuer's
+/// queue and its priority there. Returns `None` if its material cannot be decrypted or put
+/// together.
 pub(crate) fn with_due_mint<T>(
     app: &AppState,
     credential: &Arc<Credential>,
@@ -104,8 +108,9 @@ pub(crate) fn with_due_mint<T>(
     }))
 }
 
-/// Whether somebody is waiting for the next mint, so that it need not wait for the circuit breaker: a person has just asked for it,
-/// by a login, new material or a rotation, or a reader needs the token while the issuer is unreachable.
+/// Whether somebody is waiting for the next mint, so that it need not wait for the circuit breaker:
+/// a person has just asked for it, by a login, new material or a rotation, or a reader needs the
+/// token while the issuer is unreachable.
 pub(crate) fn is_attended(credential: &Credential) -> bool {
     credential.next_mint().is_some_and(|(refresh, _, reason)| {
         let is_trial = credential
@@ -222,11 +227,11 @@ async fn mint(
     Ok(sealed)
 }
 
-/// Waits until the local state has the ticket, which says whether the mint tests an amendment: a pending change such
-/// as a new client secret.
+/// Waits until the local state has the ticket, which says whether the mint tests an amendment: a
+/// pending change such as a new client secret.
 ///
-/// A follower can learn that its ticket was granted before it applies that entry. If it sent the stored secret then, its success would
-/// count for an amendment that the issuer has never seen.
+/// A follower can learn that its ticket was granted before it applies that entry. If it sent the
+/// stored secret then, its success would count for an amendment that the issuer has never seen.
 async fn wait_for_ticket(app: &AppState, task: &MintTask) -> Result<MintTask, Failure> {
     let has_ticket = task
         .credential
@@ -241,8 +246,8 @@ async fn wait_for_ticket(app: &AppState, task: &MintTask) -> Result<MintTask, Fa
         .reached(task.granted_by, task.deadline.budget / 2)
         .await;
 
-    // The wait has used part of the ticket's time. A request that starts too late could spend a single-use token on a
-    // response that arrives after the deadline.
+    // The wait has used part of the ticket's time. A request that starts too late could spend a
+    // single-use token on a response that arrives after the deadline.
     let has_room = task.deadline.has_room(app.now().clocks);
     let state = app.view.state();
     if has_room
@@ -261,8 +266,8 @@ async fn wait_for_ticket(app: &AppState, task: &MintTask) -> Result<MintTask, Fa
     Err(failure(FailureClass::Unsent, cause.to_owned()))
 }
 
-/// Delays the retry of a mint whose response is stored: it may contain the new refresh token, and an operator needs
-/// time to read it.
+/// Delays the retry of a mint whose response is stored: it may contain the new refresh token, and
+/// an operator needs time to read it.
 fn delay_retry_for_operator(app: &AppState, task: &MintTask, mut failure: Failure) -> Failure {
     let stored = app.responses.get(&task.credential.id);
     let has_response = stored.is_some_and(|response| response.ticket == task.ticket);
@@ -278,8 +283,9 @@ fn delay_retry_for_operator(app: &AppState, task: &MintTask, mut failure: Failur
     failure
 }
 
-/// The keyed hashes of the refresh token that a mint has replaced and of the new one. With them, the cluster recognizes a token
-/// that somebody submits again. `None` if the refresh token was not replaced, or if not all replicas can store them yet.
+/// The keyed hashes of the refresh token that a mint has replaced and of the new one. With them,
+/// the cluster recognizes a token that somebody submits again. `None` if the refresh token was not
+/// replaced, or if not all replicas can store them yet.
 fn fingerprints(
     app: &AppState,
     credential: &Credential,
@@ -306,8 +312,9 @@ fn fingerprints(
     Some((spent, unused))
 }
 
-/// The keyed hash of the token by which other credentials with the same grant are recognized, so that a revocation does not cut
-/// them off. `None` for a refresh token that rotates, because that cannot be shared.
+/// The keyed hash of the token by which other credentials with the same grant are recognized, so
+/// that a revocation does not cut them off. `None` for a refresh token that rotates, because that
+/// cannot be shared.
 fn grant_token(app: &AppState, credential: &Credential, minted: &Minted) -> Option<GrantToken> {
     let refresh = credential.refresh.as_ref()?;
     if !refresh.config.strategy.has_lasting_grant() || !app.view.state().has(Feature::SharedGrants)
@@ -339,7 +346,8 @@ fn grant_token(app: &AppState, credential: &Credential, minted: &Minted) -> Opti
         .map(GrantToken::Access)
 }
 
-/// Some issuers return the same token until it expires. The repetition does not extend its lifetime, whatever the response says.
+/// Some issuers return the same token until it expires. The repetition does not extend its
+/// lifetime, whatever the response says.
 fn cap_repeated_token(app: &AppState, credential: &Credential, mut minted: Minted) -> Minted {
     let Some((value, ticket)) = credential.value.as_ref().zip(credential.ticket()) else {
         return minted;
@@ -421,8 +429,8 @@ fn direct_input(
     let amendment = credential.ticket().and_then(|ticket| ticket.amendment);
     let (config, own) = amended_input(app, credential, amendment)?;
 
-    // A connection uses the client of its connector. While it tests a change to the connector, it has its
-    // own copy.
+    // A connection uses the client of its connector. While it tests a change to the connector, it
+    // has its own copy.
     if !credential.is_connection() || credential.waiting().is_some() {
         return Ok((config, own));
     }
@@ -435,7 +443,8 @@ fn direct_input(
     Ok((config.following(&shared), secrets))
 }
 
-/// The configuration and the material that `holder` stores, with the `amendment` if that is its own.
+/// The configuration and the material that `holder` stores, with the `amendment` if that is its
+/// own.
 fn amended_input(
     app: &AppState,
     holder: &Credential,
@@ -472,8 +481,8 @@ fn build_order(
     let deadline = ClockDeadline::new(task.deadline, Arc::clone(&app.clock));
     let mut deadline = deadline.with_admission(admission, Requester::new(subject, &config));
 
-    // This request may use up a refresh token. The leader therefore confirms the ticket before it is sent,
-    // and a response that cannot be parsed is saved for the operator.
+    // This request may use up a refresh token. The leader therefore confirms the ticket before it
+    // is sent, and a response that cannot be parsed is saved for the operator.
     if refresh.config.strategy.consumes_material() {
         deadline = deadline.with_ticket_check(TicketCheck {
             view: Arc::clone(&app.view),
@@ -500,8 +509,9 @@ fn build_order(
     })
 }
 
-/// Encrypts the token, its additional outputs (such as the session token of AWS) and any new material, and adds what the response
-/// says about the grant. Fails if an output that the configuration declares is missing.
+/// Encrypts the token, its additional outputs (such as the session token of AWS) and any new
+/// material, and adds what the response says about the grant. Fails if an output that the
+/// configuration declares is missing.
 fn seal(
     app: &AppState,
     credential: &Credential,

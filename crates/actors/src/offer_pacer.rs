@@ -1,8 +1,9 @@
-//! A token bucket that limits how fast credentials with expired tokens are *offered*: passed to another replica because this one
-//! cannot reach their issuer (see `failover`).
+//! A token bucket that limits how fast credentials with expired tokens are *offered*: passed to
+//! another replica because this one cannot reach their issuer (see `failover`).
 //!
-//! Each offer is a replicated write. Without a limit, an issuer that is down for everyone would cause so many that they take the
-//! cluster's capacity away from the credentials of healthy issuers.
+//! Each offer is a replicated write. Without a limit, an issuer that is down for everyone would
+//! cause so many that they take the cluster's capacity away from the credentials of healthy
+//! issuers.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -21,7 +22,8 @@ const BURST: u32 = 100;
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Backlog {
     pub(crate) token_url: String,
-    /// Whether their requests would only keep an unused grant from expiring. There can be very many, so they wait apart.
+    /// Whether their requests would only keep an unused grant from expiring. There can be very
+    /// many, so they wait apart.
     pub(crate) is_keep_alive: bool,
 }
 
@@ -30,7 +32,8 @@ pub(crate) struct Backlog {
 pub(crate) struct OfferPacer(Mutex<BTreeMap<Backlog, Arc<FairMutex<Instant>>>>);
 
 impl OfferPacer {
-    /// Waits until the next credential of `backlog` may be offered. A wait that is cancelled uses no turn.
+    /// Waits until the next credential of `backlog` may be offered. A wait that is cancelled uses
+    /// no turn.
     pub(crate) async fn turn(&self, backlog: Backlog) {
         let line = self.line(backlog);
         let mut refilled_at = line.lock().await;

@@ -1,4 +1,5 @@
-//! Follows the replicated state, starts the actors of shards, and tells them which of their credentials may have changed.
+//! Follows the replicated state, starts the actors of shards, and tells them which of their
+//! credentials may have changed.
 //!
 //! A credential's id decides its *home* shard. It can join another shard when its replica cannot
 //! reach the issuer, but its actor always runs under the actor of the home shard.
@@ -162,7 +163,8 @@ fn clock_offset(app: &AppState) -> i128 {
 }
 
 impl PlacementState {
-    /// Passes on the credentials that have changed, and all credentials of the shards whose owner has changed.
+    /// Passes on the credentials that have changed, and all credentials of the shards whose owner
+    /// has changed.
     async fn changed(
         &mut self,
         myself: &ActorRef<PlacementMsg>,
@@ -216,7 +218,8 @@ impl PlacementState {
             .await
     }
 
-    /// Passes each `wanted` credential to the actor of its home shard, except for those that need no actor at present.
+    /// Passes each `wanted` credential to the actor of its home shard, except for those that need
+    /// no actor at present.
     async fn check_credentials(
         &mut self,
         myself: &ActorRef<PlacementMsg>,
@@ -241,7 +244,8 @@ impl PlacementState {
         Ok(())
     }
 
-    /// Passes credentials to the actor of their `home` shard. Starts that actor if this replica owns one of them.
+    /// Passes credentials to the actor of their `home` shard. Starts that actor if this replica
+    /// owns one of them.
     async fn check_shard(
         &mut self,
         myself: &ActorRef<PlacementMsg>,
@@ -267,8 +271,8 @@ impl PlacementState {
         Ok(())
     }
 
-    /// Sets the timers again if the cluster clock has jumped ahead, such as after the machine was suspended: credentials
-    /// can be due before their timers end.
+    /// Sets the timers again if the cluster clock has jumped ahead, such as after the machine was
+    /// suspended: credentials can be due before their timers end.
     fn check_clock(&mut self) {
         let offset = clock_offset(&self.app);
         self.timer_offset = self.timer_offset.min(offset);

@@ -108,7 +108,8 @@ impl Actor for RecoveryActor {
     }
 }
 
-/// The changed credentials that have a ticket of an earlier session, a journal entry, or a stored response.
+/// The changed credentials that have a ticket of an earlier session, a journal entry, or a stored
+/// response.
 fn affected(app: &AppState, change: &Change) -> Vec<CredentialId> {
     let is_affected = |id: &&CredentialId| {
         let earlier = change.state.credentials.get(*id).is_some_and(|credential| {
@@ -133,8 +134,8 @@ fn affected(app: &AppState, change: &Change) -> Vec<CredentialId> {
     }
 }
 
-/// Proposes what the journal says about a credential's unfinished mint, and removes the entries of mints that have ended. Returns
-/// `false` if a proposal has to be retried.
+/// Proposes what the journal says about a credential's unfinished mint, and removes the entries of
+/// mints that have ended. Returns `false` if a proposal has to be retried.
 async fn settle(app: &AppState, id: &CredentialId) -> bool {
     let state = app.view.state();
     let entry = app.journal_entry(&state, id);

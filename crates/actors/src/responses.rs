@@ -31,8 +31,8 @@ pub struct StoredResponse {
     pub epoch: AuthorizationEpoch,
     /// The version number of the credential's token before the mint.
     pub generation: Generation,
-    /// A log position at which `epoch` and `generation` were current. An older state, as during a replay of the log, says nothing
-    /// about them.
+    /// A log position at which `epoch` and `generation` were current. An older state, as during a
+    /// replay of the log, says nothing about them.
     pub position: Position,
     /// The body, sealed for the [journal](evermint_seal::Context::journal).
     pub body: Sealed,
@@ -58,7 +58,8 @@ pub struct Responses {
 }
 
 impl Responses {
-    /// Reads the directory, which may be missing. Files that cannot be read stay, for another version.
+    /// Reads the directory, which may be missing. Files that cannot be read stay, for another
+    /// version.
     ///
     /// # Errors
     /// The error of the file system.

@@ -53,7 +53,8 @@ pub(crate) struct RevocationState {
 struct Lane {
     /// The revocations with a running attempt.
     busy: BTreeSet<RevocationId>,
-    /// The revocations that wait because [`ATTEMPTS_MAX`] are running. They have no timer; `unblock` resumes them.
+    /// The revocations that wait because [`ATTEMPTS_MAX`] are running. They have no timer;
+    /// `unblock` resumes them.
     blocked: BTreeSet<RevocationId>,
 }
 
@@ -128,7 +129,8 @@ fn affects_revocations(change: &Change) -> bool {
 }
 
 impl RevocationState {
-    /// Steps the revocations that changed. If a shard has moved, it steps all of them, because any may have a new owner.
+    /// Steps the revocations that changed. If a shard has moved, it steps all of them, because any
+    /// may have a new owner.
     fn check(&mut self, myself: &ActorRef<RevocationMsg>, change: &Change) {
         let moved = change.touched.any(|key| matches!(key, Key::Shard(_)));
         let ids: BTreeSet<RevocationId> = match &change.touched {
@@ -163,7 +165,8 @@ impl RevocationState {
         with_room.find_map(|lane| lane.blocked.pop_first())
     }
 
-    /// The part of the state from which a state machine decides. During a shutdown, this replica counts as owning no shard.
+    /// The part of the state from which a state machine decides. During a shutdown, this replica
+    /// counts as owning no shard.
     fn facts(&self, id: &RevocationId) -> RevocationFacts {
         let mut facts = RevocationFacts::from_state(&self.app.view.state(), id, self.app.me);
         if self.app.is_draining() {
@@ -172,8 +175,8 @@ impl RevocationState {
         facts
     }
 
-    /// Passes an event to a state machine and runs its actions. Creates the state machine if there is
-    /// work for it.
+    /// Passes an event to a state machine and runs its actions. Creates the state machine if there
+    /// is work for it.
     fn step(&mut self, myself: &ActorRef<RevocationMsg>, id: &RevocationId, event: RevokerEvent) {
         let facts = self.facts(id);
         if let Some(revocation) = &facts.revocation {

@@ -1,5 +1,5 @@
-//! Runs one attempt to revoke a token or a grant: decrypts the secrets in its record, and calls the issuer. [`crate::revocation`]
-//! schedules the attempts.
+//! Runs one attempt to revoke a token or a grant: decrypts the secrets in its record, and calls the
+//! issuer. [`crate::revocation`] schedules the attempts.
 //!
 //! One attempt can take several requests. If the issuer refuses the OAuth client, it is repeated
 //! with the secrets of each *amendment*, a change of the client that has not been tested yet. And
@@ -54,7 +54,8 @@ pub(crate) async fn run(app: &AppState, task: &RevokeTask) -> Result<(), Failure
     result.map_err(|failure| mint::without_unsupported_fields(app, failure))
 }
 
-/// Tries the stored client, and then each pending version of it for as long as the issuer answers `invalid_client`.
+/// Tries the stored client, and then each pending version of it for as long as the issuer answers
+/// `invalid_client`.
 async fn revoke(app: &AppState, task: &RevokeTask) -> Result<(), Failure> {
     let work = task.revocation.work();
     let work = work.ok_or_else(|| {
@@ -85,7 +86,8 @@ fn is_client_refused(result: &Result<(), Failure>) -> bool {
         .is_err_and(|failure| failure.kind == FailureKind::InvalidClient)
 }
 
-/// The changes to the connector that are still being tested, by the log position at which each was requested.
+/// The changes to the connector that are still being tested, by the log position at which each was
+/// requested.
 fn pending_amendments(app: &AppState, task: &RevokeTask, work: &Work) -> Vec<Position> {
     let Some(provider) = work.connector else {
         return Vec::new();
@@ -105,8 +107,8 @@ fn pending_amendments(app: &AppState, task: &RevokeTask, work: &Work) -> Vec<Pos
 
 /// Sends the revocation with one version of the client's secrets.
 ///
-/// Some issuers revoke a grant only through a valid access token. If the stored one may have expired, this mints a new
-/// one first.
+/// Some issuers revoke a grant only through a valid access token. If the stored one may have
+/// expired, this mints a new one first.
 async fn attempt(
     app: &AppState,
     task: &RevokeTask,
@@ -115,7 +117,8 @@ async fn attempt(
 ) -> Result<(), Failure> {
     let mut order = build_order(app, task, work, amendment)?;
 
-    // `awaits` names a mint whose outcome is unknown. That mint may have invalidated the stored access token.
+    // `awaits` names a mint whose outcome is unknown. That mint may have invalidated the stored
+    // access token.
     let is_live = work.awaits.is_none()
         && work
             .token_ends_at
@@ -125,13 +128,15 @@ async fn attempt(
         && work.config.revocation.token == Some(TokenKind::Access);
     if !by_access_token || is_live {
         match app.minter.revoke(order.clone()).await {
-            // The token may have been invalidated early. A mint shows whether the grant is still valid.
+            // The token may have been invalidated early. A mint shows whether the grant is still
+            // valid.
             Err(failure) if by_access_token && failure.class.is_refusal() => {}
             result => return result,
         }
     }
 
-    // This mint is outside the usual protocol, because the credential is deleted. Its ticket id is only a fresh identifier.
+    // This mint is outside the usual protocol, because the credential is deleted. Its ticket id is
+    // only a fresh identifier.
     let mint = MintOrder {
         credential: order.credential.clone(),
         ticket: TicketId(uuid::Uuid::new_v4().as_u128()),
@@ -139,7 +144,8 @@ async fn attempt(
         secrets: order.secrets.clone(),
         deadline: Arc::clone(&order.deadline),
     };
-    // A refusal proves that the grant is invalid only if no earlier mint can have used up the refresh token.
+    // A refusal proves that the grant is invalid only if no earlier mint can have used up the
+    // refresh token.
     let is_unused = is_live || (task.tries == 1 && work.awaits.is_none());
     let minted = match app.minter.mint(mint).await {
         Err(failure) if failure.class == FailureClass::GrantRefused && is_unused => return Ok(()),
@@ -151,7 +157,8 @@ async fn attempt(
     app.minter.revoke(order).await
 }
 
-/// Stores newly minted tokens for the next attempt. A failure is only logged, because this attempt can still succeed.
+/// Stores newly minted tokens for the next attempt. A failure is only logged, because this attempt
+/// can still succeed.
 async fn store_new_tokens(app: &AppState, id: &RevocationId, minted: &Minted) {
     let (credential, keyring) = (&id.credential, app.keyring());
     let sealed = || -> Result<_, Error> {
@@ -184,8 +191,8 @@ async fn store_new_tokens(app: &AppState, id: &RevocationId, minted: &Minted) {
     }
 }
 
-/// Decrypts the material and the tokens of a revocation. `amendment` selects a pending version of the connector's client, by the
-/// log position at which it was requested.
+/// Decrypts the material and the tokens of a revocation. `amendment` selects a pending version of
+/// the connector's client, by the log position at which it was requested.
 fn build_order(
     app: &AppState,
     task: &RevokeTask,

@@ -1,5 +1,5 @@
-//! `Tree`, the public handle that starts and stops a replica's actors, and the root actor, which restarts its three children when
-//! they exit. The crate's documentation shows the tree.
+//! `Tree`, the public handle that starts and stops a replica's actors, and the root actor, which
+//! restarts its three children when they exit. The crate's documentation shows the tree.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -100,8 +100,8 @@ impl Tree {
         })
     }
 
-    /// Starts no new mints and waits up to `grace` for the running ones. Returns whether all of them
-    /// finished in time.
+    /// Starts no new mints and waits up to `grace` for the running ones. Returns whether all of
+    /// them finished in time.
     pub async fn shutdown(self, grace: Duration) -> bool {
         self.app.draining.store(true, Ordering::Relaxed);
         let (done, drained) = oneshot::channel();
@@ -150,8 +150,8 @@ impl Actor for RootActor {
         myself: ActorRef<RootMsg>,
         app: Arc<AppState>,
     ) -> Result<RootState, ActorProcessingErr> {
-        // Recovery starts first. A credential cannot be refreshed while a request from before the restart is still open in the
-        // replicated state, and recovery closes those.
+        // Recovery starts first. A credential cannot be refreshed while a request from before the
+        // restart is still open in the replicated state, and recovery closes those.
         myself.cast(RootMsg::Start(Supervised::Recovery))?;
         myself.cast(RootMsg::Start(Supervised::Placement))?;
         myself.cast(RootMsg::Start(Supervised::Revocation))?;
@@ -172,7 +172,8 @@ impl Actor for RootActor {
         match message {
             RootMsg::Start(child_kind) => state.start(&myself, child_kind).await?,
             RootMsg::Drain(done) => {
-                // Without a placement actor there is nothing to wait for. Dropping `done` ends the wait, as an incomplete drain.
+                // Without a placement actor there is nothing to wait for. Dropping `done` ends the
+                // wait, as an incomplete drain.
                 if let Some(placement) = &state.placement {
                     placement.cast(PlacementMsg::Drain(done))?;
                 }

@@ -1,4 +1,5 @@
-//! Runs one actor for each credential of a shard that this replica has to refresh, and restarts the actors that fail.
+//! Runs one actor for each credential of a shard that this replica has to refresh, and restarts the
+//! actors that fail.
 //!
 //! A credential whose replica cannot reach the issuer *fails over* to a shard of another replica.
 //! Its actor still runs under the actor of its original, *home* shard, whoever owns that. So a
@@ -219,8 +220,8 @@ impl ShardState {
         });
     }
 
-    /// Stops the actor when the replica shuts down and the last mint has finished. Until then it stays, even without its
-    /// shard: any of the shard's credentials can fail over to this replica.
+    /// Stops the actor when the replica shuts down and the last mint has finished. Until then it
+    /// stays, even without its shard: any of the shard's credentials can fail over to this replica.
     fn stop_if_idle(&self, myself: &ActorRef<ShardMsg>) {
         let at_rest = self.children.is_empty() && self.delayed.is_empty();
         if at_rest && self.app.is_draining() {
@@ -229,8 +230,9 @@ impl ShardState {
     }
 }
 
-/// Whether a credential has work for an actor of its own. A static one has none, unless a request of its deleted refresh
-/// configuration is still open. One that *borrows tickets* uses its parent's refresh token, so the parent's actor refreshes it.
+/// Whether a credential has work for an actor of its own. A static one has none, unless a request
+/// of its deleted refresh configuration is still open. One that *borrows tickets* uses its parent's
+/// refresh token, so the parent's actor refreshes it.
 fn needs_actor(credential: &Credential) -> bool {
     (credential.refresh.is_some() && !credential.borrows_tickets()) || credential.ticket().is_some()
 }

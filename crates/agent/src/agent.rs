@@ -30,7 +30,8 @@ use crate::{local, system};
 pub struct Agent {
     pub(crate) server: AgentServer,
     pub(crate) state: Arc<AgentState>,
-    /// The random secret that callers have to send, if the agent does not identify them in another way.
+    /// The random secret that callers have to send, if the agent does not identify them in another
+    /// way.
     pub(crate) secret: Option<Arc<Secret>>,
     address: SocketAddr,
     local_address: SocketAddr,
@@ -39,8 +40,9 @@ pub struct Agent {
 }
 
 impl Agent {
-    /// Creates or loads the local CA, opens the listeners, and serves the credentials of `client`. The agent enforces
-    /// rules, so build the client with [`enforces_destinations`](evermint_client::Builder::enforces_destinations).
+    /// Creates or loads the local CA, opens the listeners, and serves the credentials of `client`.
+    /// The agent enforces rules, so build the client with
+    /// [`enforces_destinations`](evermint_client::Builder::enforces_destinations).
     ///
     /// # Errors
     /// [`Error::Setting`], [`Error::State`] or [`Error::Listen`].
@@ -55,8 +57,8 @@ impl Agent {
         )?);
         let (state, recording) = common.sandbox(client, None);
 
-        // Where possible, callers are identified by the user who owns their socket, because some programs cannot send a proxy
-        // password. Otherwise they need a secret.
+        // Where possible, callers are identified by the user who owns their socket, because some
+        // programs cannot send a proxy password. Otherwise they need a secret.
         let knows_users = config.callers != Callers::Anyone && system::names_owners(address);
         let needs_secret = match config.callers {
             Callers::Anyone => false,
@@ -106,7 +108,8 @@ impl Agent {
         self.local_address
     }
 
-    /// The CA certificates that the system does not trust: the local CA's and the configured ones, in PEM.
+    /// The CA certificates that the system does not trust: the local CA's and the configured ones,
+    /// in PEM.
     pub fn certificate_file(&self) -> PathBuf {
         self.state.ca.files.certificate_file()
     }
@@ -144,13 +147,15 @@ impl Agent {
         })
     }
 
-    /// The logins that the sandbox's user has to complete before the attached connectors, which are OAuth apps, can supply tokens.
+    /// The logins that the sandbox's user has to complete before the attached connectors, which are
+    /// OAuth apps, can supply tokens.
     pub fn logins_required(&self) -> Vec<LoginRequired> {
         let snapshot = self.state.client.snapshot();
         snapshot.logins_required().to_vec()
     }
 
-    /// The first hosts that programs were not allowed to reach for this reason, in the form that would allow them.
+    /// The first hosts that programs were not allowed to reach for this reason, in the form that
+    /// would allow them.
     pub fn blocked_hosts(&self, cause: BlockedBy) -> Vec<String> {
         self.state.hints.blocked(cause)
     }

@@ -21,7 +21,8 @@ use crate::upstream::UpstreamLimits;
 pub struct Config {
     /// The address for inference calls and proxy requests, with and without TLS on one port.
     pub listen: SocketAddr,
-    /// The address of health, metrics and metadata endpoints. It has no TLS, so it must be loopback.
+    /// The address of health, metrics and metadata endpoints. It has no TLS, so it must be
+    /// loopback.
     pub local_listen: SocketAddr,
     /// Allows `listen` to be another address than loopback, with TLS only. Anybody who reaches that
     /// address can use the sandbox's tokens.
@@ -30,25 +31,25 @@ pub struct Config {
     pub state_dir: PathBuf,
     /// The file with certificate and key of the CA, if that is not in `state_dir`.
     pub ca_file: Option<PathBuf>,
-    /// For an agent that serves many sandboxes: all of its instances, as `HOST:PORT`. A host name may have several addresses,
-    /// including this instance.
+    /// For an agent that serves many sandboxes: all of its instances, as `HOST:PORT`. A host name
+    /// may have several addresses, including this instance.
     pub peers: Vec<String>,
     /// Who may use the agent of one sandbox.
     pub callers: Callers,
-    /// If there are any, the only hosts without a credential that programs can reach besides `allow_local`: `PATTERN` or
-    /// `PATTERN:PORT`.
+    /// If there are any, the only hosts without a credential that programs can reach besides
+    /// `allow_local`: `PATTERN` or `PATTERN:PORT`.
     pub allow_hosts: Vec<String>,
     /// How to treat proxy requests to endpoints that no credential is bound to.
     pub unbound: Unbound,
     /// How to treat responses that contain the live token of their request.
     pub echoed_tokens: EchoedTokens,
-    /// Local destinations that programs can reach through the proxy, as `HOST`, `HOST:PORT` or a network: this machine, link-local
-    /// addresses and metadata services.
+    /// Local destinations that programs can reach through the proxy, as `HOST`, `HOST:PORT` or a
+    /// network: this machine, link-local addresses and metadata services.
     pub allow_local: Vec<String>,
     /// The enabled metadata endpoints.
     pub metadata: Vec<Metadata>,
-    /// Serves the metrics of the agent (`evermint_agent_…`) and of its client (`evermint_client_…`) at `/metrics` of
-    /// `local_listen`.
+    /// Serves the metrics of the agent (`evermint_agent_…`) and of its client (`evermint_client_…`)
+    /// at `/metrics` of `local_listen`.
     pub metrics: bool,
     /// The HTTP proxies on the way to upstreams and to other destinations of programs.
     pub proxies: Proxies,
@@ -60,7 +61,8 @@ pub struct Config {
     pub authorities_file: Option<PathBuf>,
     /// Limits of calls.
     pub limits: UpstreamLimits,
-    /// Receives one tracing span for each call. Spans are dropped while it is full. Without it, calls are not traced.
+    /// Receives one tracing span for each call. Spans are dropped while it is full. Without it,
+    /// calls are not traced.
     pub spans: Option<mpsc::Sender<SpanData>>,
     /// Records calls, and reports them to the cluster.
     pub record_calls: bool,
@@ -122,14 +124,15 @@ pub enum Callers {
     /// Whoever reaches it.
     #[default]
     Anyone,
-    /// Root, and the users of this process and of its descendants. Like `WithSecret` on a system that does not name the
-    /// owners of connections.
+    /// Root, and the users of this process and of its descendants. Like `WithSecret` on a system
+    /// that does not name the owners of connections.
     OwnUsers,
     /// Whoever shows the secret in the command's environment.
     WithSecret,
 }
 
-/// A metadata endpoint: it imitates the local service from which a cloud's SDKs fetch credentials, and gives them live tokens.
+/// A metadata endpoint: it imitates the local service from which a cloud's SDKs fetch credentials,
+/// and gives them live tokens.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Metadata {
     /// The cloud whose protocol it implements.

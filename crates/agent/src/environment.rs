@@ -1,12 +1,14 @@
-//! Computes the environment variables of a command that runs under this agent, and writes the files that they point to.
+//! Computes the environment variables of a command that runs under this agent, and writes the files
+//! that they point to.
 //!
 //! The command must use the agent without being configured for it, and must not get real tokens in
 //! its environment. So its variables name the agent as its HTTP proxy, make it trust the agent's
 //! CA, and hold placeholders.
 //!
-//! The crate `evermint-environment` computes most of them from a snapshot of the sandbox's credentials. This file supplies the
-//! details of the running agent, and adds the variables for its *metadata endpoints*. These optional endpoints imitate the local
-//! services from which the SDKs of Google, AWS and Azure fetch credentials in the cloud. They are an alternative to placeholders,
+//! The crate `evermint-environment` computes most of them from a snapshot of the sandbox's
+//! credentials. This file supplies the details of the running agent, and adds the variables for its
+//! *metadata endpoints*. These optional endpoints imitate the local services from which the SDKs of
+//! Google, AWS and Azure fetch credentials in the cloud. They are an alternative to placeholders,
 //! and do return real tokens.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,8 +26,9 @@ use crate::metadata::{aws, azure, provider};
 use crate::proxy::ca::Ca;
 
 impl Agent {
-    /// The variables to set for a command that inherits the rest of its environment from this process. Also writes the files that
-    /// they point to, such as Java's trust store, into the agent's state directory.
+    /// The variables to set for a command that inherits the rest of its environment from this
+    /// process. Also writes the files that they point to, such as Java's trust store, into the
+    /// agent's state directory.
     ///
     /// # Errors
     /// [`Error::State`] if a file that a variable names cannot be written.
@@ -33,8 +36,9 @@ impl Agent {
         self.variables_over(process_variables(), &self.state.ca.files)
     }
 
-    /// Like `environment`, for an isolated command, which cannot see the agent's state directory. It inherits only `inherited`, and
-    /// all files that its variables point to are written to `files`.
+    /// Like `environment`, for an isolated command, which cannot see the agent's state directory.
+    /// It inherits only `inherited`, and all files that its variables point to are written to
+    /// `files`.
     ///
     /// # Errors
     /// [`Error::State`] if one of these files cannot be written.
@@ -43,7 +47,8 @@ impl Agent {
         inherited: BTreeMap<String, String>,
         files: &PublicFiles,
     ) -> Result<BTreeMap<String, String>, Error> {
-        // Copy both PEM files: the CAs that the agent adds, and those together with the system's CAs.
+        // Copy both PEM files: the CAs that the agent adds, and those together with the system's
+        // CAs.
         for name in [CERTIFICATES, BUNDLE] {
             files.write(name, &self.state.ca.files.read(name)?)?;
         }
@@ -55,13 +60,15 @@ impl Agent {
         git_hosts(&self.state.client.snapshot())
     }
 
-    /// The variables to remove from the environment that a command inherits. They may hold the user's own credentials, which tools
-    /// would prefer to the sandbox's. For example, `gh` prefers `GH_TOKEN` to the placeholder in `GITHUB_TOKEN`.
+    /// The variables to remove from the environment that a command inherits. They may hold the
+    /// user's own credentials, which tools would prefer to the sandbox's. For example, `gh` prefers
+    /// `GH_TOKEN` to the placeholder in `GITHUB_TOKEN`.
     pub fn replaced_variables(&self) -> BTreeSet<String> {
         &self.served_by_metadata() | &rival_variables(&self.state.client.snapshot())
     }
 
-    /// Computes the variables to set on top of `inherited`. `files` already has the CA certificates, and receives the other files.
+    /// Computes the variables to set on top of `inherited`. `files` already has the CA
+    /// certificates, and receives the other files.
     fn variables_over(
         &self,
         inherited: BTreeMap<String, String>,
@@ -69,8 +76,8 @@ impl Agent {
     ) -> Result<BTreeMap<String, String>, Error> {
         let snapshot = self.state.client.snapshot();
 
-        // With Google's metadata endpoint, its SDKs also need the provider's non-secret settings, such as the project and the
-        // region.
+        // With Google's metadata endpoint, its SDKs also need the provider's non-secret settings,
+        // such as the project and the region.
         let google = self.server.local.serves(Cloud::Google);
         let google = google.and_then(|metadata| provider(&snapshot, metadata).ok());
         let agent = LocalAgent {
@@ -85,13 +92,15 @@ impl Agent {
         Ok(variables)
     }
 
-    /// The names of the credential variables, such as `AWS_ACCESS_KEY_ID`, of each provider that a metadata endpoint serves. A
-    /// command must not have them, not even as placeholders: an SDK would use their values and never ask the endpoint.
+    /// The names of the credential variables, such as `AWS_ACCESS_KEY_ID`, of each provider that a
+    /// metadata endpoint serves. A command must not have them, not even as placeholders: an SDK
+    /// would use their values and never ask the endpoint.
     fn served_by_metadata(&self) -> BTreeSet<String> {
         let snapshot = self.state.client.snapshot();
         let mut replaced = BTreeSet::new();
         for cloud in [Cloud::Google, Cloud::Aws, Cloud::Azure] {
-            // Nothing is added if the endpoint is disabled, or if it has no provider that it may serve.
+            // Nothing is added if the endpoint is disabled, or if it has no provider that it may
+            // serve.
             let metadata = self.server.local.serves(cloud);
             let given = metadata.and_then(|metadata| provider(&snapshot, metadata).ok());
             let credentials = given.into_iter().flat_map(|provider| provider.credentials);
@@ -101,10 +110,11 @@ impl Agent {
         replaced
     }
 
-    /// Adds the variables through which each cloud's SDKs find its metadata endpoint, if that is enabled.
+    /// Adds the variables through which each cloud's SDKs find its metadata endpoint, if that is
+    /// enabled.
     ///
-    /// The endpoints of AWS and Azure require a random key, which the SDK sends back with each request. The key for AWS is written
-    /// to `files`. Google's protocol has no key.
+    /// The endpoints of AWS and Azure require a random key, which the SDK sends back with each
+    /// request. The key for AWS is written to `files`. Google's protocol has no key.
     fn metadata_environment(
         &self,
         variables: &mut BTreeMap<String, String>,
@@ -138,10 +148,12 @@ impl Agent {
     }
 }
 
-/// Prepares the files of an agent without starting it, for `evermint agent init`. Creates the agent's CA unless it exists, and
-/// writes the files that programs need in order to trust it into the subdirectory `public` of the state directory.
+/// Prepares the files of an agent without starting it, for `evermint agent init`. Creates the
+/// agent's CA unless it exists, and writes the files that programs need in order to trust it into
+/// the subdirectory `public` of the state directory.
 ///
-/// Returns the path of the CA's file, which contains its private key, and the path of `public`, which contains no secret.
+/// Returns the path of the CA's file, which contains its private key, and the path of `public`,
+/// which contains no secret.
 ///
 /// # Errors
 /// [`Error::State`] or [`Error::Setting`].

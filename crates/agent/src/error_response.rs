@@ -1,7 +1,8 @@
-//! Errors that the agent itself returns to a program, as opposed to those that it passes on from an API.
+//! Errors that the agent itself returns to a program, as opposed to those that it passes on from an
+//! API.
 //!
-//! An SDK shows a message or retries only if it can parse the error. So the body is written in the caller's `Dialect`: the format
-//! of OpenAI, Anthropic or Google. It never contains a secret.
+//! An SDK shows a message or retries only if it can parse the error. So the body is written in the
+//! caller's `Dialect`: the format of OpenAI, Anthropic or Google. It never contains a secret.
 
 use std::time::Duration;
 
@@ -23,7 +24,8 @@ pub(crate) const REASON: HeaderName = HeaderName::from_static("x-evermint-reason
 /// Overrides the retry rules of OpenAI's and Anthropic's SDKs, which otherwise retry every 5xx.
 const SHOULD_RETRY: HeaderName = HeaderName::from_static("x-should-retry");
 
-/// The fields of a required login as a query string, for protocols whose errors have no place for them.
+/// The fields of a required login as a query string, for protocols whose errors have no place for
+/// them.
 const LOGIN: HeaderName = HeaderName::from_static("x-evermint-login");
 /// What is escaped in the values of that header.
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
@@ -39,8 +41,8 @@ pub(crate) struct ErrorResponse {
     pub(crate) message: String,
     /// The value of `Retry-After`.
     pub(crate) retry_after: Option<Duration>,
-    /// Set if the sandbox's user first has to log in at an OAuth app, with the details that an application needs to start that
-    /// login.
+    /// Set if the sandbox's user first has to log in at an OAuth app, with the details that an
+    /// application needs to start that login.
     login: Option<Box<LoginRequired>>,
     /// Whether the call fails until a person logs in again or corrects the provider.
     needs_person: bool,
@@ -70,7 +72,8 @@ impl ErrorResponse {
         }
     }
 
-    /// A credential has no valid token. `why` decides the type of the error, and should be part of the message.
+    /// A credential has no valid token. `why` decides the type of the error, and should be part of
+    /// the message.
     pub(crate) fn no_token(message: String, why: Option<&Unusable>) -> Self {
         Self::temporary("no-token", message).caused_by(why)
     }
@@ -90,7 +93,8 @@ impl ErrorResponse {
         }
     }
 
-    /// The sandbox's user has to log in. With 401, MCP clients and SDKs would start a login of their own.
+    /// The sandbox's user has to log in. With 401, MCP clients and SDKs would start a login of
+    /// their own.
     pub(crate) fn login_required(login: &LoginRequired) -> Self {
         Self {
             login: Some(Box::new(login.clone())),
@@ -120,7 +124,8 @@ impl ErrorResponse {
         }
     }
 
-    /// The fields of a required login, under the same names as in the errors of the cluster's HTTP API.
+    /// The fields of a required login, under the same names as in the errors of the cluster's HTTP
+    /// API.
     fn details(&self) -> impl Iterator<Item = (&'static str, &str)> {
         self.login.iter().flat_map(|login| {
             let page = login.connect_url.as_deref();

@@ -1,26 +1,29 @@
-//! The Evermint agent: a proxy that runs beside a program, such as an AI agent, and adds real tokens to its calls, so that the
-//! program never sees a secret.
+//! The Evermint agent: a proxy that runs beside a program, such as an AI agent, and adds real
+//! tokens to its calls, so that the program never sees a secret.
 //!
 //! The agent watches the bundle of the program's sandbox. In place of each token, the program gets
 //! a placeholder. `docs/concepts/README.md` defines the product's terms.
 //!
-//! * **`inference.local`** accepts the APIs of OpenAI, Anthropic and Google over HTTP/1.1 or HTTP/2, with
-//!   or without TLS. It removes the caller's credentials, selects a route, sets the route's model and
-//!   token, and streams both bodies.
-//! * **A forward proxy** resolves placeholders in requests to the endpoints that credentials are bound
-//!   to, and nowhere else.
-//! * **Rules** of attachments, profiles and routes decide which requests get a token, and each call is recorded.
+//! * **`inference.local`** accepts the APIs of OpenAI, Anthropic and Google over HTTP/1.1 or
+//!   HTTP/2, with or without TLS. It removes the caller's credentials, selects a route, sets the
+//!   route's model and token, and streams both bodies.
+//! * **A forward proxy** resolves placeholders in requests to the endpoints that credentials are
+//!   bound to, and nowhere else.
+//! * **Rules** of attachments, profiles and routes decide which requests get a token, and each call
+//!   is recorded.
 //! * **Metadata endpoints** for cloud SDKs, each off by default.
-//! * **[`run()`]** starts a command with the matching environment. The crate `evermint-isolation` does so in a sandbox.
-//! * **[`SharedAgent`]** runs outside of the sandboxes, and knows each caller by the secret of its sandbox.
+//! * **[`run()`]** starts a command with the matching environment. The crate `evermint-isolation`
+//!   does so in a sandbox.
+//! * **[`SharedAgent`]** runs outside of the sandboxes, and knows each caller by the secret of its
+//!   sandbox.
 //!
 //! The caller can select the route with the header `x-evermint-route: NAME` or the path prefix
-//! `/route/NAME/`. Otherwise the route of the requested model is used, or else the first route with the
-//! call's protocol: `inference.local` first, then by name.
+//! `/route/NAME/`. Otherwise the route of the requested model is used, or else the first route with
+//! the call's protocol: `inference.local` first, then by name.
 //!
-//! Start reading at `server`, which accepts connections and identifies the caller. It passes each request to `router`
-//! (model calls, with a table of their stages), `proxy` or `metadata`. The first two send it through `upstream`.
-//! `evermint-client` decides whether a value may be used.
+//! Start reading at `server`, which accepts connections and identifies the caller. It passes each
+//! request to `router` (model calls, with a table of their stages), `proxy` or `metadata`. The
+//! first two send it through `upstream`. `evermint-client` decides whether a value may be used.
 
 mod access;
 mod agent;

@@ -1,7 +1,8 @@
-//! Serves the agent's second listener, which is always on loopback: health, readiness, metrics and metadata endpoints.
+//! Serves the agent's second listener, which is always on loopback: health, readiness, metrics and
+//! metadata endpoints.
 //!
-//! A *metadata endpoint* imitates the local service from which a cloud's SDKs fetch credentials. It returns real tokens, which is
-//! why it does not share the port of the proxy.
+//! A *metadata endpoint* imitates the local service from which a cloud's SDKs fetch credentials. It
+//! returns real tokens, which is why it does not share the port of the proxy.
 
 use evermint_client::Snapshot;
 use http::{Method, Request, Response, StatusCode};
@@ -91,8 +92,8 @@ impl LocalEndpoints {
             query: request.uri().query(),
             headers: request.headers(),
         };
-        // Wait for a token that is about to arrive. At Google's endpoint only the request for the token waits, because SDKs give up
-        // soon on the requests by which they detect the endpoint.
+        // Wait for a token that is about to arrive. At Google's endpoint only the request for the
+        // token waits, because SDKs give up soon on the requests by which they detect the endpoint.
         if cloud != Cloud::Google || path.ends_with("/token") {
             let lacks_token = |snapshot: &Snapshot| {
                 let found = provider(snapshot, metadata);

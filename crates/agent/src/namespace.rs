@@ -1,8 +1,9 @@
 //! Lets an agent serve a program in another network namespace, as `agent run --isolate` needs.
 //!
-//! Such a program has only a loopback interface of its own, and cannot reach the agent's listeners. So the crate `isolation` opens
-//! listeners with the same addresses inside the namespace, and passes their sockets to the agent. It does the same for the services
-//! on the host's loopback interface that the program may use.
+//! Such a program has only a loopback interface of its own, and cannot reach the agent's listeners.
+//! So the crate `isolation` opens listeners with the same addresses inside the namespace, and
+//! passes their sockets to the agent. It does the same for the services on the host's loopback
+//! interface that the program may use.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -66,8 +67,9 @@ impl Agent {
         Ok(bind(address)?.0)
     }
 
-    /// Also serves the connections of `proxy` like those to [`Self::address`], and the connections of `local` like those to
-    /// [`Self::local_address`]. Whoever can connect to them counts as the program.
+    /// Also serves the connections of `proxy` like those to [`Self::address`], and the connections
+    /// of `local` like those to [`Self::local_address`]. Whoever can connect to them counts as the
+    /// program.
     pub fn serve_namespace(&self, proxy: TcpListener, local: TcpListener) {
         self.server.listen(proxy, ConnectionKind::Proxy);
         self.server.listen(local, ConnectionKind::Local);

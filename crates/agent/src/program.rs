@@ -83,10 +83,11 @@ impl Signals {
         std::future::pending().await
     }
 
-    /// Forwards signals to `program` until `child` exits, and returns the exit status. Reaps all other children too.
+    /// Forwards signals to `program` until `child` exits, and returns the exit status. Reaps all
+    /// other children too.
     ///
-    /// Both are the same process, unless the command is isolated: `child` is then bubblewrap, and `program` is the command inside
-    /// it.
+    /// Both are the same process, unless the command is isolated: `child` is then bubblewrap, and
+    /// `program` is the command inside it.
     pub async fn supervise(&mut self, child: Pid, program: Pid) -> i32 {
         loop {
             // One signal may stand for several ended children.
@@ -118,14 +119,15 @@ impl Signals {
         }
     }
 
-    /// If Ctrl-C has ended the command, ends this process by SIGINT too. A calling shell aborts its script only then, and not after
-    /// an exit status of 130.
+    /// If Ctrl-C has ended the command, ends this process by SIGINT too. A calling shell aborts its
+    /// script only then, and not after an exit status of 130.
     pub fn pass_on_interrupt(mut self) {
         let mut unread = std::iter::from_fn(|| self.received.try_recv().ok());
         if self.ended_by_interrupt
             && (self.got_interrupt || unread.any(|(signal, _)| signal == Signal::INT))
         {
-            // tokio's signal handler cannot be removed, but `exec` resets it. If this fails, the exit status has to do.
+            // tokio's signal handler cannot be removed, but `exec` resets it. If this fails, the
+            // exit status has to do.
             let _ = Command::new("/bin/sh")
                 .args(["-c", "kill -INT $$; exit 130"])
                 .env_clear()
@@ -134,8 +136,8 @@ impl Signals {
     }
 }
 
-/// Runs a command with `variables` in its environment, and without `removed` and the agent's own settings.
-/// Returns its exit status, or 128 plus the number of the signal that ended it.
+/// Runs a command with `variables` in its environment, and without `removed` and the agent's own
+/// settings. Returns its exit status, or 128 plus the number of the signal that ended it.
 ///
 /// This process becomes the parent of processes that the command leaves behind, and reaps them. It
 /// must have no other children.

@@ -1,4 +1,5 @@
-//! Limits the connections, calls and memory of each sandbox at an agent that serves many, so that one cannot starve the others.
+//! Limits the connections, calls and memory of each sandbox at an agent that serves many, so that
+//! one cannot starve the others.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

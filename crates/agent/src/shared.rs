@@ -1,4 +1,5 @@
-//! `SharedAgent`: one agent for many sandboxes, which runs outside of them, for example as a service beside their containers.
+//! `SharedAgent`: one agent for many sandboxes, which runs outside of them, for example as a
+//! service beside their containers.
 //!
 //! A program sends its sandbox's secret with each request. The agent presents that secret to the
 //! cluster, together with its own login, to get the sandbox's tokens.
@@ -22,8 +23,8 @@ use crate::state::Common;
 /// Most connections of programs, however many files the process may open.
 const CONNECTIONS_MAX: u64 = 1 << 17;
 
-/// An agent that serves each sandbox whose secret a caller shows. It keeps nothing that another instance with the same CA
-/// would lack.
+/// An agent that serves each sandbox whose secret a caller shows. It keeps nothing that another
+/// instance with the same CA would lack.
 pub struct SharedAgent {
     server: AgentServer,
     sandboxes: Arc<Sandboxes>,
@@ -90,8 +91,8 @@ impl SharedAgent {
         self.sandboxes.readiness.authenticate().await
     }
 
-    /// Lets the probes fail and asks programs to reconnect, so that a load balancer moves them to other instances. The agent
-    /// keeps serving until [`shutdown`](Self::shutdown).
+    /// Lets the probes fail and asks programs to reconnect, so that a load balancer moves them to
+    /// other instances. The agent keeps serving until [`shutdown`](Self::shutdown).
     pub fn announce_stop(&self) {
         self.sandboxes.readiness.announce_stop();
         self.server.stop_keep_alive();

@@ -50,7 +50,8 @@ pub(crate) struct AgentState {
     common: Arc<Common>,
     /// Keeps the sandbox's tokens and routes current.
     pub(crate) client: Client,
-    /// The connection pools to APIs. Each sandbox has its own, so that its streams take no room from another.
+    /// The connection pools to APIs. Each sandbox has its own, so that its streams take no room
+    /// from another.
     pub(crate) upstream: UpstreamClient,
     /// The tokens that APIs have refused and that were reported to the cluster.
     pub(crate) rejected_tokens: RejectedTokens,
@@ -94,7 +95,8 @@ impl Common {
         })
     }
 
-    /// Creates the state for the sandbox of `client`, and starts the task that reports its calls if they are recorded.
+    /// Creates the state for the sandbox of `client`, and starts the task that reports its calls if
+    /// they are recorded.
     pub(crate) fn sandbox(
         self: &Arc<Self>,
         client: Client,

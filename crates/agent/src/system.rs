@@ -1,7 +1,9 @@
-//! Uses Linux's `/proc` to find out which user has opened a loopback connection, so that the agent does not give tokens to other
-//! users of the machine. On other systems the files are missing, and the agent asks for a secret instead.
+//! Uses Linux's `/proc` to find out which user has opened a loopback connection, so that the agent
+//! does not give tokens to other users of the machine. On other systems the files are missing, and
+//! the agent asks for a secret instead.
 //!
-//! This file also makes the agent the reaper of its command's orphans, another feature that only Linux has.
+//! This file also makes the agent the reaper of its command's orphans, another feature that only
+//! Linux has.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -13,7 +15,8 @@ const SOCKETS: [&str; 2] = ["/proc/net/tcp", "/proc/net/tcp6"];
 /// How often these tables are read, because a read can miss a socket while others are being closed.
 const READS_MAX: usize = 4;
 
-/// Makes this process the parent of the processes that its children leave behind. If that fails, init reaps them.
+/// Makes this process the parent of the processes that its children leave behind. If that fails,
+/// init reaps them.
 pub(crate) fn adopt_orphans() {
     #[cfg(target_os = "linux")]
     let _ = rustix::process::set_child_subreaper(Some(rustix::process::getpid()));
@@ -24,7 +27,8 @@ pub(crate) fn names_owners(listener: SocketAddr) -> bool {
     owner(listener, |_| true).is_some()
 }
 
-/// Whether the connection from `peer` to `listener` belongs to root, or to the user of this process or of a descendant.
+/// Whether the connection from `peer` to `listener` belongs to root, or to the user of this process
+/// or of a descendant.
 pub(crate) fn is_own_user(peer: SocketAddr, listener: SocketAddr) -> bool {
     owner(peer, |remote| remote == listener).is_some_and(|user| {
         user == 0 || user == rustix::process::geteuid().as_raw() || has_descendant_of(user)
@@ -41,7 +45,8 @@ fn owner(local: SocketAddr, is_wanted: impl Fn(SocketAddr) -> bool) -> Option<u3
         .filter_map(|path| File::open(path).ok());
     let mut lines = tables.flat_map(|table| BufReader::new(table).lines().map_while(Result::ok));
     lines.find_map(|line| {
-        // The columns are: number, local address, remote address, state, queues, timer, retransmits, user, timeout, inode.
+        // The columns are: number, local address, remote address, state, queues, timer,
+        // retransmits, user, timeout, inode.
         let mut fields = line.split_ascii_whitespace();
         let own = fields.nth(1).filter(|own| own.ends_with(&port))?;
         if address(own)? != local || !is_wanted(address(fields.next()?)?) {
@@ -54,7 +59,8 @@ fn owner(local: SocketAddr, is_wanted: impl Fn(SocketAddr) -> bool) -> Option<u3
     })
 }
 
-/// Parses an address of the tables: words of 32 bits in the machine's byte order, and the port, in hex.
+/// Parses an address of the tables: words of 32 bits in the machine's byte order, and the port, in
+/// hex.
 fn address(text: &str) -> Option<SocketAddr> {
     let (ip, port) = text.split_once(':')?;
     let word = |at: usize| {

@@ -13,7 +13,8 @@ pub(crate) struct Tasks {
 }
 
 impl Tasks {
-    /// Creates a subgroup that can be aborted on its own. A shutdown of this group also waits for its tasks.
+    /// Creates a subgroup that can be aborted on its own. A shutdown of this group also waits for
+    /// its tasks.
     pub(crate) fn part(&self) -> Self {
         Self {
             running: self.running.clone(),
@@ -36,7 +37,8 @@ impl Tasks {
         });
     }
 
-    /// Waits up to `grace` for the tasks, then stops them. Returns whether all of them ended in time.
+    /// Waits up to `grace` for the tasks, then stops them. Returns whether all of them ended in
+    /// time.
     pub(crate) async fn stop(&self, grace: Duration) -> bool {
         self.running.close();
         let drained = timeout(grace, self.running.wait()).await.is_ok();

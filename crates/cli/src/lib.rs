@@ -1,8 +1,8 @@
 //! The commands that call a cluster: one folder for each noun, with its command and its view.
 //!
-//! The `mod.rs` of a folder declares the clap arguments and makes the calls. Its `view.rs` renders the responses as
-//! text. [`common`] has what all commands share; start with [`common::gateways`], which sends the calls. Doc comments
-//! on clap items are the text of `--help`.
+//! The `mod.rs` of a folder declares the clap arguments and makes the calls. Its `view.rs` renders
+//! the responses as text. [`common`] has what all commands share; start with [`common::gateways`],
+//! which sends the calls. Doc comments on clap items are the text of `--help`.
 //!
 //! `docs/concepts/README.md` defines the product's terms.
 #![allow(

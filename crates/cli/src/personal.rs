@@ -118,7 +118,8 @@ pub(crate) fn stopped(gateway: &str, token_file: Option<&Path>) -> Option<anyhow
     })
 }
 
-/// The keys, tokens and data directories that a replica's settings file names, and that file itself if it names any.
+/// The keys, tokens and data directories that a replica's settings file names, and that file itself
+/// if it names any.
 pub(crate) fn secrets_named_in(file: &Path) -> Vec<PathBuf> {
     if !file.is_file() {
         return Vec::new();

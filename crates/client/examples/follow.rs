@@ -4,8 +4,8 @@
 //! cargo run -p evermint-client --example follow -- agent-7 http://127.0.0.1:7443 …
 //! ```
 //!
-//! `EVERMINT_TOKEN_FILE` names the file of the sandbox's token, if one is needed; `EVERMINT_CA` names
-//! the file of the CA certificate.
+//! `EVERMINT_TOKEN_FILE` names the file of the sandbox's token, if one is needed; `EVERMINT_CA`
+//! names the file of the CA certificate.
 
 use std::io::{Write as _, stdout};
 

@@ -29,8 +29,8 @@ async fn main() -> Result<(), BoxError> {
             problem.provider, problem.key, problem.cause
         )?;
     }
-    // Do what a proxy does with each request of the child: at the endpoints to which the secrets are
-    // bound, and at one to which none is.
+    // Do what a proxy does with each request of the child: at the endpoints to which the secrets
+    // are bound, and at one to which none is.
     for credential in snapshot.credentials() {
         let bound = credential
             .endpoints()

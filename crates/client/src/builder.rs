@@ -100,8 +100,8 @@ impl Default for Builder {
 }
 
 impl Builder {
-    /// The URLs of the replicas, at most 64: `https://host:port`, or `http://` on this machine. If a
-    /// host name resolves to several addresses, each counts as an endpoint.
+    /// The URLs of the replicas, at most 64: `https://host:port`, or `http://` on this machine. If
+    /// a host name resolves to several addresses, each counts as an endpoint.
     pub fn endpoints(mut self, urls: impl IntoIterator<Item: Into<String>>) -> Self {
         self.endpoints = urls.into_iter().map(Into::into).collect();
         self
@@ -149,15 +149,17 @@ impl Builder {
         self
     }
 
-    /// Supplies another [sandbox token](Self::sandbox_token) when the current one has expired before its renewal, for example
-    /// while the machine was asleep. It is not asked after a revocation.
+    /// Supplies another [sandbox token](Self::sandbox_token) when the current one has expired
+    /// before its renewal, for example while the machine was asleep. It is not asked after a
+    /// revocation.
     pub fn sandbox_token_issuer(mut self, issuer: impl TokenSource) -> Self {
         self.issuer = Some(Arc::new(issuer));
         self
     }
 
-    /// Prepares settings from which the clients of many sandboxes are built. They share their connections and DNS lookups. No
-    /// sandbox is named, because each client's secret identifies it.
+    /// Prepares settings from which the clients of many sandboxes are built. They share their
+    /// connections and DNS lookups. No sandbox is named, because each client's secret identifies
+    /// it.
     pub(crate) fn pooled(mut self) -> Result<Self, Error> {
         let pool = Arc::new(Pool::default());
         self.pool = Some(Arc::clone(&pool));
@@ -180,15 +182,16 @@ impl Builder {
         self
     }
 
-    /// Reads the CA certificates from this file for each new connection, so that the client survives a change of the
-    /// CA. [`ca_certificate`](Self::ca_certificate) applies while the file is unusable.
+    /// Reads the CA certificates from this file for each new connection, so that the client
+    /// survives a change of the CA. [`ca_certificate`](Self::ca_certificate) applies while the file
+    /// is unusable.
     pub fn reload_ca_certificate(mut self, path: impl Into<PathBuf>) -> Self {
         self.tls_files.ca = Some(path.into());
         self
     }
 
-    /// Reads a renewed [`client_certificate`](Self::client_certificate) and its key from these files for each new
-    /// connection.
+    /// Reads a renewed [`client_certificate`](Self::client_certificate) and its key from these
+    /// files for each new connection.
     pub fn reload_client_certificate(
         mut self,
         certificate: impl Into<PathBuf>,
@@ -202,23 +205,28 @@ impl Builder {
         self
     }
 
-    /// Allows `http://` to other machines, for networks that encrypt themselves, such as a service mesh.
+    /// Allows `http://` to other machines, for networks that encrypt themselves, such as a service
+    /// mesh.
     pub fn allow_plaintext(mut self) -> Self {
         self.plaintext = true;
         self
     }
 
-    /// Declares that this program checks each request against [`Credential::access`](crate::Credential::access) and
-    /// [`Route::access`](crate::Route::access). Otherwise, the tokens of attachments and routes with rules are unavailable.
+    /// Declares that this program checks each request against
+    /// [`Credential::access`](crate::Credential::access) and
+    /// [`Route::access`](crate::Route::access). Otherwise, the tokens of attachments and routes
+    /// with rules are unavailable.
     pub fn enforces_rules(mut self) -> Self {
         self.enforcement = self.enforcement.max(Enforcement::Rules);
         self
     }
 
-    /// Like [`enforces_rules`](Self::enforces_rules), for a program that also enforces [`Snapshot::allows_host`] and
-    /// follows [`Route::query`](crate::Route::query), [`base_url_is_exact`](crate::Route::base_url_is_exact),
+    /// Like [`enforces_rules`](Self::enforces_rules), for a program that also enforces
+    /// [`Snapshot::allows_host`] and follows [`Route::query`](crate::Route::query),
+    /// [`base_url_is_exact`](crate::Route::base_url_is_exact),
     /// [`credential_headers`](crate::Route::credential_headers) and
-    /// [`plain_http_networks`](crate::Route::plain_http_networks). Otherwise, tokens that depend on these are unavailable.
+    /// [`plain_http_networks`](crate::Route::plain_http_networks). Otherwise, tokens that depend on
+    /// these are unavailable.
     pub fn enforces_destinations(mut self) -> Self {
         self.enforcement = Enforcement::Destinations;
         self
@@ -272,8 +280,8 @@ impl Builder {
         let mut seeds = Jitter::seeded(RandomState::new().hash_one(0));
         let mut jitter = || Jitter::seeded(seeds.next_u64());
 
-        // Start the tasks: one that renews the sandbox token, one for each host name that has to be resolved, and the driver, which
-        // fetches the bundle.
+        // Start the tasks: one that renews the sandbox token, one for each host name that has to be
+        // resolved, and the driver, which fetches the bundle.
         let (mut source, mut replaceable) = (self.source, None);
         if let (None, Some(origin)) = (&source, self.sandbox_token) {
             let (state, clock) = (Arc::downgrade(&state), Arc::clone(&self.clock));

@@ -1,4 +1,5 @@
-//! Chooses among replicas: one that is in contact with a leader if possible, else any that responds.
+//! Chooses among replicas: one that is in contact with a leader if possible, else any that
+//! responds.
 //!
 //! The library, the command line and the credential helpers share this rule, and each supplies its
 //! own probes. A probe is a request without effects, since it may be abandoned. This module is not

@@ -88,8 +88,9 @@ impl Client {
         }
     }
 
-    /// Reports that an API rejected this generation (version) of a credential's value. The cluster then gets a new value from the
-    /// issuer, at most once for each value and not too often. The new value arrives with the bundle.
+    /// Reports that an API rejected this generation (version) of a credential's value. The cluster
+    /// then gets a new value from the issuer, at most once for each value and not too often. The
+    /// new value arrives with the bundle.
     ///
     /// # Errors
     /// [`Error::Unanswered`] if the active endpoint does not answer in time, and

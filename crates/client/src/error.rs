@@ -40,7 +40,8 @@ impl Error {
 pub struct PermanentError {
     /// The gRPC code, such as `UNAUTHENTICATED` or `NOT_FOUND`.
     pub code: Code,
-    /// The stable reason code from Evermint's API server; `None` if something else answered, such as a proxy.
+    /// The stable reason code from Evermint's API server; `None` if something else answered, such
+    /// as a proxy.
     pub reason: Option<String>,
     /// For people.
     pub message: String,

@@ -27,7 +27,8 @@
 //! A [`Client`] works in the background until its last clone is dropped. Take a new [`Snapshot`]
 //! for each use, and read [`Token`]s at the moment of use: each access checks the expiry.
 //!
-//! Subscribe to changes instead of polling. A slow reader skips versions but always gets the newest:
+//! Subscribe to changes instead of polling. A slow reader skips versions but always gets the
+//! newest:
 //!
 //! ```no_run
 //! # async fn demo(client: evermint_client::Client) -> Result<(), evermint_client::Error> {
@@ -56,7 +57,8 @@
 //! # }
 //! ```
 //!
-//! In the sandbox of a user, [`Snapshot::login_required`] says whether the user has to log in at a connector, and where:
+//! In the sandbox of a user, [`Snapshot::login_required`] says whether the user has to log in at a
+//! connector, and where:
 //!
 //! ```no_run
 //! # fn demo(client: &evermint_client::Client) {
@@ -69,28 +71,30 @@
 //! The sandbox authenticates with a token of its own. [`Builder::sandbox_token`] and
 //! [`Builder::sandbox_token_file`] renew a token that the cluster issued. [`Builder::token_source`]
 //! accepts any other, such as a [`TokenFile`] that a sidecar renews. Counters are in
-//! [`Client::metrics`] and [`Client::prometheus`]; events go to `tracing`. `examples/` has complete programs.
+//! [`Client::metrics`] and [`Client::prometheus`]; events go to `tracing`. `examples/` has complete
+//! programs.
 //!
 //! Guarantees:
-//! * **Reads never block.** [`Client::snapshot`] is one atomic load, and a snapshot does not change.
+//! * **Reads never block.** [`Client::snapshot`] is one atomic load, and a snapshot does not
+//!   change.
 //! * **Monotonic reads.** The client rejects a bundle that is older than one it has seen, and asks
 //!   another replica (guarantee G6 in `docs/guarantees.md`).
 //! * **Fail closed.** A value is returned only before its expiry on the *cluster* clock, and only
 //!   if the last contact with the cluster is not older than [`Builder::max_staleness`]. The client
 //!   estimates the cluster clock from responses and this machine's boot time; it never reads the
 //!   wall clock.
-//! * **Failover.** The client leaves a replica that cannot serve immediately, a replica that does not
-//!   answer calls after [`Timing::connect`] and [`Timing::attempt`] (4 s), and a replica that
+//! * **Failover.** The client leaves a replica that cannot serve immediately, a replica that does
+//!   not answer calls after [`Timing::connect`] and [`Timing::attempt`] (4 s), and a replica that
 //!   freezes during a stream after [`Timing::keepalive`] and [`Timing::keepalive_timeout`] (4.5 s).
 //!   Where a proxy cuts streams, the client polls.
 //! * **Current replicas first.** If its replica loses contact with the leader, the client moves to
 //!   one that has contact. If there is none, it stays and keeps its bundle.
-//! * **No secrets in child processes.** [`Snapshot::child_environment`] contains [placeholders], which
-//!   [`Snapshot::resolver`] replaces only in requests to the endpoints of the secret.
+//! * **No secrets in child processes.** [`Snapshot::child_environment`] contains [placeholders],
+//!   which [`Snapshot::resolver`] replaces only in requests to the endpoints of the secret.
 //!
-//! Structure: `cache` (the newest bundle), `endpoints` (selection), `scheduler` (stream, call or pause)
-//! and `server_clock` are state machines without IO that take time as an argument. `driver` is the
-//! task that runs them, with `connections` (gRPC) and `resolve` (DNS).
+//! Structure: `cache` (the newest bundle), `endpoints` (selection), `scheduler` (stream, call or
+//! pause) and `server_clock` are state machines without IO that take time as an argument. `driver`
+//! is the task that runs them, with `connections` (gRPC) and `resolve` (DNS).
 //!
 //! [placeholders]: placeholder
 

@@ -21,7 +21,8 @@ pub struct SharedClients {
 }
 
 impl SharedClients {
-    /// `settings` has the endpoints and the TLS settings of all clients. Its sandbox, token and resolver are ignored.
+    /// `settings` has the endpoints and the TLS settings of all clients. Its sandbox, token and
+    /// resolver are ignored.
     ///
     /// # Errors
     /// As [`Builder::build`].

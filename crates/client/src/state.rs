@@ -1,5 +1,5 @@
-//! The state that a client's background task, the *driver*, shares with the `Client` handles through which a program reads its
-//! tokens.
+//! The state that a client's background task, the *driver*, shares with the `Client` handles
+//! through which a program reads its tokens.
 
 use std::sync::Arc;
 

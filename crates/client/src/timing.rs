@@ -8,8 +8,8 @@ use std::time::Duration;
 pub struct Timing {
     /// Timeout of a new connection, including TLS.
     pub connect: Duration,
-    /// Timeout of one call, or of the beginning of a stream, before the next endpoint is tried. Must
-    /// be longer than the time for which a gateway waits to catch up (2 s).
+    /// Timeout of one call, or of the beginning of a stream, before the next endpoint is tried.
+    /// Must be longer than the time for which a gateway waits to catch up (2 s).
     pub attempt: Duration,
     /// A stream without a message for this long is closed. Three heartbeats of the gateway.
     pub silence: Duration,
@@ -17,14 +17,15 @@ pub struct Timing {
     pub keepalive: Duration,
     /// Timeout of a ping.
     pub keepalive_timeout: Duration,
-    /// How long an endpoint is not used after its first failure; doubles with each failure in a row.
+    /// How long an endpoint is not used after its first failure; doubles with each failure in a
+    /// row.
     #[doc(alias = "penalty_base")]
     pub backoff_base: Duration,
     /// Upper limit of that time.
     #[doc(alias = "penalty_cap")]
     pub backoff_cap: Duration,
-    /// A stream that ends earlier than this without a status may have been cut by a proxy. After three
-    /// such streams in a row, at endpoints that answer calls, the client polls.
+    /// A stream that ends earlier than this without a status may have been cut by a proxy. After
+    /// three such streams in a row, at endpoints that answer calls, the client polls.
     #[doc(alias = "stream_min_life")]
     pub stream_min_lifetime: Duration,
     /// Polling interval where streams are cut, ± 25 %.

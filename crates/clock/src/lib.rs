@@ -6,7 +6,8 @@ use evermint_core::port::Clock;
 use evermint_core::time::{Clocks, MonoMs, UnixMs, millis};
 use rustix::time::{ClockId, clock_gettime};
 
-/// Reads the system's clocks. `boot` continues while the machine is suspended, and nobody can set it.
+/// Reads the system's clocks. `boot` continues while the machine is suspended, and nobody can set
+/// it.
 ///
 /// No clock of the machine shows that a hypervisor paused it or restored it from an image. A
 /// process learns the missing time from the next message of the cluster.

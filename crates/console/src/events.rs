@@ -1,4 +1,5 @@
-//! A stream of server-sent events that tells an open page when it is outdated. The page then reloads.
+//! A stream of server-sent events that tells an open page when it is outdated. The page then
+//! reloads.
 
 use std::convert::Infallible;
 use std::time::Duration;

@@ -1,7 +1,8 @@
 //! The console: pages about the cluster, and forms for its daily work.
 //!
-//! Each change is a call of this replica's API with the login of the user, and each page checks the role of the API
-//! method that returns its contents. So the console shows and changes nothing that the API would refuse.
+//! Each change is a call of this replica's API with the login of the user, and each page checks the
+//! role of the API method that returns its contents. So the console shows and changes nothing that
+//! the API would refuse.
 //!
 //! | module | contents |
 //! | --- | --- |
@@ -41,7 +42,8 @@ pub use site::{Replica, ReplicaSlot};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
-/// The pages for a listener without TLS, which answer only browsers on this host. Open ones are updated until `closed`.
+/// The pages for a listener without TLS, which answer only browsers on this host. Open ones are
+/// updated until `closed`.
 pub fn router(replica: ReplicaSlot, closed: CancellationToken) -> Router {
     pages(Console::new(Scheme::Http, replica, closed))
 }

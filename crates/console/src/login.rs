@@ -1,6 +1,8 @@
-//! The pages that sign a user in and out, either with a pasted token or through the OpenID provider.
+//! The pages that sign a user in and out, either with a pasted token or through the OpenID
+//! provider.
 //!
-//! Both ways end in `enter`, which checks the credentials with an API call and then starts a session.
+//! Both ways end in `enter`, which checks the credentials with an API call and then starts a
+//! session.
 
 use std::net::SocketAddr;
 use std::time::Duration;

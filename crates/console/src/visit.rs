@@ -1,7 +1,7 @@
 //! `Visit`: one request of a signed-in user, which handlers take as an axum extractor.
 //!
-//! It identifies the user, parses the query, and calls this replica's API in the user's name. If that fails, a `Refusal` redirects to the
-//! login or shows an error page.
+//! It identifies the user, parses the query, and calls this replica's API in the user's name. If
+//! that fails, a `Refusal` redirects to the login or shows an error page.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -66,7 +66,8 @@ impl Visit {
             Ok(caller) => caller,
             Err(status) if status.code() == Code::Unauthenticated => {
                 let page = match client.login {
-                    // The provider usually still has the user's session, and redirects the browser back at once.
+                    // The provider usually still has the user's session, and redirects the browser
+                    // back at once.
                     Some(LocalLogin::User(_)) => openid::START,
                     Some(LocalLogin::Header(_)) | None => "/login",
                 };
@@ -111,7 +112,8 @@ impl Visit {
         self.caller.may(v1::ListAuditRequest::PATH, None)
     }
 
-    /// A workspace in which the user may call the method of the request `M`; the default one if possible.
+    /// A workspace in which the user may call the method of the request `M`; the default one if
+    /// possible.
     pub(crate) fn workspace_for<M: Method>(&self) -> Option<Workspace> {
         let mut all = vec![Workspace::default_workspace()];
         if let Caller::Operator(operator) = &self.caller {
@@ -140,7 +142,8 @@ impl Visit {
         link(&self.path, &Vec::from_iter(query))
     }
 
-    /// Formats dates, such as those in the API's responses. Convert cluster time with `State::date` first.
+    /// Formats dates, such as those in the API's responses. Convert cluster time with `State::date`
+    /// first.
     pub(crate) fn calendar(&self) -> Page {
         clock(self.view.state().date(self.view.now()).0)
     }
@@ -217,7 +220,8 @@ impl IntoResponse for Refusal {
             return Redirect::to("/login").into_response();
         }
         let frame = Frame {
-            // While the replica is unavailable, the page keeps reloading, so that it shows its contents once the replica responds.
+            // While the replica is unavailable, the page keeps reloading, so that it shows its
+            // contents once the replica responds.
             is_live: status.code() == Code::Unavailable,
             ..Frame::bare("Problem")
         };

@@ -3,15 +3,16 @@
 //! `docs/concepts/README.md` defines the product's terms.
 //!
 //! This crate does no IO and reads no clocks or random numbers. They are part of a
-//! [`Command`](command::Command) or a [`Stamp`](time::Stamp), so the same log results in the same state on
-//! every replica and in every simulation.
+//! [`Command`](command::Command) or a [`Stamp`](time::Stamp), so the same log results in the same
+//! state on every replica and in every simulation.
 //!
-//! Start reading at [`state::State`] (the replicated data), [`apply::apply`] (its changes) and [`invariant`]
-//! (the rules for every step). [`refresh`] calculates due times, [`placement`] the owners of credentials, and
-//! [`bundle`] the data for sandboxes. [`profile`] describes provider types. [`port`] contains the traits that
-//! other crates implement.
+//! Start reading at [`state::State`] (the replicated data), [`apply::apply`] (its changes) and
+//! [`invariant`] (the rules for every step). [`refresh`] calculates due times, [`placement`] the
+//! owners of credentials, and [`bundle`] the data for sandboxes. [`profile`] describes provider
+//! types. [`port`] contains the traits that other crates implement.
 
-// The commands, the function that applies them, provider types, and the traits that other crates implement.
+// The commands, the function that applies them, provider types, and the traits that other crates
+// implement.
 pub mod apply;
 pub mod command;
 pub mod port;

@@ -1,7 +1,8 @@
 //! The traits that connect the crates. Each has a production and a test implementation.
 //!
-//! `replica` implements `Proposer` and `StateView`, `minter` implements `Minter` and `Prober`, and `clock` implements `Clock`. The gateway
-//! and the actors use only these traits, so they depend on neither Raft nor an HTTP client.
+//! `replica` implements `Proposer` and `StateView`, `minter` implements `Minter` and `Prober`, and
+//! `clock` implements `Clock`. The gateway and the actors use only these traits, so they depend on
+//! neither Raft nor an HTTP client.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,8 +25,8 @@ use crate::time::{CalendarMs, Clocks, MonoMs, UnixMs};
 /// Proposes commands to the replicated log, from any replica.
 #[async_trait]
 pub trait Proposer: Send + Sync + 'static {
-    /// Proposes `command` to the leader and waits for its outcome. Retries are safe because all of them
-    /// have the same request id. A refusal is an outcome, not an error.
+    /// Proposes `command` to the leader and waits for its outcome. Retries are safe because all of
+    /// them have the same request id. A refusal is an outcome, not an error.
     ///
     /// # Errors
     /// [`ProposeError`] if the outcome is not known in time.
@@ -79,19 +80,20 @@ pub trait StateView: Send + Sync + 'static {
     /// Waits at most `bound` until `position` is applied here. Returns whether it is.
     async fn reached(&self, position: Position, bound: Duration) -> bool;
 
-    /// Returns the newest position, confirmed by a quorum after the call began. A read at this position is
-    /// linearizable.
+    /// Returns the newest position, confirmed by a quorum after the call began. A read at this
+    /// position is linearizable.
     ///
     /// # Errors
     /// If no quorum confirms a position in time.
     async fn read_index(&self) -> Result<Position, ProposeError>;
 
-    /// Time since this replica was last up to date with a leader that had a quorum; `None` if it never
-    /// was.
+    /// Time since this replica was last up to date with a leader that had a quorum; `None` if it
+    /// never was.
     fn staleness(&self) -> Option<Duration>;
 
-    /// The newest position that every replica with a recent state has applied. A value up to this position is safe for HTTP readers, who
-    /// remember no position: no other replica can give them an older one afterwards.
+    /// The newest position that every replica with a recent state has applied. A value up to this
+    /// position is safe for HTTP readers, who remember no position: no other replica can give them
+    /// an older one afterwards.
     fn settled(&self) -> Position;
 
     /// Waits at most `bound` until `position` is [`settled`](Self::settled). Returns whether it is.
@@ -99,8 +101,8 @@ pub trait StateView: Send + Sync + 'static {
         self.settled() >= position
     }
 
-    /// How long this process has been running without a message from a leader that has a quorum. A pause of the
-    /// process starts this time again.
+    /// How long this process has been running without a message from a leader that has a quorum. A
+    /// pause of the process starts this time again.
     fn without_leader(&self) -> Duration {
         self.staleness().unwrap_or_default()
     }
@@ -110,24 +112,27 @@ pub trait StateView: Send + Sync + 'static {
         LeaderContact::Current
     }
 
-    /// Whether this replica has been failing for several seconds to apply entries that it knows to be committed.
+    /// Whether this replica has been failing for several seconds to apply entries that it knows to
+    /// be committed.
     fn is_behind(&self) -> bool {
         false
     }
 
-    /// Whether load balancers should send requests to this replica: it makes progress, or it can still serve reads and no
-    /// other replica is in a better state.
+    /// Whether load balancers should send requests to this replica: it makes progress, or it can
+    /// still serve reads and no other replica is in a better state.
     fn wants_traffic(&self) -> bool {
         !self.is_behind()
     }
 
-    /// Whether this ticket of an earlier process was already on the disk when the replica started. If not, the disk may have been restored
-    /// from an older snapshot, and a missing journal entry does not prove that nothing was sent.
+    /// Whether this ticket of an earlier process was already on the disk when the replica started.
+    /// If not, the disk may have been restored from an older snapshot, and a missing journal entry
+    /// does not prove that nothing was sent.
     fn started_with(&self, _ticket: crate::id::TicketId) -> bool {
         true
     }
 
-    /// Reports whether the mint journal can be written. While it cannot, other replicas get the shards.
+    /// Reports whether the mint journal can be written. While it cannot, other replicas get the
+    /// shards.
     fn report_journal(&self, _works: bool) {}
 
     /// Duration of the current contact with a leader that has a quorum; zero without contact.
@@ -136,20 +141,21 @@ pub trait StateView: Send + Sync + 'static {
     /// The cluster clock as calculated by this replica.
     fn now(&self) -> UnixMs;
 
-    /// The most that this replica's cluster clock can be ahead of the leader's, judging by their last contact.
-    /// `None` if that is unknown.
+    /// The most that this replica's cluster clock can be ahead of the leader's, judging by their
+    /// last contact. `None` if that is unknown.
     fn max_clock_lead(&self) -> Option<Duration> {
         None
     }
 
-    /// The cluster time at which this replica, as the only voter, last came back from a restart or a pause. Its machine may
-    /// have been restored from a snapshot then, and no other voter can confirm that it was not. `None` with several voters.
+    /// The cluster time at which this replica, as the only voter, last came back from a restart or
+    /// a pause. Its machine may have been restored from a snapshot then, and no other voter can
+    /// confirm that it was not. `None` with several voters.
     fn resumed_alone_at(&self) -> Option<UnixMs> {
         None
     }
 
-    /// Real time: what the wall clocks of a majority of the replicas show. Unlike the cluster clock, it
-    /// can be set back.
+    /// Real time: what the wall clocks of a majority of the replicas show. Unlike the cluster
+    /// clock, it can be set back.
     fn wall(&self) -> CalendarMs {
         self.state().date(self.now())
     }
@@ -189,12 +195,12 @@ impl Touched {
 /// Mints and revokes tokens at issuers.
 #[async_trait]
 pub trait Minter: Send + Sync + 'static {
-    /// Waits until the issuer of a mint admits a request, without a time limit. The mint gets the admission from its
-    /// [deadline](crate::mint::MintDeadline::admission).
+    /// Waits until the issuer of a mint admits a request, without a time limit. The mint gets the
+    /// admission from its [deadline](crate::mint::MintDeadline::admission).
     fn admit(&self, mint: DueMint<'_>) -> BoxFuture<'static, Admission>;
 
-    /// Waits until this replica holds back requests to the issuer of a mint because earlier ones failed, and returns the
-    /// reason in one line.
+    /// Waits until this replica holds back requests to the issuer of a mint because earlier ones
+    /// failed, and returns the reason in one line.
     fn outage(&self, _mint: DueMint<'_>) -> BoxFuture<'static, String> {
         Box::pin(std::future::pending())
     }
@@ -205,8 +211,8 @@ pub trait Minter: Send + Sync + 'static {
     /// A [`Failure`] without secrets.
     async fn mint(&self, order: MintOrder) -> Result<Minted, Failure>;
 
-    /// Revokes tokens. A token that the issuer does not know counts as revoked. Returns by the order's
-    /// deadline.
+    /// Revokes tokens. A token that the issuer does not know counts as revoked. Returns by the
+    /// order's deadline.
     ///
     /// # Errors
     /// A [`Failure`] without secrets.
@@ -216,8 +222,8 @@ pub trait Minter: Send + Sync + 'static {
 /// Tests a refresh configuration.
 #[async_trait]
 pub trait Prober: Send + Sync + 'static {
-    /// Checks that the token endpoint answers, and runs one mint if the strategy does not consume its
-    /// material. Needs no ticket. Returns by the order's deadline.
+    /// Checks that the token endpoint answers, and runs one mint if the strategy does not consume
+    /// its material. Needs no ticket. Returns by the order's deadline.
     async fn probe(&self, order: MintOrder) -> Probed;
 
     /// Describes the first request of a mint, without secrets. Sends nothing.
@@ -226,8 +232,8 @@ pub trait Prober: Send + Sync + 'static {
     /// Why there is no request.
     async fn explain(&self, order: MintOrder) -> Result<String, Failure>;
 
-    /// Exchanges the authorization code of a user's login, if the material contains one, and finds the `wanted` values.
-    /// Needs no ticket, because no refresh uses the code.
+    /// Exchanges the authorization code of a user's login, if the material contains one, and finds
+    /// the `wanted` values. Needs no ticket, because no refresh uses the code.
     ///
     /// # Errors
     /// A [`Failure`] without secrets. The code may be used up.
@@ -237,8 +243,8 @@ pub trait Prober: Send + Sync + 'static {
         wanted: &[ConnectionValue],
     ) -> Result<FinishedLogin, Failure>;
 
-    /// Registers a new OAuth client (RFC 7591), if the issuer confirms that it no longer knows the one in `order`.
-    /// Returns `None` if that client still exists.
+    /// Registers a new OAuth client (RFC 7591), if the issuer confirms that it no longer knows the
+    /// one in `order`. Returns `None` if that client still exists.
     ///
     /// # Errors
     /// The problem in one sentence.

@@ -1,4 +1,5 @@
-//! The cluster of the demonstration `evermint dev`: three replicas in this process, which can be killed and started again.
+//! The cluster of the demonstration `evermint dev`: three replicas in this process, which can be
+//! killed and started again.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::Path;
@@ -51,8 +52,9 @@ pub(super) struct DemoCluster {
 }
 
 impl DemoCluster {
-    /// Starts the replicas with their data and their shared key-encryption key below `home`, and waits until the cluster has
-    /// formed. With `port_base`, the ports for API and peers are fixed instead of chosen freely.
+    /// Starts the replicas with their data and their shared key-encryption key below `home`, and
+    /// waits until the cluster has formed. With `port_base`, the ports for API and peers are fixed
+    /// instead of chosen freely.
     pub(super) async fn start(home: &Path, port_base: Option<u16>) -> Result<Self> {
         let kek_file = home.join("kek");
         if !kek_file.exists() {
@@ -172,8 +174,8 @@ impl DemoCluster {
     }
 }
 
-/// Settings for loopback and tokens of a few seconds. The timeouts are short, so that the cluster recovers from a kill before a
-/// token expires.
+/// Settings for loopback and tokens of a few seconds. The timeouts are short, so that the cluster
+/// recovers from a kill before a token expires.
 fn settings() -> Settings {
     Settings {
         insecure_loopback: true,

@@ -1,4 +1,5 @@
-//! Reads single key presses from the terminal, with which the user controls the demonstration `evermint dev`.
+//! Reads single key presses from the terminal, with which the user controls the demonstration
+//! `evermint dev`.
 
 use std::io::Read;
 

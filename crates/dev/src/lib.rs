@@ -1,5 +1,5 @@
-//! `evermint dev`: a demonstration on loopback. Three replicas keep tokens of a test issuer fresh while a client calls a model with
-//! them, and the leader can be killed.
+//! `evermint dev`: a demonstration on loopback. Three replicas keep tokens of a test issuer fresh
+//! while a client calls a model with them, and the leader can be killed.
 //!
 //! The client holds no token itself: it calls through the agent, which adds the current one. With
 //! `--for`, the run ends with a check that the kill did no harm. `docs/concepts/README.md` defines
@@ -64,7 +64,8 @@ Examples:
 #[derive(clap::Args, Debug)]
 #[command(after_help = HELP)]
 pub struct DevArgs {
-    /// Run for this time (at least 30s), kill the leader after a third of it, and check the results.
+    /// Run for this time (at least 30s), kill the leader after a third of it, and check the
+    /// results.
     #[arg(long = "for", env = "EVERMINT_DEV_FOR", value_name = "TIME")]
     duration: Option<Time>,
     #[command(flatten)]
@@ -172,8 +173,8 @@ impl Demo {
         })
     }
 
-    /// Updates the display, kills leaders and restarts them, until the user stops it or `duration` is over. Only in the second case
-    /// are the results checked.
+    /// Updates the display, kills leaders and restarts them, until the user stops it or `duration`
+    /// is over. Only in the second case are the results checked.
     async fn run(
         &mut self,
         duration: Option<Time>,

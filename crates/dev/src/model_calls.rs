@@ -1,5 +1,5 @@
-//! The workload of the demonstration `evermint dev`: a client that calls a model API several times a second, and counts the
-//! failures.
+//! The workload of the demonstration `evermint dev`: a client that calls a model API several times
+//! a second, and counts the failures.
 //!
 //! The client has no token. It calls `inference.local` through the agent, which forwards the call
 //! along a route and adds the current token.

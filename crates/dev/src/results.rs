@@ -1,5 +1,5 @@
-//! The final check of `evermint dev --for`: compares what the cluster committed with what the issuer saw and how the model calls
-//! ended.
+//! The final check of `evermint dev --for`: compares what the cluster committed with what the
+//! issuer saw and how the model calls ended.
 //!
 //! A mint can be in doubt, for example because its replica was killed.
 

@@ -1,4 +1,5 @@
-//! Sets up the demonstration `evermint dev`: starts the test issuer, and registers two accounts with it and with the cluster.
+//! Sets up the demonstration `evermint dev`: starts the test issuer, and registers two accounts
+//! with it and with the cluster.
 //!
 //! In the cluster, each account is a provider with one credential. A sandbox may use both, and a
 //! route sends its model calls to the first provider's API.
@@ -19,8 +20,9 @@ use evermint_proto::v1;
 /// Lifetime of access tokens. They are replaced after half of it, so that a token outlasts the
 /// [downtime](crate::DOWN) of a replica that was killed while it minted the next one.
 const TOKEN_LIFETIME: Duration = Duration::from_secs(15);
-/// How long a used refresh token works again, as with Okta or Auth0. A kill can hit a replica after the issuer has answered and
-/// before the new refresh token is on its disk, and then only this saves the grant.
+/// How long a used refresh token works again, as with Okta or Auth0. A kill can hit a replica after
+/// the issuer has answered and before the new refresh token is on its disk, and then only this
+/// saves the grant.
 const GRACE: Duration = Duration::from_secs(30);
 
 /// A credential of the demonstration. Its client id at the issuer is the provider's name.
@@ -79,8 +81,8 @@ pub(super) fn commands(home: &Path, urls: &[String], console: &str) -> Result<St
     ))
 }
 
-/// Starts the issuer, and registers everything through the cluster's API as an operator would. `was_used` says that the cluster has
-/// the data of an earlier run.
+/// Starts the issuer, and registers everything through the cluster's API as an operator would.
+/// `was_used` says that the cluster has the data of an earlier run.
 pub(super) async fn start(urls: &[String], was_used: bool) -> Result<Running> {
     let issuer = Issuer::start(Config {
         policy: Policy {
@@ -130,7 +132,8 @@ async fn clear(gateways: &Gateways) -> Result<()> {
     Ok(())
 }
 
-/// Registers the account as a client of the issuer and as a provider of the cluster, and starts its refresh.
+/// Registers the account as a client of the issuer and as a provider of the cluster, and starts its
+/// refresh.
 async fn register(issuer: &Running, gateways: &Gateways, account: &DemoAccount) -> Result<()> {
     let client = Client::new(account.provider).secret(CLIENT_SECRET);
     let mut secret_material =

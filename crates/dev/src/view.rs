@@ -1,5 +1,5 @@
-//! The display of the demonstration `evermint dev`. It takes snapshots of the cluster, draws the newest one on a terminal, and
-//! turns the differences between two into event lines.
+//! The display of the demonstration `evermint dev`. It takes snapshots of the cluster, draws the
+//! newest one on a terminal, and turns the differences between two into event lines.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Instant;

@@ -18,8 +18,9 @@ impl AgentAddress<'_> {
         }
     }
 
-    /// The base URL of model APIs for an SDK that does not send the secret as its API key. If a secret is required, the SDK has to
-    /// go through the proxy, whose URL contains it, so this is then the agent's special host name.
+    /// The base URL of model APIs for an SDK that does not send the secret as its API key. If a
+    /// secret is required, the SDK has to go through the proxy, whose URL contains it, so this is
+    /// then the agent's special host name.
     pub(crate) fn models(&self) -> &str {
         self.secret.map_or(self.url, |_| "https://inference.local")
     }

@@ -1,5 +1,6 @@
-//! Writes the files that a program's environment variables point to, such as the CA certificates with which it trusts the Evermint
-//! agent. By default every user can read them, since the program may run as another one.
+//! Writes the files that a program's environment variables point to, such as the CA certificates
+//! with which it trusts the Evermint agent. By default every user can read them, since the program
+//! may run as another one.
 
 use std::fs::{self, Permissions};
 use std::io::{self, Write as _};
@@ -11,7 +12,8 @@ use base64::engine::general_purpose::STANDARD;
 use rustls::pki_types::CertificateDer;
 use tempfile::NamedTempFile;
 
-/// The name of the file with the CA certificates that the system does not trust: the agent's own, and any configured ones.
+/// The name of the file with the CA certificates that the system does not trust: the agent's own,
+/// and any configured ones.
 pub const CERTIFICATES: &str = "ca-cert.pem";
 /// The name of the file with those and the system's CA certificates.
 pub const BUNDLE: &str = "ca-bundle.pem";

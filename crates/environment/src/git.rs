@@ -1,4 +1,5 @@
-//! Makes git authenticate through the Evermint agent, at the hosting services for which the sandbox has a credential.
+//! Makes git authenticate through the Evermint agent, at the hosting services for which the sandbox
+//! has a credential.
 //!
 //! git does not read tokens from variables, so it gets a credential helper for each host. The
 //! helper returns the credential's placeholder as the password, and the agent replaces that with
@@ -8,11 +9,13 @@ use evermint_client::Snapshot;
 
 use crate::variables::Variables;
 
-/// Configuration as from `git -c`, which takes precedence over all files. It is one variable, unlike
-/// `GIT_CONFIG_COUNT`: agents that hide variables named `*KEY*` from their tools would break every git command.
+/// Configuration as from `git -c`, which takes precedence over all files. It is one variable,
+/// unlike `GIT_CONFIG_COUNT`: agents that hide variables named `*KEY*` from their tools would break
+/// every git command.
 const PARAMETERS: &str = "GIT_CONFIG_PARAMETERS";
 
-/// A word in the name of a token's variable, and the user name that its service expects with the token.
+/// A word in the name of a token's variable, and the user name that its service expects with the
+/// token.
 const USERS: [(&str, &str); 9] = [
     ("GITHUB", "x-access-token"),
     ("GH", "x-access-token"),
@@ -55,8 +58,8 @@ pub(crate) fn configure(variables: &mut Variables, snapshot: &Snapshot, proxy: &
     }
 }
 
-/// Like `configure`, for variables that are written to an env file and so cannot contain quotes. The helper is in the git
-/// configuration `file`, and reads the logins from a variable.
+/// Like `configure`, for variables that are written to an env file and so cannot contain quotes.
+/// The helper is in the git configuration `file`, and reads the logins from a variable.
 pub(crate) fn configure_by_file(variables: &mut Variables, snapshot: &Snapshot, file: String) {
     let logins = logins(variables, snapshot);
     let logins: Vec<_> = logins
@@ -77,7 +80,8 @@ pub(crate) fn hosts(variables: &mut Variables, snapshot: &Snapshot) -> Vec<Strin
         .collect()
 }
 
-/// One login for each host. Also sets the variable from which gh takes the token of an Enterprise Server.
+/// One login for each host. Also sets the variable from which gh takes the token of an Enterprise
+/// Server.
 fn logins(variables: &mut Variables, snapshot: &Snapshot) -> Vec<Login> {
     let mut logins: Vec<Login> = Vec::new();
     for credential in snapshot.credentials() {

@@ -1,5 +1,5 @@
-//! Makes Java programs use the Evermint agent as their proxy, and trust its CA. The JVM reads neither proxy variables nor PEM
-//! files, so it gets system properties and a trust store.
+//! Makes Java programs use the Evermint agent as their proxy, and trust its CA. The JVM reads
+//! neither proxy variables nor PEM files, so it gets system properties and a trust store.
 
 use std::net::SocketAddr;
 
@@ -14,11 +14,12 @@ use crate::variables::Variables;
 const OPTIONS: &str = "JAVA_TOOL_OPTIONS";
 const TRUST_STORE: &str = "-Djavax.net.ssl.trustStore=";
 const STORE_FILE: &str = "truststore.jks";
-/// The password of the JDK's own trust store. It protects no secret, and the JVM reads the store without it.
+/// The password of the JDK's own trust store. It protects no secret, and the JVM reads the store
+/// without it.
 const PASSWORD: &str = "changeit";
 
-/// Makes the JVM use `proxy` and trust the certificates of `bundle`, which is in PEM. If the user has named a trust store, it
-/// stays, and a warning is logged.
+/// Makes the JVM use `proxy` and trust the certificates of `bundle`, which is in PEM. If the user
+/// has named a trust store, it stays, and a warning is logged.
 pub(crate) fn configure(
     variables: &mut Variables,
     files: &PublicFiles,
@@ -64,8 +65,9 @@ fn quoted(text: &str) -> String {
     }
 }
 
-/// A keystore in the format JKS, as `sun.security.provider.JavaKeyStore` defines it. Unlike in PKCS #12, its
-/// certificates can be read without a password, so a program's own `trustStore` option needs no other one.
+/// A keystore in the format JKS, as `sun.security.provider.JavaKeyStore` defines it. Unlike in PKCS
+/// #12, its certificates can be read without a password, so a program's own `trustStore` option
+/// needs no other one.
 fn trust_store(certificates: &[CertificateDer<'_>]) -> Vec<u8> {
     const MAGIC: u32 = 0xFEED_FEED;
     const VERSION: u32 = 2;

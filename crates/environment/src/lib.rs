@@ -4,8 +4,9 @@
 //! placeholders. They never hold a live token. `docs/concepts/README.md` defines the product's
 //! terms.
 //!
-//! [`LocalAgent`] computes them for a program that the agent starts, and [`RemoteAgent`] for one that runs elsewhere. `runtimes`
-//! leads HTTP clients to the proxy, `models` leads the SDKs of model APIs to the agent, and `git` gives placeholders to git.
+//! [`LocalAgent`] computes them for a program that the agent starts, and [`RemoteAgent`] for one
+//! that runs elsewhere. `runtimes` leads HTTP clients to the proxy, `models` leads the SDKs of
+//! model APIs to the agent, and `git` gives placeholders to git.
 
 mod address;
 pub mod files;

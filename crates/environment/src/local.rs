@@ -27,7 +27,8 @@ pub struct LocalAgent<'a> {
 }
 
 impl LocalAgent<'_> {
-    /// The variables to set on top of `inherited`. `files` has the CA certificates, and gets the other files.
+    /// The variables to set on top of `inherited`. `files` has the CA certificates, and gets the
+    /// other files.
     ///
     /// # Errors
     /// If a file that a variable names cannot be written.

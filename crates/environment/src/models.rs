@@ -1,8 +1,9 @@
 //! Points the SDKs of a model API at the Evermint agent, if one of the sandbox's routes serves that
 //! API.
 //!
-//! Without such a route, the API's variables are left alone: a program may have its key in a variable, in a `.env` file or in a
-//! stored login, and a base URL or key of the agent would take precedence over each of them.
+//! Without such a route, the API's variables are left alone: a program may have its key in a
+//! variable, in a `.env` file or in a stored login, and a base URL or key of the agent would take
+//! precedence over each of them.
 //!
 //! `set` replaces any value, `impose` replaces only the user's, and `offer` replaces none. `own`
 //! returns a value from the sandbox or the agent, such as a placeholder.
@@ -21,8 +22,8 @@ const DEFAULT_ROUTE: &str = "inference.local";
 /// Selects Vertex AI instead of the Gemini API in Google's SDKs and in Gemini CLI.
 const USE_VERTEX: &str = "GOOGLE_GENAI_USE_VERTEXAI";
 
-/// Sets the variables for the SDKs of OpenAI, Azure, Anthropic and Google. `google` has the settings of the provider whose tokens
-/// the agent serves as Google's metadata server, if it does.
+/// Sets the variables for the SDKs of OpenAI, Azure, Anthropic and Google. `google` has the
+/// settings of the provider whose tokens the agent serves as Google's metadata server, if it does.
 pub(crate) fn configure(
     variables: &mut Variables,
     snapshot: &Snapshot,
@@ -59,7 +60,8 @@ fn serving<'a>(snapshot: &'a Snapshot, api: &str) -> Vec<Route<'a>> {
     routes
 }
 
-/// Replaces the user's key, but not the placeholder of a provider. Returns the URL at which the key works.
+/// Replaces the user's key, but not the placeholder of a provider. Returns the URL at which the key
+/// works.
 fn key_and_url<'a>(variables: &mut Variables, name: &str, agent: &'a AgentAddress<'_>) -> &'a str {
     if variables.own(name).is_some() {
         return agent.models();
@@ -68,7 +70,8 @@ fn key_and_url<'a>(variables: &mut Variables, name: &str, agent: &'a AgentAddres
     agent.url
 }
 
-/// Lets `AzureOpenAI()` start without arguments, if a route leads to Azure or to a gateway with its API.
+/// Lets `AzureOpenAI()` start without arguments, if a route leads to Azure or to a gateway with its
+/// API.
 fn azure(variables: &mut Variables, routes: &[Route<'_>], agent: &AgentAddress<'_>) {
     let is_azure = |route: &Route<'_>| {
         route.provider_type() == "azure-openai"
@@ -81,11 +84,13 @@ fn azure(variables: &mut Variables, routes: &[Route<'_>], agent: &AgentAddress<'
 
     if !variables.has("AZURE_OPENAI_AD_TOKEN") && !variables.has("AZURE_OPENAI_API_KEY") {
         variables.set("AZURE_OPENAI_API_KEY", NO_KEY);
-        // With variables of both APIs, the module-level client of OpenAI's Python SDK refuses to choose.
+        // With variables of both APIs, the module-level client of OpenAI's Python SDK refuses to
+        // choose.
         variables.offer("OPENAI_API_TYPE", "openai");
     }
 
-    // The user's own endpoint keeps working through the proxy. The route decides the version that is sent.
+    // The user's own endpoint keeps working through the proxy. The route decides the version that
+    // is sent.
     variables.offer("AZURE_OPENAI_ENDPOINT", agent.models());
     variables.offer("OPENAI_API_VERSION", AZURE_API_VERSION);
 }
@@ -105,7 +110,8 @@ fn anthropic(variables: &mut Variables, routes: &[Route<'_>], agent: &AgentAddre
     if !default.model().contains("claude") {
         return;
     }
-    // Anthropic's Vertex clients take their region from this variable, and the provider's default does not serve Claude.
+    // Anthropic's Vertex clients take their region from this variable, and the provider's default
+    // does not serve Claude.
     if let Some(region) = variables.own("CLOUD_ML_REGION").map(str::to_owned)
         && default.base_url().contains("/locations/global/")
     {
@@ -113,7 +119,8 @@ fn anthropic(variables: &mut Variables, routes: &[Route<'_>], agent: &AgentAddre
         variables.offer("GOOGLE_CLOUD_REGION", region);
         variables.set("CLOUD_ML_REGION", "global");
     }
-    // Claude Code chooses `max_tokens`, thinking and effort by the name of the model, and other models refuse them.
+    // Claude Code chooses `max_tokens`, thinking and effort by the name of the model, and other
+    // models refuse them.
     variables.offer("ANTHROPIC_MODEL", bare(default));
     for family in ["opus", "sonnet", "haiku"] {
         let route = routes.iter().find(|route| route.model().contains(family));
@@ -130,15 +137,17 @@ fn is_vertex(route: Route<'_>) -> bool {
 fn google_by_route(variables: &mut Variables, route: Route<'_>, url: &str, has_metadata: bool) {
     variables.set("GOOGLE_GEMINI_BASE_URL", url);
     variables.impose("GEMINI_API_KEY", NO_KEY);
-    // For Vertex AI, Gemini CLI prefers this key to the metadata endpoint. The user's may be for other APIs of Google.
+    // For Vertex AI, Gemini CLI prefers this key to the metadata endpoint. The user's may be for
+    // other APIs of Google.
     if !has_metadata {
         variables.offer("GOOGLE_API_KEY", NO_KEY);
     }
     if route.model().contains("gemini") {
         variables.offer("GEMINI_MODEL", bare(route));
     }
-    // The bodies of the two APIs differ in details, and the agent does not translate them. But with a project or a
-    // location, the Vertex AI client of google-genai sends each call to the base URL itself, without a path.
+    // The bodies of the two APIs differ in details, and the agent does not translate them. But with
+    // a project or a location, the Vertex AI client of google-genai sends each call to the base URL
+    // itself, without a path.
     let has_place = variables.has("GOOGLE_CLOUD_PROJECT") || variables.has("GOOGLE_CLOUD_LOCATION");
     if is_vertex(route) && !has_place {
         variables.set("GOOGLE_VERTEX_BASE_URL", url);
@@ -150,11 +159,13 @@ fn google_by_route(variables: &mut Variables, route: Route<'_>, url: &str, has_m
             variables.set(name, "false");
         }
     }
-    // Gemini CLI derives a method of authentication from the base URL, and then refuses it as invalid.
+    // Gemini CLI derives a method of authentication from the base URL, and then refuses it as
+    // invalid.
     variables.offer("GEMINI_CLI_AUTH_OVERRIDE", "gemini-api-key");
 }
 
-/// Google's SDKs get the token from the metadata endpoint and call Vertex AI directly. Any key would prevent that.
+/// Google's SDKs get the token from the metadata endpoint and call Vertex AI directly. Any key
+/// would prevent that.
 fn google_by_metadata(variables: &mut Variables, settings: &[&PlainVariable]) {
     let setting = |name: &str| {
         let found = settings.iter().find(|plain| plain.key == name);

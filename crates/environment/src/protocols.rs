@@ -1,7 +1,8 @@
 //! Which model APIs a route serves. Each kind of call is a *protocol*, such as `openai_embeddings`.
 //!
-//! A route *declares* the protocols in the profile of its provider's type. Some APIs are known to serve *further* ones. The agent
-//! selects routes by both, and a program gets the variables of only those APIs.
+//! A route *declares* the protocols in the profile of its provider's type. Some APIs are known to
+//! serve *further* ones. The agent selects routes by both, and a program gets the variables of only
+//! those APIs.
 
 use evermint_client::Route;
 
@@ -22,7 +23,8 @@ const COMPATIBLE: [&str; 3] = [
 
 /// The protocols that an API serves beside those in its provider's profile.
 ///
-/// The cluster does not list them in a route, because an agent that does not know their paths would send such calls to a wrong one.
+/// The cluster does not list them in a route, because an agent that does not know their paths would
+/// send such calls to a wrong one.
 pub fn further_protocols(base_url: &str, provider_type: &str) -> &'static [&'static str] {
     match (is_vertex_openapi(base_url), provider_type) {
         (true, _) => &VERTEX,
@@ -45,7 +47,8 @@ pub fn further(route: Route<'_>) -> &'static [&'static str] {
     further_protocols(route.base_url(), route.provider_type())
 }
 
-/// Whether the route's profile lists a protocol that begins with this text. A route without protocols declares all.
+/// Whether the route's profile lists a protocol that begins with this text. A route without
+/// protocols declares all.
 pub fn declares(route: Route<'_>, protocol: &str) -> bool {
     let declared = route.protocols();
     declared.is_empty() || declared.iter().any(|p| p.starts_with(protocol))

@@ -1,7 +1,9 @@
-//! Computes the environment of a program that the Evermint agent does not start, such as one in a container.
+//! Computes the environment of a program that the Evermint agent does not start, such as one in a
+//! container.
 //!
-//! The agent cannot write files for such a program, or see the variables that it already has. So `write_program_files` writes one
-//! directory in advance, which the operator makes available to every program, and the variables point into it.
+//! The agent cannot write files for such a program, or see the variables that it already has. So
+//! `write_program_files` writes one directory in advance, which the operator makes available to
+//! every program, and the variables point into it.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -21,12 +23,14 @@ pub struct RemoteAgent<'a> {
     pub url: &'a str,
     /// The secret of the program's sandbox, if the agent asks for it.
     pub secret: Option<&'a str>,
-    /// Where the program has the files of [`write_program_files`]. Without them, it does not trust the agent.
+    /// Where the program has the files of [`write_program_files`]. Without them, it does not trust
+    /// the agent.
     pub files: Option<&'a str>,
 }
 
 impl RemoteAgent<'_> {
-    /// The program's variables. Those that the agent adds need no quotes, so that Docker and a shell read them alike.
+    /// The program's variables. Those that the agent adds need no quotes, so that Docker and a
+    /// shell read them alike.
     pub fn environment(&self, snapshot: &Snapshot) -> BTreeMap<String, String> {
         let agent = AgentAddress {
             url: self.url,
@@ -51,8 +55,8 @@ impl RemoteAgent<'_> {
     }
 }
 
-/// Writes the files for the programs of an agent with these CA certificates, and returns the absolute path of `dir`. They
-/// have no secret, and are the same for all sandboxes.
+/// Writes the files for the programs of an agent with these CA certificates, and returns the
+/// absolute path of `dir`. They have no secret, and are the same for all sandboxes.
 ///
 /// # Errors
 /// If a file cannot be written, or the certificates are not valid.

@@ -15,7 +15,8 @@ use crate::variables::Variables;
 /// The variables from which Anthropic's tools take a token instead of the API key.
 const ANTHROPIC: &[&str] = &["ANTHROPIC_AUTH_TOKEN", "CLAUDE_CODE_OAUTH_TOKEN"];
 
-/// A variable of a credential, and the rivals that well-known tools read, in addition to those that the cluster names.
+/// A variable of a credential, and the rivals that well-known tools read, in addition to those that
+/// the cluster names.
 const OF_TOOLS: [(&str, &[&str]); 6] = [
     ("ANTHROPIC_API_KEY", ANTHROPIC),
     (
@@ -35,7 +36,8 @@ const OF_TOOLS: [(&str, &[&str]); 6] = [
     ("OPENAI_API_KEY", &["CODEX_API_KEY"]),
 ];
 
-/// The variables that a command must not inherit, because its tools would prefer them to the sandbox's credentials.
+/// The variables that a command must not inherit, because its tools would prefer them to the
+/// sandbox's credentials.
 pub fn rival_variables(snapshot: &Snapshot) -> BTreeSet<String> {
     let mut rivals = BTreeSet::new();
     for credential in snapshot.credentials() {
@@ -64,7 +66,8 @@ pub fn rival_variables(snapshot: &Snapshot) -> BTreeSet<String> {
         .collect()
 }
 
-/// Gives the placeholder to each alias that the user may have set, so that a script which reads it keeps working.
+/// Gives the placeholder to each alias that the user may have set, so that a script which reads it
+/// keeps working.
 pub(crate) fn set_aliases(
     variables: &mut Variables,
     snapshot: &Snapshot,

@@ -1,5 +1,6 @@
-//! Makes runtimes, HTTP libraries and tools use the Evermint agent as their proxy, and trust the CA with which it intercepts HTTPS.
-//! There is no standard for either, so this sets the variables of many tools.
+//! Makes runtimes, HTTP libraries and tools use the Evermint agent as their proxy, and trust the CA
+//! with which it intercepts HTTPS. There is no standard for either, so this sets the variables of
+//! many tools.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -43,12 +44,14 @@ const DIRECT: &str = "localhost,127.0.0.1,::1";
 /// The file name of the module that Node preloads.
 const NODE_MODULE: &str = "node-proxy.cjs";
 
-/// Whether a variable names a file with CA certificates, which a program still trusts under the agent.
+/// Whether a variable names a file with CA certificates, which a program still trusts under the
+/// agent.
 pub fn names_certificates(variable: &str) -> bool {
     BUNDLES.contains(&variable) || ADDITIONS.contains(&variable)
 }
 
-/// Sets the proxy variables, in upper and lower case. Loopback and the agent's own host are reached directly.
+/// Sets the proxy variables, in upper and lower case. Loopback and the agent's own host are reached
+/// directly.
 pub(crate) fn use_proxy(variables: &mut Variables, agent: &AgentAddress<'_>) {
     let url = agent.url.parse::<http::Uri>().unwrap_or_default();
     let host = url.host().unwrap_or_default().trim_matches(['[', ']']);
@@ -109,7 +112,8 @@ pub(crate) fn write_node_module(files: &PublicFiles) -> Result<String, FileError
     files.write(NODE_MODULE, include_bytes!("node-proxy.cjs"))
 }
 
-/// Sets `names` to `file`, whose content is `pem`. Certificates that the user has named there stay trusted.
+/// Sets `names` to `file`, whose content is `pem`. Certificates that the user has named there stay
+/// trusted.
 fn trust(
     variables: &mut Variables,
     files: &PublicFiles,
@@ -138,9 +142,11 @@ fn trust(
     Ok(())
 }
 
-/// Node reads `NODE_USE_ENV_PROXY` since 22.21, and only for its default agents. A preloaded module covers the rest.
+/// Node reads `NODE_USE_ENV_PROXY` since 22.21, and only for its default agents. A preloaded module
+/// covers the rest.
 fn node(variables: &mut Variables, path: String) {
-    // Some frameworks split `NODE_OPTIONS` themselves and keep quotes, so they are used only where needed.
+    // Some frameworks split `NODE_OPTIONS` themselves and keep quotes, so they are used only where
+    // needed.
     let path = match path.contains([' ', '"']) {
         true => format!("\"{}\"", path.replace('\\', "\\\\").replace('"', "\\\"")),
         false => path,
@@ -169,7 +175,8 @@ fn wget(variables: &mut Variables, files: &PublicFiles) -> Result<(), FileError>
     Ok(())
 }
 
-/// Writes a file under a name that depends on its content, because commands may share a state directory.
+/// Writes a file under a name that depends on its content, because commands may share a state
+/// directory.
 fn write_shared(files: &PublicFiles, name: &str, content: &[u8]) -> Result<String, FileError> {
     let hash = hex::encode(&digest(&SHA256, content).as_ref()[..8]);
     files.write(&format!("{hash}-{name}"), content)

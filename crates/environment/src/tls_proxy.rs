@@ -1,4 +1,5 @@
-//! Makes git and curl trust an agent that they reach with TLS. Both verify a proxy with other settings than a server.
+//! Makes git and curl trust an agent that they reach with TLS. Both verify a proxy with other
+//! settings than a server.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -18,13 +19,14 @@ const SET: u8 = 0x31;
 pub(crate) fn trust(variables: &mut BTreeMap<String, String>, dir: &str) {
     variables.insert("GIT_PROXY_SSL_CAINFO".to_owned(), format!("{dir}/{BUNDLE}"));
 
-    // A directory is the only kind of trust store from the environment that curl also uses for a proxy. It ignores the
-    // directory if `CURL_CA_BUNDLE` is set.
+    // A directory is the only kind of trust store from the environment that curl also uses for a
+    // proxy. It ignores the directory if `CURL_CA_BUNDLE` is set.
     variables.insert("SSL_CERT_DIR".to_owned(), dir.to_owned());
     variables.remove("CURL_CA_BUNDLE");
 }
 
-/// Writes each certificate under the name by which OpenSSL looks for it in a directory, as `openssl rehash` does.
+/// Writes each certificate under the name by which OpenSSL looks for it in a directory, as
+/// `openssl rehash` does.
 pub(crate) fn write_hashed(
     files: &PublicFiles,
     certificates: &[CertificateDer<'_>],
@@ -60,7 +62,8 @@ fn is_hashed_name(name: &str) -> bool {
     })
 }
 
-/// The result of `openssl x509 -subject_hash`: the beginning of the SHA-1 of the subject's canonical encoding.
+/// The result of `openssl x509 -subject_hash`: the beginning of the SHA-1 of the subject's
+/// canonical encoding.
 fn subject_hash(certificate: &[u8]) -> Option<String> {
     let (_, certificate) = x509_parser::parse_x509_certificate(certificate).ok()?;
 

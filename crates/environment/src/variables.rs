@@ -81,7 +81,8 @@ pub fn process_variables() -> BTreeMap<String, String> {
         .collect()
 }
 
-/// The sandbox's variables: a placeholder for each token, and the non-secret settings of its providers.
+/// The sandbox's variables: a placeholder for each token, and the non-secret settings of its
+/// providers.
 pub(crate) fn placeholders(snapshot: &Snapshot) -> BTreeMap<String, String> {
     let mut variables = snapshot.lasting_environment();
     // The cluster refuses these names, too; the agent does not rely on it.

@@ -1,6 +1,7 @@
 //! `-h`: one screen with the main options and an example. `--help` has everything.
 //!
-//! It leaves out options rather than parts of their descriptions, because a warning usually comes last.
+//! It leaves out options rather than parts of their descriptions, because a warning usually comes
+//! last.
 
 use clap::builder::StyledStr;
 use clap::{Arg, Command};

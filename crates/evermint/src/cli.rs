@@ -1,5 +1,6 @@
-//! The command line of the `evermint` program: declares its commands, adjusts their help and environment variables, parses the
-//! arguments, and passes each command to the code that implements it.
+//! The command line of the `evermint` program: declares its commands, adjusts their help and
+//! environment variables, parses the arguments, and passes each command to the code that implements
+//! it.
 
 use std::process::ExitCode;
 
@@ -84,7 +85,8 @@ enum TopCommand {
     /// Let programs read live tokens over HTTP and OAuth, without a sandbox.
     #[command(subcommand, after_help = client::EXAMPLES)]
     Client(client::ClientCommand),
-    /// Make providers, connectors, routes, sandboxes, clients, webhooks and profiles match YAML files.
+    /// Make providers, connectors, routes, sandboxes, clients, webhooks and profiles match YAML
+    /// files.
     #[command(after_help = apply::EXAMPLES)]
     Apply(apply::ApplyArgs),
     /// Show what `apply` would change.
@@ -112,7 +114,8 @@ enum TopCommand {
     Keys(keys::KeysCommand),
     /// Explain the state of a credential or connector, and what happens next.
     Explain(explain::ExplainArgs),
-    /// Check configuration, disk, certificates, clocks, replicas and issuers, with a remedy for each problem.
+    /// Check configuration, disk, certificates, clocks, replicas and issuers, with a remedy for
+    /// each problem.
     #[command(after_help = doctor::EXAMPLES)]
     Doctor(Box<doctor::DoctorArgs>),
     /// Write an archive for a support request, without secrets.
@@ -130,7 +133,8 @@ enum TopCommand {
     Man(man::ManArgs),
 }
 
-/// Lets an environment variable supply the value of an option, such as `EVERMINT_TLS_CA` for `--tls-ca`.
+/// Lets an environment variable supply the value of an option, such as `EVERMINT_TLS_CA` for
+/// `--tls-ca`.
 fn with_variable(arg: clap::Arg, prefix: &str) -> clap::Arg {
     let takes_value = arg.get_action().takes_values() && !arg.is_positional();
 
@@ -147,8 +151,9 @@ fn for_kubeconfig(command: clap::Command) -> clap::Command {
     command.mut_arg("for_user", |arg| arg.long("for-user").alias(None))
 }
 
-/// The whole command line. Adds what the derive macros cannot: environment variables for options, the default of every setting in
-/// its help, and a short list of settings for the commands that share the options of `serve`.
+/// The whole command line. Adds what the derive macros cannot: environment variables for options,
+/// the default of every setting in its help, and a short list of settings for the commands that
+/// share the options of `serve`.
 pub fn command() -> clap::Command {
     let agent_variables =
         |command: clap::Command| command.mut_args(|arg| with_variable(arg, "EVERMINT_AGENT_"));
@@ -217,7 +222,8 @@ where
         cli.client.context = None;
         cli.given.forget("context");
     }
-    // The variable is read here, because clap would also apply it to the `--context` of `credential install kubectl`.
+    // The variable is read here, because clap would also apply it to the `--context` of
+    // `credential install kubectl`.
     cli.client.context = cli
         .client
         .context
@@ -225,8 +231,9 @@ where
     Ok(cli)
 }
 
-/// If `error` is a help text, parses `args` again with a command that has our layout of that text. Other commands do not pay for
-/// preparing it. `-h` and a command without its arguments get the short help.
+/// If `error` is a help text, parses `args` again with a command that has our layout of that text.
+/// Other commands do not pay for preparing it. `-h` and a command without its arguments get the
+/// short help.
 fn reformat_help(args: &[std::ffi::OsString], error: clap::Error) -> clap::Error {
     let reformatted = match error.kind() {
         ErrorKind::DisplayHelp if !args.iter().any(|arg| arg == "-h") => {

@@ -1,4 +1,5 @@
-//! `evermint completions`: prints a shell's completion script, generated from the definition of the command line.
+//! `evermint completions`: prints a shell's completion script, generated from the definition of the
+//! command line.
 
 use anyhow::Result;
 use clap_complete::Shell;

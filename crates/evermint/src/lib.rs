@@ -1,4 +1,5 @@
-//! The `evermint` program: it parses the command line, and passes each command to the crate that has it.
+//! The `evermint` program: it parses the command line, and passes each command to the crate that
+//! has it.
 //!
 //! `docs/concepts/README.md` defines the product's terms.
 #![allow(unreachable_pub, reason = "the program has no other users")]

@@ -1,4 +1,5 @@
-//! `--help`: keeps the examples of each command as they are written, so that they can be pasted at any terminal width.
+//! `--help`: keeps the examples of each command as they are written, so that they can be pasted at
+//! any terminal width.
 
 use clap::Command;
 
@@ -7,8 +8,8 @@ const LAYOUT: &str = "{about-with-newline}\n{usage-heading} {usage}\n\n{all-args
 
 /// Stops clap from wrapping the examples of `command` and of its subcommands.
 ///
-/// clap wraps the text after the options, but prints the text of a template unchanged. The text from the first example
-/// on therefore moves into the template.
+/// clap wraps the text after the options, but prints the text of a template unchanged. The text
+/// from the first example on therefore moves into the template.
 pub(crate) fn with_unwrapped_examples(command: Command) -> Command {
     let command = command.mut_subcommands(with_unwrapped_examples);
 
@@ -25,7 +26,8 @@ pub(crate) fn with_unwrapped_examples(command: Command) -> Command {
         .help_template(format!("{LAYOUT}\n{}", examples.join("\n")))
 }
 
-/// Examples are indented. So is a sample of JSON, whose braces a template would take for placeholders.
+/// Examples are indented. So is a sample of JSON, whose braces a template would take for
+/// placeholders.
 fn is_example(line: &str) -> bool {
     line.starts_with("  ") && !line.starts_with("  {")
 }

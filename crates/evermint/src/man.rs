@@ -15,8 +15,8 @@ Examples:
 #[derive(clap::Args, Debug)]
 #[command(after_help = EXAMPLES)]
 pub struct ManArgs {
-    /// Directory for all pages, created if necessary. Without it, the first page is written to standard
-    /// output.
+    /// Directory for all pages, created if necessary. Without it, the first page is written to
+    /// standard output.
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
 }

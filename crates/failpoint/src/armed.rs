@@ -9,8 +9,8 @@ use rustix::process::{Signal, getpid, kill_process};
 
 use crate::{DIRECTORY, FailpointAction, HIT, Point};
 
-/// Contained in every program with failpoints, and in no other. A replica with failpoints logs it at
-/// the start.
+/// Contained in every program with failpoints, and in no other. A replica with failpoints logs it
+/// at the start.
 pub const MARK: &str = "evermint-failpoints-are-armed: never run this build in production";
 
 /// Interval between checks whether a held point was released.

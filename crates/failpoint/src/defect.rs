@@ -1,7 +1,9 @@
-//! Deliberate defects. Most of them disable a safeguard, to prove that a test finds the fault which the safeguard prevents.
+//! Deliberate defects. Most of them disable a safeguard, to prove that a test finds the fault which
+//! the safeguard prevents.
 //!
-//! A test that runs replicas in its own process calls `plant_defects`. A chaos test starts a build with failpoints, and
-//! names the defect in the variable [`PLANTED`](crate::PLANTED). In a release, [`has_defect`] is the constant `false`.
+//! A test that runs replicas in its own process calls `plant_defects`. A chaos test starts a build
+//! with failpoints, and names the defect in the variable [`PLANTED`](crate::PLANTED). In a release,
+//! [`has_defect`] is the constant `false`.
 
 /// A deliberate defect of a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
@@ -27,7 +29,8 @@ pub enum Defect {
     HeartbeatsAreHealth,
     /// A replica applies a log entry differently from the others.
     MisappliesEntry,
-    /// The only voter spends single-use tokens immediately after a restart, and ignores replicas that it does not know.
+    /// The only voter spends single-use tokens immediately after a restart, and ignores replicas
+    /// that it does not know.
     IgnoresCallers,
     /// A new leader gives each open ticket its whole lifetime again.
     RestartsTicketTimers,
@@ -35,7 +38,8 @@ pub enum Defect {
     TrustsClockJumps,
     /// The mint journal reports success without writing anything.
     NoJournal,
-    /// The leader expires a ticket as soon as its shard has moved, although the former owner may still be minting.
+    /// The leader expires a ticket as soon as its shard has moved, although the former owner may
+    /// still be minting.
     NoTicketFencing,
     /// A replica sends the result of a mint only to the leader that its own Raft knows.
     ResultsNeedOwnRaft,
@@ -54,7 +58,8 @@ type IsPlanted = Box<dyn Fn(Defect) -> bool + Send + Sync>;
 #[cfg(feature = "defects")]
 static IS_PLANTED: std::sync::OnceLock<IsPlanted> = std::sync::OnceLock::new();
 
-/// Lets `is_planted` decide which defects the replicas of this process have. Only the first call has an effect.
+/// Lets `is_planted` decide which defects the replicas of this process have. Only the first call
+/// has an effect.
 #[cfg(feature = "defects")]
 pub fn plant_defects(is_planted: impl Fn(Defect) -> bool + Send + Sync + 'static) {
     IS_PLANTED.get_or_init(|| Box::new(is_planted));

@@ -1,17 +1,20 @@
-//! Failpoints: named places at which a test can kill, stop or delay a replica, and deliberate defects.
+//! Failpoints: named places at which a test can kill, stop or delay a replica, and deliberate
+//! defects.
 //!
-//! Only builds with the feature `failpoints`, for chaos tests, contain them. In all other builds the
-//! functions are empty.
+//! Only builds with the feature `failpoints`, for chaos tests, contain them. In all other builds
+//! the functions are empty.
 //!
-//! The environment variable in [`DIRECTORY`] names a directory that controls one running process. To arm
-//! a point, write a file with its name that contains the [`FailpointAction`] and, optionally, a subject:
+//! The environment variable in [`DIRECTORY`] names a directory that controls one running process.
+//! To arm a point, write a file with its name that contains the [`FailpointAction`] and,
+//! optionally, a subject:
 //!
 //! ```text
 //! echo 'kill CRM_TOKEN' > DIR/before-commit
 //! ```
 //!
-//! Before the process acts, it renames the file to `before-commit.hit`, so each file acts once and the
-//! test sees that it did. The environment variable in [`PLANTED`] selects a [`Defect`] at the start.
+//! Before the process acts, it renames the file to `before-commit.hit`, so each file acts once and
+//! the test sees that it did. The environment variable in [`PLANTED`] selects a [`Defect`] at the
+//! start.
 
 mod defect;
 mod point;

@@ -57,8 +57,8 @@ pub fn is_ca(certificate: &CertificateDer<'_>) -> bool {
     parse_x509_certificate(certificate).is_ok_and(|(_, parsed)| parsed.is_ca())
 }
 
-/// Orders a bundle as TLS sends it: the leaf, then each issuer, then the rest. The leaf is the first certificate
-/// for `key`; without one, the first that issued none of the others.
+/// Orders a bundle as TLS sends it: the leaf, then each issuer, then the rest. The leaf is the
+/// first certificate for `key`; without one, the first that issued none of the others.
 pub fn leaf_first(
     certificates: Vec<CertificateDer<'static>>,
     key: Option<&PrivateKey>,
@@ -95,7 +95,8 @@ impl Named {
         }
     }
 
-    /// Compares names only, not signatures. A self-signed certificate counts as issued by none, so that a chain ends there.
+    /// Compares names only, not signatures. A self-signed certificate counts as issued by none, so
+    /// that a chain ends there.
     fn has_issued(&self, other: &Self) -> bool {
         self.subject == other.issuer && other.subject != other.issuer
     }

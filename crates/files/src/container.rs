@@ -1,5 +1,6 @@
-//! Finds the keys and certificates in the bytes of a file, so that users need not know its format: DER, PEM, JSON Web Keys, or any
-//! of these in base64. For containers with a password (PKCS #12, Java keystores), the error has the command that converts them.
+//! Finds the keys and certificates in the bytes of a file, so that users need not know its format:
+//! DER, PEM, JSON Web Keys, or any of these in base64. For containers with a password (PKCS #12,
+//! Java keystores), the error has the command that converts them.
 
 use serde_json::Value;
 use zeroize::Zeroizing;
@@ -49,7 +50,8 @@ fn of_text(text: &str) -> Result<Option<Content>, Problem> {
     }
 }
 
-/// Reads the bytes as DER; `None` if they are no known structure. Fails for a container with a password.
+/// Reads the bytes as DER; `None` if they are no known structure. Fails for a container with a
+/// password.
 fn binary(bytes: &[u8]) -> Result<Option<Block>, Problem> {
     if bytes.starts_with(JKS) {
         return Err(Problem::new(
@@ -74,7 +76,8 @@ fn pkcs12(command: &str) -> Problem {
     ))
 }
 
-/// Converts a key or a certificate in DER to PEM, for places that take only text. `None` for other bytes.
+/// Converts a key or a certificate in DER to PEM, for places that take only text. `None` for other
+/// bytes.
 ///
 /// # Errors
 /// If the bytes are a container with a password.

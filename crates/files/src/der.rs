@@ -1,12 +1,14 @@
 //! Tells the ASN.1 structures of keys and certificates apart by their outer fields.
 //!
-//! A file in DER has no label as PEM has, so its type has to be inferred before a parser can be chosen.
+//! A file in DER has no label as PEM has, so its type has to be inferred before a parser can be
+//! chosen.
 
 use x509_parser::asn1_rs::{Any, Class, FromBer as _, Tag};
 
 /// The first byte of a `SEQUENCE`.
 const SEQUENCE: u8 = 0x30;
-/// The content of the OID `signedData` ([RFC 5652 §5.1](https://www.rfc-editor.org/rfc/rfc5652#section-5.1)).
+/// The content of the OID `signedData`
+/// ([RFC 5652 §5.1](https://www.rfc-editor.org/rfc/rfc5652#section-5.1)).
 const SIGNED_DATA: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 7, 2];
 
 /// The label under which PEM has this structure; `None` if the bytes are no key or certificate.
@@ -35,8 +37,8 @@ pub(crate) fn label(bytes: &[u8]) -> Option<&'static str> {
     })
 }
 
-/// Tells a certificate from a certificate request by its signed part: a request has at most four fields there, and a certificate at
-/// least six.
+/// Tells a certificate from a certificate request by its signed part: a request has at most four
+/// fields there, and a certificate at least six.
 fn signed(content: &[u8]) -> Option<&'static str> {
     Some(match fields(content)?.len() {
         ..=4 => "CERTIFICATE REQUEST",
@@ -54,7 +56,8 @@ pub(crate) fn exact(bytes: &[u8]) -> &[u8] {
 pub(crate) fn bundled(bytes: &[u8]) -> Option<Vec<&[u8]>> {
     let inside = |bytes, at: usize| Some(fields(bytes)?.get(at)?.1.data);
 
-    // `ContentInfo`, its field `content`, and the `SignedData` in that. The certificates are in its field `[0]`.
+    // `ContentInfo`, its field `content`, and the `SignedData` in that. The certificates are in its
+    // field `[0]`.
     let signed_data = inside(inside(inside(bytes, 0)?, 1)?, 0)?;
     let is_set = |field: &Any<'_>| field.class() == Class::ContextSpecific && field.tag() == Tag(0);
     let (_, set) = fields(signed_data)?.into_iter().find(|(_, f)| is_set(f))?;

@@ -76,7 +76,8 @@ pub(crate) fn point(key: &Value, length: usize) -> Result<Vec<u8>, Problem> {
     Ok(point)
 }
 
-/// The problem with a key that the crypto library refuses. Ignores the library's error, so that it fits `map_err`.
+/// The problem with a key that the crypto library refuses. Ignores the library's error, so that it
+/// fits `map_err`.
 pub(crate) fn inconsistent<E>(_: E) -> Problem {
     Problem::new("is a JWK whose numbers do not form a key, or an RSA key of less than 2048 bits")
 }

@@ -1,7 +1,7 @@
 //! Trusts a server whose own certificate is in the CA file, as curl and OpenSSL do.
 //!
-//! `openssl req -x509` makes a self-signed certificate with `CA:TRUE` and without alternative names. WebPKI refuses
-//! it for a server, even if it is the trust anchor.
+//! `openssl req -x509` makes a self-signed certificate with `CA:TRUE` and without alternative
+//! names. WebPKI refuses it for a server, even if it is the trust anchor.
 
 use std::sync::Arc;
 
@@ -12,8 +12,8 @@ use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, DigitallySignedStruct, Error, SignatureScheme};
 use x509_parser::parse_x509_certificate;
 
-/// Accepts what another verifier accepts, and a certificate that equals a listed one byte for byte. Its name,
-/// its validity, its purpose and the signature of the handshake are still checked.
+/// Accepts what another verifier accepts, and a certificate that equals a listed one byte for byte.
+/// Its name, its validity, its purpose and the signature of the handshake are still checked.
 #[derive(Debug)]
 pub struct ListedServers {
     others: Arc<dyn ServerCertVerifier>,

@@ -1,5 +1,5 @@
-//! PEM ([RFC 7468](https://www.rfc-editor.org/rfc/rfc7468)), also as it comes out of variables, JSON and YAML:
-//! indented, quoted, in one line, or with `\n` for each line break.
+//! PEM ([RFC 7468](https://www.rfc-editor.org/rfc/rfc7468)), also as it comes out of variables,
+//! JSON and YAML: indented, quoted, in one line, or with `\n` for each line break.
 
 use base64::Engine as _;
 use base64::engine::DecodePaddingMode;
@@ -48,7 +48,8 @@ pub(crate) fn blocks(text: &str) -> Vec<Block> {
     blocks
 }
 
-/// Whether a block can follow this text: at the start of a line, as a value, or right after another block.
+/// Whether a block can follow this text: at the start of a line, as a value, or right after another
+/// block.
 fn can_begin_block(before: &str) -> bool {
     let line = crate::trim(before.rsplit(['\n', '\r']).next().unwrap_or_default());
     let is_comment = line.starts_with(['#', ';']) || line.starts_with("//");

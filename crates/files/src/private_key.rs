@@ -60,8 +60,8 @@ pub struct PrivateKey {
 }
 
 impl PrivateKey {
-    /// Reads the first private key in a file, which may also contain certificates and other text. From a JWK set
-    /// with several private keys, it reads the one whose `kid` is `id`.
+    /// Reads the first private key in a file, which may also contain certificates and other text.
+    /// From a JWK set with several private keys, it reads the one whose `kid` is `id`.
     ///
     /// # Errors
     /// What the file contains instead, or the command that converts it.

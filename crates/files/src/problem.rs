@@ -45,7 +45,8 @@ impl From<Problem> for io::Error {
     }
 }
 
-/// A path for a message. Hides a secret that was given in place of its path, as in `--kek-file "$(cat kek)"`.
+/// A path for a message. Hides a secret that was given in place of its path, as in
+/// `--kek-file "$(cat kek)"`.
 pub fn shown(path: &Path) -> String {
     let name = path.display().to_string();
     let is_content = name.len() > PATH_MAX
@@ -53,8 +54,8 @@ pub fn shown(path: &Path) -> String {
         || name.contains("-----BEGIN")
         || name.starts_with('{');
 
-    // A random name in an existing directory, such as a temporary file, is a path. The root does not count, because base64 can
-    // begin with a slash.
+    // A random name in an existing directory, such as a temporary file, is a path. The root does
+    // not count, because base64 can begin with a slash.
     let parent = path.parent().filter(|dir| dir.parent().is_some());
     let is_secret = is_content || is_random(&name) && !parent.is_some_and(Path::is_dir);
     match is_secret && !path.exists() {
@@ -63,7 +64,8 @@ pub fn shown(path: &Path) -> String {
     }
 }
 
-/// Whether the name looks like a random secret: padded base64, or a long run of letters and digits that has a digit.
+/// Whether the name looks like a random secret: padded base64, or a long run of letters and digits
+/// that has a digit.
 fn is_random(name: &str) -> bool {
     let is_base64 = |c: char| c.is_ascii_alphanumeric() || "+/=".contains(c);
     let is_run = |run: &str| run.len() >= RANDOM_MIN && run.contains(|c: char| c.is_ascii_digit());

@@ -14,8 +14,8 @@ use crate::{KeyKind, Problem, certificates, jwk, leaf_first};
 
 const LABEL: &str = "PUBLIC KEY";
 
-/// The public keys in a file, each as `PUBLIC KEY` in PEM: all signing keys of a JWK set, and otherwise one key.
-/// Of a chain of certificates, that is the key of the leaf.
+/// The public keys in a file, each as `PUBLIC KEY` in PEM: all signing keys of a JWK set, and
+/// otherwise one key. Of a chain of certificates, that is the key of the leaf.
 ///
 /// # Errors
 /// What the file contains instead. A file with a private key is refused.

@@ -1,7 +1,7 @@
 //! Lets a TLS client follow its CA and certificate files, which tools such as cert-manager replace.
 //!
-//! The files are compared by content at each handshake, so no background task is needed, and one `ClientConfig` can
-//! last as long as the process. Open connections are not affected.
+//! The files are compared by content at each handshake, so no background task is needed, and one
+//! `ClientConfig` can last as long as the process. Open connections are not affected.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -32,7 +32,8 @@ enum CaFileError {
 
 /// Verifies servers with the CA certificates that are in `paths` at the time of the handshake.
 ///
-/// `build` makes a verifier from the certificates of all files. `first` is used until that has succeeded.
+/// `build` makes a verifier from the certificates of all files. `first` is used until that has
+/// succeeded.
 pub fn reloading_authorities<E: Into<LoadError>>(
     first: Verifier,
     paths: Vec<PathBuf>,
@@ -76,7 +77,8 @@ fn read_authorities(paths: &[PathBuf]) -> Result<Vec<CertificateDer<'static>>, C
     Ok(all)
 }
 
-/// A value that is loaded again when its files change. While they are unusable, the last value stays.
+/// A value that is loaded again when its files change. While they are unusable, the last value
+/// stays.
 struct Reloading<T> {
     paths: Vec<PathBuf>,
     load: Box<Load<T>>,
@@ -129,7 +131,8 @@ impl<T: Clone> Reloading<T> {
         self.lock().value.clone()
     }
 
-    /// `None` unless all paths are readable regular files. A pipe, as from `<(command)`, can be read only once.
+    /// `None` unless all paths are readable regular files. A pipe, as from `<(command)`, can be
+    /// read only once.
     fn digest(&self) -> Option<Vec<u8>> {
         let mut digest = Context::new(&SHA256);
         for path in &self.paths {

@@ -12,7 +12,8 @@ use crate::Problem;
 pub const SECRET_MAX: usize = 64 << 10;
 /// Maximum size of a file with settings, a profile or a value, in bytes.
 pub const TEXT_MAX: usize = 1 << 20;
-/// Maximum size of a file with certificates or keys, in bytes. The CA bundle of a system has about 250 KB.
+/// Maximum size of a file with certificates or keys, in bytes. The CA bundle of a system has about
+/// 250 KB.
 pub const CERTIFICATES_MAX: usize = 8 << 20;
 
 const BYTE_ORDER_MARK: char = '\u{feff}';
@@ -92,7 +93,8 @@ pub fn trim(text: &str) -> &str {
     })
 }
 
-/// Decodes UTF-8, UTF-16 (which Windows PowerShell writes) or UTF-32, and removes the byte order mark.
+/// Decodes UTF-8, UTF-16 (which Windows PowerShell writes) or UTF-32, and removes the byte order
+/// mark.
 ///
 /// # Errors
 /// If it is none of them. Other encodings cannot be told apart.

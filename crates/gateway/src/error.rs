@@ -1,7 +1,7 @@
 //! Errors of calls, independent of the API that reports them.
 //!
-//! The code says what the caller can do next. The reason is stable, for programs; the message is for
-//! people.
+//! The code says what the caller can do next. The reason is stable, for programs; the message is
+//! for people.
 
 use std::fmt::Display;
 use std::time::Duration;

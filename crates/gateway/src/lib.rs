@@ -1,12 +1,14 @@
-//! The API of a replica: the gRPC services of `evermint.v1`, their JSON form, OAuth 2.0 and the pages of logins.
+//! The API of a replica: the gRPC services of `evermint.v1`, their JSON form, OAuth 2.0 and the
+//! pages of logins.
 //!
 //! `docs/concepts/README.md` defines the product's terms.
 //!
-//! [`serve`] is the entry point. The gateway knows nothing of Raft, issuers or actors: it reaches them through the traits
-//! in [`Ports`].
+//! [`serve`] is the entry point. The gateway knows nothing of Raft, issuers or actors: it reaches
+//! them through the traits in [`Ports`].
 //!
-//! A call passes through `transport`, which authenticates it with `auth`, to a handler in `api`. The handler calls a
-//! method of `operations`, which checks the caller's role and then reads the state or proposes a command.
+//! A call passes through `transport`, which authenticates it with `auth`, to a handler in `api`.
+//! The handler calls a method of `operations`, which checks the caller's role and then reads the
+//! state or proposes a command.
 //!
 //! | module | contents |
 //! | --- | --- |

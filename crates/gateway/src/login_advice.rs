@@ -1,4 +1,5 @@
-//! Advice for a credential whose login has expired or was revoked: the command that gets it a new one.
+//! Advice for a credential whose login has expired or was revoked: the command that gets it a new
+//! one.
 //!
 //! `provider` is always the result of [`crate::suggestion::provider_arguments`].
 
@@ -8,7 +9,8 @@ use evermint_core::profile::login::setting;
 use evermint_core::state::State;
 use evermint_core::strategy::Strategy;
 
-/// The command that gives `provider` a new login. `None` if its strategy needs no login, or keeps it outside Evermint.
+/// The command that gives `provider` a new login. `None` if its strategy needs no login, or keeps
+/// it outside Evermint.
 pub(crate) fn login_command(strategy: Strategy, provider: &str) -> Option<String> {
     if strategy == Strategy::GoogleAuthorizedUser {
         return Some(format!(
@@ -19,7 +21,8 @@ pub(crate) fn login_command(strategy: Strategy, provider: &str) -> Option<String
         .then(|| format!("evermint provider login {provider}"))
 }
 
-/// Like [`login_command`], but asks for a refresh token from elsewhere if Evermint knows no page on which to log in.
+/// Like [`login_command`], but asks for a refresh token from elsewhere if Evermint knows no page on
+/// which to log in.
 pub(crate) fn renewal_command(
     state: &State,
     catalog: &Catalog,
@@ -37,7 +40,8 @@ pub(crate) fn renewal_command(
     login_command(strategy, provider)
 }
 
-/// Whether the provider's settings or its profile say where to log in. `None` if the profile is unknown.
+/// Whether the provider's settings or its profile say where to log in. `None` if the profile is
+/// unknown.
 fn has_login_page(state: &State, catalog: &Catalog, credential: &Credential) -> Option<bool> {
     let provider = state.providers.get(&credential.id.provider)?;
     let settings = [setting::PAGE, setting::DEVICE_PAGE, setting::SERVER];
@@ -68,7 +72,8 @@ pub(crate) fn with_provider(remedy: &str, provider: &str) -> String {
     )
 }
 
-/// What a program without a token is told about a refresh that fails. The text of the issuer is not for sandboxes.
+/// What a program without a token is told about a refresh that fails. The text of the issuer is not
+/// for sandboxes.
 pub(crate) fn advice_for_programs(refresh: &Refresh, provider: &str) -> Option<String> {
     let health = &refresh.health;
     let strategy = refresh.config.strategy;

@@ -8,14 +8,16 @@ use tonic::Code;
 evermint_metrics::metrics! {
     /// Metrics of the API.
     pub struct Metrics {
-        /// Calls that were denied because of their caller or a limit, by the reason in their status.
+        /// Calls that were denied because of their caller or a limit, by the reason in their
+        /// status.
         denied_calls: IntCounterVec = "evermint_denied_calls_total", "reason";
-        /// Answered calls over gRPC, JSON, HTTP and OAuth. The outcome is `ok`, `refused` (the caller's fault), `limited` or
-        /// `failed`.
+        /// Answered calls over gRPC, JSON, HTTP and OAuth. The outcome is `ok`, `refused` (the
+        /// caller's fault), `limited` or `failed`.
         requests: IntCounterVec = "evermint_api_requests_total", "method", "outcome";
         /// Time until the answer begins. Contains the waits that a caller asks for.
         request_duration: HistogramVec = "evermint_api_request_duration_seconds", "method";
-        /// Connections that were not served: because of a `limit`, an error of `accept`, or a failed `tls` handshake.
+        /// Connections that were not served: because of a `limit`, an error of `accept`, or a
+        /// failed `tls` handshake.
         dropped_connections: IntCounterVec = "evermint_api_dropped_connections_total", "reason";
         /// Open connections to the API.
         open_connections: IntGauge = "evermint_api_open_connections";

@@ -1,4 +1,5 @@
-//! The traits through which the gateway uses Raft, the issuers and the network. The server crate implements them.
+//! The traits through which the gateway uses Raft, the issuers and the network. The server crate
+//! implements them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -78,8 +79,8 @@ pub trait AuditExport: Send + Sync + 'static {
 
 /// The rules for refresh configurations. The binary connects it to the minter.
 pub trait RefreshPolicy: Send + Sync + 'static {
-    /// Whether `strategy` treats this material as secret. It is encrypted then, even if the request contains
-    /// it as plain text.
+    /// Whether `strategy` treats this material as secret. It is encrypted then, even if the request
+    /// contains it as plain text.
     fn is_secret(&self, strategy: Strategy, material: &str) -> bool;
 
     /// Whether `strategy` uses this material.
@@ -108,9 +109,9 @@ pub trait RefreshPolicy: Send + Sync + 'static {
         Ok(wanted)
     }
 
-    /// Returns every problem of a configuration, in the order of its fields: material that is missing,
-    /// malformed or unknown, and a token endpoint that is not allowed. Problems of material have its name,
-    /// others the field's name in `evermint.v1`.
+    /// Returns every problem of a configuration, in the order of its fields: material that is
+    /// missing, malformed or unknown, and a token endpoint that is not allowed. Problems of
+    /// material have its name, others the field's name in `evermint.v1`.
     ///
     /// The replicas' configuration binds commands and token files to workspaces. `workspace` is the
     /// one whose editor calls; `None` for an editor of all workspaces, who may use all of them.
@@ -145,7 +146,8 @@ pub trait Web: Send + Sync + 'static {
         Ok(())
     }
 
-    /// Returns the key set of `issuer` from the API server, if it is the Kubernetes cluster in which the replica runs.
+    /// Returns the key set of `issuer` from the API server, if it is the Kubernetes cluster in
+    /// which the replica runs.
     async fn cluster_keys(&self, _issuer: &str) -> Option<Result<Vec<u8>, String>> {
         None
     }

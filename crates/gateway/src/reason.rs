@@ -1,4 +1,5 @@
-//! The reasons of errors: stable words for programs. `docs/reference/errors.md` is generated from them.
+//! The reasons of errors: stable words for programs. `docs/reference/errors.md` is generated from
+//! them.
 
 use tonic::Code;
 
@@ -18,7 +19,8 @@ macro_rules! reasons {
                 }
             }
 
-            /// The caller's next step ([gRPC status codes](https://grpc.io/docs/guides/status-codes/)).
+            /// The caller's next step
+            /// ([gRPC status codes](https://grpc.io/docs/guides/status-codes/)).
             pub(crate) fn code(self) -> Code {
                 match self {
                     $(Self::$name => Code::$code,)*

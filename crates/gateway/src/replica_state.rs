@@ -1,8 +1,8 @@
 //! Reads of the replicated state on this replica, as fresh as each caller needs them.
 //!
-//! The *staleness* of a replica is the time since the leader last confirmed its state. Operators can ask for linearizable
-//! reads ([`ReplicaState::read`]). Reads of tokens also have to work without a leader, so they use the local state within
-//! a limit of staleness.
+//! The *staleness* of a replica is the time since the leader last confirmed its state. Operators
+//! can ask for linearizable reads ([`ReplicaState::read`]). Reads of tokens also have to work
+//! without a leader, so they use the local state within a limit of staleness.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -164,16 +164,18 @@ impl ReplicaState {
         }
     }
 
-    /// Like [`catch_up`](Self::catch_up), for reads of operators that also have to work without a leader. It gives up after
-    /// [`BRIEF_CATCH_UP`], and does not try if the replica has had no contact for [`LEADER_WAIT`].
+    /// Like [`catch_up`](Self::catch_up), for reads of operators that also have to work without a
+    /// leader. It gives up after [`BRIEF_CATCH_UP`], and does not try if the replica has had no
+    /// contact for [`LEADER_WAIT`].
     pub(crate) async fn try_catch_up(&self) {
         if self.view.staleness().is_some_and(|age| age <= LEADER_WAIT) {
             drop(tokio::time::timeout(BRIEF_CATCH_UP, self.catch_up()).await);
         }
     }
 
-    /// Prepares a read for a caller who does not send the position of its last read. A replica with a [`RECENT`] state
-    /// answers by itself, and [`settle`](Self::settle) keeps the caller from getting an older value than before.
+    /// Prepares a read for a caller who does not send the position of its last read. A replica with
+    /// a [`RECENT`] state answers by itself, and [`settle`](Self::settle) keeps the caller from
+    /// getting an older value than before.
     pub(crate) async fn prepare_read(&self) -> Result<(), Error> {
         self.ensure_recent(LEADER_WAIT).await
     }
@@ -186,7 +188,8 @@ impl ReplicaState {
         }
     }
 
-    /// Waits until all replicas with a [`RECENT`] state know the value that was committed at `position`.
+    /// Waits until all replicas with a [`RECENT`] state know the value that was committed at
+    /// `position`.
     pub(crate) async fn settle(&self, position: Position) -> Result<(), Error> {
         let bound = SETTLED + self.limits.catch_up;
         if self.view.settle(position, bound).await {
@@ -196,14 +199,15 @@ impl ReplicaState {
         }
     }
 
-    /// Like [`catch_up`](Self::catch_up), for reads that have to work without a leader: a replica that has been
-    /// running without one for [`LEADER_WAIT`] uses its own state, within `limits.max_staleness`.
+    /// Like [`catch_up`](Self::catch_up), for reads that have to work without a leader: a replica
+    /// that has been running without one for [`LEADER_WAIT`] uses its own state, within
+    /// `limits.max_staleness`.
     pub(crate) async fn catch_up_if_possible(&self) -> Result<(), Error> {
         Box::pin(self.ask_leader(Duration::ZERO, LEADER_WAIT)).await
     }
 
-    /// Waits until the state contains everything that was committed `age` before the call, or until this replica has
-    /// been running without a leader for `leader_wait`.
+    /// Waits until the state contains everything that was committed `age` before the call, or until
+    /// this replica has been running without a leader for `leader_wait`.
     async fn ask_leader(&self, age: Duration, leader_wait: Duration) -> Result<(), Error> {
         let began = Instant::now();
         let mut read_index = self.read_index.position().boxed().fuse();
@@ -253,8 +257,8 @@ impl ReplicaState {
     }
 
     /// Prepares a read of secrets for a reader whose last read was at `min_position`: the reader
-    /// never sees an older state. Such a reader does not wait for an election, but a replica that was paused or is
-    /// behind asks the leader first.
+    /// never sees an older state. Such a reader does not wait for an election, but a replica that
+    /// was paused or is behind asks the leader first.
     pub(crate) async fn admit_reader(&self, min_position: Position) -> Result<(), Error> {
         if has_defect(Defect::NoReadBarrier) {
             return Ok(());

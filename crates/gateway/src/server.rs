@@ -71,7 +71,8 @@ pub struct Config {
     pub certificates: Option<ClientCertificates>,
     /// Certificate and key for TLS; without them the server accepts plain HTTP/2.
     pub tls: Option<TlsFiles>,
-    /// Networks of load balancers. Their connections begin with a header of the PROXY protocol, which names the client.
+    /// Networks of load balancers. Their connections begin with a header of the PROXY protocol,
+    /// which names the client.
     pub balancers: Vec<IpNetwork>,
     /// Answers calls of this process.
     pub local: LocalApi,
@@ -277,7 +278,8 @@ fn routes(
     Ok(Arc::new(routes))
 }
 
-/// Reads certificate and key, and reads them again whenever the files change, until the server stops.
+/// Reads certificate and key, and reads them again whenever the files change, until the server
+/// stops.
 fn watch_tls_files(
     files: &TlsFiles,
     clients: Option<&ClientCertificates>,

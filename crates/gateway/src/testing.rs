@@ -1,4 +1,5 @@
-//! Fakes of the traits in `ports`, on top of the cluster in memory, for tests of this crate and others.
+//! Fakes of the traits in `ports`, on top of the cluster in memory, for tests of this crate and
+//! others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -173,8 +174,8 @@ impl RefreshPolicy for AllowAll {
     }
 }
 
-/// A policy with the usual requirements: `client_id` and the secret of each strategy, and a token endpoint
-/// with https or on loopback.
+/// A policy with the usual requirements: `client_id` and the secret of each strategy, and a token
+/// endpoint with https or on loopback.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct WantMaterial;
 

@@ -1,7 +1,7 @@
 //! Parses the fields of a request.
 //!
-//! A [`RequestValidator`] collects every problem before any field is used, so that the caller learns
-//! of all of them at once.
+//! A [`RequestValidator`] collects every problem before any field is used, so that the caller
+//! learns of all of them at once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -20,8 +20,8 @@ const ECHO_MAX: usize = 64;
 
 /// Collects the problems of one request.
 ///
-/// A method that parses a field returns `None` after it has recorded a problem. [`finish`](Self::finish) then reports all
-/// of them.
+/// A method that parses a field returns `None` after it has recorded a problem.
+/// [`finish`](Self::finish) then reports all of them.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RequestValidator {
     errors: Vec<FieldError>,

@@ -1,6 +1,8 @@
-//! Makes Chromium, Chrome and Edge in the sandbox trust the CA with which the Evermint agent intercepts their HTTPS requests.
+//! Makes Chromium, Chrome and Edge in the sandbox trust the CA with which the Evermint agent
+//! intercepts their HTTPS requests.
 //!
-//! They read no environment variable for that, so the sandbox gets a file with the `CACertificates` policy.
+//! They read no environment variable for that, so the sandbox gets a file with the `CACertificates`
+//! policy.
 
 use std::path::Path;
 
@@ -36,7 +38,8 @@ pub(crate) fn trust_agent(files: &PublicFiles, mounts: &mut Mounts) -> Result<()
             continue;
         };
 
-        // Skip a browser that has no directory in `/etc`, and one whose directory is reached through a link.
+        // Skip a browser that has no directory in `/etc`, and one whose directory is reached
+        // through a link.
         if existing == Path::new("/etc")
             || !existing.canonicalize().is_ok_and(|real| real == existing)
         {
@@ -54,7 +57,8 @@ pub(crate) fn trust_agent(files: &PublicFiles, mounts: &mut Mounts) -> Result<()
     Ok(())
 }
 
-/// A read-only directory has no room for a new mount point. This replaces it with a tmpfs that has the same entries.
+/// A read-only directory has no room for a new mount point. This replaces it with a tmpfs that has
+/// the same entries.
 fn make_extensible(dir: &Path, mounts: &mut Mounts) {
     for path in entries(dir).map(|entry| entry.path()) {
         match path.read_link() {

@@ -1,5 +1,5 @@
-//! Builds the command line of bubblewrap (`bwrap`), which creates the namespaces and mounts for an isolated command, and explains
-//! why it fails on a machine.
+//! Builds the command line of bubblewrap (`bwrap`), which creates the namespaces and mounts for an
+//! isolated command, and explains why it fails on a machine.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
@@ -9,11 +9,11 @@ use std::process::{Command, Stdio};
 use crate::mounts::{Mount, Mounts};
 use crate::{home, kernel, tools};
 
-/// A shell script that starts bubblewrap with the seccomp filter in the file `$0` as descriptor 3, and without this process's other
-/// open files.
+/// A shell script that starts bubblewrap with the seccomp filter in the file `$0` as descriptor 3,
+/// and without this process's other open files.
 ///
-/// It also makes bubblewrap ignore signals. Those sent to the process group are meant for the command, which would be killed if
-/// bubblewrap exited.
+/// It also makes bubblewrap ignore signals. Those sent to the process group are meant for the
+/// command, which would be killed if bubblewrap exited.
 const LAUNCH: &str = r#"trap '' HUP INT QUIT TERM USR1 USR2
 for f in /proc/$$/fd/*; do [ "${f##*/}" -le 2 ] || eval "exec ${f##*/}<&-"; done
 exec "$@" 3<"$0""#;
@@ -85,7 +85,8 @@ fn remedy(settings: &Path) -> &'static str {
 /// The program that bubblewrap starts.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FirstProgram {
-    /// [`enter`](crate::enter), which adds a mount, and drops its capabilities before it starts the command.
+    /// [`enter`](crate::enter), which adds a mount, and drops its capabilities before it starts the
+    /// command.
     Enter,
     /// Any other program. It gets no capabilities.
     Unprivileged,
@@ -113,8 +114,8 @@ pub(crate) fn command(
         .map_err(|error| Unavailable::new(error, "use a container instead"))?;
     fs::write(&filter, program).map_err(|error| Unavailable::new(error, "check TMPDIR"))?;
 
-    // Only bash can close file descriptors above 9. `SHLVL` makes it act as a nested shell, because otherwise it reads `~/.bashrc`
-    // if its input is a socket.
+    // Only bash can close file descriptors above 9. `SHLVL` makes it act as a nested shell, because
+    // otherwise it reads `~/.bashrc` if its input is a socket.
     let mut command =
         Command::new(tools::find_trusted("bash", mounts).unwrap_or_else(|| "/bin/sh".into()));
     command

@@ -1,11 +1,12 @@
 //! The exchange between the Evermint agent and the first process in an isolated command's sandbox.
 //!
-//! The sandbox has its own network namespace, so only a process inside can open the ports at which the command expects the agent.
-//! That process is this program, in `enter`. It reads its `Instructions`, opens the listeners, and passes them out over a Unix
-//! socket. When the agent sends one byte as permission, it executes the command.
+//! The sandbox has its own network namespace, so only a process inside can open the ports at which
+//! the command expects the agent. That process is this program, in `enter`. It reads its
+//! `Instructions`, opens the listeners, and passes them out over a Unix socket. When the agent
+//! sends one byte as permission, it executes the command.
 //!
-//! The command's variables travel in the file of instructions, so that none of them affects the shell and bubblewrap, which run
-//! outside.
+//! The command's variables travel in the file of instructions, so that none of them affects the
+//! shell and bubblewrap, which run outside.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -40,12 +41,13 @@ const INSTRUCTIONS: &str = "instructions";
 #[derive(Default, Deserialize, Serialize)]
 pub(crate) struct Instructions {
     pub(crate) variables: BTreeMap<String, String>,
-    /// git's configuration files, and the symbolic links to their private copies, which are mounted over them.
+    /// git's configuration files, and the symbolic links to their private copies, which are mounted
+    /// over them.
     pub(crate) redirects: Vec<(PathBuf, PathBuf)>,
     /// Files to create in the command's home, unless they exist.
     pub(crate) home_files: Vec<(PathBuf, String)>,
-    /// The command line of the *connector*, a helper in the sandbox that connects to published ports for the agent. Empty if no
-    /// port is published.
+    /// The command line of the *connector*, a helper in the sandbox that connects to published
+    /// ports for the agent. Empty if no port is published.
     pub(crate) connector: Vec<String>,
 }
 
@@ -75,7 +77,8 @@ pub(crate) struct Waiting {
 }
 
 impl Waiting {
-    /// Waits for the first process to connect. Also returns the `count` listeners that it has opened in the sandbox.
+    /// Waits for the first process to connect. Also returns the `count` listeners that it has
+    /// opened in the sandbox.
     pub(crate) async fn accept(
         socket: UnixListener,
         count: usize,
@@ -96,7 +99,8 @@ impl Waiting {
         Ok((Self { program, stream }, listeners))
     }
 
-    /// Deletes the instructions and lets the command start. Returns the stream, whose other end the connector takes over.
+    /// Deletes the instructions and lets the command start. Returns the stream, whose other end the
+    /// connector takes over.
     pub(crate) async fn start(mut self, dir: &Path) -> io::Result<UnixStream> {
         fs::remove_file(dir.join(INSTRUCTIONS))?;
         self.stream.write_u8(0).await?;
@@ -130,7 +134,8 @@ pub(crate) async fn receive_socket(stream: &UnixStream) -> io::Result<OwnedFd> {
     Ok(socket)
 }
 
-/// Passes a socket to the other process. `None` sends a message without one, which reports a failure.
+/// Passes a socket to the other process. `None` sends a message without one, which reports a
+/// failure.
 pub(crate) fn send_socket(
     stream: &BlockingStream,
     socket: Option<BorrowedFd<'_>>,
@@ -148,8 +153,8 @@ pub(crate) fn send_socket(
     Ok(())
 }
 
-/// Runs in the sandbox: opens listeners at `addresses`, hands them to the agent whose files are in `dir`, and replaces this
-/// process with `command`. Returns only if that fails.
+/// Runs in the sandbox: opens listeners at `addresses`, hands them to the agent whose files are in
+/// `dir`, and replaces this process with `command`. Returns only if that fails.
 pub fn enter(dir: &Path, addresses: &[SocketAddr], command: &[String], warn: Warn) -> Error {
     let [program, arguments @ ..] = command else {
         return failed("the command is empty");
@@ -165,8 +170,9 @@ pub fn enter(dir: &Path, addresses: &[SocketAddr], command: &[String], warn: War
     }
 }
 
-/// Carries out the instructions, drops all capabilities, hands over the listeners, and waits for permission to start. Returns the
-/// command's variables. Mounts and capabilities belong to a thread, so the same thread has to execute the command.
+/// Carries out the instructions, drops all capabilities, hands over the listeners, and waits for
+/// permission to start. Returns the command's variables. Mounts and capabilities belong to a
+/// thread, so the same thread has to execute the command.
 fn prepare(
     dir: &Path,
     addresses: &[SocketAddr],
@@ -197,7 +203,8 @@ fn prepare(
     stream.read_exact(&mut [0])?;
 
     if !instructions.connector.is_empty() {
-        // The shell exits immediately, so that the command does not inherit a child that it never started.
+        // The shell exits immediately, so that the command does not inherit a child that it never
+        // started.
         Command::new("/bin/sh")
             .args(["-c", r#"exec 3<&0; "$@" <&3 &"#, "sh"])
             .args(&instructions.connector)

@@ -1,7 +1,8 @@
 //! The home directory of an isolated command.
 //!
-//! The user's real home holds credentials, so the command gets another directory at the same path. That is temporary by default. A
-//! *kept* home is stored on the host, so that caches and logins last from one run to the next.
+//! The user's real home holds credentials, so the command gets another directory at the same path.
+//! That is temporary by default. A *kept* home is stored on the host, so that caches and logins
+//! last from one run to the next.
 
 use std::fs::{self, DirBuilder};
 use std::os::unix::fs::DirBuilderExt as _;
@@ -48,7 +49,8 @@ pub(crate) fn user_home() -> PathBuf {
     home.unwrap_or_else(|| "/home/sandbox".into())
 }
 
-/// The path in an environment variable. As in the XDG Base Directory Specification, a relative path is ignored.
+/// The path in an environment variable. As in the XDG Base Directory Specification, a relative path
+/// is ignored.
 pub(crate) fn path_variable(name: &str) -> Option<PathBuf> {
     std::env::var_os(name)
         .map(PathBuf::from)
@@ -78,9 +80,11 @@ pub(crate) fn create(dir: &Path) -> Result<(), Error> {
     })
 }
 
-/// Moves aside whatever an earlier command left where this run needs a mount point in the kept home `dir`.
+/// Moves aside whatever an earlier command left where this run needs a mount point in the kept home
+/// `dir`.
 ///
-/// bubblewrap would follow a link there, and so put a mount, or the cover of a secret, somewhere else.
+/// bubblewrap would follow a link there, and so put a mount, or the cover of a secret, somewhere
+/// else.
 pub(crate) fn clear_mount_points(dir: &Path, mounts: &mut Mounts) -> Result<(), Error> {
     let home = mounts.home.clone();
     if mounts.shows(&home) {
@@ -110,7 +114,8 @@ pub(crate) fn clear_mount_points(dir: &Path, mounts: &mut Mounts) -> Result<(), 
     Ok(())
 }
 
-/// Whether `mount` can use what is at `point` as its mount point: nothing, or a file or directory of the same kind.
+/// Whether `mount` can use what is at `point` as its mount point: nothing, or a file or directory
+/// of the same kind.
 fn fits(point: &Path, mount: &Mount) -> bool {
     let Ok(existing) = fs::metadata(point) else {
         return true;

@@ -1,9 +1,11 @@
-//! A table of where common installers put their tools, what those need in order to run, and which files beside them hold secrets.
+//! A table of where common installers put their tools, what those need in order to run, and which
+//! files beside them hold secrets.
 //!
-//! An isolated command does not see the user's home, but needs the compilers and runtimes that are installed there. `tools.rs`
-//! mounts them by this table.
+//! An isolated command does not see the user's home, but needs the compilers and runtimes that are
+//! installed there. `tools.rs` mounts them by this table.
 //!
-//! Paths are relative to an installation's root. `*` stands for every entry of a directory, and `.` for the root itself.
+//! Paths are relative to an installation's root. `*` stands for every entry of a directory, and `.`
+//! for the root itself.
 
 pub(crate) struct Installer {
     pub(crate) location: Location,
@@ -16,7 +18,8 @@ pub(crate) struct Installer {
 }
 
 pub(crate) enum Location {
-    /// A directory in the user's home, unless the environment variable names another. The variable is empty if there is none.
+    /// A directory in the user's home, unless the environment variable names another. The variable
+    /// is empty if there is none.
     Home {
         default: &'static str,
         variable: &'static str,
@@ -25,14 +28,16 @@ pub(crate) enum Location {
     Marked(&'static str),
 }
 
-/// The registry settings that pip, npm and conda read from an installation, and conda's stored variables and download log.
+/// The registry settings that pip, npm and conda read from an installation, and conda's stored
+/// variables and download log.
 #[rustfmt::skip]
 pub(crate) const PREFIX_SECRETS: &[&str] = &[
     ".condarc", ".mambarc", "conda-meta/state", "condarc", "condarc.d", "etc/conda/activate.d/env_vars.sh", "etc/npmrc",
     "pip.conf", "pkgs/urls", "pkgs/urls.txt",
 ];
 
-/// These variables also locate a cache, which has to be writable. The command does not get them, and uses its own home.
+/// These variables also locate a cache, which has to be writable. The command does not get them,
+/// and uses its own home.
 pub(crate) const CACHE_VARIABLES: [&str; 5] = [
     "BUN_INSTALL",
     "CARGO_HOME",
@@ -72,7 +77,8 @@ pub(crate) const INSTALLERS: &[Installer] = &[
     home(".local/share/mamba", "", &["envs/*"]).prefixes(&["envs/*"]),
     home(".pixi", "PIXI_HOME", &["bin", "envs"]).prefixes(&["envs/*"]).secrets(&["config.toml"]),
 
-    // JavaScript: nvm, fnm, Volta, nodenv, pnpm, Yarn, Corepack, Bun, Deno, and the browsers of test tools
+    // JavaScript: nvm, fnm, Volta, nodenv, pnpm, Yarn, Corepack, Bun, Deno, and the browsers of
+    // test tools
     home(".nvm", "NVM_DIR", &["alias", "nvm-exec", "nvm.sh", "versions"]).prefixes(&["versions/node/*"]),
     home(".local/share/fnm", "FNM_DIR", &["aliases", "fnm", "node-versions"]).prefixes(&["node-versions/*/installation"]),
     home(".volta", "VOLTA_HOME", &["bin", "layout.v3", "layout.v4", "tools"]).prefixes(&["tools/image/node/*"]).secrets(&["hooks.json"]),
@@ -116,8 +122,8 @@ pub(crate) const INSTALLERS: &[Installer] = &[
     home(".local/share/claude", "", &["versions"]),
     home(".claude/local", "", &["."]),
 
-    // Anything else that was installed with a prefix, or that works like pyenv. `share` is left out, because
-    // `~/.local/share` holds keyrings and the data of applications.
+    // Anything else that was installed with a prefix, or that works like pyenv. `share` is left
+    // out, because `~/.local/share` holds keyrings and the data of applications.
     marked("bin", &["bin", "include", "lib", "lib64", "libexec"]),
     marked("shims", &["installs", "libexec", "version", "versions"]),
 ];

@@ -14,7 +14,8 @@ use seccompiler::{
     SeccompFilter, SeccompRule,
 };
 
-/// The x32 ABI has the same architecture as x86-64, but sets this bit in its call numbers and has its own `ioctl`.
+/// The x32 ABI has the same architecture as x86-64, but sets this bit in its call numbers and has
+/// its own `ioctl`.
 const X32_BIT: i64 = 0x4000_0000;
 const X32_IOCTL: i64 = 514;
 
@@ -23,8 +24,8 @@ const TIOCLINUX: u64 = 0x541C;
 
 /// The seccomp filter, in the form that bubblewrap reads.
 ///
-/// It blocks what namespaces do not separate: typing into the user's terminal, the kernel's keyrings, and sockets to a
-/// hypervisor.
+/// It blocks what namespaces do not separate: typing into the user's terminal, the kernel's
+/// keyrings, and sockets to a hypervisor.
 pub(crate) fn seccomp_filter() -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     for instruction in compile_filter().map_err(io::Error::other)? {
@@ -82,8 +83,8 @@ fn compile_filter() -> Result<BpfProgram, BackendError> {
 
 /// Mounts a symbolic link over each file, for the calling thread and the program that it executes.
 ///
-/// git replaces its configuration by renaming, which fails on a mount point, but it follows a link first. bubblewrap cannot
-/// mount a link.
+/// git replaces its configuration by renaming, which fails on a mount point, but it follows a link
+/// first. bubblewrap cannot mount a link.
 pub(crate) fn redirect(files_and_links: &[(PathBuf, PathBuf)]) -> io::Result<()> {
     for (file, link) in files_and_links {
         let flags = OpenTreeFlags::OPEN_TREE_CLONE
@@ -104,7 +105,8 @@ pub(crate) fn redirect(files_and_links: &[(PathBuf, PathBuf)]) -> io::Result<()>
     Ok(())
 }
 
-/// Drops the capability that [`redirect`] needs, for the calling thread and everything that it starts.
+/// Drops the capability that [`redirect`] needs, for the calling thread and everything that it
+/// starts.
 pub(crate) fn drop_capabilities() -> io::Result<()> {
     // Otherwise root would regain it with the next program.
     set_no_new_privs(true)?;

@@ -3,12 +3,12 @@
 //! namespaces. The Evermint agent stays outside them and adds tokens to the command's requests.
 //! `docs/concepts/README.md` defines the product's other terms.
 //!
-//! `plan` decides what the command sees, and `guard` protects the files that would run outside the sandbox later.
-//! `clone` gives the command a private clone instead of the user's checkout.
+//! `plan` decides what the command sees, and `guard` protects the files that would run outside the
+//! sandbox later. `clone` gives the command a private clone instead of the user's checkout.
 //!
-//! The sandbox's network has only a loopback interface. This program runs there first: it opens the agent's ports, hands them
-//! to the agent (`handover`), and becomes the command. So the command gets the same proxy settings as without isolation, and
-//! its requests pass through no extra relay.
+//! The sandbox's network has only a loopback interface. This program runs there first: it opens the
+//! agent's ports, hands them to the agent (`handover`), and becomes the command. So the command
+//! gets the same proxy settings as without isolation, and its requests pass through no extra relay.
 
 mod browser;
 mod bubblewrap;
@@ -58,7 +58,8 @@ use evermint_environment::files::PublicFiles;
 /// How often the repositories are searched for worktrees that the user has added.
 const WORKTREE_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Shows a warning to the user. It is never called while the command may be drawing on the terminal.
+/// Shows a warning to the user. It is never called while the command may be drawing on the
+/// terminal.
 pub type Warn = fn(&str);
 
 /// What an isolated command gets in addition to its project, the system and the installed tools.
@@ -97,8 +98,9 @@ pub struct Finished {
 impl Isolation {
     /// Like [`run`](evermint_agent::run()), but in a sandbox.
     ///
-    /// `entry` are the arguments that make this program call [`enter`]. With `--step=connect` after them it has to call
-    /// [`connect_published_ports`], and with `--step=clean-up` it has to call [`clean_up`].
+    /// `entry` are the arguments that make this program call [`enter`]. With `--step=connect` after
+    /// them it has to call [`connect_published_ports`], and with `--step=clean-up` it has to call
+    /// [`clean_up`].
     ///
     /// # Errors
     /// If the sandbox cannot be set up. The command has not run then.
@@ -115,7 +117,8 @@ impl Isolation {
             published.push((port.listen().await?, port.sandbox));
         }
 
-        // This run's private directory. The command sees only the subdirectory `public`, and what is mounted from it explicitly.
+        // This run's private directory. The command sees only the subdirectory `public`, and what
+        // is mounted from it explicitly.
         let scratch = tempfile::Builder::new()
             .prefix("evermint-files-")
             .permissions(Permissions::from_mode(0o700))
@@ -133,8 +136,8 @@ impl Isolation {
         }
         let clone_directions = clone.as_ref().map(PrivateClone::directions);
 
-        // The first process in the sandbox opens a listener for each of these addresses: the agent's two, and the allowed services
-        // of the host.
+        // The first process in the sandbox opens a listener for each of these addresses: the
+        // agent's two, and the allowed services of the host.
         let services = agent
             .local_services()
             .map(|service| (service.address(), service));
@@ -157,7 +160,8 @@ impl Isolation {
             }
         };
 
-        // The standby checks the project even if the agent is killed, so it has to be in place before the command starts.
+        // The standby checks the project even if the agent is killed, so it has to be in place
+        // before the command starts.
         let program = sandbox.program;
         let standby = Standby::start(
             &guard,
@@ -201,7 +205,8 @@ impl Isolation {
     }
 }
 
-/// Waits for the command, and returns its exit status. Meanwhile, it keeps the command from pruning worktrees that the user adds.
+/// Waits for the command, and returns its exit status. Meanwhile, it keeps the command from pruning
+/// worktrees that the user adds.
 async fn supervise_guarded(child: Pid, program: Pid, signals: &mut Signals, guard: &Guard) -> i32 {
     let mut running = std::pin::pin!(signals.supervise(child, program));
     loop {

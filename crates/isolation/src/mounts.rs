@@ -1,7 +1,9 @@
-//! The table of mounts that make up an isolated command's file system, from which bubblewrap's options are generated.
+//! The table of mounts that make up an isolated command's file system, from which bubblewrap's
+//! options are generated.
 //!
-//! The command sees nothing of the host unless it is in this table. Other modules add to it, and ask it what the command can see or
-//! change. A *real path* is one on the host without symbolic links. Most mounts show a real path at the same path in the sandbox.
+//! The command sees nothing of the host unless it is in this table. Other modules add to it, and
+//! ask it what the command can see or change. A *real path* is one on the host without symbolic
+//! links. Most mounts show a real path at the same path in the sandbox.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -60,7 +62,8 @@ pub(crate) struct Mounts {
     pub(crate) home: PathBuf,
     /// The real paths of those [`CREDENTIALS`] that exist.
     credentials: Vec<PathBuf>,
-    /// The real paths of the user's home and of the system directories that no automatic mount may contain.
+    /// The real paths of the user's home and of the system directories that no automatic mount may
+    /// contain.
     never_in_a_project: Vec<PathBuf>,
     /// Directories that are not mounted writable, although a command may have written to them.
     untrusted: Vec<PathBuf>,
@@ -135,7 +138,8 @@ impl Mounts {
         self.insert(path, mount(path.to_owned()));
     }
 
-    /// Mounts a path, and recreates the links that lead to it. Many programs find their libraries by resolving those.
+    /// Mounts a path, and recreates the links that lead to it. Many programs find their libraries
+    /// by resolving those.
     pub(crate) fn add(&mut self, path: Resolved, mount: fn(PathBuf) -> Mount) {
         self.bind(&path.real, mount);
         self.add_links(path.links);
@@ -147,7 +151,8 @@ impl Mounts {
         }
     }
 
-    /// Mounts a path that the user has not asked for, read-only, if it exists and that is safe. Returns its real path.
+    /// Mounts a path that the user has not asked for, read-only, if it exists and that is safe.
+    /// Returns its real path.
     pub(crate) fn offer(&mut self, path: &Path) -> Option<PathBuf> {
         let path = self.vet(path)?;
         if !self.shows(&path.real) {
@@ -157,8 +162,8 @@ impl Mounts {
         Some(path.real)
     }
 
-    /// Resolves a path if it is safe to mount without being asked: the command cannot redirect it, and it exposes neither
-    /// credentials nor a whole home or system directory.
+    /// Resolves a path if it is safe to mount without being asked: the command cannot redirect it,
+    /// and it exposes neither credentials nor a whole home or system directory.
     fn vet(&self, path: &Path) -> Option<Resolved> {
         if !path.is_absolute() || !path.exists() {
             return None;
@@ -172,8 +177,9 @@ impl Mounts {
         (!is_unsafe).then_some(path)
     }
 
-    /// The first link on the way to `path` that is in a git checkout which the path then leaves. Any checkout may have been the
-    /// project of an earlier command, so its links are trusted only within it.
+    /// The first link on the way to `path` that is in a git checkout which the path then leaves.
+    /// Any checkout may have been the project of an earlier command, so its links are trusted only
+    /// within it.
     pub(crate) fn link_out_of_checkout<'a>(&self, path: &'a Resolved) -> Option<&'a PathBuf> {
         path.links.iter().map(|(link, _)| link).find(|link| {
             let checkout = link.parent().and_then(|dir| self.checkout_of(dir));
@@ -234,7 +240,8 @@ impl Mounts {
         matches!(self.all.get(path), Some(Mount::Read(source)) if source == path)
     }
 
-    /// Shows `clone` in place of the project at `root`. Of the mounts in the project, only those in `kept` stay.
+    /// Shows `clone` in place of the project at `root`. Of the mounts in the project, only those in
+    /// `kept` stay.
     pub(crate) fn replace_project(&mut self, root: &Path, clone: &Path, kept: &[PathBuf]) {
         let is_kept = |at: &Path| {
             kept.iter()
@@ -268,7 +275,8 @@ impl Mounts {
         })
     }
 
-    /// Whether a real path is inside any writable mount, or another directory that a command may have written to.
+    /// Whether a real path is inside any writable mount, or another directory that a command may
+    /// have written to.
     pub(crate) fn is_writable(&self, path: &Path) -> bool {
         self.writable()
             .chain(&self.untrusted)
@@ -292,7 +300,8 @@ impl Mounts {
             .collect()
     }
 
-    /// Covers a directory with an empty one, or a file with `cover`, in every mount that contains it.
+    /// Covers a directory with an empty one, or a file with `cover`, in every mount that contains
+    /// it.
     pub(crate) fn hide(&mut self, path: &Path, cover: &Path) {
         let Ok(path) = path.canonicalize() else {
             return;
@@ -316,8 +325,8 @@ impl Mounts {
                 continue;
             }
 
-            // If the command could rename a parent directory, the next run would not find the file to hide it.
-            // A mount point cannot be renamed.
+            // If the command could rename a parent directory, the next run would not find the file
+            // to hide it. A mount point cannot be renamed.
             if matches!(mount, Mount::Write(_)) {
                 let parents = relative
                     .ancestors()

@@ -1,8 +1,9 @@
 //! Reads and changes files in directories that an isolated command can write.
 //!
-//! This code runs outside the sandbox, with the user's full rights. The command may have planted symbolic links, FIFOs or huge
-//! files to redirect or block it. So `resolve` reports every link on the way to a path, `read_regular` reads only regular files of
-//! a limited size, and `Entry` makes changes only in a directory whose real path it has checked.
+//! This code runs outside the sandbox, with the user's full rights. The command may have planted
+//! symbolic links, FIFOs or huge files to redirect or block it. So `resolve` reports every link on
+//! the way to a path, `read_regular` reads only regular files of a limited size, and `Entry` makes
+//! changes only in a directory whose real path it has checked.
 
 use std::fs::{self, File, Metadata, Permissions};
 use std::hash::{BuildHasher as _, RandomState};
@@ -116,7 +117,8 @@ pub(crate) fn file_id(path: &Path) -> Option<FileId> {
     Some((metadata.dev(), metadata.ino()))
 }
 
-/// A file's ctime in seconds and nanoseconds. Unlike the modification time, a program cannot set it.
+/// A file's ctime in seconds and nanoseconds. Unlike the modification time, a program cannot set
+/// it.
 pub(crate) type ChangeTime = (i64, i64);
 
 pub(crate) fn change_time(metadata: &Metadata) -> ChangeTime {
@@ -125,8 +127,9 @@ pub(crate) fn change_time(metadata: &Metadata) -> ChangeTime {
 
 /// A directory entry, addressed through its open parent directory.
 ///
-/// The agent changes such entries with the user's full rights while the command runs. The open directory prevents the
-/// command from redirecting a change by replacing part of the path with a symbolic link.
+/// The agent changes such entries with the user's full rights while the command runs. The open
+/// directory prevents the command from redirecting a change by replacing part of the path with a
+/// symbolic link.
 pub(crate) struct Entry {
     parent: OwnedFd,
     path: PathBuf,
@@ -160,7 +163,8 @@ impl Entry {
         File::create_new(&self.path)?.write_all(content)
     }
 
-    /// Keeps the inode, because replacing a file would detach the mounts that protect it in other sandboxes.
+    /// Keeps the inode, because replacing a file would detach the mounts that protect it in other
+    /// sandboxes.
     pub(crate) fn overwrite(&self, content: &[u8]) -> io::Result<()> {
         let mut file = open_regular(&self.path, OFlags::WRONLY)?;
         file.write_all(content)?;
@@ -204,7 +208,8 @@ fn grant_owner_access(dir: &OwnedFd) -> io::Result<()> {
     fs::set_permissions(path, Permissions::from_mode(mode | 0o700))
 }
 
-/// Opens a directory, and fails if it is not really at `dir`, for example because part of the path is a link.
+/// Opens a directory, and fails if it is not really at `dir`, for example because part of the path
+/// is a link.
 fn open_real_dir(dir: &Path) -> io::Result<OwnedFd> {
     let flags = HANDLE_ONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let opened = rustix::fs::open(dir, flags, Mode::empty())?;

@@ -1,7 +1,8 @@
-//! Decides which files and environment variables an isolated command gets, and puts the command line for its sandbox together.
+//! Decides which files and environment variables an isolated command gets, and puts the command
+//! line for its sandbox together.
 //!
-//! `Plan::new` is the sequence of all steps: it mounts the project and the installed tools, configures git, hides secrets, and
-//! protects the files that could later run outside the sandbox.
+//! `Plan::new` is the sequence of all steps: it mounts the project and the installed tools,
+//! configures git, hides secrets, and protects the files that could later run outside the sandbox.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -43,13 +44,15 @@ pub(crate) struct Plan {
     pub(crate) guard: Guard,
     /// The clone in which the command works under `--clone`.
     pub(crate) clone: Option<PrivateClone>,
-    /// Keeps other runs out of that clone, or out of the one in which the user has started this run.
+    /// Keeps other runs out of that clone, or out of the one in which the user has started this
+    /// run.
     pub(crate) clone_lock: Option<File>,
 }
 
 impl Plan {
-    /// Plans a run, and writes the files that it needs. `files` is the directory that the command can read, and its parent has to
-    /// be private to this run. `entry` are the arguments that make this program call `enter`.
+    /// Plans a run, and writes the files that it needs. `files` is the directory that the command
+    /// can read, and its parent has to be private to this run. `entry` are the arguments that make
+    /// this program call `enter`.
     pub(crate) fn new(
         options: &Isolation,
         agent: &Agent,
@@ -157,14 +160,16 @@ impl Plan {
     }
 }
 
-/// The command's variables: the few that it inherits, those from the options, and those that lead it to the Evermint agent.
+/// The command's variables: the few that it inherits, those from the options, and those that lead
+/// it to the Evermint agent.
 fn environment(
     options: &Isolation,
     agent: &Agent,
     files: &PublicFiles,
 ) -> Result<BTreeMap<String, String>, Error> {
     let mut inherited = process_variables();
-    // The agent replaces the paths of CA certificates by those of copies, which have no private keys.
+    // The agent replaces the paths of CA certificates by those of copies, which have no private
+    // keys.
     inherited.retain(|name, _| {
         INHERITED.contains(&name.as_str()) || name.starts_with("LC_") || names_certificates(name)
     });
@@ -190,8 +195,8 @@ fn git_settings(git: &Git, project: &Project, warn: Warn) -> Vec<ActiveSetting> 
     })
 }
 
-/// Gives the command's git the user's preferences, and makes it use HTTPS instead of SSH at the hosts for which the agent has a
-/// token.
+/// Gives the command's git the user's preferences, and makes it use HTTPS instead of SSH at the
+/// hosts for which the agent has a token.
 fn configure_git(
     settings: &[ActiveSetting],
     project: &Project,
@@ -208,7 +213,8 @@ fn configure_git(
         .entry("GIT_CONFIG_SYSTEM".to_owned())
         .or_insert(system);
 
-    // `git config --global` and git libraries look only in the home. In a kept home, the copy would become stale.
+    // `git config --global` and git libraries look only in the home. In a kept home, the copy would
+    // become stale.
     if project.kept_home.is_none() && !mounts.shows(&mounts.home) && !preferences.is_empty() {
         instructions
             .home_files
@@ -219,7 +225,8 @@ fn configure_git(
 
 /// The first `~/.claude.json`, if Claude Code is installed and gets an API key.
 ///
-/// In an empty home, Claude Code exits unless it can reach Anthropic's own hosts, and then advises against using the key.
+/// In an empty home, Claude Code exits unless it can reach Anthropic's own hosts, and then advises
+/// against using the key.
 fn claude_code_state(variables: &BTreeMap<String, String>, program: &str) -> Option<String> {
     if !Path::new(program).ends_with("claude") {
         tools::find("claude", variables.get("PATH")?).next()?;
@@ -235,8 +242,8 @@ fn claude_code_state(variables: &BTreeMap<String, String>, program: &str) -> Opt
     Some(state.to_string())
 }
 
-/// Hides the settings of installed tools that may hold tokens, unless they are in a path that the user has chosen. Tools fail if
-/// they cannot open or parse their settings, so those appear empty.
+/// Hides the settings of installed tools that may hold tokens, unless they are in a path that the
+/// user has chosen. Tools fail if they cannot open or parse their settings, so those appear empty.
 fn hide_tool_secrets(
     secrets: &BTreeSet<PathBuf>,
     project: &Project,

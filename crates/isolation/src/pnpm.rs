@@ -1,8 +1,8 @@
 //! Keeps pnpm at the store that it uses outside the sandbox.
 //!
-//! pnpm chooses a store on the same mount as the project, and refuses to change a `node_modules` that was installed from
-//! another one. In the sandbox, the home and the project are always different mounts. The store there is the command's own:
-//! only its path is the same.
+//! pnpm chooses a store on the same mount as the project, and refuses to change a `node_modules`
+//! that was installed from another one. In the sandbox, the home and the project are always
+//! different mounts. The store there is the command's own: only its path is the same.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -29,7 +29,8 @@ pub(crate) fn keep_store_location(
     }
 }
 
-/// The store from which the project's packages were installed. pnpm records it in YAML or JSON, with its format's version.
+/// The store from which the project's packages were installed. pnpm records it in YAML or JSON,
+/// with its format's version.
 fn recorded_store(root: &Path) -> Option<PathBuf> {
     let record =
         String::from_utf8(read_regular(&root.join("node_modules/.modules.yaml")).ok()?).ok()?;

@@ -1,11 +1,12 @@
-//! Forwards TCP connections between the host's loopback interface and that of an isolated command, which has its own network
-//! namespace.
+//! Forwards TCP connections between the host's loopback interface and that of an isolated command,
+//! which has its own network namespace.
 //!
-//! Inwards, this serves the ports of `--publish`. A helper in the sandbox, the *connector*, opens each connection and passes its
-//! socket out. Outwards, it serves the host's services that `--allow-local` names.
+//! Inwards, this serves the ports of `--publish`. A helper in the sandbox, the *connector*, opens
+//! each connection and passes its socket out. Outwards, it serves the host's services that
+//! `--allow-local` names.
 //!
-//! Sockets only ever travel out of the sandbox. A command that got hold of one of the host's sockets could reconnect it to any
-//! address.
+//! Sockets only ever travel out of the sandbox. A command that got hold of one of the host's
+//! sockets could reconnect it to any address.
 
 use std::io::{self, Read as _};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -71,7 +72,8 @@ async fn request_connection(connector: &mut UnixStream, port: u16) -> io::Result
     TcpStream::from_std(server)
 }
 
-/// Runs in the sandbox: connects to each port that the agent requests on standard input, and sends the socket back.
+/// Runs in the sandbox: connects to each port that the agent requests on standard input, and sends
+/// the socket back.
 ///
 /// # Errors
 /// If standard input is not the agent's socket.

@@ -1,8 +1,10 @@
-//! Finds the *project* of an isolated command, usually the git checkout around the working directory, and mounts it writable. Also
-//! mounts the paths that the user has named with `--read` and `--write`.
+//! Finds the *project* of an isolated command, usually the git checkout around the working
+//! directory, and mounts it writable. Also mounts the paths that the user has named with `--read`
+//! and `--write`.
 //!
-//! An earlier command may have written any file in the project. A pointer in such a file, such as a `.git` file or a symbolic
-//! link, therefore never adds a mount unless something outside the project confirms it.
+//! An earlier command may have written any file in the project. A pointer in such a file, such as a
+//! `.git` file or a symbolic link, therefore never adds a mount unless something outside the
+//! project confirms it.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -29,7 +31,8 @@ pub(crate) struct Project {
 }
 
 impl Project {
-    /// Finds the project, checks the user's paths, and adds the mounts for both and for a home that is kept between runs.
+    /// Finds the project, checks the user's paths, and adds the mounts for both and for a home that
+    /// is kept between runs.
     pub(crate) fn mount(options: &Isolation, mounts: &mut Mounts) -> Result<Self, Error> {
         let working_dir = std::env::current_dir()
             .map_err(|error| failed(format!("cannot find the working directory: {error}")))?;
@@ -63,7 +66,8 @@ impl Project {
         }
         mounts.bind(&project.root, project.access());
 
-        // With `--read` for the checkout, or for a part of it above the working directory, only the working directory is writable.
+        // With `--read` for the checkout, or for a part of it above the working directory, only the
+        // working directory is writable.
         if project
             .read
             .iter()
@@ -73,7 +77,8 @@ impl Project {
         }
 
         for path in write {
-            // Naming a protected file only lifts its protection. It may not exist yet, and a mount point could not be replaced.
+            // Naming a protected file only lifts its protection. It may not exist yet, and a mount
+            // point could not be replaced.
             let only_lifts =
                 guard::is_protected_name(&path.real) && mounts.shows_writable(&path.real);
             if !only_lifts {
@@ -104,14 +109,16 @@ impl Project {
         self.write.iter().chain(&self.kept_home).chain([&self.root])
     }
 
-    /// Refuses a working directory that would expose too much, unless the user has named it explicitly.
+    /// Refuses a working directory that would expose too much, unless the user has named it
+    /// explicitly.
     fn check_working_dir(&self, mounts: &Mounts) -> Result<(), Error> {
         let dir = &self.working_dir;
         if self.read.contains(dir) || self.write.contains(dir) {
             return Ok(());
         }
 
-        // An earlier command may have replaced a subdirectory with a link, which the user's shell then followed.
+        // An earlier command may have replaced a subdirectory with a link, which the user's shell
+        // then followed.
         if let Some(entered) = home::path_variable("PWD").map(|path| resolve(&path))
             && entered.real == *dir
             && let Some(link) = mounts.link_out_of_checkout(&entered)
@@ -131,7 +138,8 @@ impl Project {
         Ok(())
     }
 
-    /// Refuses a path that leaves a writable directory through a link, which an earlier command may have planted.
+    /// Refuses a path that leaves a writable directory through a link, which an earlier command may
+    /// have planted.
     fn check_links(&self, path: &Resolved) -> Result<(), Error> {
         for (link, _) in &path.links {
             let escapes = |dir: &PathBuf| link.starts_with(dir) && !path.real.starts_with(dir);
@@ -146,7 +154,8 @@ impl Project {
         Ok(())
     }
 
-    /// Warns if the chosen paths let the command write to the user's home, or read well-known credentials.
+    /// Warns if the chosen paths let the command write to the user's home, or read well-known
+    /// credentials.
     pub(crate) fn warn_of_exposure(&self, mounts: &Mounts, warn: Warn) {
         for dir in self
             .write
@@ -176,8 +185,8 @@ impl Project {
         }
     }
 
-    /// Sets `repository`, and mounts it if it is outside the checkout, as for a linked worktree or a submodule. Warns if git will
-    /// not work, because it needs a path that cannot be trusted.
+    /// Sets `repository`, and mounts it if it is outside the checkout, as for a linked worktree or
+    /// a submodule. Warns if git will not work, because it needs a path that cannot be trusted.
     pub(crate) fn mount_repository(&mut self, git: &Git, mounts: &mut Mounts, warn: Warn) {
         let Some(git_dir) = git::directory_of(&self.root) else {
             return;
@@ -205,7 +214,8 @@ impl Project {
         self.repository = Some(repository.to_owned());
     }
 
-    /// Refuses to clone a repository that a pointer in the project has chosen, because the command would get its history.
+    /// Refuses to clone a repository that a pointer in the project has chosen, because the command
+    /// would get its history.
     pub(crate) fn check_clonable(&self, git: &Git, mounts: &Mounts) -> Result<(), Error> {
         let Some(git_dir) = git::directory_of(&self.root) else {
             return Err(failed(
@@ -232,8 +242,8 @@ impl Project {
         }
     }
 
-    /// Whether a git directory outside the project may be mounted: it points back to the project, and is not the repository of the
-    /// user's home.
+    /// Whether a git directory outside the project may be mounted: it points back to the project,
+    /// and is not the repository of the user's home.
     fn is_own_outer_repository(&self, git_dir: &Path, git: &Git, mounts: &Mounts) -> bool {
         let repository = git::common_directory(git_dir);
         let is_of_home = repository == mounts.home.join(".git") || mounts.is_too_broad(repository);
@@ -278,13 +288,15 @@ fn borrowed_objects_problem(borrowed: &Path) -> String {
     )
 }
 
-/// The top of the project: the enclosing checkout if that is safe to expose, and otherwise the working directory.
+/// The top of the project: the enclosing checkout if that is safe to expose, and otherwise the
+/// working directory.
 fn root_of<'a>(working_dir: &'a Path, mounts: &Mounts) -> &'a Path {
     let Some(checkout) = mounts.checkout_of(working_dir) else {
         return working_dir;
     };
 
-    // Some people keep `~/.config` in git, and a shared directory may hold somebody else's repository.
+    // Some people keep `~/.config` in git, and a shared directory may hold somebody else's
+    // repository.
     let owner = |path: &Path| path.symlink_metadata().map(|metadata| metadata.uid()).ok();
     let is_project = git::directory_of(checkout).is_some()
         && owner(&checkout.join(".git")) == owner(working_dir)

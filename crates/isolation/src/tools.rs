@@ -1,8 +1,10 @@
-//! Makes the user's installed tools available to an isolated command, read-only and without the secrets beside them.
+//! Makes the user's installed tools available to an isolated command, read-only and without the
+//! secrets beside them.
 //!
-//! Many tools are installed in the user's home, which the command does not see. This module finds them at the locations in
-//! `installers.rs`, and from the programs in the `PATH`. A *prefix* is the root of an installation, such as the parent of its
-//! `bin`. Every path goes through `Mounts::offer`, which skips those that are not safe.
+//! Many tools are installed in the user's home, which the command does not see. This module finds
+//! them at the locations in `installers.rs`, and from the programs in the `PATH`. A *prefix* is the
+//! root of an installation, such as the parent of its `bin`. Every path goes through
+//! `Mounts::offer`, which skips those that are not safe.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read as _;
@@ -35,7 +37,8 @@ pub(crate) fn find(name: &str, search_path: &str) -> impl Iterator<Item = PathBu
         .filter(|path| is_program(path))
 }
 
-/// Finds a program that will run outside the sandbox, and so must not be one that a command could have written.
+/// Finds a program that will run outside the sandbox, and so must not be one that a command could
+/// have written.
 pub(crate) fn find_trusted(name: &str, mounts: &Mounts) -> Option<PathBuf> {
     let search_path = std::env::var("PATH").unwrap_or_default();
     find(name, &search_path).find(|path| !mounts.can_change(&resolve(path)))
@@ -46,7 +49,8 @@ fn is_program(path: &Path) -> bool {
         .is_ok_and(|found| found.is_file() && found.mode() & 0o111 != 0)
 }
 
-/// Mounts the installed tools, and sets the variables that locate them. Returns the secrets that have to be hidden.
+/// Mounts the installed tools, and sets the variables that locate them. Returns the secrets that
+/// have to be hidden.
 pub(crate) fn mount(
     mounts: &mut Mounts,
     variables: &mut BTreeMap<String, String>,
@@ -116,7 +120,8 @@ fn interpreter_of(script: &Path) -> Option<PathBuf> {
     line.split_whitespace().next().map(PathBuf::from)
 }
 
-/// The location of `default`, a path relative to the home, if an XDG variable has moved its base directory.
+/// The location of `default`, a path relative to the home, if an XDG variable has moved its base
+/// directory.
 fn moved_by_xdg(default: &str) -> Option<PathBuf> {
     BASE_DIRECTORIES.iter().find_map(|(base, variable)| {
         let rest = default.strip_prefix(base)?;
@@ -138,7 +143,8 @@ impl Tools<'_> {
         let is_visible = resolved.links.is_empty() && self.mounts.shows(root);
         if !is_visible {
             for path in expand(root, installer.needs) {
-                // A marker is weaker evidence than a known location, so links may not lead out of the installation.
+                // A marker is weaker evidence than a known location, so links may not lead out of
+                // the installation.
                 let is_marked = matches!(installer.location, Location::Marked(_));
                 if !(is_marked
                     && path.is_symlink()
@@ -182,7 +188,8 @@ impl Tools<'_> {
         }
     }
 
-    /// Mounts a directory of the `PATH`, its installation, and the installations of the programs that are linked from it.
+    /// Mounts a directory of the `PATH`, its installation, and the installations of the programs
+    /// that are linked from it.
     fn add_search_directory(&mut self, dir: &Path) {
         let Some(real) = self.mounts.offer(dir) else {
             return;
@@ -190,7 +197,8 @@ impl Tools<'_> {
         self.add_surroundings(dir);
         self.add_surroundings(&real);
 
-        // Installers link their programs into directories such as `~/.local/bin`. The system's own links stay in the system.
+        // Installers link their programs into directories such as `~/.local/bin`. The system's own
+        // links stay in the system.
         if real.parent() == Some(Path::new("/usr")) {
             return;
         }
@@ -216,7 +224,8 @@ impl Tools<'_> {
             return;
         };
 
-        // The interpreter of a virtual environment is a link, and needs the files around both of its ends.
+        // The interpreter of a virtual environment is a link, and needs the files around both of
+        // its ends.
         let links = resolve(program).links.into_iter().map(|(link, _)| link);
         for file in links.filter(|link| link.is_file()).chain([real]) {
             if let Some(dir) = file.parent() {
@@ -244,7 +253,8 @@ impl Tools<'_> {
     }
 }
 
-/// The existing paths that match `patterns`. `*` skips hidden entries, which are an installer's locks and temporary files.
+/// The existing paths that match `patterns`. `*` skips hidden entries, which are an installer's
+/// locks and temporary files.
 fn expand(root: &Path, patterns: &[&str]) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for pattern in patterns {
@@ -268,8 +278,9 @@ fn expand(root: &Path, patterns: &[&str]) -> Vec<PathBuf> {
     found
 }
 
-/// Makes a virtual environment in the project read-only if its interpreter is invisible, because uv and Poetry would delete it
-/// as broken. The interpreter cannot simply be mounted: the command could point the link at any file.
+/// Makes a virtual environment in the project read-only if its interpreter is invisible, because uv
+/// and Poetry would delete it as broken. The interpreter cannot simply be mounted: the command
+/// could point the link at any file.
 pub(crate) fn preserve_virtual_environment(dir: &Path, mounts: &mut Mounts, warn: Warn) {
     let python = resolve(&dir.join("bin/python"));
     if !is_program(&python.real)

@@ -1,8 +1,9 @@
 //! The state that all endpoints of the test issuer share, and the decision on each token request.
 //!
-//! One lock covers the *ledger* (clients and tokens), the *history* (a record of each request) and the *faults* that a test has
-//! scripted. A fault can *hold* a request, which then waits until the test releases it. A request is first opened, which records it
-//! and picks its fault, and later served, which spends its refresh token. Faults act before and after that second step.
+//! One lock covers the *ledger* (clients and tokens), the *history* (a record of each request) and
+//! the *faults* that a test has scripted. A fault can *hold* a request, which then waits until the
+//! test releases it. A request is first opened, which records it and picks its fault, and later
+//! served, which spends its refresh token. Faults act before and after that second step.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
@@ -139,8 +140,8 @@ impl Desk {
         }
     }
 
-    /// Opens the record of a request, and counts the presentation of its refresh token. Returns the record's number and the fault
-    /// that applies to the request.
+    /// Opens the record of a request, and counts the presentation of its refresh token. Returns the
+    /// record's number and the fault that applies to the request.
     pub(crate) fn open(
         &self,
         arrived: Moment,
@@ -169,7 +170,8 @@ impl Desk {
         })
     }
 
-    /// Processes request `seq`, which spends its refresh token, and records the result. Returns the tokens and the granted scope.
+    /// Processes request `seq`, which spends its refresh token, and records the result. Returns the
+    /// tokens and the granted scope.
     pub(crate) fn serve(
         &self,
         seq: u64,
@@ -218,7 +220,8 @@ impl State {
         let unix = now.unix_ms / 1000 + self.advanced.as_secs();
         let grant_type = request.well_formed()?;
 
-        // These two grants need no client authentication: the assertion or subject token identifies the caller.
+        // These two grants need no client authentication: the assertion or subject token identifies
+        // the caller.
         if grant_type == JWT_BEARER {
             let assertion = request.field("assertion");
             let assertion =
@@ -275,8 +278,9 @@ impl State {
         Ok((minted, scope))
     }
 
-    /// Checks the subject token of an exchange: an access token of this issuer, or an assertion of a trusted account ([RFC 8693
-    /// §2.2.2](https://www.rfc-editor.org/rfc/rfc8693#section-2.2.2)). Returns the client or account that the token belongs to.
+    /// Checks the subject token of an exchange: an access token of this issuer, or an assertion of
+    /// a trusted account ([RFC 8693 §2.2.2](https://www.rfc-editor.org/rfc/rfc8693#section-2.2.2)).
+    /// Returns the client or account that the token belongs to.
     fn exchanged(
         &self,
         url: &str,

@@ -1,7 +1,9 @@
-//! Faults that a test scripts for the test issuer's token endpoint, to see how Evermint handles slow, lost and malformed responses.
+//! Faults that a test scripts for the test issuer's token endpoint, to see how Evermint handles
+//! slow, lost and malformed responses.
 //!
-//! What matters most about a fault is whether it strikes before or after the request is *processed*. Processing spends the refresh
-//! token, so a response that is lost afterwards takes the only copy of the next one with it.
+//! What matters most about a fault is whether it strikes before or after the request is
+//! *processed*. Processing spends the refresh token, so a response that is lost afterwards takes
+//! the only copy of the next one with it.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +16,8 @@ pub(crate) const OVERSIZED_BYTES_MAX: usize = 1 << 30;
 
 /// A fault for matching token requests.
 ///
-/// In JSON (`POST /admin/fault`): `{"client":"rt-007","grant":"refresh_token","mode":"drop_after","count":1}`.
+/// In JSON (`POST /admin/fault`):
+/// `{"client":"rt-007","grant":"refresh_token","mode":"drop_after","count":1}`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Fault {
     /// Only requests of this client; `None` matches any.
@@ -61,12 +64,13 @@ impl Fault {
     }
 }
 
-/// Effect on a request. `DropBefore`, `Status` and `Redirect` do not process the request; all other modes do,
-/// so that its refresh token is spent.
+/// Effect on a request. `DropBefore`, `Status` and `Redirect` do not process the request; all other
+/// modes do, so that its refresh token is spent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "mode", rename_all = "snake_case")]
 pub enum Mode {
-    /// Holds the request until it is released, then processes it, also if the client has disconnected.
+    /// Holds the request until it is released, then processes it, also if the client has
+    /// disconnected.
     HoldBefore,
     /// Processes the request, then holds the response until it is released.
     HoldAfter,
@@ -119,7 +123,8 @@ pub enum Mode {
 }
 
 impl Mode {
-    /// A response with this status, no extra headers, and the OAuth error `temporarily_unavailable`.
+    /// A response with this status, no extra headers, and the OAuth error
+    /// `temporarily_unavailable`.
     pub fn status(status: u16) -> Self {
         Self::Status {
             status,

@@ -1,8 +1,8 @@
-//! Lets a test control and observe a running test issuer from inside the process: register clients, create refresh tokens, script
-//! faults, and read the history of token requests.
+//! Lets a test control and observe a running test issuer from inside the process: register clients,
+//! create refresh tokens, script faults, and read the history of token requests.
 //!
-//! A *family* is one refresh token with all the tokens that descend from it; `grant_id` identifies it. A *held* request is one that
-//! a fault has paused until the test releases it.
+//! A *family* is one refresh token with all the tokens that descend from it; `grant_id` identifies
+//! it. A *held* request is one that a fault has paused until the test releases it.
 
 use std::fmt;
 use std::sync::Arc;
@@ -95,8 +95,8 @@ impl Handle {
         Ok(account)
     }
 
-    /// Sets the lifetimes of a registered client's next tokens; `None` keeps a lifetime. Returns `false` if
-    /// there is no such client.
+    /// Sets the lifetimes of a registered client's next tokens; `None` keeps a lifetime. Returns
+    /// `false` if there is no such client.
     pub fn ttl(
         &self,
         client_id: &str,
@@ -118,8 +118,8 @@ impl Handle {
         self.0.change(|state| state.latency = latency);
     }
 
-    /// Advances the clock for token expiry and grace periods, so that tests need not sleep. History and
-    /// faults use real time.
+    /// Advances the clock for token expiry and grace periods, so that tests need not sleep. History
+    /// and faults use real time.
     pub fn advance(&self, by: Duration) {
         self.0.change(|state| state.advanced += by);
     }

@@ -1,15 +1,17 @@
-//! The test issuer's record of each token request. Tests use it to prove that Evermint never had two requests for one credential
-//! open at once, and never presented a spent refresh token.
+//! The test issuer's record of each token request. Tests use it to prove that Evermint never had
+//! two requests for one credential open at once, and never presented a spent refresh token.
 //!
-//! A request is open from the arrival of its head until the whole response was passed to the connection, the connection was closed,
-//! or the client disconnected. All times are from one monotonic clock. The end is recorded before the last byte of the response is
-//! sent, so a client that sends its next request after a response never overlaps itself.
+//! A request is open from the arrival of its head until the whole response was passed to the
+//! connection, the connection was closed, or the client disconnected. All times are from one
+//! monotonic clock. The end is recorded before the last byte of the response is sent, so a client
+//! that sends its next request after a response never overlaps itself.
 //!
-//! A *family* is one grant with all the tokens that descend from it, and a token's *generation* is the number of successful
-//! requests in its family up to the one that issued it.
+//! A *family* is one grant with all the tokens that descend from it, and a token's *generation* is
+//! the number of successful requests in its family up to the one that issued it.
 //!
-//! Records use the JSON of `GET /admin/history`. The tests' other issuer, which is built on the `oidc-provider` library, serves the
-//! same JSON: a test in another process parses either into a [`History`] and runs the same checks.
+//! Records use the JSON of `GET /admin/history`. The tests' other issuer, which is built on the
+//! `oidc-provider` library, serves the same JSON: a test in another process parses either into a
+//! [`History`] and runs the same checks.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -18,7 +20,8 @@ use serde::{Deserialize, Serialize};
 /// Maximum number of records; the oldest are deleted first.
 const RECORDS_MAX: usize = 200_000;
 
-/// Requests by client, grant type and result: `requests`, `ok`, an OAuth error, `injected`, `reuse_detected`.
+/// Requests by client, grant type and result: `requests`, `ok`, an OAuth error, `injected`,
+/// `reuse_detected`.
 pub type Counts = BTreeMap<String, BTreeMap<String, BTreeMap<String, u64>>>;
 
 /// A token request. Tokens appear only as the first 12 hex digits of their SHA-256.
@@ -60,8 +63,8 @@ pub struct Record {
     pub arrived_ms: f64,
     /// The same time in Unix milliseconds.
     pub arrived_unix_ms: u64,
-    /// When the request was processed, which spends the refresh token, in milliseconds since the issuer
-    /// started.
+    /// When the request was processed, which spends the refresh token, in milliseconds since the
+    /// issuer started.
     pub served_ms: Option<f64>,
     /// End of the request, in milliseconds since the issuer started; `None` while it is open.
     pub ended_ms: Option<f64>,
@@ -111,14 +114,14 @@ impl History {
             .filter(move |record| record.client.as_deref() == Some(client))
     }
 
-    /// Returns requests of one *client* that were open at the same time. Use it if each credential has its
-    /// own client; otherwise use [`History::overlaps_in_families`].
+    /// Returns requests of one *client* that were open at the same time. Use it if each credential
+    /// has its own client; otherwise use [`History::overlaps_in_families`].
     pub fn overlaps(&self) -> Vec<Overlap> {
         self.overlaps_by(|record| record.client.as_deref())
     }
 
-    /// Returns requests of one *family* that were open at the same time. Requests without a family (no token
-    /// was issued, no known refresh token was presented) are ignored.
+    /// Returns requests of one *family* that were open at the same time. Requests without a family
+    /// (no token was issued, no known refresh token was presented) are ignored.
     pub fn overlaps_in_families(&self) -> Vec<Overlap> {
         self.overlaps_by(|record| record.grant_id.as_deref())
     }

@@ -3,15 +3,15 @@
 //!
 //! `docs/concepts/README.md` defines the product's terms.
 //!
-//! It has *tokens* (refresh tokens that rotate, with reuse detection as in [RFC 9700 §4.14.2]), a *history*
-//! with the start and end of every token request, and *faults* (hold, lose or truncate a response). It uses
-//! no code of Evermint. Its history proves that two mints of one credential never overlapped, and that no
-//! refresh token was presented twice.
+//! It has *tokens* (refresh tokens that rotate, with reuse detection as in [RFC 9700 §4.14.2]), a
+//! *history* with the start and end of every token request, and *faults* (hold, lose or truncate a
+//! response). It uses no code of Evermint. Its history proves that two mints of one credential
+//! never overlapped, and that no refresh token was presented twice.
 //!
 //! Tokens are stored only as SHA-256 digests; history and logs have the first 12 hex digits.
 //!
-//! Start reading at [`Issuer::start`]. [`Handle`] controls the issuer in the same process, `admin` does so
-//! over HTTP, `token` handles a request, and `ledger` has the rules.
+//! Start reading at [`Issuer::start`]. [`Handle`] controls the issuer in the same process, `admin`
+//! does so over HTTP, `token` handles a request, and `ledger` has the rules.
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), evermint_issuer::Error> {

@@ -22,8 +22,8 @@ impl Issuer {
     /// Listens and serves until [`Running::shutdown`] is called or the result is dropped.
     ///
     /// # Errors
-    /// [`Error::NotLoopback`] for an address that other hosts can reach, [`Error::Listen`] if the address is
-    /// not available.
+    /// [`Error::NotLoopback`] for an address that other hosts can reach, [`Error::Listen`] if the
+    /// address is not available.
     pub async fn start(config: Config) -> Result<Running, Error> {
         let address = config.address;
         if !address.ip().is_loopback() {
@@ -103,7 +103,8 @@ impl Running {
     pub async fn shutdown(mut self) {
         self.handle.stop().await;
         if let Some(server) = self.server.take() {
-            // The result does not matter: after a panic, or when its runtime ends, the server has ended too.
+            // The result does not matter: after a panic, or when its runtime ends, the server has
+            // ended too.
             let _ = server.await;
         }
     }

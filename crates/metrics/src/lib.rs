@@ -1,8 +1,8 @@
 //! Metrics of replicas and agents, in the text format of Prometheus.
 //!
 //! [`metrics!`] declares a struct of metrics. Names follow the
-//! [conventions](https://prometheus.io/docs/practices/naming/): counters end in `_total`, and units are
-//! seconds and bytes. No label may have an unbounded number of values.
+//! [conventions](https://prometheus.io/docs/practices/naming/): counters end in `_total`, and units
+//! are seconds and bytes. No label may have an unbounded number of values.
 //!
 //! `docs/concepts/README.md` defines the product's terms.
 

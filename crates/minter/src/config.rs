@@ -13,8 +13,8 @@ use crate::http::endpoint::EndpointPattern;
 use crate::http::endpoint_override::EndpointOverride;
 use crate::identity::host::HostVariables;
 
-/// The section `issuers` of a replica's configuration. By default, a replica reaches only public issuers
-/// over https whose endpoints are fixed by a built-in or platform profile.
+/// The section `issuers` of a replica's configuration. By default, a replica reaches only public
+/// issuers over https whose endpoints are fixed by a built-in or platform profile.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
@@ -27,10 +27,11 @@ pub struct Config {
     /// (`login.example.com`, `*.example.com`, `idp.example.com:8443`) or URL prefixes
     /// (`https://idp.example.com/realms/prod/`).
     pub allow_endpoints: Vec<EndpointPattern>,
-    /// Sends requests for an endpoint to another one on loopback. For tests; needs `allow_loopback`.
+    /// Sends requests for an endpoint to another one on loopback. For tests; needs
+    /// `allow_loopback`.
     pub endpoint_overrides: Vec<EndpointOverride>,
-    /// Directories with token files that material may name, such as `/var/run/secrets/tokens`, and the
-    /// workspaces that may use them. Empty: no token files are allowed.
+    /// Directories with token files that material may name, such as `/var/run/secrets/tokens`, and
+    /// the workspaces that may use them. Empty: no token files are allowed.
     pub token_file_dirs: Vec<TokenDirectory>,
     /// The workspaces that may use the identity of this host. Empty: no metadata service is asked.
     pub host_identity: Vec<AllowedWorkspace>,
@@ -44,7 +45,8 @@ pub struct Config {
     /// The HTTP proxies on the way to issuers.
     #[serde(skip)]
     pub proxies: Proxies,
-    /// Whether the environment names a proxy that no rule uses. A failed connection then mentions it.
+    /// Whether the environment names a proxy that no rule uses. A failed connection then mentions
+    /// it.
     #[serde(skip)]
     pub ignores_proxy_variable: bool,
     /// Additional trusted CA certificates, in PEM.
@@ -55,8 +57,8 @@ pub struct Config {
     pub connect_timeout_ms: u64,
     /// Maximum number of simultaneous requests from this replica to one issuer.
     pub concurrency: u32,
-    /// Maximum number of requests per minute from this replica to one issuer. One sixtieth of them may
-    /// be sent at once.
+    /// Maximum number of requests per minute from this replica to one issuer. One sixtieth of them
+    /// may be sent at once.
     pub requests_per_minute: u32,
     /// Number of failures in a row after which requests to an issuer are paused.
     pub breaker_failures: u32,

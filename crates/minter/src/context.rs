@@ -1,7 +1,7 @@
 //! What a strategy works with, in three layers.
 //!
-//! [`MintContext`] lasts as long as the process. [`Setup`] adds one refresh configuration, which is enough for
-//! validation. [`Attempt`] adds a deadline, without which nothing can be sent.
+//! [`MintContext`] lasts as long as the process. [`Setup`] adds one refresh configuration, which is
+//! enough for validation. [`Attempt`] adds a deadline, without which nothing can be sent.
 
 use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
@@ -21,7 +21,8 @@ use crate::identity::host::HostIdentity;
 use crate::material::{Material, StrategySchema};
 use crate::oauth::skew::Skews;
 
-/// The dependencies that all mints share. Create one per process, because it holds the rate limits of the issuers.
+/// The dependencies that all mints share. Create one per process, because it holds the rate limits
+/// of the issuers.
 #[derive(Debug)]
 pub struct MintContext {
     /// The HTTP client for issuers.
@@ -63,8 +64,8 @@ pub struct Setup<'a> {
     pub material: Material<'a>,
     /// The dependencies of the strategy.
     pub context: &'a MintContext,
-    /// The workspace whose editor configures the refresh. `None` for an editor of all workspaces, and
-    /// for a mint.
+    /// The workspace whose editor configures the refresh. `None` for an editor of all workspaces,
+    /// and for a mint.
     pub workspace: Option<&'a Workspace>,
 }
 
@@ -86,7 +87,8 @@ pub struct Attempt<'a> {
     /// Revocations have their own rate limits and circuit breakers.
     pub(crate) is_revocation: bool,
     pub(crate) deadline: Arc<dyn MintDeadline>,
-    /// The signature of the cluster's assertion, if one was sent. A response that contains it is refused.
+    /// The signature of the cluster's assertion, if one was sent. A response that contains it is
+    /// refused.
     pub(crate) signature: OnceLock<Secret>,
 }
 

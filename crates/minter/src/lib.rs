@@ -2,8 +2,8 @@
 //!
 //! `docs/concepts/README.md` defines the product's terms.
 //!
-//! Start reading at [`HttpMinter`], which implements the ports of the core crate, and then at [`CredentialRefresher`],
-//! which every strategy implements.
+//! Start reading at [`HttpMinter`], which implements the ports of the core crate, and then at
+//! [`CredentialRefresher`], which every strategy implements.
 //!
 //! | module | contents |
 //! | --- | --- |
@@ -18,8 +18,8 @@
 //! | `host` | commands and token files on the replica's machine |
 //! | `login` | the authorization code flow, the device flow, discovery and client registration |
 //!
-//! This crate knows the [`MintDeadline`](evermint_core::mint::MintDeadline) of a mint, but nothing of tickets,
-//! schedules or the cluster.
+//! This crate knows the [`MintDeadline`](evermint_core::mint::MintDeadline) of a mint, but nothing
+//! of tickets, schedules or the cluster.
 
 mod config;
 mod context;

@@ -7,8 +7,8 @@ use crate::material::MATERIAL_MAX;
 
 /// What is wrong with an item of material.
 ///
-/// The text completes a sentence that begins with the item's name, as in "client_secret is empty". It never quotes a
-/// value that can be secret.
+/// The text completes a sentence that begins with the item's name, as in "client_secret is empty".
+/// It never quotes a value that can be secret.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum MaterialError {

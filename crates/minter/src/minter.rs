@@ -34,8 +34,8 @@ use crate::{Error, login, material, strategy};
 /// Maximum number of scopes of one refresh.
 const SCOPES_MAX: usize = 64;
 
-/// The lifetime of a token that has none left according to the issuer. The token may be about to expire, or 0 may stand
-/// for "no expiry".
+/// The lifetime of a token that has none left according to the issuer. The token may be about to
+/// expire, or 0 may stand for "no expiry".
 const ZERO_LIFETIME_FALLBACK: Duration = Duration::from_secs(60);
 
 /// The remedy for an endpoint that does not answer.
@@ -51,7 +51,8 @@ pub struct HttpMinter {
 impl HttpMinter {
     /// The limiter of the first endpoint that a mint calls.
     fn limiter(&self, mint: DueMint<'_>) -> Option<Arc<IssuerLimiter>> {
-        // Narrowing can change the endpoint. An invalid narrowing is ignored here, because the mint reports it.
+        // Narrowing can change the endpoint. An invalid narrowing is ignored here, because the mint
+        // reports it.
         let narrowed = narrowed_config(mint.config, mint.secrets);
 
         let setup = self.setup(narrowed.as_ref().unwrap_or(mint.config), mint.secrets);
@@ -60,7 +61,8 @@ impl HttpMinter {
         self.context.transport.limiter(url)
     }
 
-    /// Creates the minter. A process should have only one, because it enforces the rate limits per issuer.
+    /// Creates the minter. A process should have only one, because it enforces the rate limits per
+    /// issuer.
     ///
     /// # Errors
     /// [`Error`] names the wrong setting.
@@ -85,8 +87,8 @@ impl HttpMinter {
         self.validate_for(None, config, secrets)
     }
 
-    /// Like [`validate`](Self::validate), for an editor of this workspace alone: commands and token files
-    /// of other workspaces do not exist for it.
+    /// Like [`validate`](Self::validate), for an editor of this workspace alone: commands and token
+    /// files of other workspaces do not exist for it.
     pub fn validate_for(
         &self,
         workspace: Option<&Workspace>,
@@ -173,7 +175,8 @@ impl Minter for HttpMinter {
             limiter.expedite(Some(mint.requester));
         }
 
-        // A first mint does not wait for an issuer that is down, so that its failure is reported immediately.
+        // A first mint does not wait for an issuer that is down, so that its failure is reported
+        // immediately.
         match limiter.filter(|limiter| !(mint.is_first && limiter.is_down(mint.requester))) {
             Some(limiter) if mint.is_keep_alive => {
                 let permit = limiter.admit_keep_alive(mint.requester.clone(), mint.needed_by);
@@ -257,8 +260,8 @@ impl Prober for HttpMinter {
             return Err(unsent(format!("{strategy} sends no request")));
         }
 
-        // Run the real strategy with a separate transport, which describes the first request instead of
-        // sending it.
+        // Run the real strategy with a separate transport, which describes the first request
+        // instead of sending it.
         let mut context = MintContext::new(&self.config).map_err(|e| unsent(e.to_string()))?;
         context.transport.explanation = Some(Mutex::default());
         let setup = Setup {

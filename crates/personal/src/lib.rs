@@ -1,5 +1,5 @@
-//! `evermint up` and `evermint down`: start and stop the *personal replica*, a cluster of one replica on loopback that keeps its
-//! key, data and settings in `~/.evermint`.
+//! `evermint up` and `evermint down`: start and stop the *personal replica*, a cluster of one
+//! replica on loopback that keeps its key, data and settings in `~/.evermint`.
 //!
 //! `up` can be repeated at any time. It creates what is missing, saves changed options, and then
 //! runs this program again as `up --prepared`, which is the replica itself.
@@ -60,8 +60,8 @@ pub struct UpArgs {
 }
 
 impl UpArgs {
-    /// Starts the personal replica, and creates it if necessary. Restarts a running one if its settings have changed. `given` tells
-    /// which options were on the command line.
+    /// Starts the personal replica, and creates it if necessary. Restarts a running one if its
+    /// settings have changed. `given` tells which options were on the command line.
     pub async fn run(self, client: &ClientArgs, given: &GivenOptions) -> Result<ExitCode> {
         let replica = directory()?;
         if self.prepared {
@@ -126,8 +126,8 @@ fn directory() -> Result<ReplicaDirectory> {
     ReplicaDirectory::personal().context("cannot find your home directory; set HOME")
 }
 
-/// Creates the directory, and waits until no other `up` or `down` is working in it. The lock lasts as long as the returned file is
-/// open.
+/// Creates the directory, and waits until no other `up` or `down` is working in it. The lock lasts
+/// as long as the returned file is open.
 fn lock(replica: &ReplicaDirectory) -> Result<File> {
     let lock = || {
         DirBuilder::new()
@@ -140,8 +140,8 @@ fn lock(replica: &ReplicaDirectory) -> Result<File> {
     lock().with_context(|| format!("cannot use {}", replica.path.display()))
 }
 
-/// Creates the key-encryption key, the admin token and an empty cluster, unless they exist. Refuses to create a new key beside
-/// existing data, which that key could not decrypt.
+/// Creates the key-encryption key, the admin token and an empty cluster, unless they exist. Refuses
+/// to create a new key beside existing data, which that key could not decrypt.
 async fn create_missing(replica: &ReplicaDirectory, settings: &Settings) -> Result<()> {
     let kek = replica.kek_file();
     let has_data = !Node::is_new(&settings.data_dir);
@@ -184,7 +184,8 @@ async fn create_missing(replica: &ReplicaDirectory, settings: &Settings) -> Resu
     Ok(())
 }
 
-/// Starts the replica with the changed settings. If those do not work, it goes back to the previous ones.
+/// Starts the replica with the changed settings. If those do not work, it goes back to the previous
+/// ones.
 async fn restart(replica: &ReplicaDirectory, change: &SettingsChange) -> Result<Addresses> {
     let was_running = replica.is_running();
     process::stop(replica).await?;
@@ -200,7 +201,8 @@ async fn restart(replica: &ReplicaDirectory, change: &SettingsChange) -> Result<
     started
 }
 
-/// Registers the replica's context, shows how to reach the replica, and warns if other commands would use another cluster.
+/// Registers the replica's context, shows how to reach the replica, and warns if other commands
+/// would use another cluster.
 fn report(
     replica: &ReplicaDirectory,
     outcome: &str,

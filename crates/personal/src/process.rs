@@ -1,7 +1,9 @@
-//! Starts, finds and stops the process of the personal replica, the single local replica that `evermint up` runs in the background.
+//! Starts, finds and stops the process of the personal replica, the single local replica that
+//! `evermint up` runs in the background.
 //!
-//! The replica writes its process ID and addresses to `process.json` in its directory, and later commands find it there. A replica
-//! that was started with `evermint serve` in the same directory has no such record: it can be used, but not stopped from here.
+//! The replica writes its process ID and addresses to `process.json` in its directory, and later
+//! commands find it there. A replica that was started with `evermint serve` in the same directory
+//! has no such record: it can be used, but not stopped from here.
 
 use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
@@ -42,7 +44,8 @@ pub(super) struct Addresses {
     pub(super) console: Option<String>,
 }
 
-/// The content of `process.json`. The replica keeps that file locked, so a process ID from before a reboot is never trusted.
+/// The content of `process.json`. The replica keeps that file locked, so a process ID from before a
+/// reboot is never trusted.
 #[derive(Deserialize, Serialize)]
 struct Record {
     pid: u32,
@@ -77,8 +80,8 @@ fn log_path(replica: &ReplicaDirectory) -> PathBuf {
     replica.path.join("replica.log")
 }
 
-/// Runs the replica in this process. Once it listens, its addresses go into the record and into the user's context, from which
-/// other commands take them.
+/// Runs the replica in this process. Once it listens, its addresses go into the record and into the
+/// user's context, from which other commands take them.
 pub(super) async fn serve(replica: &ReplicaDirectory, settings: Settings) -> Result<ExitCode> {
     let path = Record::path(replica);
     ensure!(!is_locked(&path), "the local replica is already running");
@@ -96,8 +99,9 @@ pub(super) async fn serve(replica: &ReplicaDirectory, settings: Settings) -> Res
     .await
 }
 
-/// The command that runs this program as the replica. It passes no options: the replica reads them from the settings file, in which
-/// paths are relative to its directory. `options` are the names of the flags of `up`.
+/// The command that runs this program as the replica. It passes no options: the replica reads them
+/// from the settings file, in which paths are relative to its directory. `options` are the names of
+/// the flags of `up`.
 fn command(replica: &ReplicaDirectory, options: &[String]) -> Result<Command> {
     let mut command = Command::new(std::env::current_exe()?);
     command
@@ -120,8 +124,8 @@ pub(super) fn become_replica(replica: &ReplicaDirectory, options: &[String]) -> 
     }
 }
 
-/// Starts the replica in the background, and waits until it serves. `options` are the names of the flags of `up`. The log of the
-/// previous run is kept as `replica.log.1`.
+/// Starts the replica in the background, and waits until it serves. `options` are the names of the
+/// flags of `up`. The log of the previous run is kept as `replica.log.1`.
 pub(super) async fn start(replica: &ReplicaDirectory, options: &[String]) -> Result<Addresses> {
     let path = log_path(replica);
     if path.exists() {
@@ -160,8 +164,8 @@ fn last_words(replica: &ReplicaDirectory) -> String {
     format!("\n  {}", lines[first..].join("\n  "))
 }
 
-/// Waits for a replica that another command has started, which may have been `serve`. Returns `None` if it is not running,
-/// or was just shutting down.
+/// Waits for a replica that another command has started, which may have been `serve`. Returns
+/// `None` if it is not running, or was just shutting down.
 pub(super) async fn wait_for_running(
     replica: &ReplicaDirectory,
     settings: &Settings,
@@ -186,8 +190,8 @@ pub(super) async fn wait_for_running(
     }
 }
 
-/// Waits until the replica serves requests. `locate` returns its addresses once it listens. Until then, its port may belong to
-/// another program, which must not get the admin token.
+/// Waits until the replica serves requests. `locate` returns its addresses once it listens. Until
+/// then, its port may belong to another program, which must not get the admin token.
 async fn wait_until_ready(
     replica: &ReplicaDirectory,
     mut locate: impl FnMut() -> Result<Option<Addresses>>,
@@ -247,7 +251,8 @@ async fn check_ready(replica: &ReplicaDirectory, addresses: &Addresses) -> Resul
     gateways.read(request).await.map(drop)
 }
 
-/// Stops the replica if it is running. It is never killed, because that could lose a refresh token in flight.
+/// Stops the replica if it is running. It is never killed, because that could lose a refresh token
+/// in flight.
 pub(super) async fn stop(replica: &ReplicaDirectory) -> Result<()> {
     let Some(record) = Record::read_if_running(replica) else {
         if replica.is_running() {

@@ -1,8 +1,9 @@
-//! The settings of the personal replica, the single local replica that `evermint up` runs: a few fixed ones, and the options that
-//! earlier `up` commands have saved in its settings file.
+//! The settings of the personal replica, the single local replica that `evermint up` runs: a few
+//! fixed ones, and the options that earlier `up` commands have saved in its settings file.
 //!
-//! `up` accepts the options of `evermint serve`. This file refuses those that would turn it into another kind of replica, and saves
-//! the others, so that a plain `evermint up` starts the same replica again.
+//! `up` accepts the options of `evermint serve`. This file refuses those that would turn it into
+//! another kind of replica, and saves the others, so that a plain `evermint up` starts the same
+//! replica again.
 
 use std::io::{ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
@@ -32,8 +33,8 @@ const COMMON: [&str; 5] = [
     "issuers_host_identity",
 ];
 
-/// How the names of settings that hold paths end. These are saved as absolute paths, because the replica runs in another directory
-/// than `up`.
+/// How the names of settings that hold paths end. These are saved as absolute paths, because the
+/// replica runs in another directory than `up`.
 const PATH_SUFFIXES: [&str; 7] = ["_ca", "_cert", "_dir", "_dirs", "_file", "_files", "_key"];
 
 /// Shows the most common options of `serve` in the help of `up`.
@@ -55,7 +56,8 @@ pub(super) fn refuse_fixed_options(given: &GivenOptions) -> Result<()> {
     }
 }
 
-/// Combines the flags, the environment and the saved settings, applies the fixed settings, and checks the result.
+/// Combines the flags, the environment and the saved settings, applies the fixed settings, and
+/// checks the result.
 pub(super) fn load(replica: &ReplicaDirectory, args: ServeArgs) -> Result<Settings> {
     let file = Some(replica.settings_file()).filter(|file| file.exists());
     refuse_other_replica(replica, &Settings::load(Layer::default(), file.as_deref())?)?;
@@ -88,7 +90,8 @@ pub fn effective_settings(args: ServeArgs) -> Result<Settings> {
     Ok(settings)
 }
 
-/// Overrides the settings that are fixed for a personal replica, because the environment may hold them for another cluster.
+/// Overrides the settings that are fixed for a personal replica, because the environment may hold
+/// them for another cluster.
 fn with_fixed(replica: &ReplicaDirectory, settings: Settings) -> Settings {
     Settings {
         data_dir: replica.data_dir(),
@@ -109,8 +112,8 @@ fn with_fixed(replica: &ReplicaDirectory, settings: Settings) -> Settings {
     }
 }
 
-/// Refuses a settings file that was written for `serve` and names other data, keys, peers or TLS. Overriding those would start an
-/// empty cluster beside the user's data.
+/// Refuses a settings file that was written for `serve` and names other data, keys, peers or TLS.
+/// Overriding those would start an empty cluster beside the user's data.
 fn refuse_other_replica(replica: &ReplicaDirectory, saved: &Settings) -> Result<()> {
     let is_moved = |path: Option<&PathBuf>, expected: PathBuf| {
         path.is_some_and(|path| replica.path.join(path) != expected)
@@ -145,7 +148,8 @@ pub(super) struct SettingsChange {
 }
 
 impl SettingsChange {
-    /// Works out the new text of the file, without writing it. Only flags are saved, not values from the environment.
+    /// Works out the new text of the file, without writing it. Only flags are saved, not values
+    /// from the environment.
     pub(super) fn prepare(
         replica: &ReplicaDirectory,
         wanted: &Settings,
@@ -179,7 +183,8 @@ impl SettingsChange {
             }
         }
 
-        // A replica that used to be started with `serve` keeps its port, which other programs may have stored.
+        // A replica that used to be started with `serve` keeps its port, which other programs may
+        // have stored.
         let has_no_address =
             !given.is_flag("api_listen") && wanted.api_listen == Settings::default().api_listen;
         if has_no_address
@@ -207,7 +212,8 @@ impl SettingsChange {
         })
     }
 
-    /// Whether a running replica can keep running. `save` may still have to write its current address.
+    /// Whether a running replica can keep running. `save` may still have to write its current
+    /// address.
     pub(super) fn is_empty(&self) -> bool {
         !self.has_new_options
     }

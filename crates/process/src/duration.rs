@@ -101,8 +101,8 @@ impl fmt::Display for Time {
 
 evermint_core::string_conversions!(Time);
 
-/// Converts a setting of the cluster to the name and unit that the cluster uses: times are in milliseconds, and their
-/// names say so.
+/// Converts a setting of the cluster to the name and unit that the cluster uses: times are in
+/// milliseconds, and their names say so.
 ///
 /// # Errors
 /// A usage error for a value that is neither a number nor a time.

@@ -1,4 +1,5 @@
-//! Exit codes: 0 for success, 1 for a failure, 2 for wrong usage, and 3 if there was no result in time.
+//! Exit codes: 0 for success, 1 for a failure, 2 for wrong usage, and 3 if there was no result in
+//! time.
 
 use std::process::ExitCode;
 

@@ -20,8 +20,8 @@ pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>> {
     parse(path, evermint_files::certificates)
 }
 
-/// Reads certificates, and returns them in PEM with the leaf first. Nothing else in the file is returned, such
-/// as a private key.
+/// Reads certificates, and returns them in PEM with the leaf first. Nothing else in the file is
+/// returned, such as a private key.
 pub fn bundle(path: &Path) -> Result<String> {
     Ok(certificates_pem(&leaf_first(certificates(path)?, None)))
 }

@@ -1,5 +1,5 @@
-//! What the server, the command line and the demonstration each need as a process: exit codes, standard streams,
-//! logs, signals, protected memory, and the values of options.
+//! What the server, the command line and the demonstration each need as a process: exit codes,
+//! standard streams, logs, signals, protected memory, and the values of options.
 //!
 //! `docs/concepts/README.md` defines the product's terms.
 

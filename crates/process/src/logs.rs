@@ -28,8 +28,8 @@ pub fn log_to_stderr(format: LogFormat, filter: &str) -> Result<()> {
     log_to(BoxMakeWriter::new(io::stderr), format, filter)
 }
 
-/// Like [`log_to_stderr`], for a terminal that another program uses too. While that program draws the screen, which it does
-/// in raw mode, lines are held back, at most until the result is dropped.
+/// Like [`log_to_stderr`], for a terminal that another program uses too. While that program draws
+/// the screen, which it does in raw mode, lines are held back, at most until the result is dropped.
 pub fn log_beside_program(format: LogFormat, filter: &str) -> Result<HeldLines> {
     let lines = Arc::new(SharedTerminal::default());
     log_to(BoxMakeWriter::new(Arc::clone(&lines)), format, filter)?;

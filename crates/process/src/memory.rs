@@ -1,4 +1,5 @@
-//! Chooses the allocator, and keeps secrets in memory off the disk: no core dumps and, optionally, no swap.
+//! Chooses the allocator, and keeps secrets in memory off the disk: no core dumps and, optionally,
+//! no swap.
 
 use anyhow::{Context, Result};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -11,12 +12,14 @@ use crate::system;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Replaces mimalloc in builds with the feature `jemalloc`. It is not the default, because building it needs `make`.
+/// Replaces mimalloc in builds with the feature `jemalloc`. It is not the default, because building
+/// it needs `make`.
 #[cfg(feature = "jemalloc")]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-/// Forbids core dumps of this process and its children, and protects its memory as [`protect`] does.
+/// Forbids core dumps of this process and its children, and protects its memory as [`protect`]
+/// does.
 pub fn no_core_dumps() -> Result<()> {
     let none = Rlimit {
         current: Some(0),
@@ -35,8 +38,8 @@ pub fn protect() -> Result<()> {
     system::forbid_inspection().context("cannot forbid core dumps")
 }
 
-/// Locks every page of this process in memory at its first use, so that no secret is written to swap. First lifts the limit on
-/// locked memory, and fails if it may not.
+/// Locks every page of this process in memory at its first use, so that no secret is written to
+/// swap. First lifts the limit on locked memory, and fails if it may not.
 pub fn lock() -> Result<()> {
     let unlimited = Rlimit {
         current: None,

@@ -25,7 +25,8 @@ const ATTEMPTS: Duration = Duration::from_mins(1);
 /// Longest pause between attempts, unless the collector names one.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 
-/// The exporter repeats a request after a lost connection, and after the statuses that the specification lists.
+/// The exporter repeats a request after a lost connection, and after the statuses that the
+/// specification lists.
 fn configured<B: WithExportConfig + WithHttpConfig>(builder: B, endpoint: &str) -> Result<B> {
     let http = reqwest::Client::builder().no_proxy().timeout(EXPORT);
     let retries = RetryPolicy::default()
@@ -76,7 +77,8 @@ impl Logs {
     }
 }
 
-/// Exports the spans of a service to `endpoint`. The task ends after the last span when all senders are gone.
+/// Exports the spans of a service to `endpoint`. The task ends after the last span when all senders
+/// are gone.
 ///
 /// # Errors
 /// If the endpoint is not a URL.

@@ -1,7 +1,8 @@
 //! Builds the choice of outgoing HTTP proxies from a list of rules in the settings.
 //!
-//! A rule assigns a proxy, or a direct connection, to some hosts. The special rule `environment` stands for what `HTTPS_PROXY` and
-//! related variables say. Without that rule, these variables are ignored.
+//! A rule assigns a proxy, or a direct connection, to some hosts. The special rule `environment`
+//! stands for what `HTTPS_PROXY` and related variables say. Without that rule, these variables are
+//! ignored.
 
 use std::path::Path;
 
@@ -12,20 +13,22 @@ use evermint_core::secret::Secret;
 use crate::exit::usage;
 use crate::input::read_file;
 
-/// Resolves the rules. `credentials` is a file with `USER:PASSWORD` for the proxies that the rules name themselves.
+/// Resolves the rules. `credentials` is a file with `USER:PASSWORD` for the proxies that the rules
+/// name themselves.
 pub fn read(rules: &[ProxyRule], credentials: Option<&Path>) -> Result<Proxies> {
     Proxies::new(rules, login(credentials)?.as_ref(), variable).map_err(|e| usage(e.to_string()))
 }
 
-/// Like [`read`], but returns the proxies for `https://` URLs and those for `http://` URLs. The environment needs a proxy for only
-/// one of them.
+/// Like [`read`], but returns the proxies for `https://` URLs and those for `http://` URLs. The
+/// environment needs a proxy for only one of them.
 pub fn read_by_scheme(
     rules: &[ProxyRule],
     credentials: Option<&Path>,
 ) -> Result<(Proxies, Proxies)> {
     let login = login(credentials)?;
 
-    // `Proxies::new` asks for the variables of HTTPS, so answer with those of HTTP. The lowercase name has priority there.
+    // `Proxies::new` asks for the variables of HTTPS, so answer with those of HTTP. The lowercase
+    // name has priority there.
     let for_plain = |name: &str| {
         variable(match name {
             "HTTPS_PROXY" => "http_proxy",

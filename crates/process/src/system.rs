@@ -24,7 +24,8 @@ mod calls {
 mod calls {
     use std::io;
 
-    /// There is no switch. On macOS, reading the memory of another process takes the rights of a debugger.
+    /// There is no switch. On macOS, reading the memory of another process takes the rights of a
+    /// debugger.
     pub(crate) fn forbid_inspection() -> io::Result<()> {
         Ok(())
     }

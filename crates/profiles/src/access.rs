@@ -1,11 +1,12 @@
 //! Works out which HTTP requests a sandboxed program may send to an API endpoint of a provider
 //! profile. The agent enforces the result.
 //!
-//! The rules come from the fields `access`, `rules`, `deny_rules` and `enforcement` of OpenShell, a sandbox runtime whose profile
-//! format Evermint reads. The agent supports only a part of OpenShell's policy, so this file also warns of the rest.
+//! The rules come from the fields `access`, `rules`, `deny_rules` and `enforcement` of OpenShell, a
+//! sandbox runtime whose profile format Evermint reads. The agent supports only a part of
+//! OpenShell's policy, so this file also warns of the rest.
 //!
-//! Profiles store these fields as they were written, so any value can be in them. A part that cannot be read allows
-//! less, never more, and gives a warning.
+//! Profiles store these fields as they were written, so any value can be in them. A part that
+//! cannot be read allows less, never more, and gives a warning.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +18,8 @@ use crate::finding::{Finding, Severity};
 
 /// The protocols whose rules are about the method and the path of HTTP requests.
 const ENFORCED_PROTOCOLS: [&str; 3] = ["", "rest", "websocket"];
-/// The fields that can limit requests: a preset such as `read-only`, a list of allowed requests, and one of denied requests.
+/// The fields that can limit requests: a preset such as `read-only`, a list of allowed requests,
+/// and one of denied requests.
 const RULE_FIELDS: [&str; 3] = ["access", "rules", "deny_rules"];
 
 /// Fields of endpoints that sound like a protection, and what Evermint does instead.
@@ -70,8 +72,8 @@ pub(crate) fn warnings(profile: &Profile) -> Vec<Finding> {
 /// Takes a field and its problem.
 type Warn<'a> = dyn FnMut(&str, &str) + 'a;
 
-/// Returns the rules of an endpoint, and calls `warn` for each field that is not enforced as it is written. One function does both,
-/// so that the warnings always match what is enforced.
+/// Returns the rules of an endpoint, and calls `warn` for each field that is not enforced as it is
+/// written. One function does both, so that the warnings always match what is enforced.
 fn read(endpoint: &Endpoint, warn: &mut Warn<'_>) -> EndpointRules {
     let field = |name| value(&endpoint.policy, name);
     for (name, instead) in NOT_ENFORCED {
@@ -174,7 +176,8 @@ fn read(endpoint: &Endpoint, warn: &mut Warn<'_>) -> EndpointRules {
     found
 }
 
-/// Parses a field that is stored as JSON text. Returns `None` if it is missing or is null, false, 0 or empty.
+/// Parses a field that is stored as JSON text. Returns `None` if it is missing or is null, false, 0
+/// or empty.
 fn value(fields: &BTreeMap<String, String>, name: &str) -> Option<Value> {
     serde_json::from_str(fields.get(name)?).ok().filter(is_set)
 }
@@ -236,8 +239,8 @@ fn pattern(rule: &Value) -> (RequestPattern, Option<&'static str>) {
     (pattern, problem)
 }
 
-/// Reads the patterns for one query parameter, written as `{any: [...]}`, `{glob: ...}` or a plain value. Returns `None` for
-/// anything else, and for patterns with braces or backslashes.
+/// Reads the patterns for one query parameter, written as `{any: [...]}`, `{glob: ...}` or a plain
+/// value. Returns `None` for anything else, and for patterns with braces or backslashes.
 fn globs(matcher: &Value) -> Option<Vec<String>> {
     let one = |value: &Value| match value {
         Value::String(text) => (!text.contains(['{', '\\'])).then(|| text.clone()),

@@ -1,5 +1,6 @@
-//! Reads the fields of a provider profile that describe how its issuer deviates from the usual ([`IssuerBehavior`]), for example in
-//! how it revokes tokens. They are part of a `refresh`, the mapping that says how to get new tokens.
+//! Reads the fields of a provider profile that describe how its issuer deviates from the usual
+//! ([`IssuerBehavior`]), for example in how it revokes tokens. They are part of a `refresh`, the
+//! mapping that says how to get new tokens.
 
 use evermint_core::profile::behavior::{IssuerBehavior, Variant};
 use evermint_core::profile::revocation::{Reach, RequestFormat, RevocationRules, TokenKind};
@@ -7,7 +8,8 @@ use evermint_core::strategy::ReplayPolicy;
 
 use crate::fields::Fields;
 
-/// `former_replay` is what an earlier version of the profile said about reusing refresh tokens. The caller has read it.
+/// `former_replay` is what an earlier version of the profile said about reusing refresh tokens. The
+/// caller has read it.
 pub(crate) fn read(f: &mut Fields<'_>, former_replay: Option<ReplayPolicy>) -> IssuerBehavior {
     IssuerBehavior {
         ends_old_token: f.flag("ends_old_token"),

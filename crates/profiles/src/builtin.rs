@@ -1,5 +1,6 @@
-//! The provider profiles that are compiled into the program, from the YAML files in `builtin/`. Each describes one service: its
-//! credentials, how to get new tokens, and the hosts that may receive them.
+//! The provider profiles that are compiled into the program, from the YAML files in `builtin/`.
+//! Each describes one service: its credentials, how to get new tokens, and the hosts that may
+//! receive them.
 
 use std::sync::LazyLock;
 

@@ -1,7 +1,8 @@
-//! Reads typed values from a YAML tree. An invalid value is reported with its field and line, and counts as missing.
+//! Reads typed values from a YAML tree. An invalid value is reported with its field and line, and
+//! counts as missing.
 //!
-//! A reader takes the entries that it knows out of a mapping (`Fields`), and whatever remains is reported as unknown. No method
-//! fails, so that one run finds all problems of a document.
+//! A reader takes the entries that it knows out of a mapping (`Fields`), and whatever remains is
+//! reported as unknown. No method fails, so that one run finds all problems of a document.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -15,7 +16,8 @@ use crate::yaml::{YamlNode, YamlValue};
 #[derive(Default)]
 pub(crate) struct DocumentFindings {
     pub(crate) findings: Vec<Finding>,
-    /// The line of each field, by its path. Problems that are found after reading get their lines from here.
+    /// The line of each field, by its path. Problems that are found after reading get their lines
+    /// from here.
     lines: BTreeMap<String, usize>,
 }
 

@@ -1,4 +1,5 @@
-//! The errors and warnings from reading and checking a provider profile, each with its field and line.
+//! The errors and warnings from reading and checking a provider profile, each with its field and
+//! line.
 
 use std::fmt;
 

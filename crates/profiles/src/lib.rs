@@ -3,10 +3,10 @@
 //! The format extends that of OpenShell, NVIDIA's sandbox runtime for AI agents.
 //! `docs/concepts/README.md` defines the product's terms.
 //!
-//! The profile type is [`evermint_core::profile::Profile`]. [`yaml`] parses a text into a tree with line
-//! numbers, [`mod@read`] converts the tree to a profile, [`mod@lint`] checks rules that the types cannot
-//! express, and [`mod@write`] converts a profile to YAML. Field names follow OpenShell's profiles where those
-//! have the same field.
+//! The profile type is [`evermint_core::profile::Profile`]. [`yaml`] parses a text into a tree with
+//! line numbers, [`mod@read`] converts the tree to a profile, [`mod@lint`] checks rules that the
+//! types cannot express, and [`mod@write`] converts a profile to YAML. Field names follow
+//! OpenShell's profiles where those have the same field.
 
 pub mod access;
 mod behavior;

@@ -1,5 +1,5 @@
-//! Reads the field `login` of a provider profile: what the issuer requires of the browser login that yields the first refresh
-//! token.
+//! Reads the field `login` of a provider profile: what the issuer requires of the browser login
+//! that yields the first refresh token.
 
 use evermint_core::profile::login::{ConnectionValue, LoginRules, RedirectKind, ValueSource};
 
@@ -32,7 +32,8 @@ pub(crate) fn read(f: &mut Fields<'_>) -> LoginRules {
     }
 }
 
-/// Reads the description of a value that a login stores as a setting of the provider, such as the account's API host.
+/// Reads the description of a value that a login stores as a setting of the provider, such as the
+/// account's API host.
 fn connection_value(f: &mut Fields<'_>) -> ConnectionValue {
     let source = match f.text("from").as_str() {
         "redirect" => ValueSource::Redirect,

@@ -16,7 +16,8 @@ pub(crate) fn read(f: &mut Fields<'_>) -> NarrowSpec {
     }
 }
 
-/// Why the strategy of `spec`, its protocol for getting tokens, cannot narrow as the profile says. `None` if it can.
+/// Why the strategy of `spec`, its protocol for getting tokens, cannot narrow as the profile says.
+/// `None` if it can.
 pub(crate) fn problem(spec: &RefreshSpec) -> Option<String> {
     let (strategy, known) = (spec.strategy, narrowing_keys(spec.strategy));
     let mut keys = spec.narrow.keys.iter();

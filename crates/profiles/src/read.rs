@@ -1,5 +1,6 @@
-//! The entry point for reading provider profiles: parses a YAML text, converts each document to a profile, and lints it. Reports
-//! all problems with field and line instead of stopping at the first.
+//! The entry point for reading provider profiles: parses a YAML text, converts each document to a
+//! profile, and lints it. Reports all problems with field and line instead of stopping at the
+//! first.
 
 use evermint_core::profile::Profile;
 
@@ -21,14 +22,14 @@ pub struct Document {
     pub findings: Vec<Finding>,
 }
 
-/// Reads and checks every document of a text. If the text is not YAML, the result is one document with one
-/// finding.
+/// Reads and checks every document of a text. If the text is not YAML, the result is one document
+/// with one finding.
 pub fn read(text: &str) -> Vec<Document> {
     read_and_check(text, |_| Vec::new())
 }
 
-/// Like [`read`], with an additional `check`, which runs only if the linter finds no error. Its findings need no lines: they get
-/// those of their fields.
+/// Like [`read`], with an additional `check`, which runs only if the linter finds no error. Its
+/// findings need no lines: they get those of their fields.
 pub fn read_and_check(text: &str, check: impl Fn(&Profile) -> Vec<Finding>) -> Vec<Document> {
     match yaml::documents(text) {
         Ok(nodes) => nodes.iter().map(|node| document(node, &check)).collect(),

@@ -1,12 +1,13 @@
-//! Converts the YAML mappings of a provider profile to their types, with one function for each kind of mapping.
+//! Converts the YAML mappings of a provider profile to their types, with one function for each kind
+//! of mapping.
 //!
 //! A credential in a profile can have several refreshes, each with its own strategy and material.
 //!
-//! Profiles written for OpenShell, a sandbox runtime whose format this one extends, must be readable too. Therefore some fields
-//! have two spellings, and some are only stored or dropped.
+//! Profiles written for OpenShell, a sandbox runtime whose format this one extends, must be
+//! readable too. Therefore some fields have two spellings, and some are only stored or dropped.
 //!
-//! A function reports an invalid field through `f` and continues with a default, so that one run finds all problems. Fields that no
-//! function takes are reported as unknown.
+//! A function reports an invalid field through `f` and continues with a default, so that one run
+//! finds all problems. Fields that no function takes are reported as unknown.
 
 use std::collections::BTreeMap;
 use std::mem::take;
@@ -23,7 +24,8 @@ use crate::fields::Fields;
 use crate::finding::Severity;
 use crate::yaml::{YamlNode, YamlValue};
 
-/// OpenShell's network policy of an endpoint. These fields are stored as JSON without a check, and `access.rs` interprets them.
+/// OpenShell's network policy of an endpoint. These fields are stored as JSON without a check, and
+/// `access.rs` interprets them.
 const POLICY: &[&str] = &[
     "enforcement",
     "access",
@@ -63,7 +65,8 @@ pub(crate) fn profile(f: &mut Fields<'_>) -> Profile {
         f.take(ignored);
     }
 
-    // OpenShell's profiles only say that the provider has a model API. An entry with all defaults stands for that.
+    // OpenShell's profiles only say that the provider has a model API. An entry with all defaults
+    // stands for that.
     let is_capable = f.flag("inference_capable");
     let mut inference = f.mappings("inference", api);
     if is_capable && inference.is_empty() {
@@ -102,7 +105,8 @@ fn carried(f: &mut Fields<'_>, names: &[&str]) -> BTreeMap<String, String> {
     names.iter().copied().filter_map(entry).collect()
 }
 
-/// Converts a node to JSON. An unquoted scalar becomes a null, a boolean or an integer if it looks like one.
+/// Converts a node to JSON. An unquoted scalar becomes a null, a boolean or an integer if it looks
+/// like one.
 fn json(node: &YamlNode) -> serde_json::Value {
     match &node.value {
         YamlValue::Scalar { .. } if node.is_null() => serde_json::Value::Null,
@@ -189,8 +193,8 @@ fn auth(f: &mut Fields<'_>) -> Auth {
     auth
 }
 
-/// Returns `None` without a usable strategy. The other fields are still read then, so that they are checked and do not count as
-/// unknown.
+/// Returns `None` without a usable strategy. The other fields are still read then, so that they are
+/// checked and do not count as unknown.
 fn refresh(f: &mut Fields<'_>) -> Option<RefreshSpec> {
     let strategy = strategy(f);
     let former_replay = f.has("former_replay").then(|| replay(f, "former_replay"));
@@ -241,8 +245,8 @@ fn seconds(f: &mut Fields<'_>, name: &str) -> Option<u64> {
     seconds.map(|n| n.ceil() as u64).filter(|n| *n > 0)
 }
 
-/// Accepts underscores, as in OpenShell's profiles, and its names for "no refresh". OpenShell has strategies that do
-/// not exist here; their credentials can still have static values.
+/// Accepts underscores, as in OpenShell's profiles, and its names for "no refresh". OpenShell has
+/// strategies that do not exist here; their credentials can still have static values.
 fn strategy(f: &mut Fields<'_>) -> Option<Strategy> {
     let Some(field) = f.take("strategy") else {
         f.wrong("strategy", "is missing");
@@ -279,8 +283,8 @@ fn token_url(f: &mut Fields<'_>) -> TokenUrl {
     }
 }
 
-/// Reads `NAME` and `NAME_grace_seconds`, which say whether the issuer accepts a refresh token that was already used. The default
-/// is the cautious one: it does not.
+/// Reads `NAME` and `NAME_grace_seconds`, which say whether the issuer accepts a refresh token that
+/// was already used. The default is the cautious one: it does not.
 fn replay(f: &mut Fields<'_>, name: &str) -> ReplayPolicy {
     let seconds = format!("{name}_grace_seconds");
     let has_grace = f.has(&seconds);
@@ -297,7 +301,8 @@ fn replay(f: &mut Fields<'_>, name: &str) -> ReplayPolicy {
     ReplayPolicy::Strict
 }
 
-/// Reads which other credentials receive the additional values that the issuer returns, by the name of the value.
+/// Reads which other credentials receive the additional values that the issuer returns, by the name
+/// of the value.
 fn outputs(f: &mut Fields<'_>) -> BTreeMap<String, String> {
     let mut outputs = BTreeMap::new();
     for item in f.items("additional_outputs") {
@@ -439,7 +444,8 @@ fn api(f: &mut Fields<'_>) -> Api {
     }
 }
 
-/// Reads OpenShell's settings for sandboxes that request tokens with their own identity. Evermint only stores them.
+/// Reads OpenShell's settings for sandboxes that request tokens with their own identity. Evermint
+/// only stores them.
 fn token_grant(f: &mut Fields<'_>) -> TokenGrant {
     dropped(f, &["grant_type", "subject_token", "requested_token_type"]);
     TokenGrant {

@@ -27,7 +27,8 @@ pub fn write_all<'a>(profiles: impl IntoIterator<Item = &'a Profile>) -> String 
     documents.join("---\n")
 }
 
-/// A profile as plain values. Mappings keep their order, so that the output has the usual order of fields.
+/// A profile as plain values. Mappings keep their order, so that the output has the usual order of
+/// fields.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum YamlTree {
     Text(String),
@@ -120,7 +121,8 @@ impl YamlMapping {
         }
     }
 
-    /// Adds `auth_style`, which says where a request carries the token, and the fields of that style.
+    /// Adds `auth_style`, which says where a request carries the token, and the fields of that
+    /// style.
     fn auth(&mut self, auth: &Auth) {
         self.text("auth_style", auth.style());
         match auth {
@@ -276,7 +278,8 @@ fn login(e: &mut YamlMapping, rules: &LoginRules) {
     });
 }
 
-/// Writes whether the issuer accepts a refresh token that was already used, as `NAME` and `NAME_grace_seconds`.
+/// Writes whether the issuer accepts a refresh token that was already used, as `NAME` and
+/// `NAME_grace_seconds`.
 fn replay(e: &mut YamlMapping, name: &str, policy: ReplayPolicy) {
     match policy {
         ReplayPolicy::Strict => e.text(name, "single-use"),

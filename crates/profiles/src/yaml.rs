@@ -1,8 +1,10 @@
-//! Parses untrusted YAML into a tree with line numbers, for provider profiles and for the files of `evermint apply`.
+//! Parses untrusted YAML into a tree with line numbers, for provider profiles and for the files of
+//! `evermint apply`.
 //!
-//! Any user with the right to import profiles can send such a text to a server, so its size, depth and number of values are
-//! limited. Tags are rejected. Where aliases are allowed, each counts with all that it expands to, so that a small text cannot fill
-//! the memory. Scalars stay text; the caller converts them.
+//! Any user with the right to import profiles can send such a text to a server, so its size, depth
+//! and number of values are limited. Tags are rejected. Where aliases are allowed, each counts with
+//! all that it expands to, so that a small text cannot fill the memory. Scalars stay text; the
+//! caller converts them.
 
 use std::collections::BTreeMap;
 
@@ -182,7 +184,8 @@ pub fn documents_within(text: &str, limits: &Limits) -> Result<Vec<YamlNode>, Fi
             return Err(refuse("has too many values"));
         }
 
-        // The ID of the anchor on the value that this event completes; 0 for none. A collection names its anchor at its start.
+        // The ID of the anchor on the value that this event completes; 0 for none. A collection
+        // names its anchor at its start.
         let anchor = match event {
             Event::Scalar(_, _, anchor, _) => anchor,
             Event::SequenceStart(anchor, _) | Event::MappingStart(anchor, _) => {
@@ -282,7 +285,8 @@ const MARKED: &str = "contains an anchor (&name) or a tag (!name), which is not 
 /// The error for a tag where anchors are allowed.
 const TAGGED: &str = "contains a tag (!name), which is not allowed";
 
-/// Replaces the merge key `<<` of a mapping by the entries of its mappings. Earlier entries have priority.
+/// Replaces the merge key `<<` of a mapping by the entries of its mappings. Earlier entries have
+/// priority.
 fn merge(node: &mut YamlNode) -> Result<(), &'static str> {
     let YamlValue::Map(entries) = &mut node.value else {
         return Ok(());
@@ -311,7 +315,8 @@ fn merge(node: &mut YamlNode) -> Result<(), &'static str> {
     Ok(())
 }
 
-/// Turns a finished collection into a node. Drops the spare capacity, which would double the memory of a large text.
+/// Turns a finished collection into a node. Drops the spare capacity, which would double the memory
+/// of a large text.
 fn close(open: Open) -> YamlNode {
     let (line, value) = match open {
         Open::List(line, items) => (line, YamlValue::List(items.into_boxed_slice().into())),

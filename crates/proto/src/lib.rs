@@ -1,5 +1,5 @@
-//! Generated gRPC code: [`v1`] is `evermint.v1`, the API for clients; [`replica::v1`] is the protocol between
-//! replicas.
+//! Generated gRPC code: [`v1`] is `evermint.v1`, the API for clients; [`replica::v1`] is the
+//! protocol between replicas.
 //!
 //! Secrets in messages are `…` in `{:?}`, and are left out of JSON.
 //!
@@ -17,7 +17,8 @@ pub mod metadata {
     pub const POSITION: &str = "evermint-position";
     /// In any response, also over HTTP: the replica is not in contact with a leader.
     pub const NO_LEADER: &str = "evermint-no-leader";
-    /// In the response to a health check: opaque ids of the cluster's replicas, separated by commas.
+    /// In the response to a health check: opaque ids of the cluster's replicas, separated by
+    /// commas.
     pub const MEMBERS: &str = "evermint-members";
 }
 
@@ -49,7 +50,8 @@ pub mod v1 {
     include!(concat!(env!("OUT_DIR"), "/evermint.v1.debug.rs"));
     include!(concat!(env!("OUT_DIR"), "/evermint.v1.methods.rs"));
 
-    /// The server of `Bundles` with responses that contain the bundle as bytes, as the cache stores it.
+    /// The server of `Bundles` with responses that contain the bundle as bytes, as the cache stores
+    /// it.
     pub mod encoded {
         include!(concat!(env!("OUT_DIR"), "/encoded/evermint.v1.rs"));
         include!(concat!(env!("OUT_DIR"), "/encoded/evermint.v1.debug.rs"));

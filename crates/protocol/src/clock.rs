@@ -1,33 +1,34 @@
 //! The cluster clock: a common time for due times and expiry, which every replica computes alike.
 //!
-//! People and NTP change wall clocks, and monotonic clocks are meaningless in other processes. So the
-//! leader stamps every log entry, and each replica continues from the newest applied stamp with its own
-//! boot-time clock, which includes suspended time. The stamps follow the wall clocks of a majority
-//! ([`majority`]), not the leader's.
+//! People and NTP change wall clocks, and monotonic clocks are meaningless in other processes. So
+//! the leader stamps every log entry, and each replica continues from the newest applied stamp with
+//! its own boot-time clock, which includes suspended time. The stamps follow the wall clocks of a
+//! majority ([`majority`]), not the leader's.
 //!
-//! The clock measures lifetimes, so the stamps never run back, even if wrong wall clocks have set them ahead. The clock
-//! then continues at its usual speed, and the leader records how far it is ahead ([`ClockCorrection`]). Displayed and
-//! entered dates are corrected by this difference.
+//! The clock measures lifetimes, so the stamps never run back, even if wrong wall clocks have set
+//! them ahead. The clock then continues at its usual speed, and the leader records how far it is
+//! ahead ([`ClockCorrection`]). Displayed and entered dates are corrected by this difference.
 //!
-//! A *stamp* is the cluster time that the leader puts on a log entry or a heartbeat response. The `replica` crate drives these types, and
-//! `docs/internals/time.md` explains the design.
+//! A *stamp* is the cluster time that the leader puts on a log entry or a heartbeat response. The
+//! `replica` crate drives these types, and `docs/internals/time.md` explains the design.
 
 use std::time::Duration;
 
 use evermint_core::time::{CalendarMs, MonoMs, UnixMs};
 
-/// Between stamps, the clock runs slow by one part in this number. Stamps only push the clock forward, so with a fast oscillator it would
-/// otherwise get further ahead of them every day.
+/// Between stamps, the clock runs slow by one part in this number. Stamps only push the clock
+/// forward, so with a fast oscillator it would otherwise get further ahead of them every day.
 const SLACK: u32 = 1_000;
 
 /// Clocks that differ by no more than this count as agreeing.
 const TOLERANCE: Duration = Duration::from_secs(1);
 
-/// How long the cluster clock has to be ahead of real time before the leader records it. Wall clocks that are set back by mistake are often
-/// corrected by then.
+/// How long the cluster clock has to be ahead of real time before the leader records it. Wall
+/// clocks that are set back by mistake are often corrected by then.
 pub const CORRECTION_DELAY: Duration = Duration::from_secs(60);
 
-/// The cluster clock as computed by one process. It goes back only to [follow the leader](Self::fall_back).
+/// The cluster clock as computed by one process. It goes back only to
+/// [follow the leader](Self::fall_back).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClusterClock {
     /// The cluster time at `seen`, from which the clock continues.
@@ -48,8 +49,8 @@ impl ClusterClock {
 
     /// Processes the stamp of an entry that was applied at `mono`. Ignores stamps that are behind.
     ///
-    /// Returns how far the clock jumped ahead. After a large jump, timers that were computed from the
-    /// clock must be checked again.
+    /// Returns how far the clock jumped ahead. After a large jump, timers that were computed from
+    /// the clock must be checked again.
     pub fn observe(&mut self, stamp: UnixMs, mono: MonoMs) -> Duration {
         let push = stamp.since(self.read(mono));
         if push > Duration::ZERO {
@@ -71,11 +72,12 @@ impl ClusterClock {
         self.observe(stamp, mono)
     }
 
-    /// Sets the clock back if it is certainly ahead of the leader's, as it is after a wrong jump of this machine's boot time.
-    /// Returns how far it went back.
+    /// Sets the clock back if it is certainly ahead of the leader's, as it is after a wrong jump of
+    /// this machine's boot time. Returns how far it went back.
     ///
-    /// A leader that has a quorum made `stamp` at some time after `made_after`, so a delayed message cannot set the clock back
-    /// too far. The clock also never falls behind `newest_entry`, the stamp of the last applied entry.
+    /// A leader that has a quorum made `stamp` at some time after `made_after`, so a delayed
+    /// message cannot set the clock back too far. The clock also never falls behind `newest_entry`,
+    /// the stamp of the last applied entry.
     pub fn fall_back(
         &mut self,
         stamp: UnixMs,
@@ -93,22 +95,24 @@ impl ClusterClock {
         excess
     }
 
-    /// How far this clock was ahead of the leader's when it last heard from a leader; `None` before that.
+    /// How far this clock was ahead of the leader's when it last heard from a leader; `None` before
+    /// that.
     ///
     /// A delayed message makes the leader look behind, so the result is an upper bound.
     pub fn lead(&self) -> Option<Duration> {
         self.lead
     }
 
-    /// The stamp for a leader's entry at `mono`: the wall clocks' time, or the cluster clock if that is
-    /// ahead. The clock itself changes only when the entry is applied, because the entry may never be
-    /// committed. Otherwise a deposed leader with a wrong wall clock would consider every token due
-    /// (simulation seed 2580).
+    /// The stamp for a leader's entry at `mono`: the wall clocks' time, or the cluster clock if
+    /// that is ahead. The clock itself changes only when the entry is applied, because the entry
+    /// may never be committed. Otherwise a deposed leader with a wrong wall clock would consider
+    /// every token due (simulation seed 2580).
     ///
-    /// `ahead` is the recorded difference to real time. After a restart of all replicas, or a pause that stopped their
-    /// boot time, only that and the wall clocks tell how much time has passed.
+    /// `ahead` is the recorded difference to real time. After a restart of all replicas, or a pause
+    /// that stopped their boot time, only that and the wall clocks tell how much time has passed.
     pub fn stamp(&self, wall: CalendarMs, ahead: Duration, mono: MonoMs) -> UnixMs {
-        // A clock that is ahead must not run slow: tokens would be served for longer than they last.
+        // A clock that is ahead must not run slow: tokens would be served for longer than they
+        // last.
         let steady = self.stamp + mono.since(self.seen);
 
         let with_offset = wall.to_cluster_time(ahead);
@@ -135,8 +139,8 @@ pub struct ClockCorrection {
 }
 
 impl ClockCorrection {
-    /// The difference to record now, if the `recorded` one is wrong. `cluster` is the cluster clock, and
-    /// `wall` shows real time.
+    /// The difference to record now, if the `recorded` one is wrong. `cluster` is the cluster
+    /// clock, and `wall` shows real time.
     pub fn check(
         &mut self,
         recorded: Duration,
@@ -155,22 +159,27 @@ impl ClockCorrection {
             return None;
         }
 
-        // If the recorded difference is too large, values that expire on a date are served for too long. Correct that immediately.
+        // If the recorded difference is too large, values that expire on a date are served for too
+        // long. Correct that immediately.
         let since = *self.since.get_or_insert(now);
         (ahead < recorded || now.since(since) >= CORRECTION_DELAY).then_some(ahead)
     }
 }
 
-/// A reading of another machine's clock counts only if it is the response to a request, and arrives within this time. The
-/// receiver of a one-way message cannot tell a delay from a clock that is behind.
+/// A reading of another machine's clock counts only if it is the response to a request, and arrives
+/// within this time. The receiver of a one-way message cannot tell a delay from a clock that is
+/// behind.
 pub const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
 
-/// Estimates the wall clock of another machine, from readings with a [bounded round trip](ROUND_TRIP_MAX).
+/// Estimates the wall clock of another machine, from readings with a
+/// [bounded round trip](ROUND_TRIP_MAX).
 ///
-/// A delayed message makes the clock look behind, and never ahead. So of the recent readings, the one that is furthest ahead counts.
+/// A delayed message makes the clock look behind, and never ahead. So of the recent readings, the
+/// one that is furthest ahead counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PeerWall {
-    /// The reading that is furthest ahead in the current window, and that of the previous window, each with its time of arrival.
+    /// The reading that is furthest ahead in the current window, and that of the previous window,
+    /// each with its time of arrival.
     latest: [(CalendarMs, MonoMs); 2],
     window_since: MonoMs,
 }
@@ -205,13 +214,13 @@ impl PeerWall {
     }
 }
 
-/// The time according to the wall clocks of a majority of `voters`; `None` while fewer than a majority
-/// are known.
+/// The time according to the wall clocks of a majority of `voters`; `None` while fewer than a
+/// majority are known.
 ///
 /// It is the earliest time that a majority has not passed; unknown clocks count as later than any
-/// other. While fewer than half of the clocks are wrong, the result is never behind all correct clocks,
-/// so no value is served after its expiry. It is never ahead of all correct clocks either, unless so
-/// many are unknown that one clock stands against another; then the later one is used.
+/// other. While fewer than half of the clocks are wrong, the result is never behind all correct
+/// clocks, so no value is served after its expiry. It is never ahead of all correct clocks either,
+/// unless so many are unknown that one clock stands against another; then the later one is used.
 pub fn majority(known: impl IntoIterator<Item = CalendarMs>, voters: usize) -> Option<CalendarMs> {
     let mut known: Vec<_> = known.into_iter().collect();
     known.sort_unstable();
@@ -337,7 +346,8 @@ mod tests {
         const DAY: u64 = 86_400_000;
         let mut clock = at(1_000_000, 0);
 
-        // The request was sent before the jump, so a whole day may have passed since the leader responded.
+        // The request was sent before the jump, so a whole day may have passed since the leader
+        // responded.
         let (stamp, entry) = (UnixMs(1_000_100), UnixMs(1_000_000));
         clock.fall_back(stamp, MonoMs(50), entry, MonoMs(DAY));
         assert!(clock.read(MonoMs(DAY)) > UnixMs(DAY));

@@ -1,7 +1,8 @@
 //! The time limit of a mint ticket, as measured by its owner.
 //!
-//! The owner must stop sending before the leader expires the ticket and lets another replica mint. So its *budget* is shorter than the
-//! ticket's lifetime, and starts before it requests the ticket. Attempts to revoke a token use the same limit.
+//! The owner must stop sending before the leader expires the ticket and lets another replica mint.
+//! So its *budget* is shorter than the ticket's lifetime, and starts before it requests the ticket.
+//! Attempts to revoke a token use the same limit.
 
 use std::time::Duration;
 
@@ -9,8 +10,8 @@ use evermint_core::time::Clocks;
 
 /// A time limit that is over as soon as *any* clock says so.
 ///
-/// The monotonic clock stops while a machine is suspended, so boot time counts too, and so does a wall
-/// clock that jumps ahead. A wall clock that is set back does not extend the limit.
+/// The monotonic clock stops while a machine is suspended, so boot time counts too, and so does a
+/// wall clock that jumps ahead. A wall clock that is set back does not extend the limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Deadline {
     /// All clocks at the start.
@@ -49,8 +50,8 @@ impl Deadline {
         now.mono.since(self.started.mono).max(by_boot)
     }
 
-    /// Remaining time for the response to a request that was sent. A wall clock that jumps ahead does
-    /// not end it: the response may contain the only copy of a refresh token.
+    /// Remaining time for the response to a request that was sent. A wall clock that jumps ahead
+    /// does not end it: the response may contain the only copy of a refresh token.
     pub fn remaining_for_response(&self, now: Clocks) -> Duration {
         self.budget.saturating_sub(self.spent(now))
     }

@@ -1,7 +1,8 @@
 //! Counts refused calls for the audit trail.
 //!
-//! Anybody who can reach a replica can cause any number of refused calls, which must fill neither the log nor the memory.
-//! So calls with the same caller, method and reason are counted in one record.
+//! Anybody who can reach a replica can cause any number of refused calls, which must fill neither
+//! the log nor the memory. So calls with the same caller, method and reason are counted in one
+//! record.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -18,12 +19,14 @@ const OTHERS: &str = "(others)";
 /// Caller, method and reason.
 type DeniedCallKey = (Origin, String, String);
 
-/// The groups that are not written yet, each with its number of calls and the time of the first one.
+/// The groups that are not written yet, each with its number of calls and the time of the first
+/// one.
 #[derive(Debug, Default)]
 pub struct DeniedCallGroups(BTreeMap<DeniedCallKey, (u64, UnixMs)>);
 
 impl DeniedCallGroups {
-    /// Adds calls to their group. If there are too many groups, a new one is merged into a common group for all others.
+    /// Adds calls to their group. If there are too many groups, a new one is merged into a common
+    /// group for all others.
     pub fn add(&mut self, by: Origin, calls: RefusedCalls<UnixMs>) {
         let mut kind = (by, calls.method, calls.reason);
         if self.0.len() >= KINDS_MAX && !self.0.contains_key(&kind) {

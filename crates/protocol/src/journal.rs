@@ -1,9 +1,9 @@
 //! The entries of a replica's mint journal.
 //!
 //! The journal stores two facts that exist nowhere else: that a request may have been sent, and the
-//! issuer's response. Each is on disk (sealed and synced) before the next step. So after a restart, a
-//! replica knows which of its tickets were never used, and can commit responses that it had received.
-//! There is one entry for each credential, for its newest ticket on this replica.
+//! issuer's response. Each is on disk (sealed and synced) before the next step. So after a restart,
+//! a replica knows which of its tickets were never used, and can commit responses that it had
+//! received. There is one entry for each credential, for its newest ticket on this replica.
 
 use evermint_core::id::{CredentialId, Position, TicketId};
 use evermint_core::mint::SealedMint;
@@ -16,8 +16,8 @@ pub struct JournalEntry {
     pub credential: CredentialId,
     /// The ticket of the mint.
     pub ticket: TicketId,
-    /// A log position at which the ticket was already granted. An older state, for example during the
-    /// replay after a restart, says nothing about the ticket.
+    /// A log position at which the ticket was already granted. An older state, for example during
+    /// the replay after a restart, says nothing about the ticket.
     pub granted: Position,
     /// The recorded progress.
     pub progress: Progress,

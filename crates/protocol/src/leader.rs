@@ -1,10 +1,11 @@
 //! Tasks of the Raft leader: it expires tickets and assigns shards to live replicas.
 //!
-//! Both use the leader's own monotonic clock, so the clocks of different machines need not agree. The leader proposes these
-//! commands itself; they are never forwarded.
+//! Both use the leader's own monotonic clock, so the clocks of different machines need not agree.
+//! The leader proposes these commands itself; they are never forwarded.
 //!
-//! The `replica` crate runs one `Leader` on every replica. It reports heartbeats and applied entries, and proposes the commands that `tick`
-//! returns. A *session* is one run of a replica's process, and the *placement* is the assignment of shards to sessions.
+//! The `replica` crate runs one `Leader` on every replica. It reports heartbeats and applied
+//! entries, and proposes the commands that `tick` returns. A *session* is one run of a replica's
+//! process, and the *placement* is the assignment of shards to sessions.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -26,7 +27,8 @@ pub const EXPIRIES_MAX: usize = 256;
 /// Time after which a proposal without effect is repeated.
 pub const PROPOSAL_RETRY: Duration = Duration::from_secs(1);
 
-/// The leader's tasks on one replica. While another replica leads, it only keeps the timers of tickets.
+/// The leader's tasks on one replica. While another replica leads, it only keeps the timers of
+/// tickets.
 #[derive(Clone, Debug)]
 pub struct Leader {
     lost_after: Duration,
@@ -41,7 +43,8 @@ struct Leadership {
     replicas: BTreeMap<ReplicaId, MemberState>,
     /// The newest placement version that was applied.
     placement: u64,
-    /// The placement version on which the newest assignment was based, and the time of its proposal.
+    /// The placement version on which the newest assignment was based, and the time of its
+    /// proposal.
     assigned: Option<(u64, MonoMs)>,
     /// When the placement is checked next.
     wake: Option<MonoMs>,
@@ -57,7 +60,8 @@ struct MemberState {
     /// The previous session, to ignore its delayed heartbeats.
     previous: Option<SessionId>,
     eligible: bool,
-    /// Time of the newest heartbeat; before the first one, the time when the replica was first seen.
+    /// Time of the newest heartbeat; before the first one, the time when the replica was first
+    /// seen.
     heartbeat: MonoMs,
 }
 
@@ -105,8 +109,8 @@ impl Leader {
         self.leadership = None;
     }
 
-    /// Processes a heartbeat of `replica` in its process `session`. It is `eligible` for shards if it
-    /// is a voter or a learner that has caught up, and is not being drained. The leader sends
+    /// Processes a heartbeat of `replica` in its process `session`. It is `eligible` for shards if
+    /// it is a voter or a learner that has caught up, and is not being drained. The leader sends
     /// heartbeats to itself, too.
     pub fn heartbeat(
         &mut self,
@@ -120,8 +124,9 @@ impl Leader {
         };
         let known = leadership.replicas.get(&replica).copied();
 
-        // A heartbeat of the previous session is a delayed one, unless the newer session has stopped sending heartbeats. The newer one may
-        // have been a copy of the replica that ran while the original was paused.
+        // A heartbeat of the previous session is a delayed one, unless the newer session has
+        // stopped sending heartbeats. The newer one may have been a copy of the replica that ran
+        // while the original was paused.
         let is_delayed = known.is_some_and(|member| {
             member.previous == Some(session) && now.since(member.heartbeat) < self.lost_after
         });
@@ -143,7 +148,8 @@ impl Leader {
         };
         leadership.replicas.insert(replica, member);
 
-        // Check the placement immediately if the replica is new, has restarted, has changed its eligibility, or had timed out.
+        // Check the placement immediately if the replica is new, has restarted, has changed its
+        // eligibility, or had timed out.
         let news = known.is_none_or(|m| {
             m.session != Some(session)
                 || m.eligible != eligible
@@ -154,7 +160,8 @@ impl Leader {
         }
     }
 
-    /// Entries were applied. Call this on followers too. Several calls may be merged into one; that only delays expiries.
+    /// Entries were applied. Call this on followers too. Several calls may be merged into one; that
+    /// only delays expiries.
     pub fn applied(&mut self, state: &State, now: MonoMs) {
         self.timers.follow(state, now);
         if let Some(leadership) = &mut self.leadership {
@@ -162,12 +169,13 @@ impl Leader {
         }
     }
 
-    /// Shortens the timers of *orphaned* tickets, whose owner has restarted. `cluster_time` is called only if there is
-    /// something to check, and returns `None` while the time is unknown.
+    /// Shortens the timers of *orphaned* tickets, whose owner has restarted. `cluster_time` is
+    /// called only if there is something to check, and returns `None` while the time is unknown.
     ///
-    /// A leader that has restarted too has lost its timers, and would wait a whole lifetime again. The process that held an
-    /// orphaned ticket cannot send any more, so the cluster clock is good enough to measure the ticket. In case that clock is
-    /// wrong, the issuer still gets the ticket's margin to finish the old request.
+    /// A leader that has restarted too has lost its timers, and would wait a whole lifetime again.
+    /// The process that held an orphaned ticket cannot send any more, so the cluster clock is good
+    /// enough to measure the ticket. In case that clock is wrong, the issuer still gets the
+    /// ticket's margin to finish the old request.
     pub fn review_orphaned_tickets(
         &mut self,
         state: &State,
@@ -226,7 +234,8 @@ impl Leader {
 }
 
 impl Leadership {
-    /// Updates the known replicas from the state, and schedules a check of the placement if the members or the placement have changed.
+    /// Updates the known replicas from the state, and schedules a check of the placement if the
+    /// members or the placement have changed.
     fn applied(&mut self, state: &State, now: MonoMs) {
         let members = self.replicas.len();
         self.replicas
@@ -252,7 +261,8 @@ impl Leadership {
         self.wake = Some(self.wake.map_or(at, |wake| wake.min(at)));
     }
 
-    /// Returns the command that moves shards to their calculated owners, if one is needed, and the time of the next check.
+    /// Returns the command that moves shards to their calculated owners, if one is needed, and the
+    /// time of the next check.
     fn assign(
         &mut self,
         state: &State,
@@ -285,17 +295,17 @@ impl Leadership {
         (Some(command), Some(now + PROPOSAL_RETRY))
     }
 
-    /// At most [`MOVES_MAX`] shards with their calculated owners. A shard stays with a replica that has
-    /// not sent a heartbeat yet until that replica answers or times out, so a new leader does not move
-    /// shards twice.
+    /// At most [`MOVES_MAX`] shards with their calculated owners. A shard stays with a replica that
+    /// has not sent a heartbeat yet until that replica answers or times out, so a new leader does
+    /// not move shards twice.
     fn moves(
         &self,
         state: &State,
         now: MonoMs,
         lost_after: Duration,
     ) -> Vec<(ShardId, ReplicaId, SessionId)> {
-        // `candidates` take part in the hashing, but only the replicas in `fit` receive shards. The session of an unknown replica is a
-        // dummy.
+        // `candidates` take part in the hashing, but only the replicas in `fit` receive shards. The
+        // session of an unknown replica is a dummy.
         let mut candidates = BTreeMap::new();
         let mut fit = BTreeMap::new();
         for (replica, member) in &self.replicas {

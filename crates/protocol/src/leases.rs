@@ -1,8 +1,9 @@
 //! The leader's record of read leases.
 //!
-//! Each confirmation that the leader sends is a lease: once its receiver has applied the position, it answers reads by
-//! itself until the confirmation is [`RECENT`](crate::reader::RECENT) old. A position is *settled* when each holder of a
-//! lease has applied it. A reader that gets only settled values never gets an older one from another replica.
+//! Each confirmation that the leader sends is a lease: once its receiver has applied the position,
+//! it answers reads by itself until the confirmation is [`RECENT`](crate::reader::RECENT) old. A
+//! position is *settled* when each holder of a lease has applied it. A reader that gets only
+//! settled values never gets an older one from another replica.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,13 +13,15 @@ use evermint_core::time::MonoMs;
 
 use crate::reader::SETTLED;
 
-/// A replica that has not applied a confirmed position after this time gets no lease, so no read waits for it.
+/// A replica that has not applied a confirmed position after this time gets no lease, so no read
+/// waits for it.
 const APPLY_WAIT: Duration = Duration::from_secs(2);
 
 /// The leases of one term. All times are the leader's boot time.
 #[derive(Clone, Debug)]
 pub struct Leases {
-    /// Until this time, leases that earlier leaders granted may still be valid, so no position is settled.
+    /// Until this time, leases that earlier leaders granted may still be valid, so no position is
+    /// settled.
     unknown_until: MonoMs,
     holders: BTreeMap<ReplicaId, Holder>,
 }
@@ -51,8 +54,9 @@ impl Leases {
         }
     }
 
-    /// Records a confirmation for `replica`. A quorum has confirmed the leader at `as_of`. `position` contains
-    /// everything that was committed then, and is at least each earlier result of [`settled`](Self::settled).
+    /// Records a confirmation for `replica`. A quorum has confirmed the leader at `as_of`.
+    /// `position` contains everything that was committed then, and is at least each earlier result
+    /// of [`settled`](Self::settled).
     pub fn grant(
         &mut self,
         replica: ReplicaId,

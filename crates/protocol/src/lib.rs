@@ -2,8 +2,8 @@
 //!
 //! `docs/concepts/README.md` defines the product's terms.
 //!
-//! Nothing here does IO, reads a clock, draws random numbers or uses tokio. The production code and the
-//! simulation in `tests/sim` run the same state machines.
+//! Nothing here does IO, reads a clock, draws random numbers or uses tokio. The production code and
+//! the simulation in `tests/sim` run the same state machines.
 //!
 //! | state machine | task |
 //! | --- | --- |

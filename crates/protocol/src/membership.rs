@@ -1,8 +1,9 @@
-//! Steps by which the leader changes Raft's membership to what the replicated state says. A change that was
-//! interrupted is continued by the next leader.
+//! Steps by which the leader changes Raft's membership to what the replicated state says. A change
+//! that was interrupted is continued by the next leader.
 //!
-//! A registered replica follows the log as a standby; [`voters`](crate::voters) decides which replicas vote. A
-//! replica whose disk was replaced joins under a new id, and the old id is removed once it is lost.
+//! A registered replica follows the log as a standby; [`voters`](crate::voters) decides which
+//! replicas vote. A replica whose disk was replaced joins under a new id, and the old id is removed
+//! once it is lost.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -88,8 +89,8 @@ pub fn next_step(
     (!stray.is_empty()).then_some(MembershipStep::DropLearners(stray))
 }
 
-/// The feature level that every registered replica supports, if it is higher than the cluster's. `supported` is
-/// `None` for a replica that has not sent a heartbeat yet.
+/// The feature level that every registered replica supports, if it is higher than the cluster's.
+/// `supported` is `None` for a replica that has not sent a heartbeat yet.
 pub fn next_feature_level(
     level: u32,
     supported: impl IntoIterator<Item = Option<u32>>,

@@ -1,7 +1,7 @@
 //! Detects *impaired* replicas, which run and send heartbeats, but make no progress or too little.
 //!
-//! [`DiskWatch`] judges the local disk. [`may_own_shards`] and [`successor`] decide when an impaired replica gives up its
-//! shards and its leadership.
+//! [`DiskWatch`] judges the local disk. [`may_own_shards`] and [`successor`] decide when an
+//! impaired replica gives up its shards and its leadership.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,8 +11,8 @@ use evermint_core::time::MonoMs;
 
 use crate::voters::majority;
 
-/// After this time, a sync that has not returned counts as hanging, and a replica that has not applied a committed entry
-/// counts as behind.
+/// After this time, a sync that has not returned counts as hanging, and a replica that has not
+/// applied a committed entry counts as behind.
 pub const STALL: Duration = Duration::from_secs(3);
 
 /// Interval between two syncs that test the disk.
@@ -50,9 +50,11 @@ pub enum Impairment {
         "its disk has lost data, and restoring the data requires a majority of the other replicas"
     )]
 
-    /// Its disk was damaged, or restored from an older snapshot. It does not vote until it has the data again.
+    /// Its disk was damaged, or restored from an older snapshot. It does not vote until it has the
+    /// data again.
     LostData,
-    /// Only a replica of release 0.1.3 reports this: its requests do not reach an issuer. It still counts for a majority.
+    /// Only a replica of release 0.1.3 reports this: its requests do not reach an issuer. It still
+    /// counts for a majority.
     #[error("it cannot send to an issuer that other replicas reach")]
     CannotSend,
 }
@@ -78,7 +80,8 @@ impl Impairment {
     }
 }
 
-/// Whether a replica may own shards. One that is impaired, but has not failed, does only while no replica is healthy.
+/// Whether a replica may own shards. One that is impaired, but has not failed, does only while no
+/// replica is healthy.
 pub fn may_own_shards(impairment: Option<Impairment>, any_is_healthy: bool) -> bool {
     impairment.is_none_or(|impairment| !impairment.is_failure() && !any_is_healthy)
 }
@@ -100,8 +103,8 @@ impl DiskWatch {
         self.running = Some(now);
     }
 
-    /// Records that the sync has returned. A verdict needs slow or failed syncs for [`STALL`], and is lifted after
-    /// two fast ones in a row.
+    /// Records that the sync has returned. A verdict needs slow or failed syncs for [`STALL`], and
+    /// is lifted after two fast ones in a row.
     pub fn end(&mut self, has_failed: bool, now: MonoMs) {
         let began = self.running.take().unwrap_or(now);
         let took = now.since(began);
@@ -150,8 +153,9 @@ pub struct Follower {
     pub lag: u64,
 }
 
-/// The voter to which a leader should hand over: because it makes no progress itself, or because a majority cannot
-/// connect to it. `None` if it should stay, or if the others could not work without it.
+/// The voter to which a leader should hand over: because it makes no progress itself, or because a
+/// majority cannot connect to it. `None` if it should stay, or if the others could not work without
+/// it.
 pub fn successor(
     own: Option<Impairment>,
     followers: &BTreeMap<ReplicaId, Follower>,
@@ -179,7 +183,8 @@ pub fn successor(
     best.map(|(replica, _)| *replica)
 }
 
-/// Whether `replicas` contain a majority of each set of voters. There are two sets while the voters change.
+/// Whether `replicas` contain a majority of each set of voters. There are two sets while the voters
+/// change.
 pub fn is_quorum(voters: &[BTreeSet<ReplicaId>], replicas: &BTreeSet<ReplicaId>) -> bool {
     let has_majority =
         |set: &BTreeSet<ReplicaId>| set.intersection(replicas).count() >= majority(set.len());

@@ -1,12 +1,14 @@
 //! Decides whether a replica may answer a read from its own copy of the state.
 //!
-//! Reads do not go through Raft, so a replica has to know how old its state may be. The leader regularly sends it a *confirmation*: a log
-//! position that includes everything that was committed at a certain time. Once the replica has applied that position, it is *caught up* as
-//! of that time, and its *staleness* is the time since then. The `replica` crate tracks this in a `Freshness`, and the gateway passes the
-//! result to `admit`.
+//! Reads do not go through Raft, so a replica has to know how old its state may be. The leader
+//! regularly sends it a *confirmation*: a log position that includes everything that was committed
+//! at a certain time. Once the replica has applied that position, it is *caught up* as of that
+//! time, and its *staleness* is the time since then. The `replica` crate tracks this in a
+//! `Freshness`, and the gateway passes the result to `admit`.
 //!
-//! A reader must never go back to an older token. Sandboxes ensure that by sending the newest position that they have seen. HTTP clients
-//! remember none, so they get only values that are *settled*: applied by every replica that may answer reads by itself.
+//! A reader must never go back to an older token. Sandboxes ensure that by sending the newest
+//! position that they have seen. HTTP clients remember none, so they get only values that are
+//! *settled*: applied by every replica that may answer reads by itself.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -17,13 +19,13 @@ use evermint_core::time::MonoMs;
 
 use crate::progress::STALL;
 
-/// A replica whose state is at most this old serves readers without a position by itself, and does not ask the
-/// leader.
+/// A replica whose state is at most this old serves readers without a position by itself, and does
+/// not ask the leader.
 pub const RECENT: Duration = Duration::from_secs(1);
 
-/// A value that this replica has had for this time is known to all replicas with a [`RECENT`] state, so no reader gets an older one from
-/// them. The margin over `RECENT` allows for clocks of different speed. Usually the leader can confirm this earlier: see
-/// [`leases`](crate::leases).
+/// A value that this replica has had for this time is known to all replicas with a [`RECENT`]
+/// state, so no reader gets an older one from them. The margin over `RECENT` allows for clocks of
+/// different speed. Usually the leader can confirm this earlier: see [`leases`](crate::leases).
 pub const SETTLED: Duration = Duration::from_millis(1_200);
 
 /// A longer time between two calls of `Freshness::applied` means that the process was paused.
@@ -40,9 +42,11 @@ pub struct Freshness {
     lost_after: Duration,
     /// Everything that was committed by this time is applied here.
     caught_up: Option<MonoMs>,
-    /// The start of the current uninterrupted contact, and the time of the newest heartbeat that was answered.
+    /// The start of the current uninterrupted contact, and the time of the newest heartbeat that
+    /// was answered.
     contact: Option<(MonoMs, MonoMs)>,
-    /// Positions that were applied here, each with its time. The first is the newest one older than [`SETTLED`].
+    /// Positions that were applied here, each with its time. The first is the newest one older than
+    /// [`SETTLED`].
     applied: VecDeque<(MonoMs, Position)>,
     /// Confirmations whose positions are not applied yet, oldest first.
     pending: VecDeque<Pending>,
@@ -61,8 +65,8 @@ struct Pending {
 }
 
 impl Freshness {
-    /// A replica without contact so far. It counts as disconnected when its newest contact is older than
-    /// `lost_after`.
+    /// A replica without contact so far. It counts as disconnected when its newest contact is older
+    /// than `lost_after`.
     pub fn new(lost_after: Duration) -> Self {
         Self {
             lost_after,
@@ -75,12 +79,13 @@ impl Freshness {
         }
     }
 
-    /// Records a leader's confirmation that `position` includes everything that was committed at `as_of`. Call [`reached`](Self::reached)
-    /// next.
+    /// Records a leader's confirmation that `position` includes everything that was committed at
+    /// `as_of`. Call [`reached`](Self::reached) next.
     pub fn confirmed(&mut self, position: Position, as_of: MonoMs, now: MonoMs) {
         self.leader_confirmed(as_of);
         if self.pending.len() == PENDING_MAX {
-            // Drop the second oldest, because the oldest tells how long this replica has been behind.
+            // Drop the second oldest, because the oldest tells how long this replica has been
+            // behind.
             self.pending.remove(1);
         }
         self.pending.push_back(Pending {
@@ -95,7 +100,8 @@ impl Freshness {
         self.confirmed = self.confirmed.max(Some(as_of));
     }
 
-    /// Records that `position` is applied, which makes the replica caught up as of the newest confirmation up to that position.
+    /// Records that `position` is applied, which makes the replica caught up as of the newest
+    /// confirmation up to that position.
     pub fn reached(&mut self, position: Position, now: MonoMs) {
         let reached = self.pending.iter().filter(|p| p.position <= position);
         if let Some(as_of) = reached.map(|pending| pending.as_of).max() {
@@ -115,8 +121,8 @@ impl Freshness {
         oldest.is_some_and(|oldest| now.since(oldest.received).min(self.awake_for(now)) >= STALL)
     }
 
-    /// How long this process has been running without a confirmation. A pause of the process does not count, because it says nothing about
-    /// the leader.
+    /// How long this process has been running without a confirmation. A pause of the process does
+    /// not count, because it says nothing about the leader.
     pub fn without_leader(&self, now: MonoMs) -> Duration {
         let awake = self.awake_for(now);
         self.confirmed.map_or(awake, |at| now.since(at).min(awake))
@@ -128,14 +134,14 @@ impl Freshness {
         awake.map_or(Duration::ZERO, |(since, _)| now.since(since))
     }
 
-    /// Everything that was committed at `as_of` is applied here at `now`. `as_of` is the time at which the
-    /// heartbeat to a leader with a quorum was *sent*.
+    /// Everything that was committed at `as_of` is applied here at `now`. `as_of` is the time at
+    /// which the heartbeat to a leader with a quorum was *sent*.
     pub fn caught_up(&mut self, as_of: MonoMs, now: MonoMs) {
         self.leader_confirmed(as_of);
         self.caught_up = self.caught_up.max(Some(as_of));
 
-        // The contact was at some time between a heartbeat and its response. So any interruption lies between the
-        // previous heartbeat and this response.
+        // The contact was at some time between a heartbeat and its response. So any interruption
+        // lies between the previous heartbeat and this response.
         let unbroken = self.contact.filter(|(_, last)| self.is_near(*last, now));
         let (since, last) = unbroken.unwrap_or((now, as_of));
         self.contact = Some((since, last.max(as_of)));
@@ -152,8 +158,8 @@ impl Freshness {
         unbroken.map_or(Duration::ZERO, |(since, _)| now.since(since))
     }
 
-    /// Records that this replica has applied `position` at `now`. Call it several times a second: a gap counts as a
-    /// pause of the process.
+    /// Records that this replica has applied `position` at `now`. Call it several times a second: a
+    /// gap counts as a pause of the process.
     pub fn applied(&mut self, position: Position, now: MonoMs) {
         self.awake = Some((now - self.awake_for(now), now));
         self.applied.push_back((now, position));
@@ -191,7 +197,8 @@ fn is_settled((at, _): &(MonoMs, Position), now: MonoMs) -> bool {
 pub enum ReadDecision {
     /// Answer it now.
     Serve,
-    /// Wait until this position is applied, with a timeout: the reader has seen it on another replica.
+    /// Wait until this position is applied, with a timeout: the reader has seen it on another
+    /// replica.
     WaitFor(Position),
     /// Send the reader to another replica.
     Refuse(ReadRefusal),
@@ -211,8 +218,8 @@ pub enum ReadRefusal {
     Behind,
 }
 
-/// Decides about a read. `min_generation` is the newest position that the reader has seen; `applied`
-/// is the newest position on this replica.
+/// Decides about a read. `min_generation` is the newest position that the reader has seen;
+/// `applied` is the newest position on this replica.
 pub fn admit(
     applied: Position,
     staleness: Option<Duration>,

@@ -1,9 +1,10 @@
 //! Settles tickets of this replica for which no mint is running, in particular those of earlier
 //! sessions, no matter who owns their shards now.
 //!
-//! The journal is written before a request is sent, so a ticket without a journal entry was never used.
-//! This holds only for the replica's own tickets (a replica id belongs to one disk), and only while no
-//! mint is running for them in this process. [`assumed_entry`] covers a journal that may have lost entries.
+//! The journal is written before a request is sent, so a ticket without a journal entry was never
+//! used. This holds only for the replica's own tickets (a replica id belongs to one disk), and only
+//! while no mint is running for them in this process. [`assumed_entry`] covers a journal that may
+//! have lost entries.
 
 use std::collections::BTreeMap;
 
@@ -50,10 +51,12 @@ impl Recovery {
     }
 }
 
-/// Returns the journal entry with which a credential's ticket is settled. That is usually the `stored` one.
+/// Returns the journal entry with which a credential's ticket is settled. That is usually the
+/// `stored` one.
 ///
-/// A missing entry proves nothing if the journal may have lost entries. So for a ticket of an earlier session that may have
-/// used up material, this assumes [`Progress::Sending`], unless the journal `is_complete` for that ticket.
+/// A missing entry proves nothing if the journal may have lost entries. So for a ticket of an
+/// earlier session that may have used up material, this assumes [`Progress::Sending`], unless the
+/// journal `is_complete` for that ticket.
 pub fn assumed_entry(
     state: &State,
     id: &CredentialId,
@@ -85,9 +88,10 @@ pub fn assumed_entry(
 
 /// Compares one credential with its journal entry.
 ///
-/// Call it for all credentials at the start, and after each change of a credential that has a journal entry or a
-/// ticket of this replica: a ticket that an earlier session requested may still be granted. Tickets of the
-/// *current* session are handled by their [`Owner`](crate::owner::Owner).
+/// Call it for all credentials at the start, and after each change of a credential that has a
+/// journal entry or a ticket of this replica: a ticket that an earlier session requested may still
+/// be granted. Tickets of the *current* session are handled by their
+/// [`Owner`](crate::owner::Owner).
 pub fn recover_one(
     state: &State,
     id: &CredentialId,
@@ -127,8 +131,8 @@ pub fn recover_one(
     recovery
 }
 
-/// The outcome of the credential's open ticket, if this replica knows it. Only valid while no mint is
-/// running for it.
+/// The outcome of the credential's open ticket, if this replica knows it. Only valid while no mint
+/// is running for it.
 pub(crate) fn ticket_outcome(
     credential: &Credential,
     entry: Option<&JournalEntry>,
@@ -148,7 +152,8 @@ pub(crate) fn ticket_outcome(
             ticket: ticket.id,
         })),
         Some(entry) => match &entry.progress {
-            // The response was never stored. Reporting that keeps the cluster from waiting for this journal.
+            // The response was never stored. Reporting that keeps the cluster from waiting for this
+            // journal.
             Progress::Sending if doubt.is_some_and(|d| d.prospect == Prospect::Awaited) => {
                 Some(Command::FailMint(FailMint {
                     credential: credential.id.clone(),
@@ -190,8 +195,8 @@ pub(crate) fn late_response<'a>(
     }
 }
 
-/// Whether this session of this replica can settle the credential's open ticket. No other process can,
-/// no matter who owns the shard.
+/// Whether this session of this replica can settle the credential's open ticket. No other process
+/// can, no matter who owns the shard.
 pub fn can_settle(credential: &Credential, entry: Option<&JournalEntry>, me: Identity) -> bool {
     credential
         .open_ticket()

@@ -1,13 +1,15 @@
 //! Revokes one credential's tokens at the issuer, on the replica that owns its shard.
 //!
-//! This is a simpler state machine than the [mint cycle](crate::owner). Like that one, it decides from the current state, and
-//! treats events only as hints. An attempt is claimed in the log, made within a deadline that starts before the claim, and
-//! settled. It needs no journal, because revoking twice is harmless. After a crash, the claim expires.
+//! This is a simpler state machine than the [mint cycle](crate::owner). Like that one, it decides
+//! from the current state, and treats events only as hints. An attempt is claimed in the log, made
+//! within a deadline that starts before the claim, and settled. It needs no journal, because
+//! revoking twice is harmless. After a crash, the claim expires.
 //!
 //! # Requirements for the caller
-//! Run every [`RevokerAction`] in order. Send one [`RevokerEvent::Proposed`] for each [`RevokerAction::Propose`], one
-//! [`RevokerEvent::Revoked`] for each [`RevokerAction::Revoke`], [`RevokerEvent::Changed`] when the revocation or its shard
-//! changed or a new attempt is allowed, and [`RevokerEvent::Woken`] at the newest [`RevokerAction::WakeAt`].
+//! Run every [`RevokerAction`] in order. Send one [`RevokerEvent::Proposed`] for each
+//! [`RevokerAction::Propose`], one [`RevokerEvent::Revoked`] for each [`RevokerAction::Revoke`],
+//! [`RevokerEvent::Changed`] when the revocation or its shard changed or a new attempt is allowed,
+//! and [`RevokerEvent::Woken`] at the newest [`RevokerAction::WakeAt`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -88,7 +90,8 @@ impl RevocationFacts {
         }
     }
 
-    /// The data for the next attempt, unless the revocation has ended or is held until an operator asks for it.
+    /// The data for the next attempt, unless the revocation has ended or is held until an operator
+    /// asks for it.
     fn work(&self) -> Option<&Work> {
         self.revocation
             .as_ref()?
@@ -103,7 +106,8 @@ impl RevocationFacts {
     }
 }
 
-/// One attempt. Its deadline starts before the claim is proposed, so that it passes before the claim expires.
+/// One attempt. Its deadline starts before the claim is proposed, so that it passes before the
+/// claim expires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct RevokeAttempt {
     number: u32,
@@ -116,7 +120,8 @@ enum RevokerStage {
     Waiting,
     /// The claim was proposed.
     Claiming(RevokeAttempt),
-    /// The state does not show the claim yet, or its outcome is unknown. This lasts until the state shows it or the deadline passes.
+    /// The state does not show the claim yet, or its outcome is unknown. This lasts until the state
+    /// shows it or the deadline passes.
     ClaimUnknown(RevokeAttempt),
     /// The request to the issuer is running.
     Revoking(RevokeAttempt),
@@ -156,7 +161,8 @@ impl Revoker {
         }
     }
 
-    /// Whether the state machine may be dropped: nothing is running, and nothing is left to do here.
+    /// Whether the state machine may be dropped: nothing is running, and nothing is left to do
+    /// here.
     pub fn is_done(&self, facts: &RevocationFacts) -> bool {
         let is_idle = facts.owned.is_none() || facts.work().is_none();
         self.stage == RevokerStage::Waiting && facts.position >= self.min_position && is_idle
@@ -315,7 +321,8 @@ impl Revoker {
         next
     }
 
-    /// Asks for a timer at the next time that the current stage needs attention, unless that timer is already set.
+    /// Asks for a timer at the next time that the current stage needs attention, unless that timer
+    /// is already set.
     fn set_timer(
         &mut self,
         now: Now,

@@ -1,8 +1,9 @@
 //! Measures the lifetime of tickets on a replica's monotonic clock.
 //!
-//! Every replica starts a timer when it applies the grant of a ticket. The owner's time budget began before that, so the
-//! timer cannot run out while the owner may still send (G2). A new leader continues with the timers that it started as a
-//! follower. Otherwise, an election would prolong every ticket, and a retry could miss the issuer's grace period.
+//! Every replica starts a timer when it applies the grant of a ticket. The owner's time budget
+//! began before that, so the timer cannot run out while the owner may still send (G2). A new leader
+//! continues with the timers that it started as a follower. Otherwise, an election would prolong
+//! every ticket, and a retry could miss the issuer's grace period.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -33,7 +34,8 @@ struct Timer {
 }
 
 impl TicketTimers {
-    /// Starts and stops timers. Looks only at the tickets that changed since the last call, because there can be very many.
+    /// Starts and stops timers. Looks only at the tickets that changed since the last call, because
+    /// there can be very many.
     pub(crate) fn follow(&mut self, state: &State, now: MonoMs) {
         let known = std::mem::replace(&mut self.known, state.current_tickets().clone());
 
@@ -57,7 +59,8 @@ impl TicketTimers {
         self.by_end.first().map(|(at, _)| *at)
     }
 
-    /// Returns the expiries to propose now. Their timers start again, because a proposal may have no effect.
+    /// Returns the expiries to propose now. Their timers start again, because a proposal may have
+    /// no effect.
     pub(crate) fn take_expired(&mut self, now: MonoMs) -> Vec<ExpireTicket> {
         let mut expired = Vec::new();
         while expired.len() < EXPIRIES_MAX

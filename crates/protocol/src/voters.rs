@@ -1,9 +1,9 @@
-//! Chooses the voters. The other replicas are standbys: they follow the log, serve reads, and replace a lost
-//! voter.
+//! Chooses the voters. The other replicas are standbys: they follow the log, serve reads, and
+//! replace a lost voter.
 //!
-//! The leader changes the voters only if the new set tolerates more failures than the old one. So their
-//! number is always odd, and a replica can join and leave without an effect. These are pure functions of the
-//! leader's observations; [`Observer`] converts contacts to [`VoterHealth`].
+//! The leader changes the voters only if the new set tolerates more failures than the old one. So
+//! their number is always odd, and a replica can join and leave without an effect. These are pure
+//! functions of the leader's observations; [`Observer`] converts contacts to [`VoterHealth`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -42,7 +42,8 @@ pub fn majority(voters: usize) -> usize {
     voters / 2 + 1
 }
 
-/// Returns how many of `voters` may fail before writes stop; `None` if there is no majority already.
+/// Returns how many of `voters` may fail before writes stop; `None` if there is no majority
+/// already.
 pub fn tolerated_failures(
     voters: &BTreeSet<ReplicaId>,
     members: &RegisteredReplicas,
@@ -51,8 +52,8 @@ pub fn tolerated_failures(
     answering.checked_sub(majority(voters.len()))
 }
 
-/// Returns the replicas that should vote instead of `voters`; `None` if no change helps, or if the present or
-/// the next voters have no majority.
+/// Returns the replicas that should vote instead of `voters`; `None` if no change helps, or if the
+/// present or the next voters have no majority.
 ///
 /// Voters that are not registered any more always lose their vote.
 pub fn next_voters(
@@ -66,14 +67,16 @@ pub fn next_voters(
         return None;
     }
 
-    // The margin of a set is how many more voters it can lose. A voter that is only silent for a moment does not count as lost.
+    // The margin of a set is how many more voters it can lose. A voter that is only silent for a
+    // moment does not count as lost.
     let margin = |set: &BTreeSet<ReplicaId>| {
         let lost = |id: &&ReplicaId| members.get(id).is_none_or(|h| *h == VoterHealth::Lost);
         let lost = set.iter().filter(lost).count();
         (set.len() - lost).cast_signed() - majority(set.len()).cast_signed()
     };
 
-    // Lower ranks are preferred. Current voters come first, so that the set changes as little as possible.
+    // Lower ranks are preferred. Current voters come first, so that the set changes as little as
+    // possible.
     let rank = |id: ReplicaId, health: VoterHealth| match (voters.contains(&id), health) {
         (true, _) if id == leader => Some(0),
         (true, VoterHealth::Stable | VoterHealth::Settling) => Some(1),
@@ -129,8 +132,8 @@ pub fn are_final(
         && next_voters(leader, voters, &members).is_none()
 }
 
-/// Returns the voters that an operator chose, if they can replace `voters` now. Like [`next_voters`], it
-/// never loses a majority.
+/// Returns the voters that an operator chose, if they can replace `voters` now. Like
+/// [`next_voters`], it never loses a majority.
 pub fn chosen_voters(
     chosen: &BTreeSet<ReplicaId>,
     voters: &BTreeSet<ReplicaId>,
@@ -140,8 +143,8 @@ pub fn chosen_voters(
     (next != *voters && tolerated_failures(&next, members).is_some()).then_some(next)
 }
 
-/// Checks that an operator may choose these voters: they have a majority, also while replicas that did
-/// not vote before catch up.
+/// Checks that an operator may choose these voters: they have a majority, also while replicas that
+/// did not vote before catch up.
 ///
 /// # Errors
 /// The replicas that are missing.
@@ -226,17 +229,18 @@ pub struct Contact {
     pub caught_up: bool,
 }
 
-/// Determines the health of replicas from their contacts over time. A new leader starts without observations.
+/// Determines the health of replicas from their contacts over time. A new leader starts without
+/// observations.
 #[derive(Clone, Debug)]
 pub struct Observer {
     /// A replica does not answer if it was silent for this long.
     silent_after: Duration,
-    /// A replica is stable after it was caught up for this long, and lost if it is silent for `silent_after`
-    /// plus this time.
+    /// A replica is stable after it was caught up for this long, and lost if it is silent for
+    /// `silent_after` plus this time.
     stable_after: Duration,
     seen: BTreeMap<ReplicaId, HealthSince>,
-    /// First and last observation without a pause: while this process was stopped, the silence of others
-    /// means nothing.
+    /// First and last observation without a pause: while this process was stopped, the silence of
+    /// others means nothing.
     awake: Option<(MonoMs, MonoMs)>,
 }
 
@@ -282,7 +286,8 @@ impl Observer {
                 .last_contact
                 .is_some_and(|last_contact| now.since(last_contact) < self.silent_after);
 
-            // A replica without any contact counts as if it had just answered when it was first seen.
+            // A replica without any contact counts as if it had just answered when it was first
+            // seen.
             let silence = now.since(contact.last_contact.unwrap_or(seen.first).max(awake));
 
             seen.steady_since = match answers && contact.caught_up {

@@ -1,7 +1,7 @@
 //! The configuration of a replica.
 //!
-//! The `server` crate builds it from the replica's settings, and passes it to `Node::start`. Settings that all replicas share are in the
-//! replicated state instead.
+//! The `server` crate builds it from the replica's settings, and passes it to `Node::start`.
+//! Settings that all replicas share are in the replicated state instead.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -24,7 +24,8 @@ pub struct Config {
     pub data_dir: PathBuf,
     /// Address to listen on for other replicas. Port 0 chooses a free one.
     pub listen: SocketAddr,
-    /// Address at which other replicas reach this one, `host:port`; `None` means the listen address.
+    /// Address at which other replicas reach this one, `host:port`; `None` means the listen
+    /// address.
     pub peer_address: Option<String>,
     /// URL at which clients reach this replica. Other replicas pass it on.
     pub api_address: String,
@@ -39,7 +40,8 @@ pub struct Config {
     pub tls: Option<Tls>,
     /// Intervals and timeouts of replication.
     pub timing: RaftTiming,
-    /// Maximum size of the log in bytes. When it is exceeded, a checkpoint of the state replaces the older half.
+    /// Maximum size of the log in bytes. When it is exceeded, a checkpoint of the state replaces
+    /// the older half.
     pub log_bytes: u64,
     /// Memory that the store may use as a cache, in bytes.
     pub cache_bytes: u64,
@@ -50,9 +52,9 @@ pub struct Config {
 /// The start of a new cluster.
 #[derive(Clone, Debug)]
 pub struct BootstrapConfig {
-    /// Number of replicas without a cluster, including this one, that have to find each other first. The one
-    /// with the smallest peer address then starts the cluster, and the others join it. With `None`, this replica
-    /// starts a cluster only after [`init`](crate::init).
+    /// Number of replicas without a cluster, including this one, that have to find each other
+    /// first. The one with the smallest peer address then starts the cluster, and the others join
+    /// it. With `None`, this replica starts a cluster only after [`init`](crate::init).
     pub expect: Option<usize>,
     /// The settings of the cluster.
     pub settings: Settings,
@@ -91,36 +93,39 @@ pub struct PeerTlsFiles {
     pub ca: PathBuf,
     /// The name in the peers' certificates; `None` means the host of their address.
     pub server_name: Option<String>,
-    /// Hosts whose replicas may join, besides those of [`Config::peers`]. Has no effect if all certificates
-    /// have the same name.
+    /// Hosts whose replicas may join, besides those of [`Config::peers`]. Has no effect if all
+    /// certificates have the same name.
     pub allow: Vec<String>,
 }
 
 /// Intervals and timeouts of the replication protocol.
 ///
-/// Replacing a lost leader takes its lease, which is `election_timeout_max`, plus a random time between the two election timeouts.
+/// Replacing a lost leader takes its lease, which is `election_timeout_max`, plus a random time
+/// between the two election timeouts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RaftTiming {
     /// Interval of the leader's heartbeats to each follower.
     pub heartbeat: Duration,
-    /// Minimum time without a message from the leader after which a replica stands for election. Responses to
-    /// heartbeats and votes have to arrive within it, so it must be longer than the round trip between any two replicas.
+    /// Minimum time without a message from the leader after which a replica stands for election.
+    /// Responses to heartbeats and votes have to arrive within it, so it must be longer than the
+    /// round trip between any two replicas.
     pub election_timeout_min: Duration,
     /// Maximum of this time, and the length of the leader's lease.
     pub election_timeout_max: Duration,
     /// Interval of each replica's heartbeats to the leader.
     pub status_interval: Duration,
-    /// Time without a heartbeat after which the leader assigns a replica's shards to other replicas.
+    /// Time without a heartbeat after which the leader assigns a replica's shards to other
+    /// replicas.
     pub lost_after: Duration,
-    /// How long a replica has to be caught up before it may become a voter. A voter that is silent for
-    /// `lost_after` plus this time loses its vote to a standby.
+    /// How long a replica has to be caught up before it may become a voter. A voter that is silent
+    /// for `lost_after` plus this time loses its vote to a standby.
     pub stable_after: Duration,
     /// How long a proposal is retried.
     pub propose: Duration,
     /// How long sending and installing one snapshot may take.
     pub snapshot: Duration,
-    /// How long deleted secrets stay in the log while a replica is down, so that it can catch up without a
-    /// snapshot.
+    /// How long deleted secrets stay in the log while a replica is down, so that it can catch up
+    /// without a snapshot.
     pub absence: Duration,
 }
 
@@ -143,7 +148,8 @@ impl Default for RaftTiming {
 /// The default of [`Config::log_bytes`].
 const LOG_BYTES: u64 = 64 * 1024 * 1024;
 
-/// The default of [`Config::cache_bytes`]. Reads use the state in memory, so only writes need this cache.
+/// The default of [`Config::cache_bytes`]. Reads use the state in memory, so only writes need this
+/// cache.
 pub const CACHE_BYTES: u64 = 8 * 1024 * 1024;
 
 impl Config {

@@ -42,8 +42,8 @@ pub enum Error {
         .0.display()
     )]
     UnknownFormat(PathBuf),
-    /// The store is damaged, so the replica must not vote. While a majority of the others runs, it can join
-    /// again with an empty data directory.
+    /// The store is damaged, so the replica must not vote. While a majority of the others runs, it
+    /// can join again with an empty data directory.
     #[error(
         "the store is damaged: {0}; keep the data directory. If a majority of the replicas runs, start this one with an empty directory; if not, `evermint cluster recover` saves what is intact (\"A damaged replica\" in docs/guides/troubleshooting.md)"
     )]

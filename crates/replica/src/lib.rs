@@ -1,9 +1,11 @@
-//! Consensus: the log, state machine and membership of one replica, and its messages to other replicas.
+//! Consensus: the log, state machine and membership of one replica, and its messages to other
+//! replicas.
 //!
 //! `docs/concepts/README.md` defines the product's terms.
 //!
-//! Only this crate knows openraft and sled. [`Node`] implements the ports [`Proposer`](evermint_core::port::Proposer) and
-//! [`StateView`](evermint_core::port::StateView), and owns everything here.
+//! Only this crate knows openraft and sled. [`Node`] implements the ports
+//! [`Proposer`](evermint_core::port::Proposer) and [`StateView`](evermint_core::port::StateView),
+//! and owns everything here.
 //!
 //! | folder | topic |
 //! | --- | --- |

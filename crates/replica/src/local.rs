@@ -1,11 +1,13 @@
-//! `Local`: the state that all tasks of a running replica share, and their common queries about leadership, freshness and health.
+//! `Local`: the state that all tasks of a running replica share, and their common queries about
+//! leadership, freshness and health.
 //!
 //! `Node` creates it once Raft has started. It uses these terms:
 //! - A *session* is one run of the replica's process.
-//! - A *confirmation* is the leader's statement that a log position includes everything that was committed at a certain time. A replica
-//!   that has applied that position is *caught up* as of that time, and may answer reads for a short while: it holds a *read lease*.
-//! - A position is *settled* once every holder of a read lease has applied it. HTTP readers, who remember no position, get only settled
-//!   values, so that they never go back to an older token.
+//! - A *confirmation* is the leader's statement that a log position includes everything that was
+//!   committed at a certain time. A replica that has applied that position is *caught up* as of
+//!   that time, and may answer reads for a short while: it holds a *read lease*.
+//! - A position is *settled* once every holder of a read lease has applied it. HTTP readers, who
+//!   remember no position, get only settled values, so that they never go back to an older token.
 //!
 //! `docs/internals/health.md` explains the design.
 
@@ -80,7 +82,8 @@ pub(crate) struct Local {
     pub(crate) settled: watch::Sender<Position>,
     /// The newest position for which a reader is waiting until it is settled.
     pub(crate) wanted: watch::Sender<Position>,
-    /// When the last append arrived, or on the leader, when a quorum last confirmed it. In boot time.
+    /// When the last append arrived, or on the leader, when a quorum last confirmed it. In boot
+    /// time.
     pub(crate) appended: Mutex<MonoMs>,
     /// When the leader last responded to a heartbeat, or this replica last led. In boot time.
     pub(crate) reported: Mutex<MonoMs>,
@@ -217,7 +220,8 @@ impl Local {
         self.raft.metrics().borrow_watched().clone()
     }
 
-    /// The newest leader that this replica knows. Messages count too, because Raft's task stops while the disk hangs.
+    /// The newest leader that this replica knows. Messages count too, because Raft's task stops
+    /// while the disk hangs.
     pub(crate) fn leader_id(&self) -> Option<LeaderId> {
         let (vote, is_elected) = {
             let metrics = self.raft.server_metrics();
@@ -295,8 +299,8 @@ impl Local {
         state.replicas.keys().map(|id| (*id, health(id))).collect()
     }
 
-    /// Whether a replica was removed: it is neither in the state nor in Raft's membership, which changes
-    /// later.
+    /// Whether a replica was removed: it is neither in the state nor in Raft's membership, which
+    /// changes later.
     pub(crate) fn was_removed(&self, replica: ReplicaId) -> bool {
         let state = self.views.state();
         let is_unknown = replica.0 >= state.meta.next_replica;
@@ -323,8 +327,8 @@ impl Local {
         self.batcher.submit(proposal).await
     }
 
-    /// On the leader, returns a *read index*: a position that includes everything that was committed before the call. A quorum confirms the
-    /// leadership anew for each call.
+    /// On the leader, returns a *read index*: a position that includes everything that was
+    /// committed before the call. A quorum confirms the leadership anew for each call.
     ///
     /// # Errors
     /// If this replica is not the leader, or reaches no quorum.
@@ -344,7 +348,8 @@ impl Local {
         Ok(state.meta.position)
     }
 
-    /// On the leader, has a quorum confirm its leadership. This renews its own freshness, and the basis of the leases that it grants.
+    /// On the leader, has a quorum confirm its leadership. This renews its own freshness, and the
+    /// basis of the leases that it grants.
     pub(crate) async fn confirm(&self) -> Result<(), ConfirmError> {
         let as_of = self.clock.boot();
 
@@ -355,8 +360,8 @@ impl Local {
 
         self.confirmed_position().await?;
 
-        // A confirmed leader sets the clock, as its entries do. Otherwise a leader that was just started would continue at
-        // the time of its last entry, and serve expired tokens.
+        // A confirmed leader sets the clock, as its entries do. Otherwise a leader that was just
+        // started would continue at the time of its last entry, and serve expired tokens.
         self.views.clock_pushed(self.clock.synchronize(stamp));
         if self.leader_id() == Some(leader) && leader.1 == self.me.replica {
             self.leases.confirmed(leader, as_of);
@@ -368,7 +373,8 @@ impl Local {
         Ok(())
     }
 
-    /// Records a confirmation from the leader. The leader made it no earlier than `after`, in this replica's boot time.
+    /// Records a confirmation from the leader. The leader made it no earlier than `after`, in this
+    /// replica's boot time.
     pub(crate) fn take_confirmation(&self, confirmed: wire::Confirmed, after: MonoMs) {
         let now = self.clock.boot();
         let as_of = after.min(now) - Duration::from_millis(confirmed.age_ms);
@@ -379,7 +385,8 @@ impl Local {
         }
     }
 
-    /// Records that an append has arrived, and accepts its lease if that is addressed to this session.
+    /// Records that an append has arrived, and accepts its lease if that is addressed to this
+    /// session.
     pub(crate) fn take_append(&self, lease: Option<wire::Lease>) {
         *lock(&self.appended) = self.clock.boot();
         if let Some(lease) = lease.filter(|lease| lease.session == self.short_session())
@@ -392,8 +399,8 @@ impl Local {
         }
     }
 
-    /// The receipt for the response to an append. The leader echoes its clock reading in the next lease, which lets this replica date the
-    /// lease on its own clock.
+    /// The receipt for the response to an append. The leader echoes its clock reading in the next
+    /// lease, which lets this replica date the lease on its own clock.
     pub(crate) fn receipt(&self) -> wire::Receipt {
         wire::Receipt {
             session: self.short_session(),
@@ -469,8 +476,8 @@ impl Local {
         lock(&self.freshness).awake_for(self.clock.boot())
     }
 
-    /// Whether this replica fails to apply entries that it knows to be committed. A replica that only lacks a leader to send them does not
-    /// count as behind, and serves what it has.
+    /// Whether this replica fails to apply entries that it knows to be committed. A replica that
+    /// only lacks a leader to send them does not count as behind, and serves what it has.
     pub(crate) fn is_behind(&self) -> bool {
         let lacks_entries = lock(&self.freshness).is_behind(self.clock.boot());
         self.stuck.load(Ordering::Relaxed)

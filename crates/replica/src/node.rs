@@ -1,7 +1,7 @@
 //! [`Node`], the handle of one running replica.
 //!
-//! It opens the data directory, joins or bootstraps a cluster, and starts Raft and the background tasks. Other crates use it
-//! through the traits [`Proposer`] and [`StateView`].
+//! It opens the data directory, joins or bootstraps a cluster, and starts Raft and the background
+//! tasks. Other crates use it through the traits [`Proposer`] and [`StateView`].
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -86,12 +86,12 @@ impl Node {
         !data_dir.join(IDENTITY).exists()
     }
 
-    /// Starts a replica: continues with its data directory, or starts or joins a cluster. Returns when it is
-    /// a member; it may still be catching up. Waits for its peers without a time limit.
+    /// Starts a replica: continues with its data directory, or starts or joins a cluster. Returns
+    /// when it is a member; it may still be catching up. Waits for its peers without a time limit.
     ///
     /// # Errors
-    /// [`Error::Config`], [`Error::InUse`], [`Error::WrongKek`], [`Error::Newer`], [`Error::Damaged`] and
-    /// [`Error::Io`] prevent the start.
+    /// [`Error::Config`], [`Error::InUse`], [`Error::WrongKek`], [`Error::Newer`],
+    /// [`Error::Damaged`] and [`Error::Io`] prevent the start.
     pub fn start(config: Config) -> BoxFuture<'static, Result<Self, Error>> {
         // Without the box, each crate that calls this would compile the whole replica again.
         Box::pin(Self::try_start(config))
@@ -114,7 +114,8 @@ impl Node {
             .clone()
             .unwrap_or_else(|| listen.to_string());
 
-        // Listen first, because replicas that bootstrap together have to find each other before any is a member.
+        // Listen first, because replicas that bootstrap together have to find each other before any
+        // is a member.
         let stop = CancellationToken::new();
         let stop_on_drop = stop.clone().drop_guard();
         let tasks = TaskTracker::new();
@@ -167,7 +168,8 @@ impl Node {
         let peer_status = Arc::new(peer_status);
         let leases = Arc::new(LeaseBook::new(clock.clone(), views.clone()));
 
-        // Before Raft starts, compare histories with the peers: this disk may have been restored from an older snapshot.
+        // Before Raft starts, compare histories with the peers: this disk may have been restored
+        // from an older snapshot.
         let trust = DiskTrust::new(&config.data_dir, &disk)?;
         let survey = Survey {
             me,
@@ -301,7 +303,8 @@ impl Node {
         status::collect(&self.0.local, self.disk_bytes())
     }
 
-    /// Like [`status`](Self::status), with 0 for `disk_bytes`. It does not block on the disk, so it suits polling.
+    /// Like [`status`](Self::status), with 0 for `disk_bytes`. It does not block on the disk, so it
+    /// suits polling.
     pub fn status_without_disk(&self) -> Status {
         status::collect(&self.0.local, 0)
     }
@@ -316,7 +319,8 @@ impl Node {
         disk::bytes(&self.0.data_dir)
     }
 
-    /// Makes all replicas erase the secrets that were deleted up to `position` immediately, instead of with the next batch.
+    /// Makes all replicas erase the secrets that were deleted up to `position` immediately, instead
+    /// of with the next batch.
     pub fn erase_up_to(&self, position: Position) {
         raise(
             &self.0.local.erase_up_to,
@@ -354,13 +358,14 @@ impl Node {
         *lock(&self.0.local.backups) = backups;
     }
 
-    /// Lets a replica finish its mints, removes it on behalf of `by`, and waits until it has no vote. Its id is never
-    /// used again; to join again, it needs an empty data directory.
+    /// Lets a replica finish its mints, removes it on behalf of `by`, and waits until it has no
+    /// vote. Its id is never used again; to join again, it needs an empty data directory.
     ///
     /// # Errors
     /// [`Error::Refused`] if there is no such replica, [`Error::Config`] if it is the last one,
     /// [`Error::NoMajority`] if too few of the others answer, [`Error::Propose`] if no leader does,
-    /// [`Error::StillMints`] if its mints take longer, and [`Error::StillVotes`] if the replica was removed, but its vote is still needed.
+    /// [`Error::StillMints`] if its mints take longer, and [`Error::StillVotes`] if the replica was
+    /// removed, but its vote is still needed.
     pub async fn remove_replica(
         &self,
         by: Option<Origin>,
@@ -394,11 +399,12 @@ impl Node {
         members::vote_removed(local, replica).await
     }
 
-    /// Makes these replicas the voters, for the caller `by`. Without any, the leader chooses the voters again.
+    /// Makes these replicas the voters, for the caller `by`. Without any, the leader chooses the
+    /// voters again.
     ///
     /// # Errors
-    /// [`Error::VotersMissing`] if they would have no majority, [`Error::Refused`] if one of them is no member,
-    /// [`Error::Propose`] if no leader answers.
+    /// [`Error::VotersMissing`] if they would have no majority, [`Error::Refused`] if one of them
+    /// is no member, [`Error::Propose`] if no leader answers.
     pub async fn choose_voters(
         &self,
         by: Option<Origin>,
@@ -412,20 +418,20 @@ impl Node {
         answer.outcome.map(drop).map_err(Error::from)
     }
 
-    /// Starts to replace the cluster's certificate authority, for the caller `by`. The leader continues as
-    /// soon as all replicas trust the next one.
+    /// Starts to replace the cluster's certificate authority, for the caller `by`. The leader
+    /// continues as soon as all replicas trust the next one.
     ///
     /// # Errors
-    /// [`Error::Refused`] if it is being replaced, or if certificates come from files; [`Error::Propose`] if no leader
-    /// answers.
+    /// [`Error::Refused`] if it is being replaced, or if certificates come from files;
+    /// [`Error::Propose`] if no leader answers.
     pub async fn replace_authority(&self, by: Option<Origin>) -> Result<(), Error> {
         let built_in = self.0.security.built_in();
         let built_in = built_in.ok_or(Error::Refused(Refusal::NoClusterCa))?;
         certificates::replace_ca(built_in, &self.0.local, by).await
     }
 
-    /// Leaves the cluster permanently, and returns when this replica has no vote. The caller has to call
-    /// [`shutdown`](Self::shutdown) next. After a restart, it joins as a new replica.
+    /// Leaves the cluster permanently, and returns when this replica has no vote. The caller has to
+    /// call [`shutdown`](Self::shutdown) next. After a restart, it joins as a new replica.
     ///
     /// # Errors
     /// As [`remove_replica`](Self::remove_replica). The data directory is still needed then.
@@ -441,7 +447,8 @@ impl Node {
             tokio::time::sleep(local.timing.status_interval).await;
         }
 
-        // Mark the directory only now: a single voter has the only complete copy of the data until a standby has taken its vote.
+        // Mark the directory only now: a single voter has the only complete copy of the data until
+        // a standby has taken its vote.
         let mut identity = self.0.identity;
         identity.left = true;
         identity.write(&self.0.data_dir.join(IDENTITY))
@@ -456,8 +463,8 @@ impl Node {
         let _ = tokio::time::timeout(bound, heartbeat::send_status(local)).await;
     }
 
-    /// Returns the reason when the replica stops because of an error, such as a failed disk. The process has
-    /// to end then, and be restarted.
+    /// Returns the reason when the replica stops because of an error, such as a failed disk. The
+    /// process has to end then, and be restarted.
     pub async fn failed(&self) -> Error {
         let mut metrics = self.0.local.raft.metrics();
         let stopped = metrics.wait_until(|m| m.running_state.is_err()).await;
@@ -489,8 +496,8 @@ impl Node {
         }
     }
 
-    /// Converts the data directory to the format of release 0.1.1, to which an operator may roll back until the cluster has
-    /// feature level 3.
+    /// Converts the data directory to the format of release 0.1.1, to which an operator may roll
+    /// back until the cluster has feature level 3.
     async fn prepare_rollback(&self) -> Result<(), Error> {
         let meta = &self.state().meta;
         if meta.settings.is_none() || self.state().has(Feature::LogFiles) {

@@ -100,12 +100,13 @@ pub(crate) fn collect(local: &Local, disk_bytes: u64) -> Status {
     let leads = has_leader && local.leads();
     let report_age = local.clock.boot().since(*lock(&local.reported));
 
-    // The health of the others comes from the leader, so it counts only while this replica leads or is in contact with the leader.
+    // The health of the others comes from the leader, so it counts only while this replica leads or
+    // is in contact with the leader.
     let is_informed = leads || has_leader && report_age.min(local.awake_for()) <= local.patience();
     let is_failed = local.impairment().is_some_and(Impairment::is_failure);
     for (id, health) in &mut health {
-        // Show a replica as silent if its reported health cannot be trusted: this one if it has failed, and the others if the report is
-        // outdated.
+        // Show a replica as silent if its reported health cannot be trusted: this one if it has
+        // failed, and the others if the report is outdated.
         let is_silent = match *id == local.me.replica {
             true => is_failed,
             false => !is_informed,
@@ -122,7 +123,8 @@ pub(crate) fn collect(local: &Local, disk_bytes: u64) -> Status {
         role: match (&metrics.running_state, metrics.state) {
             (Err(_), _) | (_, ServerState::Shutdown) => RaftRole::Stopped,
             (_, ServerState::Leader) if leads => RaftRole::Leader,
-            // Raft can still report the leader role while its task hangs, or after the majority is lost.
+            // Raft can still report the leader role while its task hangs, or after the majority is
+            // lost.
             (_, ServerState::Leader) if leader.is_some() => RaftRole::Follower,
             (_, ServerState::Leader) => RaftRole::Candidate,
             (_, ServerState::Follower) => RaftRole::Follower,

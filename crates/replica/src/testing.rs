@@ -1,5 +1,5 @@
-//! The store without the rest of the replica, for the power-loss test: it writes as Raft would, and reads
-//! back the data after a power cut.
+//! The store without the rest of the replica, for the power-loss test: it writes as Raft would, and
+//! reads back the data after a power cut.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -59,8 +59,8 @@ fn stopped(e: impl std::fmt::Display) -> Error {
 }
 
 impl BareStore {
-    /// Opens or creates the store in `dir`, checks it, and applies the log entries that the state machine
-    /// does not have.
+    /// Opens or creates the store in `dir`, checks it, and applies the log entries that the state
+    /// machine does not have.
     ///
     /// # Errors
     /// As [`Node::start`](crate::Node::start).
@@ -216,7 +216,8 @@ impl BareStore {
         self.log.queue.flush().await.map_err(stopped)
     }
 
-    /// Installs a snapshot that is `ahead` entries ahead of the log, as a replica does after a long time.
+    /// Installs a snapshot that is `ahead` entries ahead of the log, as a replica does after a long
+    /// time.
     ///
     /// # Errors
     /// [`Error::Stopped`] when the disk fails.

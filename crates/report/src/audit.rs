@@ -7,7 +7,8 @@ use evermint_proto::v1::mint_event::End;
 use crate::page::{Cell, Tone};
 use crate::words::{name, text_or};
 
-/// The name of a credential. If its provider was deleted, `provider` is empty, and the id is shown instead.
+/// The name of a credential. If its provider was deleted, `provider` is empty, and the id is shown
+/// instead.
 fn credential(provider: &str, provider_id: &str, key: &str) -> String {
     format!("{}/{key}", text_or(provider, provider_id))
 }

@@ -1,4 +1,5 @@
-//! Table rows for the API calls that a sandbox's program has made, as its Evermint agent has reported them.
+//! Table rows for the API calls that a sandbox's program has made, as its Evermint agent has
+//! reported them.
 
 use evermint_proto::v1;
 

@@ -1,7 +1,8 @@
-//! The exported audit trail, which can be checked without the cluster: one JSON object per line, with the
-//! fields of a record, the digest of the record before it, and its own digest.
+//! The exported audit trail, which can be checked without the cluster: one JSON object per line,
+//! with the fields of a record, the digest of the record before it, and its own digest.
 //!
-//! The records form hash chains, so a changed or missing record breaks a digest. `Chains::add` verifies an export line by line.
+//! The records form hash chains, so a changed or missing record breaks a digest. `Chains::add`
+//! verifies an export line by line.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! Describes changes of a refresh that apply only once a mint has tested them, for the command line, `doctor` and the console.
+//! Describes changes of a refresh that apply only once a mint has tested them, for the command
+//! line, `doctor` and the console.
 
 use evermint_core::change::ChangeState;
 use evermint_proto::v1;
@@ -14,7 +15,8 @@ pub fn untested(refresh: &v1::RefreshStatus) -> Option<ChangeState> {
     }
 }
 
-/// The cause of a problem. Empty if the status only reports an untested change, which is no failure.
+/// The cause of a problem. Empty if the status only reports an untested change, which is no
+/// failure.
 pub fn problem(refresh: &v1::RefreshStatus) -> &str {
     match untested(refresh) {
         Some(state) if refresh.cause == state.description() => "",

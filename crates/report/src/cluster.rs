@@ -4,7 +4,8 @@ use evermint_proto::v1;
 
 use crate::page::{Cell, Tone, span};
 
-/// A larger difference between a replica's wall clock and the cluster clock is reported, in milliseconds.
+/// A larger difference between a replica's wall clock and the cluster clock is reported, in
+/// milliseconds.
 const CLOCK_DIFFERENCE_MS: u64 = 1_000;
 
 /// Problems of the cluster, and the reasons why replicas do not vote.

@@ -1,4 +1,5 @@
-//! Connections, and the problems of connectors and webhooks, for `doctor`, `explain` and the console.
+//! Connections, and the problems of connectors and webhooks, for `doctor`, `explain` and the
+//! console.
 
 use evermint_core::change::ChangeState;
 use evermint_proto::v1;

@@ -1,4 +1,5 @@
-//! The explanation of a credential, for `evermint explain` and the console: its state, its recent mints, and what it is waiting for.
+//! The explanation of a credential, for `evermint explain` and the console: its state, its recent
+//! mints, and what it is waiting for.
 
 use evermint_proto::v1;
 use evermint_proto::v1::audit_record::Event;
@@ -74,7 +75,8 @@ fn ownership_reason(owner: &v1::Owner, failover: Option<&v1::Failover>) -> Strin
 }
 
 impl Explanation {
-    /// Builds the explanation. `mints` are the newest audit records of mints, oldest first, or the reason why the caller cannot read them.
+    /// Builds the explanation. `mints` are the newest audit records of mints, oldest first, or the
+    /// reason why the caller cannot read them.
     pub fn new(
         refresh: v1::RefreshStatus,
         mints: anyhow::Result<Vec<v1::AuditRecord>>,
@@ -198,7 +200,8 @@ impl Explanation {
         next
     }
 
-    /// What an operator can do: the remedy in the status, or else one for what the credential is waiting for.
+    /// What an operator can do: the remedy in the status, or else one for what the credential is
+    /// waiting for.
     pub fn remedy(&self) -> &str {
         match (self.refresh.remedy.as_str(), self.waits_for) {
             ("", WaitsFor::Quorum) => {

@@ -1,6 +1,8 @@
-//! Describes the state of a cluster in text and tables, so that the command line and the console use the same words.
+//! Describes the state of a cluster in text and tables, so that the command line and the console
+//! use the same words.
 //!
-//! Most functions take messages of the API, and return the cells and rows of `page`. `chain` verifies an exported audit trail.
+//! Most functions take messages of the API, and return the cells and rows of `page`. `chain`
+//! verifies an exported audit trail.
 //!
 //! `docs/concepts/README.md` defines the product's terms.
 

@@ -1,4 +1,5 @@
-//! Text output: tables that fit the terminal, lists of fields, and relative times such as "in 41 min".
+//! Text output: tables that fit the terminal, lists of fields, and relative times such as "in 41
+//! min".
 //!
 //! A [`Page`] only collects the text, so tests need no terminal.
 
@@ -128,8 +129,8 @@ pub struct Style {
 }
 
 impl Style {
-    /// The style for standard output. Without a terminal, there are neither colours nor a width; `NO_COLOR` turns
-    /// colours off.
+    /// The style for standard output. Without a terminal, there are neither colours nor a width;
+    /// `NO_COLOR` turns colours off.
     pub fn of_stdout() -> Self {
         let stdout = std::io::stdout();
         let terminal = stdout.is_terminal();
@@ -189,7 +190,8 @@ impl Page {
         }
     }
 
-    /// Adds a table that fits the terminal, with one row for each item, or the text `empty` if there are none.
+    /// Adds a table that fits the terminal, with one row for each item, or the text `empty` if
+    /// there are none.
     pub fn table<T>(
         &mut self,
         items: impl IntoIterator<Item = T>,

@@ -1,7 +1,7 @@
 //! The threads of a replica, and the one place at which a simulation takes them over.
 //!
-//! `replica` and `actors` start their threads only through this crate. Under a [`Simulator`], the same work runs as tasks
-//! on a single thread, so that a seed decides the order of all events.
+//! `replica` and `actors` start their threads only through this crate. Under a [`Simulator`], the
+//! same work runs as tasks on a single thread, so that a seed decides the order of all events.
 
 mod simulator;
 
@@ -31,7 +31,8 @@ pub fn on_disk<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> 
     tokio::task::spawn_blocking(work)
 }
 
-/// Runs `worker` on a thread of its own, where it may block. It can use timers and channels, but no sockets.
+/// Runs `worker` on a thread of its own, where it may block. It can use timers and channels, but no
+/// sockets.
 ///
 /// # Errors
 /// If the operating system cannot start another thread.
@@ -57,7 +58,8 @@ pub fn spawn_worker(
     Ok(())
 }
 
-/// A worker awaits this before it writes. In a simulation, file operations take no time, so their latency passes here.
+/// A worker awaits this before it writes. In a simulation, file operations take no time, so their
+/// latency passes here.
 pub async fn disk_latency() {
     if let Some(simulator) = simulator() {
         simulator.disk_latency().await;

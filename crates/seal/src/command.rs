@@ -1,8 +1,8 @@
 //! Runs the command that prints the key-encryption key, so that a KMS or a vault can provide it.
 //!
-//! The key appears only on the command's standard output, never in an argument or a log. The command
-//! runs in its own process group, which is killed at the timeout, and its output is limited. It inherits
-//! the replica's environment, because the tools of clouds and vaults need it.
+//! The key appears only on the command's standard output, never in an argument or a log. The
+//! command runs in its own process group, which is killed at the timeout, and its output is
+//! limited. It inherits the replica's environment, because the tools of clouds and vaults need it.
 
 use std::io::Read;
 use std::os::unix::process::CommandExt as _;
@@ -23,7 +23,8 @@ const ERROR_OUTPUT_MAX: usize = 200;
 /// Interval between checks whether the command has exited.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Why the command printed no key. The text follows the program's name, and never contains its standard output.
+/// Why the command printed no key. The text follows the program's name, and never contains its
+/// standard output.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CommandError {
     #[error("cannot be started: {0}")]

@@ -7,8 +7,8 @@ use evermint_core::id::{
 };
 use evermint_core::keys::Place;
 
-/// The place for which a value is sealed. It cannot be opened for another place, so an attacker who can write to the store cannot move a
-/// secret to another object.
+/// The place for which a value is sealed. It cannot be opened for another place, so an attacker who
+/// can write to the store cannot move a secret to another object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Display)]
 pub enum Context<'a> {
     /// One output of a credential.
@@ -63,8 +63,8 @@ pub enum Context<'a> {
 }
 
 impl<'a> Context<'a> {
-    /// One output of a credential. Static values and minted tokens use the credential's own key as the
-    /// output name.
+    /// One output of a credential. Static values and minted tokens use the credential's own key as
+    /// the output name.
     pub fn value(credential: &'a CredentialId, output: &'a CredentialKey) -> Self {
         Self::Value { credential, output }
     }
@@ -126,7 +126,8 @@ impl<'a> From<&'a Place> for Context<'a> {
             Place::SigningKey(id) | Place::IssuerKey(id) => Self::signing_key(*id),
             Place::WebhookKey(id) | Place::FormerWebhookKey(id) => Self::Webhook { id: *id },
             Place::ClusterCa | Place::NextClusterCa => Self::ClusterCa,
-            // A revocation takes over the values of its credential without sealing them again, so they keep their original context.
+            // A revocation takes over the values of its credential without sealing them again, so
+            // they keep their original context.
             Place::RevokedMaterial { revocation, name }
             | Place::RevokedPendingMaterial { revocation, name } => {
                 Self::material(&revocation.credential, name)

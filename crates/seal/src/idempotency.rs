@@ -1,7 +1,8 @@
 //! Hashes idempotency keys, and encrypts the API responses (*answers*) that are stored for them.
 //!
-//! Everything is derived from a data key and the idempotency key, which the cluster does not store. A response may contain a secret that is
-//! shown only once, and this keeps it unreadable even for someone who has the disk and the key-encryption key.
+//! Everything is derived from a data key and the idempotency key, which the cluster does not store.
+//! A response may contain a secret that is shown only once, and this keeps it unreadable even for
+//! someone who has the disk and the key-encryption key.
 
 use evermint_core::idempotency::IdempotencyId;
 use evermint_core::secret::Secret;

@@ -81,8 +81,9 @@ impl Kek {
         })
     }
 
-    /// Reads the key from the output of a command: 32 bytes in base64, in hex or raw. `line` contains
-    /// the program and its arguments; no shell interprets them. Blocks for at most `bound`.
+    /// Reads the key from the output of a command: 32 bytes in base64, in hex or raw. `line`
+    /// contains the program and its arguments; no shell interprets them. Blocks for at most
+    /// `bound`.
     ///
     /// # Errors
     /// [`Error::KekCommand`] or [`Error::KekMalformed`].
@@ -130,7 +131,8 @@ impl Kek {
         hmac::sign(&key, format!("evermint/kek/1/{purpose}").as_bytes())
     }
 
-    /// Parses a key that is either 32 raw bytes or text. It refuses 32 printable characters, which are probably a password and not random.
+    /// Parses a key that is either 32 raw bytes or text. It refuses 32 printable characters, which
+    /// are probably a password and not random.
     fn parse(bytes: &[u8]) -> Result<Self, &'static str> {
         let Ok(raw) = <&[u8; KEY_LEN]>::try_from(bytes) else {
             return Self::from_text(bytes);

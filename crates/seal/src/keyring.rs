@@ -79,7 +79,8 @@ impl Keyring {
         }
     }
 
-    /// A keyring with the same KEKs and no data keys, for data that has its own data key, such as a backup.
+    /// A keyring with the same KEKs and no data keys, for data that has its own data key, such as a
+    /// backup.
     #[must_use]
     pub fn without_data_keys(&self) -> Self {
         Self {
@@ -99,13 +100,15 @@ impl Keyring {
         self.keks().map(Kek::name).collect()
     }
 
-    /// Proves to other replicas that this process has a KEK. Returns one HMAC-SHA-256 of `message` for each KEK of this keyring.
+    /// Proves to other replicas that this process has a KEK. Returns one HMAC-SHA-256 of `message`
+    /// for each KEK of this keyring.
     pub fn prove(&self, message: &[u8]) -> Vec<Vec<u8>> {
         let proof = |kek: &Kek| hmac::sign(&kek.proof_key(), message).as_ref().to_vec();
         self.keks().map(proof).collect()
     }
 
-    /// Whether one of `proofs` is a valid [proof](Self::prove) for `message` under one of this keyring's KEKs.
+    /// Whether one of `proofs` is a valid [proof](Self::prove) for `message` under one of this
+    /// keyring's KEKs.
     pub fn is_proven(&self, message: &[u8], proofs: &[impl AsRef<[u8]>]) -> bool {
         self.keks().any(|kek| {
             let key = kek.proof_key();
@@ -118,7 +121,8 @@ impl Keyring {
         std::iter::once(&self.kek).chain(&self.former)
     }
 
-    /// Loads the data keys of `state` that are not loaded yet. This is cheap if the newest one is already loaded.
+    /// Loads the data keys of `state` that are not loaded yet. This is cheap if the newest one is
+    /// already loaded.
     ///
     /// # Errors
     /// See [`load`](Self::load).
@@ -184,9 +188,9 @@ impl Keyring {
             .map_err(|_| Error::Refused(context.to_string()))
     }
 
-    /// The keyed hash of a refresh token: HMAC-SHA-256 with a key derived from the first data key. That key is never
-    /// deleted, so fingerprints stay the same after rotations of keys and in a restored cluster. Below feature level 4,
-    /// they are bound to a `workspace`.
+    /// The keyed hash of a refresh token: HMAC-SHA-256 with a key derived from the first data key.
+    /// That key is never deleted, so fingerprints stay the same after rotations of keys and in a
+    /// restored cluster. Below feature level 4, they are bound to a `workspace`.
     ///
     /// # Errors
     /// [`Error::NoDataKey`] if none is loaded.

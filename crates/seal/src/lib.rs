@@ -3,11 +3,11 @@
 //!
 //! `docs/concepts/README.md` defines the product's terms.
 //!
-//! The *key-encryption key* ([`Kek`]) comes from outside the cluster and is never stored in it. It wraps
-//! the *data keys* in the replicated state. A [`Keyring`] unwraps them and seals values with the newest.
-//! The cipher is AES-256-GCM-SIV ([RFC 8452](https://www.rfc-editor.org/rfc/rfc8452)) with random nonces
-//! and a [`Context`] as associated data, so a sealed value opens only in its own place. [`rotation`]
-//! prepares the rotation of both kinds of keys.
+//! The *key-encryption key* ([`Kek`]) comes from outside the cluster and is never stored in it. It
+//! wraps the *data keys* in the replicated state. A [`Keyring`] unwraps them and seals values with
+//! the newest. The cipher is AES-256-GCM-SIV ([RFC 8452](https://www.rfc-editor.org/rfc/rfc8452))
+//! with random nonces and a [`Context`] as associated data, so a sealed value opens only in its own
+//! place. [`rotation`] prepares the rotation of both kinds of keys.
 
 mod aead;
 mod command;

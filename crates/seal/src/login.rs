@@ -1,8 +1,9 @@
 //! The keys of a [hosted login](evermint_core::connector::login).
 //!
-//! Each step has a secret that only the browser gets: the secret in the link, the OAuth `state` parameter, and the confirmation. The stored
-//! login is encrypted with a key from the secret of its next step. Decrypting it therefore authenticates the request, and even the disk
-//! together with the key-encryption key reveals neither a link nor an authorization code.
+//! Each step has a secret that only the browser gets: the secret in the link, the OAuth `state`
+//! parameter, and the confirmation. The stored login is encrypted with a key from the secret of its
+//! next step. Decrypting it therefore authenticates the request, and even the disk together with
+//! the key-encryption key reveals neither a link nor an authorization code.
 
 use evermint_core::connector::login::{LoginId, LoginStage};
 use evermint_core::secret::Secret;
@@ -21,8 +22,9 @@ pub struct LoginKey {
 }
 
 impl LoginKey {
-    /// The key of `stage`. `secret` is from the URL, and `browser` from the cookie. The login is bound to the browser
-    /// only while it is [opened](LoginStage::Opened), but each next secret depends on it.
+    /// The key of `stage`. `secret` is from the URL, and `browser` from the cookie. The login is
+    /// bound to the browser only while it is [opened](LoginStage::Opened), but each next secret
+    /// depends on it.
     ///
     /// # Errors
     /// [`Error::NoDataKey`] if none is loaded.

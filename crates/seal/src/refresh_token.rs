@@ -21,8 +21,8 @@ struct UserFile {
     source_credentials: Option<Box<UserFile>>,
 }
 
-/// The refresh token that a mint with this material sends. A separate token takes precedence over the one in a file, because it comes from
-/// a later response of the issuer.
+/// The refresh token that a mint with this material sends. A separate token takes precedence over
+/// the one in a file, because it comes from a later response of the issuer.
 pub fn from_material(secrets: &BTreeMap<String, Secret>) -> Option<Secret> {
     if let Some(token) = secrets.get(REFRESH_TOKEN) {
         return Some(token.clone());

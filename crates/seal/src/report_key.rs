@@ -1,7 +1,8 @@
 //! The key with which a shared agent reports the calls of a sandbox.
 //!
-//! A task's last calls are usually reported after its sandbox was deleted, when the state no longer has its name. So the
-//! key contains everything that identifies the record, with an HMAC that any replica can verify.
+//! A task's last calls are usually reported after its sandbox was deleted, when the state no longer
+//! has its name. So the key contains everything that identifies the record, with an HMAC that any
+//! replica can verify.
 
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use evermint_core::provider::Sandbox;

@@ -1,7 +1,7 @@
 //! Prepares the cryptographic part of key rotations; the caller decides when to rotate.
 //!
-//! The results are based on a state that may change before they are applied. Each one contains the nonce
-//! that it replaces, so `apply` skips values that have changed.
+//! The results are based on a state that may change before they are applied. Each one contains the
+//! nonce that it replaces, so `apply` skips values that have changed.
 
 use evermint_core::keys::{self, Place, Resealed, Rewrapped};
 use evermint_core::secret::{DataKeyId, Sealed, WrappedKey};

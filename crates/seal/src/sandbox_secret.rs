@@ -1,7 +1,8 @@
 //! The secret with which the programs of a sandbox authenticate to a shared agent.
 //!
-//! It contains the sandbox's id and token epoch, with an HMAC of both. So it need not be stored, and stays the same through key rotations
-//! and a restore. Revoking the sandbox's tokens increments the epoch, which changes the secret too.
+//! It contains the sandbox's id and token epoch, with an HMAC of both. So it need not be stored,
+//! and stays the same through key rotations and a restore. Revoking the sandbox's tokens increments
+//! the epoch, which changes the secret too.
 
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use evermint_core::audit::AuditDigest;

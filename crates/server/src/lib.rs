@@ -1,6 +1,7 @@
 //! `evermint serve`: the settings of a replica, and the code that connects its crates.
 //!
-//! Start reading at `serve`, which runs the process, and at `wire`, which starts and stops the parts of a replica.
+//! Start reading at `serve`, which runs the process, and at `wire`, which starts and stops the
+//! parts of a replica.
 //!
 //! `docs/concepts/README.md` defines the product's terms.
 

@@ -1,7 +1,9 @@
-//! Creates a new cluster: empty, from a backup, or from the data directory of one remaining replica.
+//! Creates a new cluster: empty, from a backup, or from the data directory of one remaining
+//! replica.
 //!
-//! These functions run offline, for `evermint cluster init`, `restore` and `recover`. They read the settings and the keys, prepare the mint
-//! journal, and let the `replica` crate write the data directory.
+//! These functions run offline, for `evermint cluster init`, `restore` and `recover`. They read the
+//! settings and the keys, prepare the mint journal, and let the `replica` crate write the data
+//! directory.
 
 use std::fs::{self, File};
 use std::io::BufReader;
@@ -34,14 +36,16 @@ pub async fn init(settings: &Settings) -> Result<()> {
 /// Reads a whole backup, and loads its data keys into `keyring`. Writes nothing.
 ///
 /// # Errors
-/// If the backup is damaged, or if a key-encryption key is missing for the file or for the secrets in it.
+/// If the backup is damaged, or if a key-encryption key is missing for the file or for the secrets
+/// in it.
 pub async fn read_backup(path: &Path, keyring: &Arc<Keyring>) -> Result<State> {
     let file = File::open(path).with_context(|| format!("cannot open {}", path.display()))?;
     let keyring = Arc::clone(keyring);
     let reading = tokio::task::spawn_blocking(move || -> Result<State> {
         let state = evermint_replica::read_backup(BufReader::new(file), &keyring)?;
 
-        // While the key-encryption key is being replaced, the secrets can need a different one than the file itself.
+        // While the key-encryption key is being replaced, the secrets can need a different one than
+        // the file itself.
         keyring.follow(&state)?;
         Ok(state)
     });
@@ -49,8 +53,8 @@ pub async fn read_backup(path: &Path, keyring: &Arc<Keyring>) -> Result<State> {
     read.with_context(|| format!("cannot read {}", path.display()))
 }
 
-/// Creates the configured data directory as a new cluster with the state of a backup. Writes nothing unless the
-/// backup is intact and the key is right.
+/// Creates the configured data directory as a new cluster with the state of a backup. Writes
+/// nothing unless the backup is intact and the key is right.
 ///
 /// # Errors
 /// Errors of the backup, the key or the directory.
@@ -65,8 +69,8 @@ pub async fn restore(settings: &Settings, backup: &Path) -> Result<Restarted> {
         .map_err(|error| explain(error, settings))
 }
 
-/// Creates the configured data directory as a new cluster from that of a remaining replica. Leaves nothing behind
-/// unless that directory is readable and the key is right.
+/// Creates the configured data directory as a new cluster from that of a remaining replica. Leaves
+/// nothing behind unless that directory is readable and the key is right.
 ///
 /// # Errors
 /// Errors of the key or of either directory.
@@ -132,7 +136,8 @@ pub async fn migrate(settings: &Settings, directories: &[PathBuf]) -> Result<Mig
     })
 }
 
-/// Creates an empty mint journal in a new data directory. Another replica's journal is never changed.
+/// Creates an empty mint journal in a new data directory. Another replica's journal is never
+/// changed.
 fn create_journal(settings: &Settings) -> Result<PathBuf> {
     require_new(&settings.data_dir)?;
     let journal = settings.data_dir.join(JOURNAL);

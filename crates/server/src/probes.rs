@@ -1,4 +1,5 @@
-//! The admin listener: probes for orchestrators and load balancers, metrics, and the console for people.
+//! The admin listener: probes for orchestrators and load balancers, metrics, and the console for
+//! people.
 //!
 //! - `/livez` succeeds as long as the process runs.
 //! - `/readyz` succeeds if the replica should get requests for tokens.
@@ -46,7 +47,8 @@ pub(crate) struct Observed {
 /// The replica, as soon as it has started.
 type ObservedSlot = Arc<OnceLock<Observed>>;
 
-/// The running listener. Dropping it closes all its connections, which would otherwise keep the replica's parts alive.
+/// The running listener. Dropping it closes all its connections, which would otherwise keep the
+/// replica's parts alive.
 pub(crate) struct Admin {
     address: SocketAddr,
     replica: ObservedSlot,
@@ -56,7 +58,8 @@ pub(crate) struct Admin {
 }
 
 impl Admin {
-    /// Serves probes from now on. A replica can take long to start, and must not be restarted meanwhile.
+    /// Serves probes from now on. A replica can take long to start, and must not be restarted
+    /// meanwhile.
     ///
     /// # Errors
     /// If the address of the listener is unknown.
@@ -162,7 +165,8 @@ async fn metrics(State(replica): ObservedReplica) -> Response {
 }
 
 impl Observed {
-    /// Whether the replica should get requests for tokens. The health service of the API gives the same answer.
+    /// Whether the replica should get requests for tokens. The health service of the API gives the
+    /// same answer.
     pub(crate) fn serves(&self) -> Result<(), String> {
         if self.stop.is_cancelled() {
             return Err("stopping".to_owned());

@@ -120,7 +120,8 @@ pub async fn run_with(
         }
     };
 
-    // During the delay, the replica keeps serving but reports that it is not ready, so that load balancers can react.
+    // During the delay, the replica keeps serving but reports that it is not ready, so that load
+    // balancers can react.
     let shutdown = async {
         if failure.is_none() && !shutdown_delay.is_zero() {
             replica.announce_stop();
@@ -146,7 +147,8 @@ pub async fn run_with(
     Ok(ExitCode::SUCCESS)
 }
 
-/// openraft logs each heartbeat at the level `info`, ten times a second. A filter has to name it to get those lines.
+/// openraft logs each heartbeat at the level `info`, ten times a second. A filter has to name it to
+/// get those lines.
 fn without_heartbeats(filter: &str) -> String {
     let is_info = filter
         .split(',')

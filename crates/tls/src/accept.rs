@@ -9,8 +9,8 @@ use tokio_rustls::server::TlsStream;
 
 use crate::{ConnectionLimiter, LimitedStream, ServerConfigs};
 
-/// Accepts TLS on the connections of `tcp`, each with the newest configuration. Handshakes run in parallel; the
-/// limiter limits their number and duration.
+/// Accepts TLS on the connections of `tcp`, each with the newest configuration. Handshakes run in
+/// parallel; the limiter limits their number and duration.
 pub fn incoming(
     tcp: ConnectionLimiter,
     configs: ServerConfigs,

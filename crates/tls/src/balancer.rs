@@ -1,8 +1,8 @@
 //! Connections through load balancers, which name the client in a header of the PROXY protocol
 //! (<https://www.haproxy.org/download/3.2/doc/proxy-protocol.txt>).
 //!
-//! Without that header, all clients would seem to have the balancer's address and share its connection limits. Only peers that are
-//! configured as balancers are believed.
+//! Without that header, all clients would seem to have the balancer's address and share its
+//! connection limits. Only peers that are configured as balancers are believed.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -78,13 +78,15 @@ impl Balancers {
     }
 }
 
-/// Consumes the header and nothing after it, and returns the connection with the client's address. The header of a load balancer's
-/// own health check names no client; the balancer is the client then.
+/// Consumes the header and nothing after it, and returns the connection with the client's address.
+/// The header of a load balancer's own health check names no client; the balancer is the client
+/// then.
 async fn client(mut io: TcpStream, peer: SocketAddr) -> io::Result<(TcpStream, SocketAddr)> {
     let mut bytes = [0; HEADER_MAX];
     loop {
-        // The header's length is not known in advance, and a read could take bytes of the TLS handshake. A peek returns at once
-        // while any byte waits, so an incomplete header needs a pause.
+        // The header's length is not known in advance, and a read could take bytes of the TLS
+        // handshake. A peek returns at once while any byte waits, so an incomplete header needs a
+        // pause.
         let length = io.peek(&mut bytes).await?;
         let header = HeaderResult::parse(&bytes[..length]);
         if header.is_incomplete() && length > 0 && length < HEADER_MAX {

@@ -33,7 +33,8 @@ pub enum ClientAuth {
     Custom(Arc<dyn ClientCertVerifier>),
 }
 
-/// The files that a client's certificates were read from, and that it reads again for each new connection.
+/// The files that a client's certificates were read from, and that it reads again for each new
+/// connection.
 #[derive(Clone, Debug, Default)]
 pub struct ClientFiles {
     /// The CA certificates that verify servers.

@@ -1,7 +1,8 @@
 //! Reloads certificates from files, for example those of cert-manager.
 //!
-//! Changes are detected by content, so files may be rewritten, replaced or switched by a symbolic link.
-//! While certificate and key do not match, an update is incomplete, and the previous ones stay in use.
+//! Changes are detected by content, so files may be rewritten, replaced or switched by a symbolic
+//! link. While certificate and key do not match, an update is incomplete, and the previous ones
+//! stay in use.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -41,7 +42,8 @@ pub struct ParsedFiles {
 }
 
 impl ParsedFiles {
-    /// Why no replica would accept the certificate from a client or from another replica, if that is certain.
+    /// Why no replica would accept the certificate from a client or from another replica, if that
+    /// is certain.
     pub fn client_problem(&self) -> Option<&'static str> {
         let is_ca = self
             .identity
@@ -82,8 +84,8 @@ impl Files {
     }
 }
 
-/// Checks `files` periodically and calls `take` when their content differs from `current`. Runs until
-/// the future is dropped.
+/// Checks `files` periodically and calls `take` when their content differs from `current`. Runs
+/// until the future is dropped.
 pub async fn follow(files: Files, mut current: ParsedFiles, mut take: impl FnMut(&ParsedFiles)) {
     let mut problem = None;
     loop {

@@ -1,8 +1,9 @@
 //! TLS 1.3 for gRPC servers and clients, with certificates that can change while a process runs.
 //!
 //! tonic's own TLS reads its certificates once. Here, [`incoming`] and [`Connector`] use the newest
-//! configuration for each new connection. Existing connections are not affected. [`ConnectionLimiter`] limits the
-//! number and duration of connections, and [`NewestCalls`] the number of unfinished calls without a login.
+//! configuration for each new connection. Existing connections are not affected.
+//! [`ConnectionLimiter`] limits the number and duration of connections, and [`NewestCalls`] the
+//! number of unfinished calls without a login.
 
 mod accept;
 mod balancer;

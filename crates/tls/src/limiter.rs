@@ -1,9 +1,11 @@
-//! Protects a server's port from clients that open many connections or leave them idle, which anyone can do before authenticating.
-//! It limits the number of connections, in total and by address, and the time that one may take to begin and may be silent.
+//! Protects a server's port from clients that open many connections or leave them idle, which
+//! anyone can do before authenticating. It limits the number of connections, in total and by
+//! address, and the time that one may take to begin and may be silent.
 //!
 //! A connection is *pending* until TLS is established and the client has sent the first bytes of
-//! HTTP/2. Many idle connections of one client do not block other clients: a new connection replaces the oldest pending
-//! one of its address, or of the address with the most pending connections.
+//! HTTP/2. Many idle connections of one client do not block other clients: a new connection
+//! replaces the oldest pending one of its address, or of the address with the most pending
+//! connections.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;
@@ -29,7 +31,8 @@ const PREFACE: usize = 24;
 /// Minimum time between two warnings about dropped connections.
 const WARN_EVERY: Duration = Duration::from_secs(60);
 
-/// The limits of a [`ConnectionLimiter`]. An address is an IPv4 address, or the /64 of an IPv6 address.
+/// The limits of a [`ConnectionLimiter`]. An address is an IPv4 address, or the /64 of an IPv6
+/// address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConnectionLimits {
     /// Connections at the same time.
@@ -73,8 +76,8 @@ pub struct ConnectionLimiter {
     warned: Option<Instant>,
 }
 
-/// Called with the reason for each connection that is not served: `limit` (refused or replaced), `accept` (an error of the
-/// listener) or `tls` (a failed handshake).
+/// Called with the reason for each connection that is not served: `limit` (refused or replaced),
+/// `accept` (an error of the listener) or `tls` (a failed handshake).
 pub type OnDrop = Arc<dyn Fn(&'static str) + Send + Sync>;
 
 impl ConnectionLimiter {
@@ -94,7 +97,8 @@ impl ConnectionLimiter {
         }
     }
 
-    /// Expects a PROXY header on connections of load balancers, and counts their clients by the addresses in it.
+    /// Expects a PROXY header on connections of load balancers, and counts their clients by the
+    /// addresses in it.
     #[must_use]
     pub fn behind(self, is_balancer: IsBalancer) -> Self {
         Self {
@@ -103,7 +107,8 @@ impl ConnectionLimiter {
         }
     }
 
-    /// Lifts the limits for one address from reverse proxies, whose connections are those of many clients.
+    /// Lifts the limits for one address from reverse proxies, whose connections are those of many
+    /// clients.
     #[must_use]
     pub fn with_proxies(self, is_proxy: IsBalancer) -> Self {
         Self {
@@ -121,7 +126,8 @@ impl ConnectionLimiter {
         }
     }
 
-    /// Reports a connection that is not served. Logs `cause` at most once in `WARN_EVERY`, so that a flood does not fill the log.
+    /// Reports a connection that is not served. Logs `cause` at most once in `WARN_EVERY`, so that
+    /// a flood does not fill the log.
     fn dropped(&mut self, reason: &'static str, cause: std::fmt::Arguments<'_>) {
         if let Some(report) = &self.on_drop {
             report(reason);
@@ -241,8 +247,8 @@ impl AddressConnections {
 }
 
 impl OpenConnections {
-    /// Makes room for one more connection of `address` by closing older ones, and registers it as pending. Returns `None` if it is
-    /// refused.
+    /// Makes room for one more connection of `address` by closing older ones, and registers it as
+    /// pending. Returns `None` if it is refused.
     fn admit(self: &Arc<Self>, address: IpAddr, is_proxy: bool) -> Option<ConnectionSlot> {
         let mut limits = self.limits.clone();
         if is_proxy {
@@ -254,8 +260,9 @@ impl OpenConnections {
             .get(&address)
             .map_or((0, 0), |a| (a.len(), a.pending.len()));
 
-        // An address at one of its limits gives up its own oldest pending connection, and is refused if it has none. If there are
-        // too many pending connections in total, the address with the most of them loses one.
+        // An address at one of its limits gives up its own oldest pending connection, and is
+        // refused if it has none. If there are too many pending connections in total, the address
+        // with the most of them loses one.
         if own_pending >= limits.pending_per_address || own_pending > 0 && own >= limits.per_address
         {
             table.close_oldest(address);
@@ -266,8 +273,8 @@ impl OpenConnections {
             table.close_oldest(busiest?.0);
         }
         if table.all >= limits.connections {
-            // A connection of the address with the most connections is closed first, but only if that address has more than this
-            // one would have with the new connection.
+            // A connection of the address with the most connections is closed first, but only if
+            // that address has more than this one would have with the new connection.
             let (busiest, count) = table.busiest(AddressConnections::len)?;
             if count <= own + 1 {
                 return None;
@@ -397,14 +404,15 @@ impl LimitedStream {
         self.state = LimiterState::Handshake;
     }
 
-    /// TLS is established. `early` bytes of the first request arrived with the end of the handshake.
+    /// TLS is established. `early` bytes of the first request arrived with the end of the
+    /// handshake.
     pub(crate) fn end_handshake(&mut self, early: usize) {
         self.state = LimiterState::Preface(0);
         self.received(early);
     }
 
-    /// Counts bytes from the client. Only a complete preface, and any byte after it, extends the deadline, so a client cannot stay
-    /// pending by sending slowly.
+    /// Counts bytes from the client. Only a complete preface, and any byte after it, extends the
+    /// deadline, so a client cannot stay pending by sending slowly.
     fn received(&mut self, bytes: usize) {
         match &mut self.state {
             LimiterState::Handshake => {}
@@ -421,7 +429,8 @@ impl LimitedStream {
         }
     }
 
-    /// Resolves with the error to return once the connection was evicted or its deadline has passed.
+    /// Resolves with the error to return once the connection was evicted or its deadline has
+    /// passed.
     fn poll_end(&mut self, cx: &mut Context<'_>) -> Poll<io::ErrorKind> {
         let closed = self.slot.closed.as_mut();
         if closed.is_none_or(|closed| Pin::new(closed).poll(cx).is_ready()) {

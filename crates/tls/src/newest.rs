@@ -1,14 +1,16 @@
-//! Bounds the memory that callers can occupy before they have authenticated, by starting calls and never finishing them.
+//! Bounds the memory that callers can occupy before they have authenticated, by starting calls and
+//! never finishing them.
 //!
-//! New calls push out old ones instead of being refused, so that stalled calls cannot keep honest callers out.
+//! New calls push out old ones instead of being refused, so that stalled calls cannot keep honest
+//! callers out.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, PoisonError};
 
 use tokio::sync::oneshot;
 
-/// The newest calls of callers that are not authenticated yet. A call is ended if it is still unfinished when `max` later ones have
-/// begun.
+/// The newest calls of callers that are not authenticated yet. A call is ended if it is still
+/// unfinished when `max` later ones have begun.
 pub struct NewestCalls {
     max: usize,
     /// The oldest call is first. Dropping a sender ends a call that is unfinished.
@@ -24,7 +26,8 @@ impl NewestCalls {
         }
     }
 
-    /// Adds a call, and ends the oldest one if there are too many. The call has to end when the receiver resolves.
+    /// Adds a call, and ends the oldest one if there are too many. The call has to end when the
+    /// receiver resolves.
     pub fn begin(&self) -> oneshot::Receiver<()> {
         let (end, ended) = oneshot::channel();
         let mut calls = self.calls.lock().unwrap_or_else(PoisonError::into_inner);

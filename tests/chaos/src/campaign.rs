@@ -69,7 +69,8 @@ pub async fn inject(
     Ok(())
 }
 
-/// Injects one fault after another, until the campaign has enough. Several of these run concurrently.
+/// Injects one fault after another, until the campaign has enough. Several of these run
+/// concurrently.
 async fn inject_until_done(
     world: &Arc<World>,
     nemeses: &[Box<dyn Nemesis>],
@@ -118,8 +119,8 @@ fn lock(progress: &Mutex<Progress>) -> MutexGuard<'_, Progress> {
 }
 
 impl Progress {
-    /// Returns the nemesis with the fewest faults so far, and among those the one with the fewest failed
-    /// attempts; `None` if all faults are injected or running.
+    /// Returns the nemesis with the fewest faults so far, and among those the one with the fewest
+    /// failed attempts; `None` if all faults are injected or running.
     fn next(&mut self) -> Option<usize> {
         if self.begun.iter().sum::<usize>() >= self.wanted {
             return None;
@@ -193,7 +194,8 @@ fn median_and_max(times: impl Iterator<Item = u64>) -> String {
     }
 }
 
-/// Collects the faults of a family from the history, with the recovery times that were measured after them.
+/// Collects the faults of a family from the history, with the recovery times that were measured
+/// after them.
 fn injections(history: &[Line], family: &str) -> Vec<Injection> {
     let mut injections: Vec<(FaultId, Injection)> = Vec::new();
     for line in history {

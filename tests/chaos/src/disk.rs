@@ -1,8 +1,8 @@
-//! Disks whose power can be cut: each place has an ext4 file system in an image file, mounted at the data
-//! directory of its replica.
+//! Disks whose power can be cut: each place has an ext4 file system in an image file, mounted at
+//! the data directory of its replica.
 //!
-//! The mounts are in a separate mount namespace (`chaos power` enters it first). The kernel removes them and
-//! frees their loop devices when the last process of the harness ends, for any reason.
+//! The mounts are in a separate mount namespace (`chaos power` enters it first). The kernel removes
+//! them and frees their loop devices when the last process of the harness ends, for any reason.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::os::unix::process::CommandExt as _;
@@ -21,8 +21,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// Environment variable that tells a process that it runs in its own mount namespace.
 const IN_NAMESPACE_VARIABLE: &str = "CHAOS_MOUNT_NAMESPACE";
 
-/// Reads a line of mount points and cuts their power: `EXT4_IOC_SHUTDOWN` with `EXT4_GOING_FLAGS_NOLOGFLUSH`,
-/// which loses everything that is not on the disk.
+/// Reads a line of mount points and cuts their power: `EXT4_IOC_SHUTDOWN` with
+/// `EXT4_GOING_FLAGS_NOLOGFLUSH`, which loses everything that is not on the disk.
 const POWER_CUT_SCRIPT: &str = "import fcntl, os, struct, sys
 for line in sys.stdin:
     fds = [os.open(path, os.O_RDONLY) for path in line.split()]

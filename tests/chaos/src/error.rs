@@ -1,4 +1,5 @@
-//! Why a step of a run failed. A violated guarantee is not an error: the checks of the history report it.
+//! Why a step of a run failed. A violated guarantee is not an error: the checks of the history
+//! report it.
 
 use std::fmt::Display;
 use std::process::ExitStatus;

@@ -1,5 +1,5 @@
-//! Controls the failpoints of replicas from outside: a replica of the test build (`evermint-failpoints`)
-//! kills itself, stops or fails at a given line.
+//! Controls the failpoints of replicas from outside: a replica of the test build
+//! (`evermint-failpoints`) kills itself, stops or fails at a given line.
 
 use evermint_failpoint::{DIRECTORY, Defect, FailpointAction, HIT, PLANTED, Point};
 use std::path::PathBuf;
@@ -11,7 +11,8 @@ use crate::world::World;
 /// Name of the program that has failpoints.
 pub const PROGRAM: &str = "evermint-failpoints";
 
-/// Enables failpoints in the replicas of a world, from their next start on. Normal builds ignore this.
+/// Enables failpoints in the replicas of a world, from their next start on. Normal builds ignore
+/// this.
 ///
 /// # Errors
 /// If a directory cannot be created.

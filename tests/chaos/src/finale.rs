@@ -1,5 +1,5 @@
-//! The end of a run: removes all faults, waits until the cluster has recovered, and records the final state
-//! of the cluster and the issuers.
+//! The end of a run: removes all faults, waits until the cluster has recovered, and records the
+//! final state of the cluster and the issuers.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -30,8 +30,8 @@ const FINAL_STATE_TIMEOUT: Duration = Duration::from_secs(90);
 /// How long one request may take.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Waits until the cluster has recovered: it has one leader, accepts a write, has every credential minted,
-/// and answers every read.
+/// Waits until the cluster has recovered: it has one leader, accepts a write, has every credential
+/// minted, and answers every read.
 ///
 /// # Errors
 /// If a condition is not met in time.

@@ -1,12 +1,14 @@
-//! The recorded history of a chaos run, in which real replicas serve a workload while faults are injected. It has every observation
-//! of the workload, the issuers and the harness, in order. The checks read nothing else, so a kept directory can be checked again.
+//! The recorded history of a chaos run, in which real replicas serve a workload while faults are
+//! injected. It has every observation of the workload, the issuers and the harness, in order. The
+//! checks read nothing else, so a kept directory can be checked again.
 //!
-//! The file [`FILE`] in the run's directory has one JSON object per line. Times are those of the harness:
-//! monotonic nanoseconds since the start of the run, and wall clock time. Replicas may have other clocks.
-//! Tokens and secrets appear only as the first 12 hex digits of their SHA-256, as in the issuers' records.
+//! The file [`FILE`] in the run's directory has one JSON object per line. Times are those of the
+//! harness: monotonic nanoseconds since the start of the run, and wall clock time. Replicas may
+//! have other clocks. Tokens and secrets appear only as the first 12 hex digits of their SHA-256,
+//! as in the issuers' records.
 //!
-//! Replicas are identified by their *place* (0, 1, 2 …): an address and a directory. After its disk was
-//! wiped, the replica at a place has another Raft id; [`Event::ReplicaUp`] records it.
+//! Replicas are identified by their *place* (0, 1, 2 …): an address and a directory. After its disk
+//! was wiped, the replica at a place has another Raft id; [`Event::ReplicaUp`] records it.
 //!
 //! The workload has operators, which change the configuration, and sandboxes, which read their
 //! bundles. Meanwhile the cluster mints tokens at an OAuth issuer. Here, a *client* is an OAuth
@@ -61,8 +63,8 @@ pub enum Event {
         phase: Phase,
     },
 
-    /// An operator starts a call. One `Ok`, `Fail` or `Info` with the same `call` follows, unless the run was
-    /// aborted.
+    /// An operator starts a call. One `Ok`, `Fail` or `Info` with the same `call` follows, unless
+    /// the run was aborted.
     Invoke {
         /// Number of the call.
         call: CallId,
@@ -110,8 +112,8 @@ pub enum Event {
         reader: String,
         /// How the sandbox reads.
         way: ReadMode,
-        /// Start of the request; the content was valid at some time since then. For messages on a stream, the
-        /// time of the previous message.
+        /// Start of the request; the content was valid at some time since then. For messages on a
+        /// stream, the time of the previous message.
         asked: Nanos,
         /// The replica that answered; absent for the client library, which does not tell.
         replica: Option<Place>,
@@ -162,8 +164,8 @@ pub enum Event {
         /// Its first refresh token, hashed.
         refresh_token: String,
     },
-    /// A token request as its issuer recorded it. Written when the request is over, and at the end of the
-    /// run.
+    /// A token request as its issuer recorded it. Written when the request is over, and at the end
+    /// of the run.
     Mint {
         /// The source of the record.
         issuer: Issuer,
@@ -589,7 +591,8 @@ pub struct Progress {
     pub name: String,
     /// The longest time in which a healthy replica acknowledged no write, in milliseconds.
     pub slowest_write_ms: u64,
-    /// The last time at which the impaired replica owned shards, in milliseconds from the start of the fault.
+    /// The last time at which the impaired replica owned shards, in milliseconds from the start of
+    /// the fault.
     pub owned_shards_ms: u64,
     /// The providers whose tokens had expired on a healthy replica.
     pub expired: BTreeSet<String>,
@@ -602,7 +605,8 @@ pub struct AuditedMint {
     pub position: u64,
     /// Date of the record.
     pub at_ms: u64,
-    /// The cluster's correction of its clock at this record. A date plus the correction is a time of the cluster clock.
+    /// The cluster's correction of its clock at this record. A date plus the correction is a time
+    /// of the cluster clock.
     #[serde(default)]
     pub clock_ahead_ms: u64,
     /// Name of the provider; empty if it was deleted since.
@@ -660,8 +664,8 @@ impl Recorder {
         u64::try_from(since.as_nanos()).unwrap_or(u64::MAX)
     }
 
-    /// Converts a wall clock time that an issuer on this machine recorded; exact to about a millisecond. The
-    /// machine's clock is not changed during a run.
+    /// Converts a wall clock time that an issuer on this machine recorded; exact to about a
+    /// millisecond. The machine's clock is not changed during a run.
     pub fn nanos_of_unix_ms(&self, unix_ms: f64) -> Nanos {
         #[allow(clippy::cast_precision_loss, reason = "milliseconds since 1970 fit")]
         let since_ms = unix_ms - self.began_unix_ms as f64;

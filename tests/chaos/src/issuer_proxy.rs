@@ -1,7 +1,7 @@
 //! TCP proxies between the replicas and an issuer, which can block or delay connections.
 //!
-//! Each place has its own proxy on its loopback address, because replicas accept an issuer without TLS only on
-//! loopback.
+//! Each place has its own proxy on its loopback address, because replicas accept an issuer without
+//! TLS only on loopback.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener as StdListener};
 use std::sync::Arc;
@@ -26,8 +26,8 @@ pub enum ProxyMode {
     Open,
     /// Closes new and open connections.
     Shut,
-    /// Accepts connections and forwards nothing. When this mode ends, these connections are closed, so that
-    /// no request arrives late.
+    /// Accepts connections and forwards nothing. When this mode ends, these connections are closed,
+    /// so that no request arrives late.
     Silent,
     /// Refuses new connections permanently. Open connections go on.
     Closed,

@@ -1,5 +1,5 @@
-//! Chaos tests: clusters of real `evermint serve` processes with seeded faults, checked from outside.
-//! `README.md` says how to run them and lists the results.
+//! Chaos tests: clusters of real `evermint serve` processes with seeded faults, checked from
+//! outside. `README.md` says how to run them and lists the results.
 //!
 //! | part | contents |
 //! | --- | --- |
@@ -17,8 +17,9 @@
 //! | [`report`] | counts, failovers, timeline and result, as text and HTML |
 //! | [`history`] | the recorded events: every call, read, issuer request and fault, one line each |
 //!
-//! A *place* is a numbered slot for one replica, with its addresses and its directory. It outlasts the processes and
-//! the Raft ids that a run starts there. A *nemesis* injects one kind of fault, as in Jepsen.
+//! A *place* is a numbered slot for one replica, with its addresses and its directory. It outlasts
+//! the processes and the Raft ids that a run starts there. A *nemesis* injects one kind of fault,
+//! as in Jepsen.
 
 pub mod campaign;
 pub mod check;

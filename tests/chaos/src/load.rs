@@ -1,7 +1,7 @@
 //! The write load of a run. Each simulated operator makes one call at a time, at a fixed rate.
 //!
-//! A *register* is a provider with one numeric setting, which several operators read and write concurrently. The
-//! linearizability check examines these calls.
+//! A *register* is a provider with one numeric setting, which several operators read and write
+//! concurrently. The linearizability check examines these calls.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,8 +23,8 @@ const REGISTER_OPERATORS: usize = 3;
 const REGISTER_PACE: Duration = Duration::from_millis(400);
 /// Number of registers in use at the same time.
 const REGISTERS: usize = 2;
-/// Calls of one operator before it switches to the next register: linearizability checkers need short
-/// histories.
+/// Calls of one operator before it switches to the next register: linearizability checkers need
+/// short histories.
 const REGISTER_CALLS: u64 = 60;
 /// Interval between changes of providers.
 const CHANGE_PACE: Duration = Duration::from_millis(700);
@@ -231,8 +231,8 @@ pub async fn configure(operator: &mut Operator, credential: &Credential) -> bool
     operator.call(what, Some(&minting)).await.is_ok()
 }
 
-/// Creates new grants for credentials that have lost theirs: the response of a strict issuer is lost if its
-/// replica is killed, and then only a person can help.
+/// Creates new grants for credentials that have lost theirs: the response of a strict issuer is
+/// lost if its replica is killed, and then only a person can help.
 async fn reauthorize_lost_grants(mut operator: Operator, stop: watch::Receiver<bool>) {
     let world = Arc::clone(operator.world());
     while !*stop.borrow() {
@@ -245,7 +245,8 @@ async fn reauthorize_lost_grants(mut operator: Operator, stop: watch::Receiver<b
 pub async fn reauthorize_once(operator: &mut Operator, world: &Arc<World>) -> usize {
     use evermint_proto::v1::Verdict;
 
-    // Two operators that saw the same lost grant would both replace it, and the checks would count two losses.
+    // Two operators that saw the same lost grant would both replace it, and the checks would count
+    // two losses.
     static ONE_AT_A_TIME: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
     let _turn = ONE_AT_A_TIME.lock().await;
 

@@ -15,8 +15,8 @@ use evermint_chaos::settings::{SPARES, Settings};
 use evermint_chaos::{campaign, check, history, run};
 use evermint_harness::{Idp, say};
 
-/// Runs a cluster of real replicas with faults that follow from a seed, and checks the recorded history.
-/// Network namespaces need root and iproute2; without them, all replicas use loopback.
+/// Runs a cluster of real replicas with faults that follow from a seed, and checks the recorded
+/// history. Network namespaces need root and iproute2; without them, all replicas use loopback.
 #[derive(Debug, Parser)]
 #[command(name = "chaos", version)]
 struct Args {
@@ -33,7 +33,8 @@ struct Args {
     /// The program under test
     #[arg(long, value_name = "FILE", env = "EVERMINT_BIN")]
     binary: PathBuf,
-    /// Directory for all files of the run [default: a temporary one, removed after a run without failures]
+    /// Directory for all files of the run [default: a temporary one, removed after a run without
+    /// failures]
     #[arg(long)]
     dir: Option<PathBuf>,
     /// Runs nothing: checks the history in --dir again
@@ -50,15 +51,15 @@ struct Args {
 /// A number of faults of selected kinds, instead of all kinds for a given time.
 #[derive(Clone, Copy, Debug, clap::Subcommand)]
 enum Campaign {
-    /// Kill replicas at every step of a mint, at tasks of the leader and at disk writes; the program under
-    /// test has to be `evermint-failpoints`
+    /// Kill replicas at every step of a mint, at tasks of the leader and at disk writes; the
+    /// program under test has to be `evermint-failpoints`
     Kills {
         /// Number of kills
         #[arg(long, default_value_t = 300)]
         count: usize,
     },
-    /// Let disks hang and crawl, connections fail in one direction, and replicas be far apart: one after the other,
-    /// each for SECONDS
+    /// Let disks hang and crawl, connections fail in one direction, and replicas be far apart: one
+    /// after the other, each for SECONDS
     Partial,
     /// Cut the power of replicas, and make their disks fail; needs root
     Power {
@@ -171,8 +172,8 @@ fn run(settings: Settings, campaign: Option<Campaign>) -> Vec<String> {
     })
 }
 
-/// Checks the history in a directory and prints the report. Removes the directory if there are no failures,
-/// unless `keep` is set.
+/// Checks the history in a directory and prints the report. Removes the directory if there are no
+/// failures, unless `keep` is set.
 fn evaluate(dir: &Path, failed: &[String], keep: bool) -> ExitCode {
     let history = match history::read(dir) {
         Ok(history) => history,

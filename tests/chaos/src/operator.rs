@@ -389,7 +389,8 @@ pub(crate) fn said(status: &Status) -> String {
 
 /// Calls of the harness itself, which are not recorded.
 impl World {
-    /// Returns the status of a credential by the leader's newest state; `None` if no replica answers.
+    /// Returns the status of a credential by the leader's newest state; `None` if no replica
+    /// answers.
     pub async fn refresh_status(&self, credential: &Credential) -> Option<RefreshStatus> {
         let request = GetRefreshStatusRequest {
             provider: credential.provider.clone(),

@@ -1,5 +1,6 @@
-//! A *place*: the slot for one replica, with its addresses, its directory, and its process if one runs. Faults kill,
-//! pause and restart the process, and the place records each start and exit in the history.
+//! A *place*: the slot for one replica, with its addresses, its directory, and its process if one
+//! runs. Faults kill, pause and restart the process, and the place records each start and exit in
+//! the history.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -208,8 +209,8 @@ impl Residence {
         Some(status.to_string())
     }
 
-    /// Records the end of the process. `own_exit` is its status if it exited by itself, and `how` describes the signal
-    /// otherwise.
+    /// Records the end of the process. `own_exit` is its status if it exited by itself, and `how`
+    /// describes the signal otherwise.
     fn ended(&self, own_exit: Option<std::process::ExitStatus>, how: &str) {
         crate::nemesis::clock::tidy(self.pid.load(Ordering::Relaxed));
         self.recorder.note(Event::ReplicaEnds {

@@ -1,5 +1,5 @@
-//! Random choices of a run. Each purpose has its own generator, seeded from the run's seed and the purpose's
-//! name, so that one more random number here changes nothing elsewhere.
+//! Random choices of a run. Each purpose has its own generator, seeded from the run's seed and the
+//! purpose's name, so that one more random number here changes nothing elsewhere.
 
 use std::ops::Range;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! One run from start to end: set up the cluster, start the load, inject faults, wait for recovery, and record the
-//! final state. The public functions differ only in the faults that they inject.
+//! One run from start to end: set up the cluster, start the load, inject faults, wait for recovery,
+//! and record the final state. The public functions differ only in the faults that they inject.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,8 +26,8 @@ const INJECTION_MAX: Duration = Duration::from_secs(400);
 /// Pause between the last fault and the final checks: staleness bounds and backoffs pass.
 const RECOVERY_PAUSE: Duration = Duration::from_secs(10);
 
-/// Runs the cluster with faults. Returns failures that the history does not show. The history is in the
-/// directory of the settings.
+/// Runs the cluster with faults. Returns failures that the history does not show. The history is in
+/// the directory of the settings.
 pub async fn run(settings: Settings, net: Network) -> Vec<String> {
     let prepare = async |world: &Arc<World>| {
         if failpoint::available(world) {
@@ -68,8 +68,8 @@ pub async fn kills(settings: Settings, net: Network, count: usize) -> Vec<String
     run_with(settings, net, armed, act).await
 }
 
-/// Cuts the power `count` times: of one replica, of a majority and of all. For ten cuts, each other disk
-/// fault is injected once.
+/// Cuts the power `count` times: of one replica, of a majority and of all. For ten cuts, each other
+/// disk fault is injected once.
 pub async fn power(settings: Settings, net: Network, count: usize) -> Vec<String> {
     let grid = tokio::sync::OnceCell::new();
     let install = async |world: &Arc<World>| {
@@ -140,7 +140,8 @@ pub async fn directed(
     run_with(settings, net, prepare, act).await
 }
 
-/// Performs a whole run: `prepare` is called before the first replica starts, `act` while there is load.
+/// Performs a whole run: `prepare` is called before the first replica starts, `act` while there is
+/// load.
 async fn run_with(
     settings: Settings,
     net: Network,

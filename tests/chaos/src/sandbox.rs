@@ -1,5 +1,5 @@
-//! Sandboxes: readers of bundles that switch between replicas and record every bundle. The checks evaluate the
-//! records later.
+//! Sandboxes: readers of bundles that switch between replicas and record every bundle. The checks
+//! evaluate the records later.
 
 use std::collections::HashMap;
 use std::sync::atomic::Ordering;
@@ -107,7 +107,8 @@ impl Reader {
         }
     }
 
-    /// Does one read, or follows one stream: asks the replicas one after the other until one answers.
+    /// Does one read, or follows one stream: asks the replicas one after the other until one
+    /// answers.
     async fn read(&mut self) {
         let world = Arc::clone(&self.world);
         let began = Instant::now();
@@ -190,7 +191,8 @@ impl Reader {
                 next = timeout(SILENT_STREAM_TIMEOUT, stream.message()) => next,
                 _ = self.stop.changed() => return Ok(()),
             };
-            // A stream may end, break or become silent at any time; the next replica has to answer then.
+            // A stream may end, break or become silent at any time; the next replica has to answer
+            // then.
             let Ok(Ok(Some(next))) = next else {
                 return Ok(());
             };

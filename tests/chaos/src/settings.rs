@@ -27,8 +27,8 @@ pub struct Settings {
 /// Number of places that are empty at first, for replicas that join and leave.
 pub const SPARES: usize = 2;
 
-/// Times of every run. They are shorter than in production, in the same proportions, so that minutes show the
-/// behaviour of hours.
+/// Times of every run. They are shorter than in production, in the same proportions, so that
+/// minutes show the behaviour of hours.
 pub mod times {
     use super::Duration;
 
@@ -42,8 +42,8 @@ pub mod times {
     pub const MAX_STALENESS: Duration = Duration::from_secs(20);
     /// Lifetime of access tokens.
     pub const ACCESS_TTL: Duration = Duration::from_secs(45);
-    /// How long before its expiry a token is replaced. Each credential has its own time in this range, so
-    /// that some are always about to be due.
+    /// How long before its expiry a token is replaced. Each credential has its own time in this
+    /// range, so that some are always about to be due.
     pub const REFRESH_BEFORE: std::ops::Range<Duration> =
         Duration::from_secs(18)..Duration::from_secs(30);
     /// Time within which a replaced key has to reach every program.

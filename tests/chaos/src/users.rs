@@ -1,6 +1,7 @@
 //! Users who log in by links at the independent issuer, withdraw their consent, and disconnect.
 //!
-//! Each has a connector of its own, since the checks tell the issuer's requests apart by their client.
+//! Each has a connector of its own, since the checks tell the issuer's requests apart by their
+//! client.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -137,7 +138,8 @@ async fn withdraw(world: &World, client: &str) {
     }
 }
 
-/// Makes and confirms a link at `place`, and loads each hosted page from another replica. Returns the log position.
+/// Makes and confirms a link at `place`, and loads each hosted page from another replica. Returns
+/// the log position.
 pub(crate) async fn log_in(world: &World, place: Place, connector: String) -> Result<u64, Status> {
     let mut client = ConnectorsClient::new(world.channel(place));
     let user = connector_user(&connector);

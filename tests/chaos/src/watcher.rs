@@ -1,5 +1,5 @@
-//! Polls the status of all replicas during a run. It records in the history which replica leads, and when a process has
-//! restarted or exited by itself.
+//! Polls the status of all replicas during a run. It records in the history which replica leads,
+//! and when a process has restarted or exited by itself.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +23,8 @@ pub async fn watch(world: Arc<World>, stop: watch::Receiver<bool>) {
     }
 }
 
-/// Polls once. `sessions` has the last session id of each place, which changes at every start of its replica.
+/// Polls once. `sessions` has the last session id of each place, which changes at every start of
+/// its replica.
 async fn poll_replicas(world: &Arc<World>, sessions: &mut [String]) {
     for place in &world.places {
         // `reap` records whether the exit was expected.

@@ -1,5 +1,5 @@
-//! The app that receives the cluster's webhook events. It refuses the first delivery of each event about a user, so
-//! that every run also tests redelivery.
+//! The app that receives the cluster's webhook events. It refuses the first delivery of each event
+//! about a user, so that every run also tests redelivery.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -62,7 +62,8 @@ impl App {
     }
 }
 
-/// Records an event at its second delivery, and returns the status of the response; `None` for a malformed event.
+/// Records an event at its second delivery, and returns the status of the response; `None` for a
+/// malformed event.
 fn receive(
     recorder: &Recorder,
     arrivals: &Arc<Arrivals>,
@@ -89,8 +90,8 @@ fn receive(
     Some(StatusCode::OK)
 }
 
-/// Makes the cluster retry its queued events immediately. A condition for [`World::until`]: it fails with a description
-/// of the webhook while events are still queued.
+/// Makes the cluster retry its queued events immediately. A condition for [`World::until`]: it
+/// fails with a description of the webhook while events are still queued.
 pub(crate) async fn flush(world: &World) -> Result<(), String> {
     let retry = v1::UpdateWebhookRequest {
         name: NAME.to_owned(),

@@ -1,5 +1,5 @@
-//! The world of one run: places, network, issuers, and their current state. Operators, sandboxes and nemeses
-//! share it.
+//! The world of one run: places, network, issuers, and their current state. Operators, sandboxes
+//! and nemeses share it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicU64;
@@ -175,8 +175,8 @@ impl World {
         Some(answer.ok()?.ok()?.into_inner())
     }
 
-    /// Repeats `probe` until it succeeds. While the condition is not met, `probe` returns a description of what it
-    /// observed instead.
+    /// Repeats `probe` until it succeeds. While the condition is not met, `probe` returns a
+    /// description of what it observed instead.
     ///
     /// # Errors
     /// [`Error::Timeout`] with the last description, after `bound`.
@@ -205,8 +205,8 @@ impl World {
         }
     }
 
-    /// Waits until the replicas of `places` all run, vote, follow one leader and are in contact with it, and
-    /// every shard has an owner among the members.
+    /// Waits until the replicas of `places` all run, vote, follow one leader and are in contact
+    /// with it, and every shard has an owner among the members.
     ///
     /// # Errors
     /// The missing condition, after `bound`.
@@ -272,8 +272,9 @@ impl World {
         self.failed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Claims places for a fault that makes their replicas unavailable. Returns `None` if a place is claimed
-    /// already, if no majority of the members would stay unclaimed, or for a spare, which leaves soon.
+    /// Claims places for a fault that makes their replicas unavailable. Returns `None` if a place
+    /// is claimed already, if no majority of the members would stay unclaimed, or for a spare,
+    /// which leaves soon.
     pub fn claim(self: &Arc<Self>, wanted: &[Place]) -> Option<Claim> {
         if wanted.iter().any(|place| self.spares().contains(place)) {
             return None;
@@ -326,7 +327,8 @@ impl Claims {
         self.taken().is_empty()
     }
 
-    /// Claims all of `wanted` or none. Fails if one is taken, or if more than `claimed_max` places would be.
+    /// Claims all of `wanted` or none. Fails if one is taken, or if more than `claimed_max` places
+    /// would be.
     fn take(&self, wanted: &[Place], claimed_max: usize) -> bool {
         let mut taken = self.taken();
         let free = wanted.iter().all(|place| !taken.contains(place));

@@ -1,4 +1,5 @@
-//! The Helm chart: it renders valid objects, and the replicas that it describes give tokens to OpenShell.
+//! The Helm chart: it renders valid objects, and the replicas that it describes give tokens to
+//! OpenShell.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

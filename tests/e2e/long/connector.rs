@@ -1,5 +1,5 @@
-//! The app of `deploy/examples/connector` in Chromium, with the real OpenID provider and three replicas behind one HTTPS
-//! address.
+//! The app of `deploy/examples/connector` in Chromium, with the real OpenID provider and three
+//! replicas behind one HTTPS address.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};

@@ -165,7 +165,8 @@ async fn a_user_logs_in_and_logs_in_again_after_the_grant_has_ended() {
     let history = operator.idp.history().await;
     assert_eq!(history.of("login-basic").count(), 2, "{history:?}");
 
-    // The issuer refuses the code, because the client's new secret is wrong: the old grant still works.
+    // The issuer refuses the code, because the client's new secret is wrong: the old grant still
+    // works.
     std::fs::write(&secret, "wrong").expect("a file");
     let wrong = format!("--credential=client_secret=@{}", secret.display());
     let args = ["crm", &wrong, "--timeout=60s"];

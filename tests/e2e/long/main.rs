@@ -1,4 +1,5 @@
-//! Tests of the whole program that take minutes, or need other programs. `.ci/full` runs each module as a suite.
+//! Tests of the whole program that take minutes, or need other programs. `.ci/full` runs each
+//! module as a suite.
 #![allow(clippy::unwrap_used, reason = "a test that fails to unwrap has failed")]
 
 mod chart;

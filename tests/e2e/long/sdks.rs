@@ -17,7 +17,8 @@ const CLIENTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/sdks");
 /// A JWT with a tenant, which the Azure CLI reads.
 const AZURE_TOKEN: &str = "eyJhbGciOiJSUzI1NiJ9.eyJ0aWQiOiJ0ZW5hbnQtNyJ9.c2ln";
 
-/// Returns the path of an installed file in `clients/`; prints a message and returns `None` if it is missing.
+/// Returns the path of an installed file in `clients/`; prints a message and returns `None` if it
+/// is missing.
 fn installed(path: &str) -> Option<PathBuf> {
     let path = Path::new(CLIENTS).join(path);
     if path.exists() {

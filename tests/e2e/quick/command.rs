@@ -87,7 +87,8 @@ async fn a_command_finds_the_agent_in_its_environment_and_no_secret() {
     assert_eq!(api.last().token, "live-secret");
 }
 
-/// The environment of a command in a sandbox with `routes`, of a user who has the variables `users`.
+/// The environment of a command in a sandbox with `routes`, of a user who has the variables
+/// `users`.
 async fn variables(
     routes: Vec<v1::ResolvedRoute>,
     users: &[(&str, &str)],

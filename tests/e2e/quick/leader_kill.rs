@@ -1,7 +1,9 @@
-//! The main guarantee with three real processes: the leader is killed during a refresh, and the grant survives.
+//! The main guarantee with three real processes: the leader is killed during a refresh, and the
+//! grant survives.
 //!
-//! Each step waits for an event, and the token lasts an hour, so the result does not depend on the speed of the machine.
-//! `long/scenarios/leader_kills.rs` repeats the kill under load, with tokens that expire during the test.
+//! Each step waits for an event, and the token lasts an hour, so the result does not depend on the
+//! speed of the machine. `long/scenarios/leader_kills.rs` repeats the kill under load, with tokens
+//! that expire during the test.
 
 use std::time::Duration;
 
@@ -48,7 +50,8 @@ async fn a_leader_killed_in_mid_refresh_loses_no_grant_and_no_read() {
         assert!(serves_token(&cluster, survivor).await, "replica {survivor}");
     }
 
-    // The refresh token is sent again when the old leader has reported the mint as lost, and somebody needs a new token.
+    // The refresh token is sent again when the old leader has reported the mint as lost, and
+    // somebody needs a new token.
     cluster.start_one(leader);
     let in_doubt = |status: &RefreshStatus| status.doubt.as_ref().map(drop);
     credential.until(&admin, "in doubt", BOUND, in_doubt).await;

@@ -1,5 +1,5 @@
-//! The strategies against an independent OpenID provider: every client authentication that it supports,
-//! rotation, and errors.
+//! The strategies against an independent OpenID provider: every client authentication that it
+//! supports, rotation, and errors.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -60,8 +60,8 @@ async fn a_provider_that_others_wrote_takes_what_the_strategies_send() {
         idp.key("client-ec"),
         idp.key("service-account"),
     ) else {
-        // A message was printed already. Where the real provider is required, its absence has failed the
-        // test.
+        // A message was printed already. Where the real provider is required, its absence has
+        // failed the test.
         return;
     };
     let minter = HttpMinter::new(&Config::loopback()).unwrap();

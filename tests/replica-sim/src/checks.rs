@@ -1,11 +1,13 @@
 //! The guarantees that a run checks.
 //!
-//! A few failures are [excused](crate::excuses), because no system could prevent them. Nothing excuses these checks:
+//! A few failures are [excused](crate::excuses), because no system could prevent them. Nothing
+//! excuses these checks:
 //!
 //! - Each state satisfies the [invariants](invariant) of the state machine, and nothing panics.
 //! - *Last copy:* repair never discards the last copy of an acknowledged write.
 //! - *Majority:* a minority never stops a healthy majority.
-//! - *Journal:* an intact journal knows every request that was sent, and every response whose commit was proposed.
+//! - *Journal:* an intact journal knows every request that was sent, and every response whose
+//!   commit was proposed.
 //! - *Survival:* a grant survives if its working refresh token has reached a replica that can still
 //!   reach the majority, or that returns with it.
 //! - G26: a wrong clock deletes neither a sandbox nor an audit record.
@@ -32,7 +34,8 @@ use crate::process::Exit;
 use crate::workload::SANDBOX;
 use crate::world::{FAULTS_END_MS, Machine, World};
 
-/// The interval of the expensive checks. Within it, a healthy replica records on its disk what it has applied.
+/// The interval of the expensive checks. Within it, a healthy replica records on its disk what it
+/// has applied.
 const SAMPLE_INTERVAL_MS: u64 = 500;
 
 /// The time that a cluster gets after a fault to elect a leader, expire tickets and move shards.
@@ -64,7 +67,8 @@ pub fn violated(promise: &str, details: impl Display) -> ! {
 #[derive(Default)]
 pub struct Evidence {
     pub is_clone: bool,
-    /// Set from a loss of data until the cluster has made up for it, with the newest position at that time.
+    /// Set from a loss of data until the cluster has made up for it, with the newest position at
+    /// that time.
     pub loss: Option<(Loss, Position)>,
     /// The time of the most recent loss of data.
     pub lost_data_at: Option<u64>,
@@ -194,7 +198,8 @@ impl World {
         self.checks.states.insert(position, state);
     }
 
-    /// G26: the sandbox and the audit records are all younger than their limits, whatever the clocks say.
+    /// G26: the sandbox and the audit records are all younger than their limits, whatever the
+    /// clocks say.
     fn check_nothing_is_deleted(&self, state: &State) {
         let has_had_sandbox = self.checks.states.values().any(|earlier| {
             earlier.sandboxes.contains_key(&SANDBOX) && earlier.meta.position < state.meta.position
@@ -292,13 +297,15 @@ impl World {
     /// Checks that the voters who agree with a replica that was stopped are no majority.
     fn check_is_minority(&self, index: usize) {
         let own = &self.machines[index].evidence;
-        // A replica can misapply an entry and be stopped while it starts, before its state is visible from outside.
+        // A replica can misapply an entry and be stopped while it starts, before its state is
+        // visible from outside.
         let has_misapplied = self.machines[index].host.lock().has_misapplied;
         if own.loss.is_some() || own.is_clone || has_misapplied || is_corrupt(&own.state) {
             return;
         }
 
-        // G25: the only voter stops for a member that it has never admitted, however little data that member has.
+        // G25: the only voter stops for a member that it has never admitted, however little data
+        // that member has.
         let is_stranger = |id: ReplicaId| id.0 >= own.state.meta.next_replica;
         let has_stranger = self
             .machines
@@ -491,7 +498,8 @@ impl World {
         Ok(())
     }
 
-    /// Each acknowledged write that a disk held is still on some disk, unless a fault took it from the disks that held it.
+    /// Each acknowledged write that a disk held is still on some disk, unless a fault took it from
+    /// the disks that held it.
     pub fn check_last_copies(&mut self) {
         let mut missing = self.observed.lock().unwrap().acknowledged.clone();
         missing.retain(|id| {

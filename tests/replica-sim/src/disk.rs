@@ -1,4 +1,5 @@
-//! A simulated disk: a real temporary directory, and a record of which of its contents have been synced.
+//! A simulated disk: a real temporary directory, and a record of which of its contents have been
+//! synced.
 //!
 //! turmoil's file system has no locks, no snapshots and a fixed capacity, and sled cannot use it.
 
@@ -14,7 +15,8 @@ use rand::seq::IteratorRandom as _;
 
 use crate::host::now;
 
-/// The directory of sled. Its own threads write there at times that no seed controls, so no crash leaves anything of it.
+/// The directory of sled. Its own threads write there at times that no seed controls, so no crash
+/// leaves anything of it.
 const SLED: &str = "raft";
 
 /// A power cut keeps or loses each block of an unsynced write separately.
@@ -89,7 +91,8 @@ impl Disk {
         }
 
         match operation {
-            // The simulation cannot change what `statvfs` reports, so the replica's probe fails in its place.
+            // The simulation cannot change what `statvfs` reports, so the replica's probe fails in
+            // its place.
             FileOperation::Write { end } => {
                 now() >= self.full_until
                     || (end <= open_file.metadata().unwrap().len() && !path.ends_with("probe"))

@@ -1,8 +1,9 @@
 //! The failures that docs/internals/invariants.md excuses.
 //!
-//! Random faults also produce cases that no system can survive, such as the loss of the only voter's disk. Such a case is a
-//! *risk*. A risk alone suspends no check. It excuses only the consequences that the guarantees list for it, and a failure of
-//! a grant only if the two requests come from different histories.
+//! Random faults also produce cases that no system can survive, such as the loss of the only
+//! voter's disk. Such a case is a *risk*. A risk alone suspends no check. It excuses only the
+//! consequences that the guarantees list for it, and a failure of a grant only if the two requests
+//! come from different histories.
 
 use std::collections::BTreeSet;
 
@@ -13,8 +14,8 @@ use crate::host::{TICK_MS, note, now};
 use crate::workload::CREDENTIALS;
 use crate::world::{Machine, World};
 
-/// A restored replica without peers spends no single-use token for five seconds. The others must have been able to call it for
-/// `CALL_TIME_MS` of the first `CALL_WINDOW_MS`.
+/// A restored replica without peers spends no single-use token for five seconds. The others must
+/// have been able to call it for `CALL_TIME_MS` of the first `CALL_WINDOW_MS`.
 const CALL_WINDOW_MS: u64 = 4_500;
 const CALL_TIME_MS: u64 = 3_000;
 
@@ -31,10 +32,11 @@ pub enum Loss {
 pub enum Risk {
     /// Half of the voters or more have lost data.
     LostMajority,
-    /// A restored disk or a clone has started, and no replica with newer data could tell it so in time.
+    /// A restored disk or a clone has started, and no replica with newer data could tell it so in
+    /// time.
     UnwitnessedCopy,
-    /// A restored replica without `--peers` serves from its old data until another one calls it. It spends no
-    /// single-use token meanwhile.
+    /// A restored replica without `--peers` serves from its old data until another one calls it. It
+    /// spends no single-use token meanwhile.
     RestoredSettings,
 }
 
@@ -57,7 +59,8 @@ impl Excuses {
         self.excuse_if(!self.risks.is_empty(), promise)
     }
 
-    /// Whether a risk explains that both sides of a fork have used one grant, which breaks `promise`.
+    /// Whether a risk explains that both sides of a fork have used one grant, which breaks
+    /// `promise`.
     pub fn excuse_mints_on_both_sides(&mut self, grant: ProviderId, promise: &'static str) -> bool {
         let replay = CREDENTIALS[grant.0 as usize];
         let is_single_use = replay.is_some_and(|policy| policy != ReplayPolicy::Safe);
@@ -93,7 +96,8 @@ impl Excuses {
 }
 
 impl World {
-    /// Records that a machine's disk has lost data, and decides whether the cluster can be expected to survive that.
+    /// Records that a machine's disk has lost data, and decides whether the cluster can be expected
+    /// to survive that.
     pub fn note_loss(&mut self, index: usize, loss: Loss) {
         let newest = self.checks.newest().meta.position;
         let evidence = &mut self.machines[index].evidence;
@@ -120,8 +124,8 @@ impl World {
         2 * lost_machines.max(self.voters_missing_without(index)) < voters
     }
 
-    /// Counts the current voters that no other machine holds. A voter outlives its machine if that is restored to an
-    /// earlier, removed replica and then taken out of use.
+    /// Counts the current voters that no other machine holds. A voter outlives its machine if that
+    /// is restored to an earlier, removed replica and then taken out of use.
     fn voters_missing_without(&self, index: usize) -> usize {
         let is_missing = |voter: &&ReplicaId| {
             self.machines.iter().all(|machine| {
@@ -135,7 +139,8 @@ impl World {
             .map_or(0, |newest| newest.voters.iter().filter(is_missing).count())
     }
 
-    /// A restored disk and a clone are recognized only if the other replicas can be asked, or can call in time.
+    /// A restored disk and a clone are recognized only if the other replicas can be asked, or can
+    /// call in time.
     pub fn watch_witnesses(&mut self, index: usize) {
         let machine = &self.machines[index];
         let is_restored = matches!(machine.evidence.loss, Some((Loss::Silent, _)));

@@ -16,7 +16,8 @@ use crate::network::Cut;
 use crate::workload::CREDENTIALS;
 use crate::world::{FAULTS_END_MS, World};
 
-/// The errors of wrong clocks: 50 minutes, two hours, a day, and more than the age up to which audit records are kept.
+/// The errors of wrong clocks: 50 minutes, two hours, a day, and more than the age up to which
+/// audit records are kept.
 const CLOCK_ERRORS_MS: [u64; 4] = [3_000_000, 7_200_000, DAY_MS, 400 * DAY_MS];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,14 +51,16 @@ pub enum Fault {
     WrongClock,
     /// The wall clocks of all machines are ahead for a while.
     AllClocksAhead,
-    /// A machine resumes with a wrong hardware clock: its wall clock and its boot time jump. NTP corrects only the wall clock.
+    /// A machine resumes with a wrong hardware clock: its wall clock and its boot time jump. NTP
+    /// corrects only the wall clock.
     WrongResume,
     /// The power fails on the next machine that is about to commit a new refresh token.
     PowerCutInMint,
 }
 
 impl Fault {
-    /// Restored disks and blocked issuers are listed several times, because they have the most variants.
+    /// Restored disks and blocked issuers are listed several times, because they have the most
+    /// variants.
     const WEIGHTED: &[Self] = &[
         Self::Crash,
         Self::Crash,
@@ -93,7 +96,8 @@ impl Fault {
         Self::PowerCutInMint,
     ];
 
-    /// The partial failures that a healthy majority has to work around, however long they last (G14).
+    /// The partial failures that a healthy majority has to work around, however long they last
+    /// (G14).
     pub const PARTIAL: &[Self] = &[
         Self::FullDisk,
         Self::HungDisk,
@@ -102,7 +106,8 @@ impl Fault {
         Self::NoConnectionsOut,
     ];
 
-    /// Each run has only a few kinds of faults (swarm testing). With all of them, no kind would strike twice.
+    /// Each run has only a few kinds of faults (swarm testing). With all of them, no kind would
+    /// strike twice.
     pub fn choose_kinds(rng: &mut SmallRng) -> Vec<Self> {
         let count = rng.random_range(1..=5);
         Self::WEIGHTED
@@ -278,7 +283,8 @@ impl World {
         let machine = &mut self.machines[index];
         machine.starts_at = Some(at);
 
-        // The others may need a while to reach a machine that has come back, as after a change of DNS.
+        // The others may need a while to reach a machine that has come back, as after a change of
+        // DNS.
         let reachable_at = at + self.rng.random_range(0..5_000);
         if self.rng.random_ratio(1, 3) {
             note(format!("m{index} refuses connections until {reachable_at}"));
@@ -332,7 +338,8 @@ impl World {
         for index in self.machines_in_use() {
             self.stop(index, Crash::PowerCut);
 
-            // The spread is long enough for the first machines to elect a leader without the others.
+            // The spread is long enough for the first machines to elect a leader without the
+            // others.
             let at = self.some_time_within(20_000);
             self.restart_at(index, at);
             if self.may_lose_data(index) && self.rng.random_ratio(2, 3) {

@@ -9,7 +9,8 @@ use crate::issuer::{Complaint, ComplaintKind, Grant, IssuerState, Request};
 use crate::world::World;
 
 impl World {
-    /// G2 and G5: requests do not overlap, and a spent token is sent only by the retry of a mint in doubt.
+    /// G2 and G5: requests do not overlap, and a spent token is sent only by the retry of a mint in
+    /// doubt.
     pub fn check_requests(&mut self) {
         let mut issuers = self.deployment.issuers.lock();
 
@@ -33,7 +34,8 @@ impl World {
         }
     }
 
-    /// Records the commits in a new state, and checks that no owner has denied a request or a response that its journal had.
+    /// Records the commits in a new state, and checks that no owner has denied a request or a
+    /// response that its journal had.
     pub fn check_settled_tickets(&self, state: &State) {
         let mut issuers = self.deployment.issuers.lock();
 
@@ -94,8 +96,8 @@ impl World {
                 .conflicts_with(&History::from_state(&newest))
     }
 
-    /// Survival: once all replicas are back, no grant is stuck with a spent token whose successor is
-    /// in a journal.
+    /// Survival: once all replicas are back, no grant is stuck with a spent token whose successor
+    /// is in a journal.
     pub fn check_grants_survived(&self) {
         let issuers = self.deployment.issuers.lock();
         for (id, grant) in &issuers.grants {
@@ -149,7 +151,8 @@ fn broken_promise(issuers: &IssuerState, complaint: &Complaint) -> Option<(&'sta
 
     match complaint.kind {
         ComplaintKind::Overlap => Some(("G2", format!("two requests for grant {grant} overlap"))),
-        // The one permitted case is the retry of a mint in doubt, whose response never reached the log.
+        // The one permitted case is the retry of a mint in doubt, whose response never reached the
+        // log.
         ComplaintKind::SpentToken if later.is_announced_retry && earlier.committed_in.is_none() => {
             None
         }

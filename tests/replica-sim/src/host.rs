@@ -101,7 +101,8 @@ impl Host {
         self.state.lock().unwrap()
     }
 
-    /// Whether the process has crashed in this tick. It runs to the end of the tick, but must have no more effects.
+    /// Whether the process has crashed in this tick. It runs to the end of the tick, but must have
+    /// no more effects.
     pub fn has_crashed(&self) -> bool {
         self.lock().disk.wreck.is_some()
     }

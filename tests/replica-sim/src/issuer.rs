@@ -1,7 +1,9 @@
-//! Strict OAuth issuers, and the client with which a replica calls them in place of the HTTP minter.
+//! Strict OAuth issuers, and the client with which a replica calls them in place of the HTTP
+//! minter.
 //!
-//! An issuer follows the replay policy of each grant. When it sees a used refresh token that the policy does not allow, it revokes
-//! the grant (RFC 9700, section 4.14.2). In some runs it only refuses that token.
+//! An issuer follows the replay policy of each grant. When it sees a used refresh token that the
+//! policy does not allow, it revokes the grant (RFC 9700, section 4.14.2). In some runs it only
+//! refuses that token.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -130,7 +132,8 @@ impl IssuerState {
             self.complain(ComplaintKind::Overlap, earlier, order.ticket);
         }
 
-        // The first tokens have different lifetimes, so that the credentials do not always become due together.
+        // The first tokens have different lifetimes, so that the credentials do not always become
+        // due together.
         let extra_ms = match previous {
             None => rand::random_range(0..TOKEN_LIFETIME_MS / 3),
             Some(_) => 0,

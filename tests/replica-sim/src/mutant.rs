@@ -1,4 +1,5 @@
-//! Safeguards that can be disabled one at a time, to prove that random seeds find the faults that they prevent.
+//! Safeguards that can be disabled one at a time, to prove that random seeds find the faults that
+//! they prevent.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -76,8 +77,8 @@ impl Mutant {
     }
 }
 
-/// The proposer of a replica's actors. It observes their commands, and changes some of them for a mutant, so that the state
-/// machine needs no switch for that.
+/// The proposer of a replica's actors. It observes their commands, and changes some of them for a
+/// mutant, so that the state machine needs no switch for that.
 pub struct ActorProposer {
     pub node: Node,
     pub host: &'static Host,
@@ -86,7 +87,8 @@ pub struct ActorProposer {
 }
 
 impl ActorProposer {
-    /// G5 promises that a response is on the disk before its commit is proposed, unless the disk fails or hangs.
+    /// G5 promises that a response is on the disk before its commit is proposed, unless the disk
+    /// fails or hangs.
     fn note_commit(&self, commit: &CommitMint) {
         let mut issuers = self.issuers.lock();
         if let Some(request) = issuers.requests.get_mut(&commit.ticket)

@@ -1,8 +1,9 @@
 //! The network, which turmoil simulates.
 //!
-//! turmoil cannot pause a host. So a turmoil host here is only the machine's kernel, and the replica's process has a
-//! runtime of its own, which is connected to the kernel's sockets by pipes. As on a real machine, the kernel keeps accepting
-//! connections and buffering data while the process is paused.
+//! turmoil cannot pause a host. So a turmoil host here is only the machine's kernel, and the
+//! replica's process has a runtime of its own, which is connected to the kernel's sockets by pipes.
+//! As on a real machine, the kernel keeps accepting connections and buffering data while the
+//! process is paused.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -107,7 +108,8 @@ pub struct Sockets {
     pub outbound: Firewall,
 }
 
-/// Blocks the connections that are opened in one direction, while those in the other direction work.
+/// Blocks the connections that are opened in one direction, while those in the other direction
+/// work.
 #[derive(Default)]
 pub struct Firewall {
     blocks_until: AtomicU64,

@@ -1,4 +1,5 @@
-//! One run of `evermint serve` without its gateway: a `Node` and its actors, on a runtime whose time is simulated.
+//! One run of `evermint serve` without its gateway: a `Node` and its actors, on a runtime whose
+//! time is simulated.
 
 use std::net::Ipv4Addr;
 use std::sync::{Arc, OnceLock};
@@ -85,7 +86,8 @@ impl Process {
         }
     }
 
-    /// Runs the process for one tick. If it was paused, all timers that it has missed fire together.
+    /// Runs the process for one tick. If it was paused, all timers that it has missed fire
+    /// together.
     pub fn tick(&self) {
         let begin = self.started.0 + Duration::from_millis(now() - self.started.1);
         self.host.enter(|| {
@@ -195,8 +197,8 @@ async fn serve(
     Ok(Exit::Terminated)
 }
 
-/// Tickets and promotions are faster than by default, so that a run of a minute has many of them. Heartbeats are slower,
-/// because they take most of the processor time.
+/// Tickets and promotions are faster than by default, so that a run of a minute has many of them.
+/// Heartbeats are slower, because they take most of the processor time.
 fn config(host: &'static Host, deployment: &Deployment) -> Config {
     let keyring = Arc::new(Keyring::new(deployment.kek.clone()));
     let bootstrap = BootstrapConfig {

@@ -1,10 +1,13 @@
-//! Runs real replicas under a seeded simulation: the `replica` and `actors` crates, with openraft, tonic and sled.
+//! Runs real replicas under a seeded simulation: the `replica` and `actors` crates, with openraft,
+//! tonic and sled.
 //!
 //! docs/internals/testing.md explains what is simulated and how. These variables choose what runs:
 //!
 //! - `SEEDS=2000` runs the first 2,000 seeds, and `SEEDS=100..200` a range.
-//! - `SEED=17` replays one seed and prints its events. `RUST_LOG=evermint=info` adds the logs of the replicas.
-//! - `MUTANT=FollowsAnyHistory` disables one safeguard. With `SEEDS`, the test then passes only if a seed finds the fault.
+//! - `SEED=17` replays one seed and prints its events. `RUST_LOG=evermint=info` adds the logs of
+//!   the replicas.
+//! - `MUTANT=FollowsAnyHistory` disables one safeguard. With `SEEDS`, the test then passes only if
+//!   a seed finds the fault.
 #![cfg(all(target_os = "linux", target_env = "gnu"))]
 
 mod checks;
@@ -104,13 +107,14 @@ fn seeds() -> Range<u64> {
 struct Run {
     seed: u64,
     has_passed: bool,
-    /// The last event of a run that passes has a digest of all states that the replicas went through.
+    /// The last event of a run that passes has a digest of all states that the replicas went
+    /// through.
     events: Vec<String>,
 }
 
 impl Run {
-    /// Runs a seed in a new process. Libraries keep counters and random generators in global variables, so a second run
-    /// in one process would differ from the first.
+    /// Runs a seed in a new process. Libraries keep counters and random generators in global
+    /// variables, so a second run in one process would differ from the first.
     fn with_seed(seed: u64) -> Self {
         let output = Command::new(env::current_exe().unwrap())
             .args(["--exact", "random_faults_break_no_guarantee", "--nocapture"])

@@ -1,7 +1,8 @@
 //! Chooses the faults of a run.
 //!
-//! The ordinary mix of faults rarely forks a history, rarely hits a mint at the worst moment, and rarely leaves the cluster
-//! healthy enough for the checks of failover and progress. Some seeds therefore concentrate on one family of faults.
+//! The ordinary mix of faults rarely forks a history, rarely hits a mint at the worst moment, and
+//! rarely leaves the cluster healthy enough for the checks of failover and progress. Some seeds
+//! therefore concentrate on one family of faults.
 
 use evermint_core::port::StateView as _;
 use rand::Rng as _;
@@ -36,7 +37,8 @@ impl World {
         }
     }
 
-    /// The owner is killed during a mint with a grace period, and the leader is restarted just before the ticket expires.
+    /// The owner is killed during a mint with a grace period, and the leader is restarted just
+    /// before the ticket expires.
     fn suffer_election_in_grace_period(&mut self) {
         self.run_until(GROWN_AT_MS);
         let (owner, sent_at) = self.run_until_request(|request| request.grant == GRANT_WITH_GRACE);
@@ -58,7 +60,8 @@ impl World {
         }
     }
 
-    /// The disk of an owner fails while the issuer responds, and works again after the owner's exit.
+    /// The disk of an owner fails while the issuer responds, and works again after the owner's
+    /// exit.
     fn suffer_disk_error_in_mint(&mut self) {
         self.run_until(GROWN_AT_MS);
 
@@ -108,7 +111,8 @@ impl World {
         self.run_until(FAULTS_END_MS);
     }
 
-    /// The first machine returns to the time when it was alone, after the others have refreshed its tokens.
+    /// The first machine returns to the time when it was alone, after the others have refreshed its
+    /// tokens.
     fn suffer_restore_of_first_machine(&mut self) {
         self.machines[0].snapshots[0].lists_peers = false;
         let restored_at = self.rng.random_range(20_000..30_000);
@@ -141,7 +145,8 @@ impl World {
         self.suffer(&kinds, first_fault_at, mean_gap_ms);
     }
 
-    /// Few faults strike, and late, so that the disks have long histories and repair has time to act.
+    /// Few faults strike, and late, so that the disks have long histories and repair has time to
+    /// act.
     fn suffer_disaster(&mut self) {
         self.spares_a_majority = false;
 

@@ -1,9 +1,10 @@
-//! Replaces six functions of the C library in this test program, so that the product needs no seam for them.
+//! Replaces six functions of the C library in this test program, so that the product needs no seam
+//! for them.
 //!
-//! `getrandom` feeds all random generators: those of hash maps, tokio's `select!`, election timeouts, ids and nonces.
-//! `clock_gettime` gives the simulated time to libraries that do not use tokio's clock, such as h2.
-//! The writes and syncs tell the [simulated disk](crate::disk) what would survive a power cut. Only the thread of the
-//! simulation is affected.
+//! `getrandom` feeds all random generators: those of hash maps, tokio's `select!`, election
+//! timeouts, ids and nonces. `clock_gettime` gives the simulated time to libraries that do not use
+//! tokio's clock, such as h2. The writes and syncs tell the [simulated disk](crate::disk) what
+//! would survive a power cut. Only the thread of the simulation is affected.
 #![allow(
     unsafe_code,
     reason = "these functions have the names and signatures of C"

@@ -21,7 +21,8 @@ use evermint_seal::{Context, Kek, Keyring};
 use crate::host::{self, now};
 use crate::issuer::{ISSUERS, TOKEN_LIFETIME_MS};
 
-/// The credentials, by their provider ids: the replay policy of a refresh token, or `None` for a client secret.
+/// The credentials, by their provider ids: the replay policy of a refresh token, or `None` for a
+/// client secret.
 pub const CREDENTIALS: [Option<ReplayPolicy>; 7] = [
     Some(ReplayPolicy::Strict),
     Some(ReplayPolicy::Strict),
@@ -147,7 +148,8 @@ pub async fn read(node: Node, observed: Observed) {
     }
 }
 
-/// Creates and deletes a provider, which makes the replicas purge their logs and rewrite their stores.
+/// Creates and deletes a provider, which makes the replicas purge their logs and rewrite their
+/// stores.
 pub async fn create_and_delete(node: Node) {
     let id = ProviderId(u128::from(now()) + 1);
     drop(node.propose(Command::CreateProvider(provider(id))).await);

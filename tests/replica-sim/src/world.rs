@@ -1,4 +1,5 @@
-//! One run: a cluster starts and grows, suffers random faults under load, and has to recover when they end.
+//! One run: a cluster starts and grows, suffers random faults under load, and has to recover when
+//! they end.
 
 use std::sync::Arc;
 
@@ -24,8 +25,9 @@ use crate::workload::{self, Observed};
 /// No fault lasts beyond this time.
 pub const FAULTS_END_MS: u64 = 42_000;
 
-/// The longest recovery: a connection times out (10 s), a replaced disk joins (10 s), and an owner that could not reach a
-/// leader ends its backoff (30 s). A ticket and its doubt end within that time.
+/// The longest recovery: a connection times out (10 s), a replaced disk joins (10 s), and an owner
+/// that could not reach a leader ends its backoff (30 s). A ticket and its doubt end within that
+/// time.
 const RECOVERY_MS: u64 = 50_000;
 
 /// The leader corrects a cluster clock that is ahead once it has led for a minute.
@@ -50,14 +52,16 @@ pub struct World {
     pub spares_a_majority: bool,
     /// Whether readers bring the retries of failed mints forward.
     pub has_readers: bool,
-    /// Whether [`Fault::PowerCutInMint`](crate::faults::Fault::PowerCutInMint) is waiting for its moment.
+    /// Whether [`Fault::PowerCutInMint`](crate::faults::Fault::PowerCutInMint) is waiting for its
+    /// moment.
     pub cuts_power_in_mint: bool,
 }
 
 pub struct Machine {
     pub host: &'static Host,
     pub process: Option<Process>,
-    /// When the supervisor starts a process, if none runs. `None` for a spare, and for a replica that waits for an operator.
+    /// When the supervisor starts a process, if none runs. `None` for a spare, and for a replica
+    /// that waits for an operator.
     pub starts_at: Option<u64>,
     pub started_at: u64,
     pub paused_until: u64,

@@ -1,5 +1,5 @@
-//! Prints which guarantees are violated, how often, and with which seeds: `survey FIRST COUNT [MUTANT]`; or
-//! the trace of one seed: `survey SEED 1 trace`.
+//! Prints which guarantees are violated, how often, and with which seeds:
+//! `survey FIRST COUNT [MUTANT]`; or the trace of one seed: `survey SEED 1 trace`.
 #![allow(clippy::print_stdout, reason = "it is a program for people")]
 
 use std::collections::BTreeMap;

@@ -23,11 +23,12 @@ use crate::mutant::Mutant;
 use crate::slips::MISTYPED;
 use crate::world::{EventKind, Global, Granted, World};
 
-/// How long a replica has to run without a fault before its journal counts as reachable, in milliseconds.
+/// How long a replica has to run without a fault before its journal counts as reachable, in
+/// milliseconds.
 const WELL: u64 = 4_000;
 
-/// Maximum number of mints before their due time in one run. An owner with a fast clock corrects it with its
-/// first ticket, and again after each restart.
+/// Maximum number of mints before their due time in one run. An owner with a fast clock corrects it
+/// with its first ticket, and again after each restart.
 const EARLY_MAX: u32 = 50;
 
 /// Maximum error of correct wall clocks, and of the cluster clock that follows them.
@@ -157,8 +158,9 @@ impl World {
             self.coverage.note("retries that waited for no journal");
         }
 
-        // The owner's clock can be ahead of the leader's stamp. If it shows that the window has closed, the owner follows
-        // the rules for single-use tokens, which may allow the last retry already (seed 4707).
+        // The owner's clock can be ahead of the leader's stamp. If it shows that the window has
+        // closed, the owner follows the rules for single-use tokens, which may allow the last retry
+        // already (seed 4707).
         let owner_time = self
             .slot_of(ticket.owner)
             .map(|slot| self.cluster_time(slot));
@@ -171,8 +173,8 @@ impl World {
         if is_early && (relies_on_grace || !doubt.is_lost()) {
             self.hasty.insert(ticket.id);
         }
-        // G5: a new ticket may not supersede a response that is on the disk of a reachable replica, while
-        // there is a majority.
+        // G5: a new ticket may not supersede a response that is on the disk of a reachable replica,
+        // while there is a majority.
         let lost = doubt.ticket.id;
         let slot = match self.issuer.fate(lost) {
             Some(Fate::Journalled(slot) | Fate::Delivered(slot)) => *slot,
@@ -265,8 +267,9 @@ impl World {
             .cloned()
             .collect();
         for other in overlap {
-            // These overlaps cannot be prevented: a stopped process cannot close its connection at the
-            // deadline, and an issuer may notice the closed connection later than the margin allows.
+            // These overlaps cannot be prevented: a stopped process cannot close its connection at
+            // the deadline, and an issuer may notice the closed connection later than the margin
+            // allows.
             let replica = &self.replicas[other.slot];
             let mono = replica.paused_at.mono;
             if replica.paused && mono.since(other.deadline.started.mono) < other.deadline.budget {
@@ -279,7 +282,8 @@ impl World {
         }
     }
 
-    /// Checks a spent token that the issuer received: only a retry after the full wait may present one.
+    /// Checks a spent token that the issuer received: only a retry after the full wait may present
+    /// one.
     pub(crate) fn check_reuse(&mut self, request: usize) {
         let Request {
             ticket,
@@ -293,7 +297,8 @@ impl World {
             return;
         };
         if !self.is_lost(token) {
-            // The issuer handled the request too late: its client has closed the connection, or is stopped.
+            // The issuer handled the request too late: its client has closed the connection, or is
+            // stopped.
             if !open || self.replicas[slot].paused {
                 self.spoiled.insert(token.family);
                 return self.coverage.note("requests that were handled too late");
@@ -319,8 +324,8 @@ impl World {
         }
     }
 
-    /// Returns how much time the cluster clock lost since a token was spent, in milliseconds. After a
-    /// restart, the clock continues at its last value until it sees a correct wall clock.
+    /// Returns how much time the cluster clock lost since a token was spent, in milliseconds. After
+    /// a restart, the clock continues at its last value until it sees a correct wall clock.
     fn time_lost_since(&self, spent: RefreshToken) -> u64 {
         let rotation = self.issuer.rotations.get(&successor(spent));
         let Some(granted) = rotation.and_then(|r| self.granted.get(&r.ticket)) else {
@@ -356,7 +361,8 @@ impl World {
         }
     }
 
-    /// G7: a replica that serves bundles does not use an old time, as long as most wall clocks are right.
+    /// G7: a replica that serves bundles does not use an old time, as long as most wall clocks are
+    /// right.
     pub(crate) fn check_clock(&mut self, slot: Slot, staleness: Duration) {
         if self.most_walls_set {
             return;
@@ -368,8 +374,8 @@ impl World {
         if late <= CLOCK_ERROR {
             self.replicas[slot].clock_right_at = self.now;
         }
-        // This replica was isolated, leads again, and knows only wall clocks that disagree: it stays as late
-        // as its slow clock made it. Clocks are at most 4 % slow.
+        // This replica was isolated, leads again, and knows only wall clocks that disagree: it
+        // stays as late as its slow clock made it. Clocks are at most 4 % slow.
         let replica = &self.replicas[slot];
         let drift = Duration::from_millis((self.now - replica.clock_right_at) / 25);
         let bound = staleness + staleness / 100 + CLOCK_ERROR + drift;
@@ -385,7 +391,8 @@ impl World {
         }
     }
 
-    /// Records whether a replica with a fast clock still measures lifetimes correctly and knows the date.
+    /// Records whether a replica with a fast clock still measures lifetimes correctly and knows the
+    /// date.
     pub(crate) fn note_lifetimes(&mut self, slot: Slot) {
         let replica = &self.replicas[slot];
         let clock = replica.clock.read(replica.hardware.read(self.now).boot);
@@ -436,8 +443,9 @@ impl World {
             + self.config.lost_after
             + 60_000;
 
-        // Only revocations and events get more time. The backoff of a revocation grows with its attempts, not with time,
-        // so a short run can reach the longest one. An event can wait about as long as the faults lasted.
+        // Only revocations and events get more time. The backoff of a revocation grows with its
+        // attempts, not with time, so a short run can reach the longest one. An event can wait
+        // about as long as the faults lasted.
         const LONGEST_REVOCATION_BACKOFF_MS: u64 = 512_000;
         let backoff = if self.consensus.state().has(Feature::LastingRevocations) {
             LONGEST_REVOCATION_BACKOFF_MS + self.config.duration
@@ -445,7 +453,8 @@ impl World {
             0
         };
         let unsettled = self.unsettled().or_else(|| self.unsettled_user());
-        // While the run waits for a revocation, ordinary mints go on. A mint in flight does not undo the recovery.
+        // While the run waits for a revocation, ordinary mints go on. A mint in flight does not
+        // undo the recovery.
         let has_recovered = healed.has_recovered || unsettled.is_none();
         let bound = if has_recovered {
             bound + backoff
@@ -529,7 +538,8 @@ impl World {
                 return true;
             }
             let before = healed.newest.get(&c.id).copied().unwrap_or_default();
-            // A request that the issuer handled too late has ended the grant, and only the next mint can show that.
+            // A request that the issuer handled too late has ended the grant, and only the next
+            // mint can show that.
             let material = refresh.material.get("refresh_token");
             let token = material.and_then(|m| RefreshToken::parse(&m.ciphertext));
             let rejected = token.filter(|token| !self.issuer.accepts(*token));
@@ -544,8 +554,8 @@ impl World {
         Some(format!("no mint since everything is well: {credential:?}"))
     }
 
-    /// G5: at the end, the replicated refresh token is the issuer's newest, or the status names the lost
-    /// mint.
+    /// G5: at the end, the replicated refresh token is the issuer's newest, or the status names the
+    /// lost mint.
     fn check_grant_at_rest(&mut self, credential: &Credential) {
         let Some(refresh) = &credential.refresh else {
             return;
@@ -606,10 +616,12 @@ fn successor(token: RefreshToken) -> RefreshToken {
     }
 }
 
-/// Whether the single-use rules in docs/internals/mint-protocol.md let a retry at `at` stop waiting: somebody has asked for a token,
-/// or an access token that depends on the refresh is about to expire.
+/// Whether the single-use rules in docs/internals/mint-protocol.md let a retry at `at` stop
+/// waiting: somebody has asked for a token, or an access token that depends on the refresh is about
+/// to expire.
 ///
-/// This restates the rule and does not call the product's, so that a fault there cannot hide itself.
+/// This restates the rule and does not call the product's, so that a fault there cannot hide
+/// itself.
 fn is_new_token_needed(state: &State, credential: &Credential, doubt: &Doubt, at: UnixMs) -> bool {
     let validity = |credential: &Credential| {
         let value = credential.value.as_ref()?;

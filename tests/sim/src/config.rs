@@ -33,8 +33,8 @@ pub struct Config {
     pub max_staleness: u64,
     /// How much faster than real time each machine's clocks run, in millionths.
     pub drift_ppm: Vec<i64>,
-    /// Maximum number of machines whose wall clocks are set. If they are fewer than half, clock drift is
-    /// realistic, and served values are checked against real time.
+    /// Maximum number of machines whose wall clocks are set. If they are fewer than half, clock
+    /// drift is realistic, and served values are checked against real time.
     pub walls_set: usize,
     /// Whether a mint accepts a response that arrives exactly at its deadline.
     pub answer_first: bool,
@@ -327,8 +327,8 @@ pub enum Fault {
 }
 
 impl Config {
-    /// Derives the configuration from `seed`. Each kind of fault is in about half of the seeds, because one
-    /// fault can hide the effects of another.
+    /// Derives the configuration from `seed`. Each kind of fault is in about half of the seeds,
+    /// because one fault can hide the effects of another.
     pub fn derive(seed: u64) -> Self {
         let mut rng = SeededRng::new(seed, 1);
         let d = &mut rng;

@@ -1,5 +1,6 @@
-//! Consensus, modelled as one committed log with changing leaders and lost entries and responses. The
-//! guarantees of Raft hold by construction; everything that Raft does not guarantee can go wrong.
+//! Consensus, modelled as one committed log with changing leaders and lost entries and responses.
+//! The guarantees of Raft hold by construction; everything that Raft does not guarantee can go
+//! wrong.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -232,7 +233,8 @@ impl World {
         self.is_majority(|other| reached[other])
     }
 
-    /// Whether the replica in `slot` is the current leader. A deposed leader may still believe that it leads.
+    /// Whether the replica in `slot` is the current leader. A deposed leader may still believe that
+    /// it leads.
     pub(crate) fn truly_leads(&self, slot: Slot) -> bool {
         self.consensus.leader == Some(slot)
             && self.replicas[slot].leading == Some(self.consensus.term)
@@ -430,7 +432,8 @@ impl World {
             }
         }
 
-        // The new leader may commit entries that it received, in order. Their proposers get no response.
+        // The new leader may commit entries that it received, in order. Their proposers get no
+        // response.
         let pending = std::mem::take(&mut self.consensus.pending);
         let whole = pending.iter().take_while(|p| p.seen_by[slot]).count();
         let kept = self.rng.below(whole + 1);
@@ -440,7 +443,8 @@ impl World {
         }
         let upto = self.consensus.log.len();
         self.replicated(slot);
-        // The leader's state machine has to work whether or not it has applied the whole log at its election.
+        // The leader's state machine has to work whether or not it has applied the whole log at its
+        // election.
         let early = self.rng.chance(500);
         if !early {
             self.advance(slot, upto);

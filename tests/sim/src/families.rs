@@ -56,7 +56,8 @@ impl World {
         self.perform(vec![command], 1);
     }
 
-    /// G3 and G17 when a lent ticket is committed: the token goes to the derived credential, and to no other.
+    /// G3 and G17 when a lent ticket is committed: the token goes to the derived credential, and to
+    /// no other.
     pub(crate) fn check_lent(&mut self, was: &Credential, is: &Credential, after: &State) {
         let Some(ticket) = was.open_ticket().filter(|t| t.derived.is_some()) else {
             return;

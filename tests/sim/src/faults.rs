@@ -185,7 +185,8 @@ impl World {
         }
     }
 
-    /// Whether the disk may be lost: a majority of the other disks has to have every committed entry.
+    /// Whether the disk may be lost: a majority of the other disks has to have every committed
+    /// entry.
     fn may_lose_disk(&self, slot: Slot) -> bool {
         let len = self.consensus.log.len();
         let is_left = |s: Slot| s != slot && self.replicas[s].durable == len;

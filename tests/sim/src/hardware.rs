@@ -36,7 +36,8 @@ impl Hardware {
         }
     }
 
-    /// Stops the monotonic clock for `length`. The clock is right only once the machine is awake again.
+    /// Stops the monotonic clock for `length`. The clock is right only once the machine is awake
+    /// again.
     pub fn suspend(&mut self, now: Time, length: u64) {
         self.suspended += length;
         self.suspended_until = now + length;

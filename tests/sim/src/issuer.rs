@@ -225,7 +225,8 @@ impl Issuer {
         })
     }
 
-    /// Updates where the refresh token is that was issued for `ticket`. A lost token may still be committed.
+    /// Updates where the refresh token is that was issued for `ticket`. A lost token may still be
+    /// committed.
     pub(crate) fn mark(&mut self, ticket: TicketId, fate: Fate) {
         for rotation in self.rotations.values_mut().rev() {
             if rotation.ticket == ticket {
@@ -238,8 +239,8 @@ impl Issuer {
         }
     }
 
-    /// Records that the response for `ticket` comes too late. The issuer may not even have handled the request yet, because
-    /// a stopped process keeps its connection open.
+    /// Records that the response for `ticket` comes too late. The issuer may not even have handled
+    /// the request yet, because a stopped process keeps its connection open.
     pub(crate) fn give_up_on(&mut self, ticket: TicketId) {
         self.given_up.insert(ticket);
         self.mark(ticket, TOO_LATE);

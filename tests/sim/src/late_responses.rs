@@ -1,5 +1,5 @@
-//! G5 for late responses: a grant survives if a replica returns with its working refresh token, even
-//! after the retry was refused.
+//! G5 for late responses: a grant survives if a replica returns with its working refresh token,
+//! even after the retry was refused.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,7 +34,8 @@ impl World {
         }
     }
 
-    /// G3: a result for a ticket that is not open may only advance the stored grant to a newer token.
+    /// G3: a result for a ticket that is not open may only advance the stored grant to a newer
+    /// token.
     pub(crate) fn check_late_commit(
         &mut self,
         was: &Credential,

@@ -1,13 +1,16 @@
-//! A seeded simulation of the protocol: the real state machines in virtual time, with faults of every kind.
+//! A seeded simulation of the protocol: the real state machines in virtual time, with faults of
+//! every kind.
 //!
-//! These parts are real: [`apply`](evermint_core::apply::apply), [`Owner`](evermint_protocol::owner::Owner),
-//! [`Leader`](evermint_protocol::leader::Leader), the rules of membership and upgrades, recovery, cluster
-//! clock, deadline, read leases, the verdicts about progress, the check of a reader's generation and the client's guard. These are modelled: consensus
-//! (one committed log), the network, disks, clocks, processes, the issuer, sandboxes, operators, users and a webhook. The same
-//! seed always gives the same run, event for event.
+//! These parts are real: [`apply`](evermint_core::apply::apply),
+//! [`Owner`](evermint_protocol::owner::Owner), [`Leader`](evermint_protocol::leader::Leader), the
+//! rules of membership and upgrades, recovery, cluster clock, deadline, read leases, the verdicts
+//! about progress, the check of a reader's generation and the client's guard. These are modelled:
+//! consensus (one committed log), the network, disks, clocks, processes, the issuer, sandboxes,
+//! operators, users and a webhook. The same seed always gives the same run, event for event.
 //!
-//! [`World`] is one run; `check` has the conditions that hold after every step; [`Mutant`] lists planted
-//! defects that the simulation has to find; [`shrink`](shrink::shrink) reduces a failing configuration.
+//! [`World`] is one run; `check` has the conditions that hold after every step; [`Mutant`] lists
+//! planted defects that the simulation has to find; [`shrink`](shrink::shrink) reduces a failing
+//! configuration.
 
 mod check;
 pub mod config;

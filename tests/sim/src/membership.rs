@@ -1,5 +1,5 @@
-//! Raft's membership: replicas join, leave, are upgraded, and get and lose their votes, by the rules that the
-//! product uses.
+//! Raft's membership: replicas join, leave, are upgraded, and get and lose their votes, by the
+//! rules that the product uses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -236,7 +236,8 @@ impl World {
         self.append(slot, slot, proposal);
     }
 
-    /// An entry with new voters may be committed: first the one with both sets, then the one with the next set.
+    /// An entry with new voters may be committed: first the one with both sets, then the one with
+    /// the next set.
     pub(crate) fn voters_replicated(&mut self, slot: Slot, term: u64) {
         let is_joint = self.consensus.group.membership.voters.len() == 2;
         let leads = self.truly_leads(slot) && self.consensus.term == term;
@@ -261,8 +262,8 @@ impl World {
         }
     }
 
-    /// A replica starts to leave the cluster: it finishes its mints, is removed, and stops after it has lost
-    /// its vote. Another one takes its place after `away`.
+    /// A replica starts to leave the cluster: it finishes its mints, is removed, and stops after it
+    /// has lost its vote. Another one takes its place after `away`.
     pub(crate) fn leave(&mut self, slot: Slot, away: u64) {
         if self.replicas[slot].up && !self.replicas[slot].is_leaving && self.removing.is_none() {
             self.replicas[slot].is_leaving = true;
@@ -277,7 +278,8 @@ impl World {
         }
         let id = self.id_of(slot);
         let is_registered = id.is_some_and(|id| self.consensus.state().replicas.contains_key(&id));
-        // A replica that cannot leave in time stays, and so does one that restarts before it was removed.
+        // A replica that cannot leave in time stays, and so does one that restarts before it was
+        // removed.
         if is_registered && (self.healed.is_some() || !self.replicas[slot].is_leaving) {
             self.coverage.note("replicas that could not leave");
             self.replicas[slot].is_leaving = false;
@@ -329,7 +331,8 @@ impl World {
             && check_removal(leader, &voters, health, id).is_ok()
     }
 
-    /// An operator removes a running replica, one at a time: it is drained, and removed when it owes no answer.
+    /// An operator removes a running replica, one at a time: it is drained, and removed when it
+    /// owes no answer.
     pub(crate) fn remove(&mut self, slot: Slot, checks: u32) {
         let state = self.consensus.state();
         let Some(replica) = self

@@ -21,7 +21,8 @@ pub enum Mutant {
     CommitUnjournalled,
     /// A replica serves readers that have seen a newer state than its own.
     IgnoreMinGeneration,
-    /// A replica serves a token that other replicas may not know, to a client that sends no position.
+    /// A replica serves a token that other replicas may not know, to a client that sends no
+    /// position.
     ServeUnsettled,
     /// A replica measures its staleness by a clock that stops while the machine is suspended.
     StalenessByMonotonicClock,

@@ -1,5 +1,5 @@
-//! Messages between replicas, which may be delayed, reordered, duplicated and lost; and the proposer, which
-//! repeats its proposals.
+//! Messages between replicas, which may be delayed, reordered, duplicated and lost; and the
+//! proposer, which repeats its proposals.
 
 use evermint_core::command::{Answer, Command, Proposal};
 use evermint_core::id::{CredentialId, Position, ReplicaId, RequestId};
@@ -198,7 +198,8 @@ impl World {
         }
     }
 
-    /// The leader sends its commit position and the cluster time to a replica, if it knows the time.
+    /// The leader sends its commit position and the cluster time to a replica, if it knows the
+    /// time.
     fn confirm(
         &mut self,
         slot: Slot,

@@ -1,5 +1,5 @@
-//! Operators, which send commands one after the other and repeat each until it is answered; and the initial
-//! state of the cluster.
+//! Operators, which send commands one after the other and repeat each until it is answered; and the
+//! initial state of the cluster.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -213,8 +213,8 @@ impl World {
         }
     }
 
-    /// Returns the command that rotates a credential; sometimes it also revokes the old token, where that is
-    /// possible, or replaces other material than the grant.
+    /// Returns the command that rotates a credential; sometimes it also revokes the old token,
+    /// where that is possible, or replaces other material than the grant.
     pub(crate) fn rotate(&mut self, index: usize) -> Command {
         let credential = self.ids[index].clone();
         if self.whim.chance(300) {
@@ -285,7 +285,8 @@ impl World {
         self.after(delay, EventKind::Global(Global::Operate(number)));
     }
 
-    /// Proposes the next command of a script through any replica, and repeats it until it is answered.
+    /// Proposes the next command of a script through any replica, and repeats it until it is
+    /// answered.
     pub(crate) fn operate(&mut self, number: u64) {
         let Some(script) = self.scripts.get(&number) else {
             return;
@@ -339,8 +340,8 @@ fn new_id(id: u128, index: usize) -> CredentialId {
     }
 }
 
-/// Returns the further outputs of a credential's mints: each mint has two outputs if it does not spend its
-/// grant.
+/// Returns the further outputs of a credential's mints: each mint has two outputs if it does not
+/// spend its grant.
 pub(crate) fn further_outputs(
     strategy: Strategy,
     id: &CredentialId,

@@ -46,8 +46,8 @@ impl World {
         }
     }
 
-    /// G5: after an outage, a mint in doubt is retried only after the recovery grace period, because a
-    /// returning replica may have its response.
+    /// G5: after an outage, a mint in doubt is retried only after the recovery grace period,
+    /// because a returning replica may have its response.
     pub(crate) fn check_recovery_grace(&mut self, ticket: TicketId) {
         let Some((from, to)) = self.outage.last else {
             return;

@@ -1,5 +1,6 @@
-//! Partial failures: disks that hang or crawl, connections that fail in one direction, and distance. They test reads
-//! and mints here. Whether a cluster works around them (G14) is checked on real replicas, in `tests/replica-sim`.
+//! Partial failures: disks that hang or crawl, connections that fail in one direction, and
+//! distance. They test reads and mints here. Whether a cluster works around them (G14) is checked
+//! on real replicas, in `tests/replica-sim`.
 
 use evermint_core::id::ReplicaId;
 use evermint_core::time::{MonoMs, millis};

@@ -1,5 +1,5 @@
-//! Sandboxes and OAuth clients: they read from any replica, and check that nothing is older than before. Clients
-//! send no position.
+//! Sandboxes and OAuth clients: they read from any replica, and check that nothing is older than
+//! before. Clients send no position.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

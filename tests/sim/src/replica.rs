@@ -207,8 +207,8 @@ impl World {
         }
     }
 
-    /// The cluster time by the leader in `slot` and the wall clocks of a majority; `None` while it does not
-    /// know them. Suspensions count, since the cluster clock uses the boot clock.
+    /// The cluster time by the leader in `slot` and the wall clocks of a majority; `None` while it
+    /// does not know them. Suspensions count, since the cluster clock uses the boot clock.
     pub(crate) fn stamp(&self, slot: Slot) -> Option<UnixMs> {
         let wall = self.majority_wall(slot)?;
         let replica = &self.replicas[slot];

@@ -1,5 +1,6 @@
-//! Sandboxes that ask for early mints, because an API refuses their value, or because it expires too soon.
-//! Some are malicious: they ask all replicas repeatedly, for superseded or invented values.
+//! Sandboxes that ask for early mints, because an API refuses their value, or because it expires
+//! too soon. Some are malicious: they ask all replicas repeatedly, for superseded or invented
+//! values.
 
 use std::time::Duration;
 
@@ -63,8 +64,8 @@ impl World {
         }
     }
 
-    /// A replica receives a report, checks it against its own state, and proposes an early mint if the report
-    /// is plausible.
+    /// A replica receives a report, checks it against its own state, and proposes an early mint if
+    /// the report is plausible.
     pub(crate) fn take_report(&mut self, slot: Slot, id: &CredentialId, generation: Generation) {
         let now = self.cluster_time(slot);
         let known = self.replicas[slot].state.credentials.get(id);
@@ -126,8 +127,8 @@ impl World {
         replica.clock.read(replica.hardware.read(self.now).boot)
     }
 
-    /// G16: two early mints of a credential are at least a quarter of its value's lifetime apart, and at
-    /// least a minute, whatever sandboxes do. A new configuration starts anew.
+    /// G16: two early mints of a credential are at least a quarter of its value's lifetime apart,
+    /// and at least a minute, whatever sandboxes do. A new configuration starts anew.
     pub(crate) fn check_early(
         &mut self,
         before: &State,

@@ -1,5 +1,5 @@
-//! Revocations at the issuer: the state machine of each revocation in each process, the issuer's responses,
-//! and checks of both.
+//! Revocations at the issuer: the state machine of each revocation in each process, the issuer's
+//! responses, and checks of both.
 
 use std::sync::Arc;
 
@@ -72,8 +72,8 @@ impl World {
         }
     }
 
-    /// Passes an event to the state machine, and performs its actions; creates the machine if there is work
-    /// for this replica.
+    /// Passes an event to the state machine, and performs its actions; creates the machine if there
+    /// is work for this replica.
     pub(crate) fn revoke_step(&mut self, slot: Slot, id: &RevocationId, event: RevokerEvent) {
         let replica = &mut self.replicas[slot];
         let Some(me) = replica.me() else {
@@ -284,7 +284,8 @@ impl World {
         }
     }
 
-    /// Checks that each try is made once, by the replica that claimed it, and that there are not too many.
+    /// Checks that each try is made once, by the replica that claimed it, and that there are not
+    /// too many.
     fn check_word(&mut self, id: &RevocationId, task: &RevokeTask) {
         let is_new = self.issuer.words.insert((id.clone(), task.tries));
         let is_limited = task.revocation.work().is_some_and(|work| !work.is_lasting);

@@ -1,7 +1,7 @@
 //! The only source of random numbers: a seeded generator whose numbers never change.
 
-/// [SplitMix64](https://prng.di.unimi.it/splitmix64.c). Implemented here, so that a seed in a commit message
-/// means the same after an update of the dependencies.
+/// [SplitMix64](https://prng.di.unimi.it/splitmix64.c). Implemented here, so that a seed in a
+/// commit message means the same after an update of the dependencies.
 #[derive(Clone, Debug)]
 pub struct SeededRng(u64);
 

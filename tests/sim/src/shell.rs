@@ -1,4 +1,5 @@
-//! Performs the actions of one owner's state machine, on a disk, a network and an issuer that may fail.
+//! Performs the actions of one owner's state machine, on a disk, a network and an issuer that may
+//! fail.
 
 use std::time::Duration;
 
@@ -73,8 +74,8 @@ pub(crate) fn failure(class: FailureClass) -> Failure {
 }
 
 impl World {
-    /// Creates the state machine of a credential if it does not exist and this replica owns it, or if this
-    /// process has an open ticket for it (perhaps from a machine that panicked).
+    /// Creates the state machine of a credential if it does not exist and this replica owns it, or
+    /// if this process has an open ticket for it (perhaps from a machine that panicked).
     pub(crate) fn ensure_shell(&mut self, slot: Slot, id: &CredentialId) {
         let replica = &mut self.replicas[slot];
         let Some(me) = replica.me() else {
@@ -255,8 +256,9 @@ impl World {
         } else if self.orphaned_writes.contains(&entry)
             && self.issuer.fate(entry.ticket) == Some(&Fate::Delivered(slot))
         {
-            // The response was in two places, the actor's memory and this write, and independent faults have destroyed
-            // both. G5 lists this as a lost response. The checks still demand that the status names the mint.
+            // The response was in two places, the actor's memory and this write, and independent
+            // faults have destroyed both. G5 lists this as a lost response. The checks still demand
+            // that the status names the mint.
             self.issuer.mark(
                 entry.ticket,
                 Fate::Lost("its actor crashed, and the disk refused it"),
@@ -413,7 +415,8 @@ impl World {
         rotated: Option<RefreshToken>,
     ) -> SealedMint {
         let credential = &self.issuer.requests[request].credential;
-        // Search by key: after concurrent operations, the provider may have another id than expected.
+        // Search by key: after concurrent operations, the provider may have another id than
+        // expected.
         let mut ids = self.ids.iter();
         let index = ids.position(|id| id.key == credential.key.base());
         let grant = self.config.credentials[index.unwrap_or(0)];
@@ -508,7 +511,8 @@ impl World {
         self.minted(slot, id, result);
     }
 
-    /// Checks the deadline of a running mint. It may be later than planned if a wall clock was set back.
+    /// Checks the deadline of a running mint. It may be later than planned if a wall clock was set
+    /// back.
     pub(crate) fn check_deadline(&mut self, slot: Slot, id: &CredentialId, number: u64) {
         let now = self.now;
         let hardware = self.replicas[slot].hardware.clone();

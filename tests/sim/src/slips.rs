@@ -33,7 +33,8 @@ pub(crate) fn stored_token(credential: &Credential) -> Option<RefreshToken> {
 }
 
 impl World {
-    /// Sends the command that a gateway prepares for the operator's input; `twice` sends it from two operators.
+    /// Sends the command that a gateway prepares for the operator's input; `twice` sends it from
+    /// two operators.
     pub(crate) fn slip(&mut self, index: usize, slip: Slip, twice: bool) {
         let state = self.consensus.state();
         let credential = state.credentials.get(&self.ids[index]).cloned();

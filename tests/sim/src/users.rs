@@ -1,4 +1,5 @@
-//! The users of one connector, who log in, are read and are disconnected while everything else happens.
+//! The users of one connector, who log in, are read and are disconnected while everything else
+//! happens.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -297,7 +298,8 @@ impl World {
         unaware.map(|c| format!("{} has not noticed the end of its grant", c.id))
     }
 
-    /// G23: at the end, the issuer accepts no grant of a deleted connection, unless that was reported as intended.
+    /// G23: at the end, the issuer accepts no grant of a deleted connection, unless that was
+    /// reported as intended.
     pub(crate) fn check_disconnected(&mut self, state: &State) {
         for (family, id) in std::mem::take(&mut self.users.grants) {
             let is_kept = state.revocations_of(&id).any(

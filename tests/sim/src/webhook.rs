@@ -1,4 +1,5 @@
-//! The app's webhook: whoever believes that it leads delivers events, and the receiver refuses some.
+//! The app's webhook: whoever believes that it leads delivers events, and the receiver refuses
+//! some.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,5 @@
-//! The simulation finds every planted defect, as a violation of the right guarantee, within a limited number
-//! of seeds.
+//! The simulation finds every planted defect, as a violation of the right guarantee, within a
+//! limited number of seeds.
 
 use evermint_sim::{Config, Mutant, World};
 

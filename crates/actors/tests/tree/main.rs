@@ -163,7 +163,8 @@ impl World {
     }
 
     async fn journal(&self) -> Vec<JournalEntry> {
-        // Settled entries are removed in the background. Paused time advances only after such blocking work has finished.
+        // Settled entries are removed in the background. Paused time advances only after such
+        // blocking work has finished.
         tokio::time::sleep(Duration::from_millis(1)).await;
         Journal::open(self.dir.path().join("journal"))
             .unwrap()

@@ -1,10 +1,10 @@
 //! Matches the glob patterns in access rules, with the syntax of OpenShell.
 //!
-//! `*` and `**` match any text, including `/`. `?` matches one character, and so do classes such as `[0-9]` and `[!0]`.
-//! `/**` also matches the empty text, if it comes before a `/` or at the end.
+//! `*` and `**` match any text, including `/`. `?` matches one character, and so do classes such as
+//! `[0-9]` and `[!0]`. `/**` also matches the empty text, if it comes before a `/` or at the end.
 
-/// Whether the whole text matches. Only the last `*` is backtracked, so the time is at most the product of both
-/// lengths.
+/// Whether the whole text matches. Only the last `*` is backtracked, so the time is at most the
+/// product of both lengths.
 pub(super) fn matches(mut pattern: &str, mut text: &str) -> bool {
     // The pattern after the last `*`, and the text that this `*` has not taken.
     let mut retry: Option<(&str, &str)> = None;
@@ -45,7 +45,8 @@ pub(super) fn matches(mut pattern: &str, mut text: &str) -> bool {
     }
 }
 
-/// The rest of `pattern`, if its first element matches `character`. A `[` without an end matches itself.
+/// The rest of `pattern`, if its first element matches `character`. A `[` without an end matches
+/// itself.
 fn match_one(pattern: &str, character: char) -> Option<&str> {
     let mut rest = pattern.chars();
     let first = rest.next()?;

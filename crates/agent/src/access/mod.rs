@@ -1,12 +1,14 @@
-//! Decides whether the agent may add a token to a request. A token often allows more than a program should do with it, so the agent
-//! enforces rules on HTTP methods and paths (`docs/reference/rules.md`).
+//! Decides whether the agent may add a token to a request. A token often allows more than a program
+//! should do with it, so the agent enforces rules on HTTP methods and paths
+//! (`docs/reference/rules.md`).
 //!
 //! A token's `AccessPolicy` has up to three parts, and a request has to pass all of them:
 //! - The rules of the attachment.
 //! - The models that are allowed, if a route limits the token to them.
 //! - The rules that the profile has for each API endpoint.
 //!
-//! Servers can interpret the same request differently, so the rules are checked against every interpretation that `request` finds.
+//! Servers can interpret the same request differently, so the rules are checked against every
+//! interpretation that `request` finds.
 
 mod glob;
 pub(crate) mod models;
@@ -50,7 +52,8 @@ pub(crate) struct Violation {
     pub(crate) is_audit: bool,
 }
 
-/// Whether a policy can refuse a request. The program must then never see the token, or it could call the API without the agent.
+/// Whether a policy can refuse a request. The program must then never see the token, or it could
+/// call the API without the agent.
 pub(crate) fn is_enforced(policy: &AccessPolicy) -> bool {
     policy.attachment.is_some()
         || !policy.models.is_empty()
@@ -65,7 +68,8 @@ fn restricts(set: &RuleSet) -> bool {
     set.access != AccessLevel::Full.as_str() || !set.deny_rules.is_empty()
 }
 
-/// Returns the rule that a request violates, if any. An enforced rule takes precedence over one that only audits.
+/// Returns the rule that a request violates, if any. An enforced rule takes precedence over one
+/// that only audits.
 pub(crate) fn check(policy: &AccessPolicy, request: &AccessRequest<'_>) -> Option<Violation> {
     let endpoints: Vec<&RuleSet> = policy
         .endpoints
@@ -143,8 +147,8 @@ struct Meaning<'a> {
 }
 
 impl Meanings<'_> {
-    /// Checks each combination of a method and a reading of the path. An ambiguous request is a violation, unless only its path is
-    /// ambiguous and no rule depends on the path.
+    /// Checks each combination of a method and a reading of the path. An ambiguous request is a
+    /// violation, unless only its path is ambiguous and no rule depends on the path.
     fn check(&self, sets: &[&RuleSet]) -> Option<Violation> {
         if !sets.iter().any(|set| restricts(set)) {
             return None;
@@ -184,14 +188,16 @@ impl Meanings<'_> {
         audited
     }
 
-    /// Whether a request is allowed for a token that is limited to `models`: it only reads, or it calls one of them.
+    /// Whether a request is allowed for a token that is limited to `models`: it only reads, or it
+    /// calls one of them.
     fn has_model_of(&self, models: &[String]) -> bool {
         let request = self.request;
         let Ok(others) = &self.other_methods else {
             return false;
         };
 
-        // The agent has set the model itself, so only a list of fallback models could reach another one.
+        // The agent has set the model itself, so only a list of fallback models could reach another
+        // one.
         if request.content.is_routed {
             return !request.content.members.is_some_and(models::has_fallbacks);
         }
@@ -205,7 +211,8 @@ impl Meanings<'_> {
         };
         let path = path.get(Reading::Exact);
         if request.is_upgrade {
-            // `other_methods` adds one pseudo-method for the upgrade itself. Any further one is an override.
+            // `other_methods` adds one pseudo-method for the upgrade itself. Any further one is an
+            // override.
             return others.len() == 1
                 && models::allows_upgrade(models, path, request::parameters(self.query));
         }
@@ -225,7 +232,8 @@ fn depends_on_path(set: &RuleSet) -> bool {
 }
 
 impl Meaning<'_> {
-    /// The sets with the most specific path decide: one of them has to allow the request, and none may deny it.
+    /// The sets with the most specific path decide: one of them has to allow the request, and none
+    /// may deny it.
     fn check(self, sets: &[&RuleSet]) -> Option<Violation> {
         let matching = sets.iter().filter(|set| self.has_path(&set.path));
         let length = |set: &RuleSet| {
@@ -236,8 +244,8 @@ impl Meaning<'_> {
             }
         };
         let longest = matching.clone().map(|set| length(set)).max()?;
-        // A set without restrictions does not lift those of an equally specific one. Enforced sets take precedence over auditing
-        // ones.
+        // A set without restrictions does not lift those of an equally specific one. Enforced sets
+        // take precedence over auditing ones.
         let deciding = matching.filter(|set| length(set) == longest && restricts(set));
         let is_audit = deciding.clone().all(|set| set.audit);
         let mut deciding = deciding.filter(|set| set.audit == is_audit);
@@ -250,8 +258,8 @@ impl Meaning<'_> {
         Some(Violation { rule, is_audit })
     }
 
-    /// Whether the set's access level or one of its allow rules permits the request. A query parameter that a rule names must be
-    /// present, and all of its values must match.
+    /// Whether the set's access level or one of its allow rules permits the request. A query
+    /// parameter that a rule names must be present, and all of its values must match.
     fn is_allowed_by(self, set: &RuleSet) -> bool {
         let has_only = |wanted: &QueryPattern| {
             let given = request::parameters(self.query).filter(|(name, _)| *name == wanted.name);
@@ -267,8 +275,8 @@ impl Meaning<'_> {
         }) || (set.rules.iter()).any(|rule| self.is(rule) && rule.query.iter().all(has_only))
     }
 
-    /// Whether a deny rule applies. To fail closed, one matching value of a repeated query parameter is enough, and case is
-    /// ignored.
+    /// Whether a deny rule applies. To fail closed, one matching value of a repeated query
+    /// parameter is enough, and case is ignored.
     fn is_denied_by(self, rule: &RequestPattern) -> bool {
         let has_any = |wanted: &QueryPattern| {
             request::parameters(self.query).any(|(name, value)| {

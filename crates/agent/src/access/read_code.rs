@@ -1,8 +1,9 @@
-//! Implements the access level `read-code`, which lets a program fetch from a git host such as GitHub or GitLab, but not change
-//! anything there.
+//! Implements the access level `read-code`, which lets a program fetch from a git host such as
+//! GitHub or GitLab, but not change anything there.
 //!
-//! Allowing only GET would not do: `git fetch`, Git LFS downloads and GraphQL queries all use POST. This module recognizes those
-//! three, and refuses any POST that a server might take for something else.
+//! Allowing only GET would not do: `git fetch`, Git LFS downloads and GraphQL queries all use POST.
+//! This module recognizes those three, and refuses any POST that a server might take for something
+//! else.
 
 use evermint_client::AccessPolicy;
 use evermint_core::access::AccessLevel;
@@ -16,7 +17,8 @@ use crate::model_api::json_object::JsonObject;
 /// The paths of the GraphQL APIs.
 const GRAPHQL: [&str; 2] = ["/graphql", "/api/graphql"];
 
-/// Whether a path is that of the Git LFS batch API, whose body says whether it is for a download or an upload.
+/// Whether a path is that of the Git LFS batch API, whose body says whether it is for a download or
+/// an upload.
 pub(crate) fn is_lfs_batch(path: &str) -> bool {
     path.ends_with("/info/lfs/objects/batch")
 }
@@ -28,7 +30,8 @@ pub(crate) fn needs_body(policy: &AccessPolicy, path: &str) -> bool {
         && (GRAPHQL.contains(&path) || is_lfs_batch(path))
 }
 
-/// Whether a request only reads. `method` is the one that the server may assume: the request's own, or one from an override header.
+/// Whether a request only reads. `method` is the one that the server may assume: the request's own,
+/// or one from an override header.
 pub(super) fn allows(request: &AccessRequest<'_>, method: &str) -> bool {
     let (path, query) = (request.uri.path(), request.uri.query().unwrap_or_default());
     if AccessLevel::ReadOnly.allows(method) {
@@ -36,7 +39,8 @@ pub(super) fn allows(request: &AccessRequest<'_>, method: &str) -> bool {
         return parameters(query)
             .all(|(name, value)| name != "service" || value == "git-upload-pack");
     }
-    // A POST must have no query, because Rails would prefer a parameter there to the checked one in the body.
+    // A POST must have no query, because Rails would prefer a parameter there to the checked one in
+    // the body.
     if method != "POST" || request.method != Method::POST || !query.is_empty() {
         return false;
     }
@@ -66,8 +70,8 @@ pub(super) fn allows(request: &AccessRequest<'_>, method: &str) -> bool {
     is_read && is_repository(request)
 }
 
-/// Whether the URL can only be that of a git repository. In the REST APIs and in GitLab's web pages, an ending such as
-/// `/git-upload-pack` could be the name of a file that the POST creates.
+/// Whether the URL can only be that of a git repository. In the REST APIs and in GitLab's web
+/// pages, an ending such as `/git-upload-pack` could be the name of a file that the POST creates.
 fn is_repository(request: &AccessRequest<'_>) -> bool {
     let host = request.uri.host().unwrap_or_default();
     let is_api = ["api.", "uploads."]
@@ -85,8 +89,8 @@ fn has_only(members: &JsonObject, names: &[&str]) -> bool {
     members.names().all(|name| names.contains(&name))
 }
 
-/// Whether a GraphQL request contains only queries. The words `mutation` and `subscription` count even in strings and comments,
-/// because parsers disagree about where those end.
+/// Whether a GraphQL request contains only queries. The words `mutation` and `subscription` count
+/// even in strings and comments, because parsers disagree about where those end.
 fn is_query(members: &JsonObject) -> bool {
     let only_reads = |document: String| {
         let mut words = document.split(|c: char| !c.is_ascii_alphabetic());

@@ -1,7 +1,9 @@
-//! Finds all the ways in which a server might interpret a request, so that access rules cannot be bypassed.
+//! Finds all the ways in which a server might interpret a request, so that access rules cannot be
+//! bypassed.
 //!
-//! The agent forwards a request as the program wrote it, and servers differ: some ignore case in paths, and some let a
-//! header override the method. A request passes only if the rules allow each of these interpretations.
+//! The agent forwards a request as the program wrote it, and servers differ: some ignore case in
+//! paths, and some let a header override the method. A request passes only if the rules allow each
+//! of these interpretations.
 
 use std::borrow::Cow;
 
@@ -17,7 +19,8 @@ const METHOD_HEADERS: [&str; 5] = [
     "x-original-method",
     "x-forwarded-method",
 ];
-/// Query parameters for the same purpose, in lower case: those of Rails and Laravel, Google, WSGI and ASP.NET.
+/// Query parameters for the same purpose, in lower case: those of Rails and Laravel, Google, WSGI
+/// and ASP.NET.
 const METHOD_PARAMETERS: [&str; 7] = [
     "_method",
     "$httpmethod",
@@ -68,7 +71,8 @@ pub(super) enum Ambiguity {
 pub(super) enum Reading {
     /// After one decoding of escapes.
     Exact,
-    /// Also without case, a trailing slash, and dots and spaces at the end of a segment. `%2F` is a slash.
+    /// Also without case, a trailing slash, and dots and spaces at the end of a segment. `%2F` is a
+    /// slash.
     Lenient,
 }
 
@@ -136,7 +140,8 @@ impl Reading {
         match self {
             Self::Exact if !path.contains('%') => path.into(),
             Self::Exact => {
-                // An escaped slash must not become a separator, so it is escaped again before the decoding.
+                // An escaped slash must not become a separator, so it is escaped again before the
+                // decoding.
                 let kept = path.replace("%2F", "%252F").replace("%2f", "%252F");
                 percent_decode_str(&kept)
                     .decode_utf8_lossy()
@@ -152,7 +157,8 @@ impl Reading {
             }
             Self::Lenient => {
                 let decoded = percent_decode_str(path).decode_utf8_lossy();
-                // Some letters have an ASCII letter only as their upper case, or only as their lower case.
+                // Some letters have an ASCII letter only as their upper case, or only as their
+                // lower case.
                 let folded = decoded
                     .replace('\u{130}', "i")
                     .to_uppercase()
@@ -236,7 +242,8 @@ pub(super) fn other_methods(
     Ok(methods)
 }
 
-/// Compares the name of a header or parameter as CGI and PHP do: without case, and with `-`, `.` and `_` as the same character.
+/// Compares the name of a header or parameter as CGI and PHP do: without case, and with `-`, `.`
+/// and `_` as the same character.
 fn is_named(name: &str, known: &str) -> bool {
     let plain = |b: u8| match b {
         b'-' | b'.' => b'_',
@@ -252,7 +259,8 @@ pub(super) fn upper_case(method: &Method) -> Cow<'_, str> {
     }
 }
 
-/// The decoded parameters of a query. Some servers also split at `;`, so such parts are in it twice.
+/// The decoded parameters of a query. Some servers also split at `;`, so such parts are in it
+/// twice.
 pub(super) fn parameters(query: &str) -> impl Iterator<Item = (String, String)> {
     let decoded = |text: &str| {
         let spaced = text.replace('+', " ");

@@ -1,4 +1,5 @@
-//! Presets, rules and query matchers mean what OpenShell's "Policy Schema Reference" and its `sandbox-policy.rego` say.
+//! Presets, rules and query matchers mean what OpenShell's "Policy Schema Reference" and its
+//! `sandbox-policy.rego` say.
 
 use super::*;
 

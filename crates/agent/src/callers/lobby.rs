@@ -1,8 +1,9 @@
 //! Limits the unauthenticated connections of a shared agent, which is reached over the network.
 //!
-//! A connection waits in the *lobby* until one of its requests carries the valid secret of a sandbox. When the lobby is full, the
-//! oldest connection is closed to make room, so that nobody can keep others out by holding connections open. There is no limit per
-//! address, because behind a load balancer all callers have the same one.
+//! A connection waits in the *lobby* until one of its requests carries the valid secret of a
+//! sandbox. When the lobby is full, the oldest connection is closed to make room, so that nobody
+//! can keep others out by holding connections open. There is no limit per address, because behind a
+//! load balancer all callers have the same one.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -21,7 +22,8 @@ pub(crate) struct Lobby {
     max: usize,
 }
 
-/// One connection. It counts against the lobby, and after `admit` against the quota of the first sandbox that used it.
+/// One connection. It counts against the lobby, and after `admit` against the quota of the first
+/// sandbox that used it.
 pub(crate) struct Visitor {
     lobby: Arc<Lobby>,
     number: u64,
@@ -66,7 +68,8 @@ impl Lobby {
 }
 
 impl Visitor {
-    /// Moves the connection from the lobby to a sandbox's quota, unless it has moved already. Fails if that quota is used up.
+    /// Moves the connection from the lobby to a sandbox's quota, unless it has moved already. Fails
+    /// if that quota is used up.
     pub(crate) fn admit(&self, quota: &Quota) -> Result<(), ErrorResponse> {
         if self.slot.get().is_none() && self.slot.set(quota.take()?).is_ok() {
             self.lobby.waiting().remove(&self.number);

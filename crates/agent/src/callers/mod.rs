@@ -32,8 +32,8 @@ impl Served {
         !matches!(self, Self::One(_))
     }
 
-    /// The state of the sandbox that a request with the secret `shown` belongs to. Fails if a secret is needed, and it is missing
-    /// or wrong.
+    /// The state of the sandbox that a request with the secret `shown` belongs to. Fails if a
+    /// secret is needed, and it is missing or wrong.
     pub(crate) async fn sandbox(
         &self,
         shown: Option<Secret>,

@@ -1,10 +1,12 @@
 //! Tells a load balancer whether to send requests to this instance of a shared agent.
 //!
-//! An instance that cannot reach the cluster cannot check the secrets of new sandboxes, but it still serves those that it knows. It
-//! should get no traffic while another instance can reach the cluster, and keep its traffic if the whole cluster is down.
+//! An instance that cannot reach the cluster cannot check the secrets of new sandboxes, but it
+//! still serves those that it knows. It should get no traffic while another instance can reach the
+//! cluster, and keep its traffic if the whole cluster is down.
 //!
-//! `/readyz` fails whenever this instance is cut off, which suits load balancers that use all instances if none is ready. For the
-//! others, `/servingz` fails in an outage only if another instance, a *peer*, is ready.
+//! `/readyz` fails whenever this instance is cut off, which suits load balancers that use all
+//! instances if none is ready. For the others, `/servingz` fails in an outage only if another
+//! instance, a *peer*, is ready.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -23,8 +25,8 @@ use crate::upstream::{PlainConnection, body, call_over};
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Time limit for asking all peers.
 const PEERS_TIMEOUT: Duration = Duration::from_secs(3);
-/// In an outage of the cluster, the instances notice it at slightly different times. A peer counts only if it has stayed
-/// ready for this many checks after this instance was cut off.
+/// In an outage of the cluster, the instances notice it at slightly different times. A peer counts
+/// only if it has stayed ready for this many checks after this instance was cut off.
 const PEER_CHECKS_MIN: u32 = 8;
 
 pub(crate) struct Readiness {

@@ -1,8 +1,8 @@
 //! The sandboxes that a shared agent currently serves.
 //!
-//! The agent learns of a sandbox from the first request with its secret. It then starts a task that *follows* the sandbox: it
-//! presents the secret to the cluster, and keeps receiving the sandbox's current tokens. The task stops when the sandbox loses its
-//! access or becomes idle.
+//! The agent learns of a sandbox from the first request with its secret. It then starts a task that
+//! *follows* the sandbox: it presents the secret to the cluster, and keeps receiving the sandbox's
+//! current tokens. The task stops when the sandbox loses its access or becomes idle.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -113,7 +113,8 @@ impl Sandboxes {
             .set(longest.as_secs().try_into().unwrap_or(i64::MAX));
     }
 
-    /// The state of the sandbox with this secret. Waits for the cluster's check if the secret is new.
+    /// The state of the sandbox with this secret. Waits for the cluster's check if the secret is
+    /// new.
     pub(crate) async fn get(
         self: &Arc<Self>,
         secret: Secret,
@@ -164,8 +165,9 @@ impl Sandboxes {
             .clone()
     }
 
-    /// The task of one sandbox: checks its secret, publishes the result in `outcome`, waits until the sandbox is no longer served,
-    /// and reports its last calls. `turn` is its permit for the check.
+    /// The task of one sandbox: checks its secret, publishes the result in `outcome`, waits until
+    /// the sandbox is no longer served, and reports its last calls. `turn` is its permit for the
+    /// check.
     async fn follow(
         self: Arc<Self>,
         key: Key,
@@ -194,7 +196,8 @@ impl Sandboxes {
         let (state, recording) = self.common.sandbox(client.clone(), Some(quota.clone()));
         outcome.send_replace(Some(Ok(Arc::clone(&state))));
 
-        // A lease without providers ends only when the whole sandbox loses its access. Its open tunnels are then closed.
+        // A lease without providers ends only when the whole sandbox loses its access. Its open
+        // tunnels are then closed.
         let lease = Lease::new(&client, []);
         tokio::select! {
             ended = lease::ended(Some(&lease)) => {
@@ -259,7 +262,8 @@ impl Sandboxes {
     }
 }
 
-/// The temporary error for a secret that could not be checked. It is also logged, because only an operator can correct the cause.
+/// The temporary error for a secret that could not be checked. It is also logged, because only an
+/// operator can correct the cause.
 fn unchecked(cause: impl std::fmt::Display) -> ErrorResponse {
     let text = format!("the agent cannot check the sandbox's secret: {cause}");
     tracing::warn!("{text}");

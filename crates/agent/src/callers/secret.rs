@@ -1,7 +1,7 @@
 //! Finds the sandbox secret in a request.
 //!
-//! A program sends it as its proxy password, or in place of the API key of a model's SDK. The agent removes all of these before it
-//! forwards a request.
+//! A program sends it as its proxy password, or in place of the API key of a model's SDK. The agent
+//! removes all of these before it forwards a request.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -18,8 +18,8 @@ const LENGTH_MAX: usize = 128;
 pub(crate) const KEY_HEADERS: [&str; 4] =
     ["authorization", "x-api-key", "x-goog-api-key", "api-key"];
 
-/// The secret in a request, if there is one. In a request to the forward proxy, only `Proxy-Authorization` counts, because the
-/// other headers are meant for the API.
+/// The secret in a request, if there is one. In a request to the forward proxy, only
+/// `Proxy-Authorization` counts, because the other headers are meant for the API.
 pub(crate) fn shown<B>(request: &Request<B>, is_for_proxy: bool) -> Option<Secret> {
     let headers = request.headers();
     let of_proxy = headers.get(PROXY_AUTHORIZATION).and_then(in_header);
@@ -39,7 +39,8 @@ pub(crate) fn shown<B>(request: &Request<B>, is_for_proxy: bool) -> Option<Secre
         .or_else(in_query)
 }
 
-/// Accepts Basic authentication with the secret as user or password, another scheme such as `Bearer`, or the bare secret.
+/// Accepts Basic authentication with the secret as user or password, another scheme such as
+/// `Bearer`, or the bare secret.
 fn in_header(value: &HeaderValue) -> Option<Secret> {
     let value = value.to_str().ok()?;
     match value.split_once(' ') {
@@ -52,8 +53,8 @@ fn in_header(value: &HeaderValue) -> Option<Secret> {
     }
 }
 
-/// Accepts only text that has the form of a sandbox secret. Anything else may be somebody's API key, and must not be sent to the
-/// cluster.
+/// Accepts only text that has the form of a sandbox secret. Anything else may be somebody's API
+/// key, and must not be sent to the cluster.
 fn parse(text: &str) -> Option<Secret> {
     let rest = text.strip_prefix(SANDBOX_SECRET_PREFIX)?;
     let is_plain = rest.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');

@@ -1,7 +1,8 @@
-//! Compares the audience that an SDK requests from the agent with the one for which a token was issued.
+//! Compares the audience that an SDK requests from the agent with the one for which a token was
+//! issued.
 //!
-//! A token for another audience is not handed out. The API that the SDK calls would refuse it, and could then misuse it at the API
-//! for which it is valid.
+//! A token for another audience is not handed out. The API that the SDK calls would refuse it, and
+//! could then misuse it at the API for which it is valid.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -24,13 +25,15 @@ const SAME_RESOURCE: [&[&str]; 8] = [
     &["cognitiveservices.azure.com", "ai.azure.com", "7d312290-28c8-473c-a0ed-8e53749b6d6d"],
 ];
 
-/// Refuses `requested` if the token of `credential` is known to be for another resource of Microsoft Entra.
+/// Refuses `requested` if the token of `credential` is known to be for another resource of
+/// Microsoft Entra.
 pub(super) fn check_azure(
     credential: Credential<'_>,
     token: &str,
     requested: &str,
 ) -> Result<(), MetadataProblem> {
-    // A scope is a resource and a permission. A static token has no scopes, and older replicas send none.
+    // A scope is a resource and a permission. A static token has no scopes, and older replicas send
+    // none.
     let scopes = credential.scopes().iter();
     let resources = scopes.filter_map(|scope| Some(scope.rsplit_once('/')?.0.to_owned()));
     let minted: Vec<String> = resources.chain(audience_claim(token)).collect();
@@ -58,7 +61,8 @@ pub(super) fn check_google(
     )
 }
 
-/// Returns the error for a mismatch. Nothing is refused if the token's audience or the requested one is unknown.
+/// Returns the error for a mismatch. Nothing is refused if the token's audience or the requested
+/// one is unknown.
 fn refuse_unless(
     fits: bool,
     provider: &str,
@@ -95,7 +99,8 @@ fn normalize_resource(text: &str) -> String {
     text.to_ascii_lowercase()
 }
 
-/// Whether two names may mean one resource. An unlisted application id may stand for any unlisted URI.
+/// Whether two names may mean one resource. An unlisted application id may stand for any unlisted
+/// URI.
 fn may_be_same(a: &str, b: &str) -> bool {
     let group = |name: &str| {
         // Azure Storage also takes the URL of an account as the resource.

@@ -12,8 +12,8 @@ use crate::upstream::body::Body;
 
 pub(crate) const PATH: &str = "/aws/credentials";
 
-/// Responds with the provider's AWS credentials: a session, or a long-lived key pair. `key` is the secret that the SDK
-/// has to present.
+/// Responds with the provider's AWS credentials: a session, or a long-lived key pair. `key` is the
+/// secret that the SDK has to present.
 pub(crate) fn serve(
     provider: Result<ProviderCredentials<'_>, MetadataProblem>,
     request: &MetadataRequest<'_>,

@@ -1,5 +1,6 @@
-//! Imitates the credential endpoints of the metadata server of a Google Cloud virtual machine, so that Google's SDKs fetch a
-//! provider's token from the agent ([reference](https://cloud.google.com/compute/docs/metadata/predefined-metadata-keys)).
+//! Imitates the credential endpoints of the metadata server of a Google Cloud virtual machine, so
+//! that Google's SDKs fetch a provider's token from the agent
+//! ([reference](https://cloud.google.com/compute/docs/metadata/predefined-metadata-keys)).
 
 use http::header::CONTENT_TYPE;
 use http::{HeaderName, HeaderValue, Response, StatusCode};
@@ -27,7 +28,8 @@ pub(crate) fn is_path(path: &str) -> bool {
     matches!(path, "/" | "/computeMetadata" | ROOT) || path.starts_with("/computeMetadata/v1/")
 }
 
-/// Answers a request. `provider` may be an error, because the requests by which SDKs detect the server succeed without one.
+/// Answers a request. `provider` may be an error, because the requests by which SDKs detect the
+/// server succeed without one.
 pub(crate) fn serve(
     provider: Result<ProviderCredentials<'_>, MetadataProblem>,
     request: &MetadataRequest<'_>,
@@ -119,7 +121,8 @@ impl MetadataServer<'_> {
         Ok(json_response(StatusCode::OK, &body))
     }
 
-    /// The provider's identity token, if it has one and it is not for another audience than the requested one.
+    /// The provider's identity token, if it has one and it is not for another audience than the
+    /// requested one.
     fn identity(
         &self,
         request: &MetadataRequest<'_>,

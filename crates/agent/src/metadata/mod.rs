@@ -1,9 +1,10 @@
-//! Metadata endpoints: imitations of the local services from which the SDKs of Google, AWS and Azure fetch credentials in the
-//! cloud. Unlike the proxy, they give the program real tokens.
+//! Metadata endpoints: imitations of the local services from which the SDKs of Google, AWS and
+//! Azure fetch credentials in the cloud. Unlike the proxy, they give the program real tokens.
 //!
-//! Each endpoint serves the credentials of one of the sandbox's providers: the configured one, or the only one with variables of
-//! that cloud. This file selects that provider, and the submodules implement the protocols. Expiry times are on this machine's
-//! clock, because SDKs compare them with it.
+//! Each endpoint serves the credentials of one of the sandbox's providers: the configured one, or
+//! the only one with variables of that cloud. This file selects that provider, and the submodules
+//! implement the protocols. Expiry times are on this machine's clock, because SDKs compare them
+//! with it.
 
 mod audience;
 pub(crate) mod aws;
@@ -73,7 +74,8 @@ pub(crate) struct ProviderCredentials<'a> {
     pub(crate) credentials: Vec<Credential<'a>>,
 }
 
-/// Selects the provider of an endpoint. Fails unless exactly one matches, and for a provider with access rules.
+/// Selects the provider of an endpoint. Fails unless exactly one matches, and for a provider with
+/// access rules.
 pub(crate) fn provider<'a>(
     snapshot: &'a Snapshot,
     metadata: &Metadata,
@@ -113,13 +115,15 @@ pub(crate) fn provider<'a>(
 }
 
 impl<'a> ProviderCredentials<'a> {
-    /// Whether access rules apply to the provider. Its token must then stay in the agent, which enforces them.
+    /// Whether access rules apply to the provider. Its token must then stay in the agent, which
+    /// enforces them.
     fn has_rules(&self) -> bool {
         let mut policies = self.credentials.iter().filter_map(|c| c.access());
         policies.any(access::is_enforced)
     }
 
-    /// Whether one of the provider's variable names contains a word that is typical of the cloud, such as `AWS`.
+    /// Whether one of the provider's variable names contains a word that is typical of the cloud,
+    /// such as `AWS`.
     fn fits(&self, cloud: Cloud) -> bool {
         let words: &[&str] = match cloud {
             Cloud::Google => &["GOOGLE", "GCP", "VERTEX", "GEMINI"],

@@ -1,4 +1,5 @@
-//! A request to one of the endpoints from which cloud SDKs fetch credentials, and the check of the key that protects them.
+//! A request to one of the endpoints from which cloud SDKs fetch credentials, and the check of the
+//! key that protects them.
 
 use http::HeaderMap;
 

@@ -21,8 +21,8 @@ pub(crate) enum Dialect {
 pub(crate) enum RoutableCall {
     /// An OpenAI call: the path after the version, such as `chat/completions`.
     OpenAi(&'static str),
-    /// Anthropic's Messages API. For Vertex AI's `rawPredict`, the path says whether the response is
-    /// streamed; for Anthropic's own API (`None`), the body does.
+    /// Anthropic's Messages API. For Vertex AI's `rawPredict`, the path says whether the response
+    /// is streamed; for Anthropic's own API (`None`), the body does.
     Messages { streamed: Option<bool> },
     /// Anthropic's token counting.
     CountTokens,
@@ -32,7 +32,8 @@ pub(crate) enum RoutableCall {
     Models,
     /// The description of one model.
     Model(String),
-    /// Any other call of an API, such as that for a stored response. It keeps its path and its model.
+    /// Any other call of an API, such as that for a stored response. It keeps its path and its
+    /// model.
     Other {
         dialect: Dialect,
         version: String,
@@ -52,8 +53,8 @@ const OPENAI: [(&str, &str); 7] = [
     ("moderations", "openai_moderations"),
 ];
 
-/// The first segments of OpenAI's paths that are forwarded even without a version such as `/v1`. Other paths without one are not,
-/// because programs also probe `/`, `/api/hello` and the like.
+/// The first segments of OpenAI's paths that are forwarded even without a version such as `/v1`.
+/// Other paths without one are not, because programs also probe `/`, `/api/hello` and the like.
 const UNVERSIONED: [&str; 8] = [
     "audio",
     "batches",
@@ -81,8 +82,8 @@ const ACTIONS: [&str; 11] = [
 ];
 
 impl RoutableCall {
-    /// Recognizes the calls that are about a model. Returns `None` for everything else that an upstream may
-    /// offer, such as files, batches and administration.
+    /// Recognizes the calls that are about a model. Returns `None` for everything else that an
+    /// upstream may offer, such as files, batches and administration.
     pub(crate) fn from_request(method: &Method, path: &str) -> Option<Self> {
         let (version, rest) = versioned(path);
         match (method, rest) {
@@ -107,8 +108,8 @@ impl RoutableCall {
         }
     }
 
-    /// Recognizes a request that may be passed on to the API of a route. Returns `None` for the administration of the
-    /// account, and for a path that could lead out of the route's base URL.
+    /// Recognizes a request that may be passed on to the API of a route. Returns `None` for the
+    /// administration of the account, and for a path that could lead out of the route's base URL.
     pub(crate) fn other(method: &Method, path: &str, headers: &HeaderMap) -> Option<Self> {
         let (version, rest) = versioned(path);
         let plain = decoded(rest).to_ascii_lowercase();
@@ -132,8 +133,8 @@ impl RoutableCall {
         })
     }
 
-    /// The protocol that a route needs for this call. For most `Other` calls it is only a prefix, such as `openai_`, so that any
-    /// protocol of that vendor will do.
+    /// The protocol that a route needs for this call. For most `Other` calls it is only a prefix,
+    /// such as `openai_`, so that any protocol of that vendor will do.
     pub(crate) fn protocol(&self) -> &'static str {
         match self {
             Self::OpenAi(tail) => OPENAI
@@ -166,7 +167,8 @@ impl RoutableCall {
         }
     }
 
-    /// Whether the call has to keep its own path. It then cannot use a route that sends all calls to one fixed path.
+    /// Whether the call has to keep its own path. It then cannot use a route that sends all calls
+    /// to one fixed path.
     pub(crate) fn needs_own_path(&self) -> bool {
         match self {
             Self::OpenAi(tail) => tail.starts_with("responses/"),
@@ -253,8 +255,8 @@ fn versioned(path: &str) -> (&str, &str) {
     }
 }
 
-/// Recognizes `models/MODEL:ACTION`, also below `projects/…/publishers/…`. Anthropic's models on Vertex AI use such paths for the
-/// Messages API.
+/// Recognizes `models/MODEL:ACTION`, also below `projects/…/publishers/…`. Anthropic's models on
+/// Vertex AI use such paths for the Messages API.
 fn google(version: &str, rest: &str) -> Option<RoutableCall> {
     let (before, named) = rest.rsplit_once("models/")?;
     let (model, action) = named.rsplit_once(':')?;

@@ -1,7 +1,9 @@
-//! A JSON object in which the agent can change single members, such as the model of a request, without changing the others.
+//! A JSON object in which the agent can change single members, such as the model of a request,
+//! without changing the others.
 //!
-//! A round trip through `serde_json::Value` could alter what the program sent. Here, numbers keep their digits, strings their
-//! escapes, and members their order. Only white space between members is lost.
+//! A round trip through `serde_json::Value` could alter what the program sent. Here, numbers keep
+//! their digits, strings their escapes, and members their order. Only white space between members
+//! is lost.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -21,8 +23,8 @@ impl JsonObject {
     /// Parses a text without copying its values.
     ///
     /// # Errors
-    /// If the text is not a JSON object, or contains a name twice: another parser might use the other
-    /// value.
+    /// If the text is not a JSON object, or contains a name twice: another parser might use the
+    /// other value.
     pub(crate) fn from_bytes(text: &Bytes) -> Result<Self, serde_json::Error> {
         let outline = Outline::new(text);
         let RawMembers(raw) = serde_json::from_slice(&outline.text).map_err(|error| {
@@ -122,8 +124,8 @@ impl JsonObject {
 
     /// Removes a nested member. Returns whether there was one.
     ///
-    /// `*` stands for each item of a list. As in Anthropic's error messages, a segment may be the `type` of its object,
-    /// which is `custom` for a tool without one.
+    /// `*` stands for each item of a list. As in Anthropic's error messages, a segment may be the
+    /// `type` of its object, which is `custom` for a tool without one.
     pub(crate) fn remove_at(&mut self, path: &[&str]) -> bool {
         let [name, rest @ ..] = path else {
             return false;

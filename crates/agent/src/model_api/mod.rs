@@ -1,4 +1,5 @@
-//! The calls of model APIs as programs send them. Both the router and the access rules read calls through this module.
+//! The calls of model APIs as programs send them. Both the router and the access rules read calls
+//! through this module.
 
 pub(crate) mod call;
 pub(crate) mod json_block;

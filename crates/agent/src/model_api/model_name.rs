@@ -5,7 +5,8 @@ const CHAT_WORDS: [&str; 7] = [
     "gpt", "claude", "gemini", "llama", "mistral", "instruct", "chat",
 ];
 
-/// How closely a requested name matches a model that an operator has configured. The best match compares as the smallest.
+/// How closely a requested name matches a model that an operator has configured. The best match
+/// compares as the smallest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Likeness {
     Equal,
@@ -15,7 +16,8 @@ pub(crate) enum Likeness {
     WithoutDate,
 }
 
-/// Compares the model that a program `requested` with a configured one, `own`. `None` if they are different models.
+/// Compares the model that a program `requested` with a configured one, `own`. `None` if they are
+/// different models.
 pub(crate) fn likeness(requested: &str, own: &str) -> Option<Likeness> {
     if requested == own {
         return Some(Likeness::Equal);
@@ -31,7 +33,8 @@ pub(crate) fn likeness(requested: &str, own: &str) -> Option<Likeness> {
     }
 }
 
-/// Splits `publishers/P/models/M`, `P/M`, `models/M` or `M` into the publisher, if there is one, and `M`.
+/// Splits `publishers/P/models/M`, `P/M`, `models/M` or `M` into the publisher, if there is one,
+/// and `M`.
 pub(crate) fn published(model: &str) -> (Option<&str>, &str) {
     let resource = model.strip_prefix("publishers/");
     if let Some((publisher, name)) = resource.and_then(|rest| rest.split_once("/models/")) {
@@ -52,7 +55,8 @@ fn bare(model: &str) -> &str {
     }
 }
 
-/// Splits off the date of a snapshot (`-20251001`, `@20251001`, `-2026-03-17`). `@default` and `-latest` are no date.
+/// Splits off the date of a snapshot (`-20251001`, `@20251001`, `-2026-03-17`). `@default` and
+/// `-latest` are no date.
 pub(crate) fn dated(model: &str) -> (&str, Option<&str>) {
     for alias in ["@default", "@latest", "-latest"] {
         if let Some(name) = model.strip_suffix(alias) {

@@ -1,8 +1,9 @@
 //! The agent's own certificate authority (CA).
 //!
-//! To put a token into an HTTPS request, the agent has to terminate the program's TLS connection, with a certificate for the API's
-//! host. It signs these certificates, and the one for its own names, with this CA. The CA is created at the first start, and only
-//! the agent's programs trust it.
+//! To put a token into an HTTPS request, the agent has to terminate the program's TLS connection,
+//! with a certificate for the API's host. It signs these certificates, and the one for its own
+//! names, with this CA. The CA is created at the first start, and only the agent's programs trust
+//! it.
 //!
 //! | file in the state directory | content |
 //! | --- | --- |
@@ -60,9 +61,9 @@ pub(crate) struct Ca {
 }
 
 impl Ca {
-    /// Loads the CA from the file `given` or from the state directory `dir`, or creates it there. Also writes the two files of
-    /// certificates for programs. They include `upstreams`, the additional CAs of APIs, because some connections pass through the
-    /// agent unchanged.
+    /// Loads the CA from the file `given` or from the state directory `dir`, or creates it there.
+    /// Also writes the two files of certificates for programs. They include `upstreams`, the
+    /// additional CAs of APIs, because some connections pass through the agent unchanged.
     ///
     /// # Errors
     /// [`Error::State`] if the directory or a file in it cannot be used.

@@ -1,12 +1,13 @@
 //! Decides which addresses programs may reach through the proxy, and connects to them.
 //!
-//! This protects against server-side request forgery (SSRF). The proxy runs beside services that trust their network position:
-//! metadata services of clouds, services on loopback, and the agent's own listeners, which serve tokens. It never connects to its
-//! own listeners, and to the others only if the configuration allows them. The addresses are checked after the DNS lookup, so a
-//! host name cannot hide them.
+//! This protects against server-side request forgery (SSRF). The proxy runs beside services that
+//! trust their network position: metadata services of clouds, services on loopback, and the agent's
+//! own listeners, which serve tokens. It never connects to its own listeners, and to the others
+//! only if the configuration allows them. The addresses are checked after the DNS lookup, so a host
+//! name cannot hide them.
 //!
-//! The checks apply to *unbound* destinations: those for which the sandbox has no credential. A list of allowed hosts can restrict
-//! them further.
+//! The checks apply to *unbound* destinations: those for which the sandbox has no credential. A
+//! list of allowed hosts can restrict them further.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -59,7 +60,8 @@ pub(crate) struct Destinations {
     plain_proxies: Proxies,
 }
 
-/// Time after which the next address of a host is tried too ([RFC 8305 §5](https://www.rfc-editor.org/rfc/rfc8305#section-5)).
+/// Time after which the next address of a host is tried too
+/// ([RFC 8305 §5](https://www.rfc-editor.org/rfc/rfc8305#section-5)).
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
 /// Limits the DNS lookup of a host behind a proxy. Such networks often resolve only internal names.
@@ -136,8 +138,8 @@ impl Destinations {
         })
     }
 
-    /// Whether programs may be allowed to reach an endpoint to which no credential is bound. For a host that is not listed,
-    /// its addresses decide when the proxy connects.
+    /// Whether programs may be allowed to reach an endpoint to which no credential is bound. For a
+    /// host that is not listed, its addresses decide when the proxy connects.
     pub(crate) fn allows_unbound(&self, endpoint: &ProxyTarget) -> bool {
         let has_list = self.unbound.as_ref().is_some_and(|hosts| !hosts.is_empty());
         self.is_listed(endpoint) || (has_list && !self.local_networks.is_empty())
@@ -202,7 +204,8 @@ impl Destinations {
         timeout(time, connecting).await.map_err(late)?
     }
 
-    /// Connects for an `http://` URL. A proxy gets the request itself, since most allow tunnels only to port 443.
+    /// Connects for an `http://` URL. A proxy gets the request itself, since most allow tunnels
+    /// only to port 443.
     pub(crate) async fn plain(
         &self,
         endpoint: &ProxyTarget,
@@ -223,7 +226,8 @@ impl Destinations {
         Ok(PlainConnection { stream, proxy })
     }
 
-    /// Checks the addresses as far as they are known here: the proxy looks the name up again, and may use any of them.
+    /// Checks the addresses as far as they are known here: the proxy looks the name up again, and
+    /// may use any of them.
     async fn check_behind_proxy(&self, endpoint: &ProxyTarget) -> Result<(), NoConnection> {
         let addresses = timeout(
             LOOKUP_TIMEOUT,

@@ -16,8 +16,8 @@ use crate::upstream::body::{self, Body};
 pub(super) const UNREACHABLE: (StatusCode, &str) =
     (StatusCode::BAD_GATEWAY, "upstream-unreachable");
 
-/// The error for a connection that failed or is forbidden. A forbidden host is also remembered, so that the user can be told how to
-/// allow it.
+/// The error for a connection that failed or is forbidden. A forbidden host is also remembered, so
+/// that the user can be told how to allow it.
 pub(super) fn connection_error(
     state: &AgentState,
     endpoint: &ProxyTarget,
@@ -41,7 +41,8 @@ pub(super) fn connection_error(
     ErrorResponse::new(status, reason, format!("{endpoint}: {error}{hint}"))
 }
 
-/// The error for a host that is not on the agent's list of allowed hosts. The host is remembered in the same way.
+/// The error for a host that is not on the agent's list of allowed hosts. The host is remembered in
+/// the same way.
 pub(super) fn host_not_allowed(state: &AgentState, endpoint: &ProxyTarget) -> ErrorResponse {
     state.hints.record_blocked(endpoint, BlockedBy::AgentHosts);
 
@@ -64,7 +65,8 @@ pub(crate) fn refuse(error_response: &ErrorResponse) -> Response<Body> {
     response
 }
 
-/// An error as the [status](https://grpc.io/docs/guides/status-codes/) of a gRPC call. Clients show no other text.
+/// An error as the [status](https://grpc.io/docs/guides/status-codes/) of a gRPC call. Clients show
+/// no other text.
 pub(super) fn refuse_grpc(error_response: &ErrorResponse) -> Response<Body> {
     let code = match error_response.status.as_u16() {
         403 => 7,       // PERMISSION_DENIED

@@ -25,7 +25,8 @@ const INSTALLATION_TOKEN_PREFIX: &[u8] = b"ghs_";
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 const LOOKUP_BYTES_MAX: usize = 1 << 20;
 
-/// How long an owner is cached. An account can be renamed, and a provider can be given another installation.
+/// How long an owner is cached. An account can be renamed, and a provider can be given another
+/// installation.
 const OWNER_LIFETIME: Duration = Duration::from_secs(600);
 /// How long a failed lookup is cached.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
@@ -55,10 +56,11 @@ pub(super) fn has_several_installations(snapshot: &Snapshot, endpoint: &ProxyTar
     installations(snapshot, endpoint).nth(1).is_some()
 }
 
-/// Replaces the placeholder of an installation that belongs to another owner with that of the right one.
+/// Replaces the placeholder of an installation that belongs to another owner with that of the right
+/// one.
 ///
-/// The request is resolved afterwards as usual, so the rules of the chosen installation apply. Returns `None` if it leaves the
-/// request alone.
+/// The request is resolved afterwards as usual, so the rules of the chosen installation apply.
+/// Returns `None` if it leaves the request alone.
 pub(super) async fn choose_installation(
     state: &AgentState,
     endpoint: &ProxyTarget,
@@ -81,7 +83,8 @@ pub(super) async fn choose_installation(
         .filter_map(|credential| Some((credential, placeholders.get(credential.key())?)))
         .collect();
 
-    // The program's own choice stands if it may be right: two installations of one owner can have different permissions.
+    // The program's own choice stands if it may be right: two installations of one owner can have
+    // different permissions.
     let (given, given_placeholder) = *candidates
         .iter()
         .find(|(_, placeholder)| text.contains(*placeholder))?;
@@ -120,8 +123,8 @@ fn owner_in<'a>(host: &str, path: &'a str) -> Option<&'a str> {
     }
 }
 
-/// Whether an installation belongs to `owner`. If its owner is unknown, it stays a candidate unless its access rules forbid the
-/// URL.
+/// Whether an installation belongs to `owner`. If its owner is unknown, it stays a candidate unless
+/// its access rules forbid the URL.
 async fn fit(state: &AgentState, installation: Credential<'_>, uri: &Uri, owner: &str) -> Fit {
     match owner_of(state, installation).await {
         Some(known) if known.eq_ignore_ascii_case(owner) => Fit::Yes,
@@ -168,7 +171,8 @@ async fn owner_of(state: &AgentState, installation: Credential<'_>) -> Option<St
     owner
 }
 
-/// Asks GitHub for one of the installation's repositories, if the token's endpoints and rules allow that.
+/// Asks GitHub for one of the installation's repositories, if the token's endpoints and rules allow
+/// that.
 async fn look_up_owner(state: &AgentState, installation: Credential<'_>) -> Option<String> {
     let api = match enterprise_server(installation) {
         Some(server) => format!("{server}/api/v3"),

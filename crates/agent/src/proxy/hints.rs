@@ -55,7 +55,8 @@ impl Hints {
             endpoint.strip_suffix(":443").unwrap_or(&endpoint)
         };
 
-        // The user will paste this into a shell, so the program must not get a wildcard or a command into it.
+        // The user will paste this into a shell, so the program must not get a wildcard or a
+        // command into it.
         let is_plain = host
             .bytes()
             .all(|b| b.is_ascii_alphanumeric() || b".-_:[]".contains(&b))
@@ -92,7 +93,8 @@ impl Hints {
     }
 }
 
-/// Explains why a vendor's host does not get a key, if the reason is that the key is used with a third party's model gateway.
+/// Explains why a vendor's host does not get a key, if the reason is that the key is used with a
+/// third party's model gateway.
 pub(crate) fn withheld(snapshot: &Snapshot, endpoint: &ProxyTarget) -> Option<String> {
     let credential = snapshot
         .credentials()
@@ -127,8 +129,8 @@ pub(crate) fn endpoints(credential: Credential<'_>) -> String {
     )
 }
 
-/// Whether two hosts seem to belong to one service: the second-level label of `host` begins with that of `bound`, as
-/// `githubusercontent` begins with `github`.
+/// Whether two hosts seem to belong to one service: the second-level label of `host` begins with
+/// that of `bound`, as `githubusercontent` begins with `github`.
 fn is_related(bound: &str, host: &str) -> bool {
     // Shorter labels are parts of addresses, or of suffixes such as co.uk.
     let [bound, host] =

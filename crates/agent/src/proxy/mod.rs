@@ -58,7 +58,8 @@ use crate::upstream::first_token::is_expected;
 use crate::upstream::request_body::RequestBody;
 use crate::upstream::{PlainConnection, Protocol, UpstreamFailure, body, lease};
 
-/// How long a tunnel stays open after its binding is removed, so that running calls get their errors.
+/// How long a tunnel stays open after its binding is removed, so that running calls get their
+/// errors.
 const UNBOUND_GRACE: Duration = Duration::from_millis(500);
 
 const HTTPS_WITHOUT_CONNECT: &str = "the program sent an https:// URL to the proxy, which needs a \
@@ -265,8 +266,8 @@ pub(crate) async fn bound(
     forward(state, endpoint, scheme.clone(), None, request).await
 }
 
-/// Forwards a request and records the call. `connection` is given for an endpoint without a credential. Without it, the endpoint is
-/// bound, and the request uses a pooled connection.
+/// Forwards a request and records the call. `connection` is given for an endpoint without a
+/// credential. Without it, the endpoint is bound, and the request uses a pooled connection.
 async fn forward(
     state: &Arc<AgentState>,
     endpoint: &ProxyTarget,
@@ -345,7 +346,8 @@ async fn exchange(
     let reading = OriginalRequest::read(state, endpoint, outgoing, body);
     let original = exchange.in_time(reading).await??;
 
-    // If the request needs a token that the cluster is about to get, wait for it instead of failing.
+    // If the request needs a token that the cluster is about to get, wait for it instead of
+    // failing.
     let lacks_token = |snapshot: &Snapshot| {
         let mut bound = snapshot.credentials();
         let is_bound = |c: Credential<'_>| c.endpoint(&endpoint.host, endpoint.port).is_some();

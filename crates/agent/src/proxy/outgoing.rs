@@ -13,8 +13,8 @@ use crate::proxy::target::{ProxyTarget, default_port};
 use crate::quota::Slot;
 use crate::upstream::strip;
 
-/// The head for `endpoint`: with an absolute URL, and without hop-by-hop headers and those meant for the agent. No token is
-/// inserted yet.
+/// The head for `endpoint`: with an absolute URL, and without hop-by-hop headers and those meant
+/// for the agent. No token is inserted yet.
 pub(super) fn outgoing_head(
     endpoint: &ProxyTarget,
     scheme: Scheme,

@@ -26,11 +26,13 @@ use crate::upstream::echo::SentSecret;
 use crate::upstream::exchange::SentToken;
 use crate::upstream::request_body::RequestBody;
 
-/// A request with its placeholders. They are resolved each time that it is sent, so that a retry gets a newer token.
+/// A request with its placeholders. They are resolved each time that it is sent, so that a retry
+/// gets a newer token.
 pub(crate) struct OriginalRequest {
     /// With an absolute URL, and without `signature`.
     head: Request<()>,
-    /// The AWS signature that the program made with placeholders. It is made again with the real keys.
+    /// The AWS signature that the program made with placeholders. It is made again with the real
+    /// keys.
     signature: Option<Signature>,
     body: OutgoingBody,
     /// All data of `body`, if the agent needs it.
@@ -60,8 +62,8 @@ pub(crate) struct ResolvedRequest<'a> {
 }
 
 impl OriginalRequest {
-    /// Prepares a request to `endpoint`: takes out an AWS signature, and buffers the body if it has to be rewritten, signed, or
-    /// checked by an access rule.
+    /// Prepares a request to `endpoint`: takes out an AWS signature, and buffers the body if it has
+    /// to be rewritten, signed, or checked by an access rule.
     ///
     /// # Errors
     /// The error response if the request must not be forwarded.
@@ -139,8 +141,8 @@ impl OriginalRequest {
         self.body.streamed()
     }
 
-    /// Whether the request may have a placeholder of this credential. A placeholder contains the name of its variable, but Basic
-    /// authentication hides that, so such a request always counts.
+    /// Whether the request may have a placeholder of this credential. A placeholder contains the
+    /// name of its variable, but Basic authentication hides that, so such a request always counts.
     pub(crate) fn names(&self, credential: Credential<'_>) -> bool {
         let headers = self.head.headers().values().map(HeaderValue::as_bytes);
         let mut parts = headers
@@ -304,8 +306,8 @@ fn resolve_headers(
     Ok(any)
 }
 
-/// The response for a placeholder that cannot be resolved. It says what the user can do: log in, repair the credential, or use
-/// another host.
+/// The response for a placeholder that cannot be resolved. It says what the user can do: log in,
+/// repair the credential, or use another host.
 pub(super) fn refusal(snapshot: &Snapshot, error: ResolveError) -> ErrorResponse {
     let (ResolveError::Unresolved { key } | ResolveError::WrongEndpoint { key }) = &error else {
         return error.into();

@@ -1,4 +1,5 @@
-//! Puts real tokens into the body of a request, for APIs that take their token in a form field or a JSON member.
+//! Puts real tokens into the body of a request, for APIs that take their token in a form field or a
+//! JSON member.
 //!
 //! The program sends a placeholder for the token. Only the fields that the provider's profile names
 //! are changed: a placeholder in the text of a message must not become the token, because the API
@@ -118,7 +119,8 @@ impl FieldFormat {
     }
 }
 
-/// Name and value of a part that is not a file ([RFC 7578 §4.2](https://www.rfc-editor.org/rfc/rfc7578#section-4.2)).
+/// Name and value of a part that is not a file
+/// ([RFC 7578 §4.2](https://www.rfc-editor.org/rfc/rfc7578#section-4.2)).
 fn part(part: &[u8]) -> Option<(String, &[u8])> {
     let end = memmem::find(part, b"\r\n\r\n")?;
     let mut lines = std::str::from_utf8(&part[..end]).ok()?.lines();

@@ -26,10 +26,11 @@ use crate::vendor::vertex::Location;
 /// The response header that says how a call was changed after a refusal.
 const CHANGED: HeaderName = HeaderName::from_static("x-evermint-changed");
 
-/// Maximum number of repairs of one call. An upstream may refuse the *betas* of a call, Anthropic's opt-in features, one at a time.
+/// Maximum number of repairs of one call. An upstream may refuse the *betas* of a call, Anthropic's
+/// opt-in features, one at a time.
 const REPAIRS_MAX: usize = 24;
-/// Maximum number of other routes that are asked for a stored object, such as an earlier response that any of them may have
-/// created.
+/// Maximum number of other routes that are asked for a stored object, such as an earlier response
+/// that any of them may have created.
 const OTHER_ROUTES_MAX: usize = 4;
 /// Maximum size in bytes of a response that is read for its error message.
 const ANSWER_MAX: usize = 1 << 20;
@@ -59,7 +60,8 @@ pub(crate) struct Attempts<'a> {
 }
 
 impl<'a> Attempts<'a> {
-    /// Plans the attempts of a call on `route`. It starts with the attempt that last worked for such a call.
+    /// Plans the attempts of a call on `route`. It starts with the attempt that last worked for
+    /// such a call.
     pub(crate) fn new(
         working: &'a WorkingAttempts,
         snapshot: &Snapshot,
@@ -73,13 +75,15 @@ impl<'a> Attempts<'a> {
         let is_own = |model: &str| likeness(model, route.model()).is_some();
         let is_for_other_model = is_claude && !call.model.as_deref().is_some_and(is_own);
 
-        // Calls of one kind share the attempt that last worked. Calls without alternatives have no kind.
+        // Calls of one kind share the attempt that last worked. Calls without alternatives have no
+        // kind.
         let is_other = matches!(call.call, RoutableCall::Other { .. });
         let location = Location::from_base_url(&base_url);
         let may_differ = fallback.is_some() || location.is_some() || is_for_other_model;
         let kind = (may_differ && !is_other).then(|| {
             let (name, model, protocol) = (route.name(), route.model(), call.call.protocol());
-            // Token counting refuses betas that messages accept, so its repairs are remembered separately.
+            // Token counting refuses betas that messages accept, so its repairs are remembered
+            // separately.
             let counts = *call.call == RoutableCall::CountTokens;
             format!(
                 "{name} {base_url} {model:?} {protocol} {counts} {is_for_other_model} {betas:?}"
@@ -93,7 +97,8 @@ impl<'a> Attempts<'a> {
         let known = kind.as_deref().and_then(|kind| working.get(kind));
         let first = known.unwrap_or_else(|| plain(route));
 
-        // Queue the other places to try: the second base URL, and other providers that may hold a stored object.
+        // Queue the other places to try: the second base URL, and other providers that may hold a
+        // stored object.
         let mut elsewhere = VecDeque::from_iter(fallback.map(|_| Attempt {
             is_fallback: !first.is_fallback,
             ..plain(route)
@@ -123,8 +128,9 @@ impl<'a> Attempts<'a> {
         self.project.is_some() || self.betas.is_some() || self.is_for_other_model
     }
 
-    /// Takes the outcome of the current attempt. Returns the outcome of the call, or `None` if the call has to be sent again, with
-    /// the new current attempt. `can_repeat` is false if the body can no longer be sent again.
+    /// Takes the outcome of the current attempt. Returns the outcome of the call, or `None` if the
+    /// call has to be sent again, with the new current attempt. `can_repeat` is false if the body
+    /// can no longer be sent again.
     pub(crate) async fn judge(&mut self, outcome: Outcome, can_repeat: bool) -> Option<Outcome> {
         let status = outcome.as_ref().ok().map(Response::status);
         let is_refused = matches!(status.map(|s| s.as_u16()), Some(400 | 403));

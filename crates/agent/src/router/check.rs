@@ -1,7 +1,8 @@
 //! Tests a route by making the smallest real call that the model accepts.
 //!
-//! The command line uses this to show a wrong model, URL or key immediately. The request is built and retried by the same code as a
-//! program's call, so that the result says what a program would get.
+//! The command line uses this to show a wrong model, URL or key immediately. The request is built
+//! and retried by the same code as a program's call, so that the result says what a program would
+//! get.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,10 +36,11 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const CHECK_TIMEOUT: Duration = Duration::from_secs(20);
 /// Longest text of an answer that is reported, in characters.
 const TEXT_MAX: usize = 600;
-/// The limit on the model's output. It is the smallest that OpenAI's Responses API takes, and reasoning models refuse a call that
-/// leaves them no room.
+/// The limit on the model's output. It is the smallest that OpenAI's Responses API takes, and
+/// reasoning models refuse a call that leaves them no room.
 const OUTPUT_TOKENS: u32 = 16;
-/// Words in the names of models that cannot be tested with a short text, such as those for audio, images and video.
+/// Words in the names of models that cannot be tested with a short text, such as those for audio,
+/// images and video.
 const UNCHECKED: [&str; 9] = [
     "realtime",
     "-live",
@@ -73,8 +75,8 @@ pub enum CheckError {
     Failed(String),
 }
 
-/// Calls the model of the first route of a snapshot. `authorities` are CA certificates in PEM, beside the system's.
-/// If `given_url` is the URL of a call, the check makes that kind of call.
+/// Calls the model of the first route of a snapshot. `authorities` are CA certificates in PEM,
+/// beside the system's. If `given_url` is the URL of a call, the check makes that kind of call.
 ///
 /// # Errors
 /// [`CheckError`].
@@ -122,7 +124,8 @@ pub async fn check_route(
 #[derive(Clone)]
 struct Host(String);
 
-/// Sends one kind of call, with the usual further attempts. Returns the result, and the whole body of the response.
+/// Sends one kind of call, with the usual further attempts. Returns the result, and the whole body
+/// of the response.
 async fn send(
     snapshot: &Snapshot,
     route: Route<'_>,
@@ -193,8 +196,8 @@ async fn send(
     Ok((result, whole))
 }
 
-/// Guesses from the model's name and from `given_url` which kind of call to make, and returns it with its body. `None` if the route
-/// takes none that fits.
+/// Guesses from the model's name and from `given_url` which kind of call to make, and returns it
+/// with its body. `None` if the route takes none that fits.
 fn smallest_call(route: Route<'_>, given_url: &str) -> Option<(RoutableCall, Value)> {
     let model = route.model();
     let messages = json!([{"role": "user", "content": "Say OK."}]);
@@ -255,7 +258,8 @@ fn embeddings_call() -> (RoutableCall, Value) {
     (RoutableCall::OpenAi("embeddings"), json!({"input": "OK"}))
 }
 
-/// The call to try if a refusal says that the model takes another one. The name of a deployment does not reveal its model.
+/// The call to try if a refusal says that the model takes another one. The name of a deployment
+/// does not reveal its model.
 fn next_call(
     route: Route<'_>,
     call: &RoutableCall,
@@ -298,8 +302,8 @@ fn model_text(answer: &str) -> String {
     text.unwrap_or_default().to_owned()
 }
 
-/// Shortens an API's text to one line for a terminal, and removes the route's secrets, because some APIs quote a token that they
-/// refuse.
+/// Shortens an API's text to one line for a terminal, and removes the route's secrets, because some
+/// APIs quote a token that they refuse.
 fn printable(text: &str, route: Route<'_>) -> String {
     let token = route.token().value().and_then(|value| value.expose_str());
     let mut text = text.to_owned();

@@ -1,4 +1,5 @@
-//! Authenticates a call to a model: adds the provider's current token to the request, in the place that the API expects.
+//! Authenticates a call to a model: adds the provider's current token to the request, in the place
+//! that the API expects.
 //!
 //! The route says how the token is sent. The program's own credentials have been removed before.
 
@@ -14,7 +15,8 @@ use crate::router::gateway;
 use crate::router::route::unusable;
 use crate::vendor::{anthropic, azure, bedrock};
 
-/// Adds the token and the route's secret headers. Returns the URL, which contains the token for some routes.
+/// Adds the token and the route's secret headers. Returns the URL, which contains the token for
+/// some routes.
 pub(super) fn add(
     route: Route<'_>,
     uri: Uri,

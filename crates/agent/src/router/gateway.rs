@@ -1,5 +1,6 @@
-//! Adds secret headers and a fixed query to calls that go to a *model gateway*: a third party's proxy in front of model APIs, such
-//! as LiteLLM. It is unrelated to the gateway of an Evermint replica.
+//! Adds secret headers and a fixed query to calls that go to a *model gateway*: a third party's
+//! proxy in front of model APIs, such as LiteLLM. It is unrelated to the gateway of an Evermint
+//! replica.
 //!
 //! An operator configures both on the route. A secret header takes its value from another
 //! credential of the route's provider.
@@ -14,7 +15,8 @@ use crate::error_response::ErrorResponse;
 use crate::telemetry::names;
 use crate::upstream::echo::SentSecret;
 
-/// Sets the headers whose values are credentials. They replace any header of the caller with the same name.
+/// Sets the headers whose values are credentials. They replace any header of the caller with the
+/// same name.
 pub(super) fn add_credential_headers(
     route: Route<'_>,
     headers: &mut HeaderMap,
@@ -57,8 +59,8 @@ pub(super) fn add_credential_headers(
     Ok(())
 }
 
-/// After a 401 or 403, logs each header in `callers` that looks like a credential of the program's own. The agent removes those,
-/// which may be why the API refused the call.
+/// After a 401 or 403, logs each header in `callers` that looks like a credential of the program's
+/// own. The agent removes those, which may be why the API refused the call.
 pub(crate) fn warn_of_removed_headers(route: Route<'_>, callers: &HeaderMap) {
     for name in callers.keys().map(HeaderName::as_str) {
         let is_credential = CREDENTIAL_HEADERS.iter().any(|word| name.contains(word));
@@ -78,7 +80,8 @@ pub(crate) fn warn_of_removed_headers(route: Route<'_>, callers: &HeaderMap) {
     }
 }
 
-/// The secrets that the route sends in its headers, so that they can be kept out of responses and messages.
+/// The secrets that the route sends in its headers, so that they can be kept out of responses and
+/// messages.
 pub(crate) fn header_secrets(route: Route<'_>) -> impl Iterator<Item = SentSecret> {
     let headers = route.credential_headers().iter();
     headers.filter_map(move |header| {

@@ -42,7 +42,8 @@ pub(crate) async fn serve(
     let (head, body) = request.into_parts();
     let mut record = CallRecord::begin(state.recorder.as_ref(), &head.method);
 
-    // Reduce the path to that of the plain API, without a prefix that names a route and without Azure's additions.
+    // Reduce the path to that of the plain API, without a prefix that names a route and without
+    // Azure's additions.
     let (prefixed, path) = route::prefix(head.uri.path());
     let path = AzureCall::parse(path, head.uri.query()).map_or(path, |call| call.path);
     // A program can name the route in a header or in the path. The header takes precedence.

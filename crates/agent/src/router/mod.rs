@@ -1,6 +1,7 @@
 //! `inference.local`: sends a program's calls to model APIs along one of its routes.
 //!
-//! The server has identified the caller. A call then passes through these stages, which `inference` runs in order:
+//! The server has identified the caller. A call then passes through these stages, which `inference`
+//! runs in order:
 //!
 //! | Stage | Module |
 //! | --- | --- |

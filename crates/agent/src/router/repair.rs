@@ -1,8 +1,9 @@
 //! Changes to a model call that make the upstream accept it after it has refused it.
 //!
-//! A program writes its request for one vendor and model, but the agent may route it to another: for example to Claude on Vertex
-//! AI, which lacks some of Anthropic's *betas* (opt-in features) and JSON members. Each `Repair` follows from the upstream's own
-//! error message, so nothing is removed that the upstream would take. `attempts` sends the call again.
+//! A program writes its request for one vendor and model, but the agent may route it to another:
+//! for example to Claude on Vertex AI, which lacks some of Anthropic's *betas* (opt-in features)
+//! and JSON members. Each `Repair` follows from the upstream's own error message, so nothing is
+//! removed that the upstream would take. `attempts` sends the call again.
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 
@@ -17,11 +18,12 @@ const REFUSALS: [&str; 2] = [": Extra inputs are not permitted", " is not allowe
 /// Longest path of a refused member, in segments.
 const PATH_MAX: usize = 12;
 
-/// The prefix of a beta that identifies Claude Code. It assumes that the agent is Anthropic's own API, and so adds members that it
-/// would leave out for Vertex AI.
+/// The prefix of a beta that identifies Claude Code. It assumes that the agent is Anthropic's own
+/// API, and so adds members that it would leave out for Vertex AI.
 const CLAUDE_CODE_BETA: &str = "claude-code-";
 
-/// Members that only tune a call. If another one is refused, the caller has to see that, unless it is Claude Code.
+/// Members that only tune a call. If another one is refused, the caller has to see that, unless it
+/// is Claude Code.
 const TUNING: [&str; 7] = [
     "cache_control",
     "context_management",
@@ -31,7 +33,8 @@ const TUNING: [&str; 7] = [
     "service_tier",
     "speed",
 ];
-/// Members without which a call means something else. They are never removed, not even for Claude Code.
+/// Members without which a call means something else. They are never removed, not even for Claude
+/// Code.
 const ESSENTIAL: [&str; 9] = [
     "compaction",
     "container",
@@ -47,7 +50,8 @@ const ESSENTIAL: [&str; 9] = [
 /// One change. Its text completes "sending it …" in the log.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Repair {
-    /// Removes the JSON member at this path. Its segments are joined by dots, and `*` stands for each item of a list.
+    /// Removes the JSON member at this path. Its segments are joined by dots, and `*` stands for
+    /// each item of a list.
     #[error("without {0}")]
     Without(String),
     #[error("without the betas {}", .0.join(", "))]
@@ -99,7 +103,8 @@ impl Repair {
         Some(Self::MaxTokens(most))
     }
 
-    /// For a call with the credentials of a user, for which Google asks whose quota it counts against.
+    /// For a call with the credentials of a user, for which Google asks whose quota it counts
+    /// against.
     pub(crate) fn for_quota(message: &str, project: &str) -> Option<Self> {
         let asks = message.contains("quota project") || message.contains(QUOTA_PROJECT.as_str());
         asks.then(|| Self::QuotaProject(project.to_owned()))

@@ -40,8 +40,8 @@ impl RouteTarget<'_> {
     ///
     /// * With the model in the path: `BASE/MODEL`, then the override or the call's action
     ///   (`:rawPredict`, `:generateContent`, `/chat/completions`).
-    /// * Otherwise: `BASE`, then the override or the path of the call, without its version if `BASE`
-    ///   contains one.
+    /// * Otherwise: `BASE`, then the override or the path of the call, without its version if
+    ///   `BASE` contains one.
     /// * Vertex AI and watsonx.ai have paths of their own.
     ///
     /// # Errors
@@ -92,7 +92,8 @@ impl RouteTarget<'_> {
         let model = segment(&self.model(call));
         match (self.model_in_path, self.path_override) {
             _ if watsonx::is_chat(self.base_url) => watsonx::chat_path(streamed).to_owned(),
-            // Vertex AI implements token counting as a model of its own, so the override does not apply.
+            // Vertex AI implements token counting as a model of its own, so the override does not
+            // apply.
             (true, _) if *call == RoutableCall::CountTokens => {
                 "/count-tokens:rawPredict".to_owned()
             }
@@ -110,8 +111,8 @@ impl RouteTarget<'_> {
         }
     }
 
-    /// Sets the route's model where the upstream expects it, and converts the members in which Anthropic's API and Claude on Vertex
-    /// AI differ. `headers` are those of the call.
+    /// Sets the route's model where the upstream expects it, and converts the members in which
+    /// Anthropic's API and Claude on Vertex AI differ. `headers` are those of the call.
     pub(crate) fn body(&self, call: &RoutableCall, headers: &HeaderMap, members: &mut JsonObject) {
         let model = self.model(call);
         if call.is_messages() && self.model_in_path && !members.has("anthropic_version") {

@@ -3,8 +3,8 @@
 //!
 //! 1. The route named by the header `x-evermint-route: NAME` or by the path prefix `/route/NAME/`.
 //! 2. Otherwise the route whose model the call names.
-//! 3. Otherwise the first route that serves the call: `inference.local` first, then by name. A route without protocols
-//!    serves all. Routes whose model is plainly of another kind come last.
+//! 3. Otherwise the first route that serves the call: `inference.local` first, then by name. A
+//!    route without protocols serves all. Routes whose model is plainly of another kind come last.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -40,7 +40,8 @@ pub(crate) fn prefix(path: &str) -> (Option<&str>, &str) {
     }
 }
 
-/// Whether a route can serve a call: it has the call's protocol, and is not tied to one path if the call needs its own.
+/// Whether a route can serve a call: it has the call's protocol, and is not tied to one path if the
+/// call needs its own.
 pub(crate) fn takes(route: Route<'_>, call: &RoutableCall) -> bool {
     let has_one_path = route.model_in_path()
         || route.request_path_override().is_some()
@@ -78,8 +79,8 @@ pub(crate) fn choose<'a>(
         routes.filter(|route| !is_asked_for || alike(route).is_some())
     };
 
-    // The lowest rank wins. In order: the closest match of the model, a model of the right kind, a protocol that the route declares
-    // rather than one that is only assumed, and the default route.
+    // The lowest rank wins. In order: the closest match of the model, a model of the right kind, a
+    // protocol that the route declares rather than one that is only assumed, and the default route.
     let rank = |route: &Route<'_>| {
         let is_further = !declares(*route, call.protocol());
         let is_unfit = is_unfit(route.model(), call);
@@ -91,7 +92,8 @@ pub(crate) fn choose<'a>(
             let text = format!("this sandbox has no route; {REMEDY}");
             return ErrorResponse::temporary("no-route", text);
         }
-        // The status is 400, because SDKs repeat a call after 503, and coding agents show no text for 404.
+        // The status is 400, because SDKs repeat a call after 503, and coding agents show no text
+        // for 404.
         let text = unserved(call, candidates());
         ErrorResponse::new(StatusCode::BAD_REQUEST, "no-route", text)
     })
@@ -111,7 +113,8 @@ pub(crate) fn by_name<'a>(
     Err(ErrorResponse::new(StatusCode::NOT_FOUND, "no-route", text))
 }
 
-/// The time for reading the body of a call, whose route is not known before that. `None` if a possible route has no timeout.
+/// The time for reading the body of a call, whose route is not known before that. `None` if a
+/// possible route has no timeout.
 pub(crate) fn longest_timeout(
     snapshot: &Snapshot,
     named: Option<&str>,

@@ -43,7 +43,8 @@ pub(crate) struct RoutedCall<'a> {
 
 /// The body of a call: parsed if the agent has to read or change it, and otherwise streamed.
 pub(crate) enum CallBody {
-    /// A JSON object that may contain the model. `streamed` says whether it asks for a streamed response.
+    /// A JSON object that may contain the model. `streamed` says whether it asks for a streamed
+    /// response.
     JsonObject { members: JsonObject, streamed: bool },
     /// Any other body.
     Raw(OutgoingBody),
@@ -62,7 +63,8 @@ impl CallBody {
         }
     }
 
-    /// The recording of a request body that is passed on as it arrives; `None` if the body is in memory.
+    /// The recording of a request body that is passed on as it arrives; `None` if the body is in
+    /// memory.
     pub(crate) fn streamed(&self) -> Option<&Recording> {
         match self {
             Self::JsonObject { .. } => None,
@@ -70,7 +72,8 @@ impl CallBody {
         }
     }
 
-    /// Reads the body as far as the call requires it. `may_repeat` says that even a large one may be sent twice.
+    /// Reads the body as far as the call requires it. `may_repeat` says that even a large one may
+    /// be sent twice.
     pub(crate) async fn read(
         call: &RoutableCall,
         head: &Parts,
@@ -167,7 +170,8 @@ impl<'a> RoutedCall<'a> {
         }
     }
 
-    /// Whether the call only names an object, such as a stored response, which any of the routes may have created.
+    /// Whether the call only names an object, such as a stored response, which any of the routes
+    /// may have created.
     pub(crate) fn asks_for_stored_object(&self) -> bool {
         let RoutableCall::Other { rest, .. } = self.call else {
             return false;
@@ -177,8 +181,8 @@ impl<'a> RoutedCall<'a> {
         sends_nothing && is_free && rest.contains('/') && !self.head.headers.contains_key(UPGRADE)
     }
 
-    /// Builds the request for one attempt: replaces the program's credentials and model with the route's, adapts the body and the
-    /// URL to the vendor, and applies the attempt's repairs.
+    /// Builds the request for one attempt: replaces the program's credentials and model with the
+    /// route's, adapts the body and the URL to the vendor, and applies the attempt's repairs.
     pub(crate) fn request(
         &self,
         route: Route<'_>,
@@ -264,8 +268,8 @@ impl<'a> RoutedCall<'a> {
         Ok(request)
     }
 
-    /// The route's spelling of the model, for a `RoutableCall::Other` of OpenAI or Anthropic that means the route's model. Such
-    /// calls otherwise keep the model that they name.
+    /// The route's spelling of the model, for a `RoutableCall::Other` of OpenAI or Anthropic that
+    /// means the route's model. Such calls otherwise keep the model that they name.
     fn model_of_other_call(&self, target: &RouteTarget<'_>) -> Option<String> {
         let RoutableCall::Other { dialect, rest, .. } = self.call else {
             return None;
@@ -275,7 +279,8 @@ impl<'a> RoutedCall<'a> {
         (means_it && *dialect != Dialect::Google).then(|| target.model(self.call))
     }
 
-    /// The caller's query without credentials, and with `model` as the value of its parameter of that name.
+    /// The caller's query without credentials, and with `model` as the value of its parameter of
+    /// that name.
     fn query(&self, route: Route<'_>, model: Option<String>) -> Option<String> {
         let own_parameter = match route.auth() {
             Auth::Query { param } => Some(param.as_str()),

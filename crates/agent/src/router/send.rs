@@ -1,7 +1,8 @@
 //! Sends one request to a model API, after the token of its route has been added.
 //!
-//! `Exchange` does the work that is shared with the proxy: it checks the access rules, sends the request and records it. This file
-//! tells it which secrets the request contains, and how to describe a failure.
+//! `Exchange` does the work that is shared with the proxy: it checks the access rules, sends the
+//! request and records it. This file tells it which secrets the request contains, and how to
+//! describe a failure.
 
 use evermint_client::Route;
 use http::header::SET_COOKIE;
@@ -16,7 +17,8 @@ use crate::upstream::exchange::{Attempt, Exchange, SentToken};
 use crate::upstream::{Protocol, UpstreamFailure};
 use crate::vendor::bedrock;
 
-/// Returns the program's response, or `None` if the caller has to send another attempt with the current token.
+/// Returns the program's response, or `None` if the caller has to send another attempt with the
+/// current token.
 pub(super) async fn send_to_route(
     exchange: &mut Exchange<'_>,
     route: Route<'_>,

@@ -13,8 +13,8 @@ const REMEMBERED_FOR: Duration = Duration::from_secs(3600);
 /// Most attempts that are remembered.
 const REMEMBERED_MAX: usize = 256;
 
-/// One way to send a call. It contains no URL: that is looked up together with the token, so that both come from the same version
-/// of the route.
+/// One way to send a call. It contains no URL: that is looked up together with the token, so that
+/// both come from the same version of the route.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Attempt {
     /// The name of the route.
@@ -24,7 +24,8 @@ pub(crate) struct Attempt {
     pub(crate) repairs: Vec<Repair>,
 }
 
-/// Attempts that worked after the plain one did not, so that later calls of their kind are sent only once.
+/// Attempts that worked after the plain one did not, so that later calls of their kind are sent
+/// only once.
 #[derive(Debug, Default)]
 pub(crate) struct WorkingAttempts(Mutex<HashMap<String, (Attempt, Instant)>>);
 

@@ -45,7 +45,8 @@ impl AgentServer {
                 .or_insert(HeaderValue::from_static("close"));
         }
 
-        // The agent has refused the request itself. Read the rest of the body, or a client that is still sending would not see why.
+        // The agent has refused the request itself. Read the rest of the body, or a client that is
+        // still sending would not see why.
         if response.headers().contains_key(REASON)
             && response.status() != StatusCode::REQUEST_TIMEOUT
         {
@@ -71,8 +72,9 @@ impl AgentServer {
             );
         }
 
-        // Only listeners that use tokens without asking for a secret have to refuse web pages. A web page has no secret, and the
-        // local listener of an agent for many sandboxes has no tokens to give.
+        // Only listeners that use tokens without asking for a secret have to refuse web pages. A
+        // web page has no secret, and the local listener of an agent for many sandboxes has no
+        // tokens to give.
         let is_open = match kind {
             ConnectionKind::Local => !matches!(self.served, Served::Many(_)),
             _ => is_front && !self.served.needs_secret(),
@@ -118,8 +120,8 @@ impl AgentServer {
             .and_then(|_| local::probe(&self.served, path))
     }
 
-    /// Finds the sandbox of a request, and takes a slot of its quota. Each request needs its own secret, because a load balancer
-    /// may send those of several sandboxes over one connection.
+    /// Finds the sandbox of a request, and takes a slot of its quota. Each request needs its own
+    /// secret, because a load balancer may send those of several sandboxes over one connection.
     async fn admit(
         &self,
         request: &mut Request<RequestBody>,
@@ -141,8 +143,8 @@ impl AgentServer {
         Ok(state)
     }
 
-    /// Refuses a request because of its caller. If a secret is needed, the response has the challenge of a proxy (407) or of an API
-    /// (401).
+    /// Refuses a request because of its caller. If a secret is needed, the response has the
+    /// challenge of a proxy (407) or of an API (401).
     fn turn_away<B>(
         &self,
         mut why: ErrorResponse,

@@ -1,8 +1,8 @@
-//! Accepts the connections of programs, with or without TLS, for HTTP/1.1 and HTTP/2, and shuts them down. `dispatch` answers the
-//! requests.
+//! Accepts the connections of programs, with or without TLS, for HTTP/1.1 and HTTP/2, and shuts
+//! them down. `dispatch` answers the requests.
 //!
-//! One port serves both TLS and plain HTTP, which the first byte tells apart. The same code serves the requests inside a `CONNECT`
-//! tunnel that the agent intercepts in order to add tokens.
+//! One port serves both TLS and plain HTTP, which the first byte tells apart. The same code serves
+//! the requests inside a `CONNECT` tunnel that the agent intercepts in order to add tokens.
 //!
 //! The sandboxes of a shared agent do not trust each other. So a shared agent has tighter limits,
 //! and a *lobby* for the connections that have not authenticated yet.
@@ -53,7 +53,8 @@ const HELLO_TIMEOUT: Duration = Duration::from_secs(60);
 const UNKNOWN_HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for the headers of a request.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a shared agent that stops leaves idle connections open, since a request may be on its way.
+/// How long a shared agent that stops leaves idle connections open, since a request may be on its
+/// way.
 const LINGER: Duration = Duration::from_secs(1);
 /// Delay after a failed `accept`, for example without free file descriptors.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
@@ -77,17 +78,19 @@ pub(crate) enum ConnectionKind {
     Bound(ProxyTarget, Scheme),
 }
 
-/// The server. It is cloned for each listener and connection, and some fields then describe that connection.
+/// The server. It is cloned for each listener and connection, and some fields then describe that
+/// connection.
 #[derive(Clone)]
 pub(crate) struct AgentServer {
     common: Arc<Common>,
     /// The sandbox or sandboxes that requests can belong to.
     served: Served,
     pub(crate) local: Arc<LocalEndpoints>,
-    /// Whether requests are refused as coming from another user. If the server checks users, this is true until the connection is
-    /// known to belong to one of the command's.
+    /// Whether requests are refused as coming from another user. If the server checks users, this
+    /// is true until the connection is known to belong to one of the command's.
     is_stranger: bool,
-    /// The unauthenticated connections. Only a shared agent has a lobby, so this also tells whether the agent is shared.
+    /// The unauthenticated connections. Only a shared agent has a lobby, so this also tells whether
+    /// the agent is shared.
     lobby: Option<Arc<Lobby>>,
     /// This connection's place in the lobby.
     visitor: Option<Arc<Visitor>>,
@@ -117,7 +120,8 @@ impl AgentServer {
         }
     }
 
-    /// A server that, if `only`, refuses the connections of other users than those of the agent and its command.
+    /// A server that, if `only`, refuses the connections of other users than those of the agent and
+    /// its command.
     pub(crate) fn for_own_users(&self, only: bool) -> Self {
         Self {
             is_stranger: only,
@@ -185,7 +189,8 @@ impl AgentServer {
         self.common.all_tasks.stop(grace).await
     }
 
-    /// Makes each further HTTP/1 response close its connection, so that programs reconnect, possibly to another instance.
+    /// Makes each further HTTP/1 response close its connection, so that programs reconnect,
+    /// possibly to another instance.
     pub(crate) fn stop_keep_alive(&self) {
         self.closing.cancel();
     }
@@ -210,7 +215,8 @@ impl AgentServer {
         }
     }
 
-    /// Checks the user of a new connection, enters it in the lobby, and serves it until it closes or is displaced from there.
+    /// Checks the user of a new connection, enters it in the lobby, and serves it until it closes
+    /// or is displaced from there.
     async fn visit(mut self, stream: TcpStream, kind: ConnectionKind) {
         if self.is_stranger
             && let (Ok(peer), Ok(own)) = (stream.peer_addr(), stream.local_addr())
@@ -232,7 +238,8 @@ impl AgentServer {
             .await;
     }
 
-    /// Serves a connection with TLS or without, depending on its first byte. Closes it if its listener does not allow that.
+    /// Serves a connection with TLS or without, depending on its first byte. Closes it if its
+    /// listener does not allow that.
     async fn connection(mut self, stream: TcpStream, kind: ConnectionKind) {
         self.is_remote = kind == ConnectionKind::ProxyOnNetwork;
         let mut first = [0];
@@ -245,7 +252,8 @@ impl AgentServer {
         let _ = stream.set_nodelay(true);
         match (first[0] == TLS, &kind) {
             (true, ConnectionKind::Proxy | ConnectionKind::ProxyOnNetwork) => {
-                // A client that names no host gets a certificate for the address at which it reached a shared agent.
+                // A client that names no host gets a certificate for the address at which it
+                // reached a shared agent.
                 let address = stream.local_addr().ok().filter(|_| self.lobby.is_some());
                 let host = address.map_or(OWN_HOSTS[0].to_owned(), |own| {
                     own.ip().to_canonical().to_string()
@@ -257,8 +265,8 @@ impl AgentServer {
         }
     }
 
-    /// Serves the requests inside a tunnel to `endpoint`. Clients of WebSocket, and Node's `fetch`, also open a tunnel
-    /// for URLs without TLS.
+    /// Serves the requests inside a tunnel to `endpoint`. Clients of WebSocket, and Node's `fetch`,
+    /// also open a tunnel for URLs without TLS.
     pub(crate) async fn tunnel<S>(
         self,
         stream: S,
@@ -324,7 +332,8 @@ impl AgentServer {
             .header_read_timeout(HEADER_TIMEOUT)
             .preserve_header_case(true)
             .auto_date_header(adds_date);
-        // This limit costs an allocation for each request, and calls of models stay below the default of 100.
+        // This limit costs an allocation for each request, and calls of models stay below the
+        // default of 100.
         if matches!(kind, ConnectionKind::Bound(..)) {
             builder.http1().max_headers(HEADERS_MAX);
         }
@@ -340,7 +349,8 @@ impl AgentServer {
             })
             .auto_date_header(adds_date);
 
-        // The requests share one server, because cloning it locks its cancellation tokens, which all connections use.
+        // The requests share one server, because cloning it locks its cancellation tokens, which
+        // all connections use.
         let shared = Arc::new((self, kind));
         let service = service_fn(move |request| {
             let shared = Arc::clone(&shared);
@@ -369,7 +379,8 @@ fn raise_file_limit() {
     });
 }
 
-/// Lets TCP find the connections of a container that is gone. Unlike pings, its probes are answered for a paused one.
+/// Lets TCP find the connections of a container that is gone. Unlike pings, its probes are answered
+/// for a paused one.
 fn keep_alive(stream: &TcpStream) {
     let _ = sockopt::set_socket_keepalive(stream, true);
     let _ = sockopt::set_tcp_keepidle(stream, KEEPALIVE_IDLE);

@@ -1,9 +1,9 @@
-//! Builds the record of one call that a program makes through the agent: its host, path and status, the provider whose token it
-//! got, and for a model, the usage that the response reports.
+//! Builds the record of one call that a program makes through the agent: its host, path and status,
+//! the provider whose token it got, and for a model, the usage that the response reports.
 //!
-//! The handlers fill the record in as they learn more. It then travels with the response body, and goes to the `Recorder` when that
-//! is dropped. "Token" has two meanings here: `set_token` is about the credential, while `uses_tokens` and the usage count a
-//! model's units of text.
+//! The handlers fill the record in as they learn more. It then travels with the response body, and
+//! goes to the `Recorder` when that is dropped. "Token" has two meanings here: `set_token` is about
+//! the credential, while `uses_tokens` and the usage count a model's units of text.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -119,7 +119,8 @@ impl CallRecord {
         }
     }
 
-    /// Looks for token counts in the response. `model` is the one that the request names, if the agent knows it.
+    /// Looks for token counts in the response. `model` is the one that the request names, if the
+    /// agent knows it.
     pub(crate) fn expect_usage(&mut self, model: Option<&str>) {
         if let Some(running) = &mut self.0 {
             running.uses_tokens = true;
@@ -127,7 +128,8 @@ impl CallRecord {
         }
     }
 
-    /// Records the status of the response, and attaches the record to its body, so that the call ends when the body does.
+    /// Records the status of the response, and attaches the record to its body, so that the call
+    /// ends when the body does.
     pub(crate) fn end_with(self, response: Response<Body>) -> Response<Body> {
         let Some(mut running) = self.0 else {
             return response;

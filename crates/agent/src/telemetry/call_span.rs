@@ -1,6 +1,6 @@
-//! One span for each call that the agent passes on, by the [conventions of
-//! OpenTelemetry](https://opentelemetry.io/docs/specs/semconv/http/http-spans/#http-client-span). It has no path, no
-//! query and no headers, because they may contain secrets.
+//! One span for each call that the agent passes on, by the
+//! [conventions of OpenTelemetry](https://opentelemetry.io/docs/specs/semconv/http/http-spans/#http-client-span).
+//! It has no path, no query and no headers, because they may contain secrets.
 
 use std::collections::HashMap;
 use std::time::SystemTime;
@@ -23,7 +23,8 @@ const HEADERS: [HeaderName; 2] = [
     HeaderName::from_static("tracestate"),
 ];
 
-/// The span of a running call, which ends when this is dropped. Does nothing if the call is not traced.
+/// The span of a running call, which ends when this is dropped. Does nothing if the call is not
+/// traced.
 pub(crate) struct CallSpan(Option<Box<Span>>);
 
 struct Span {
@@ -35,12 +36,14 @@ struct Span {
     /// Host and port of the upstream; `None` before the call is passed on.
     server: Option<(String, u16)>,
     status: Option<StatusCode>,
-    /// The token that was sent: its provider, the key of its credential, and its generation, which is its version number.
+    /// The token that was sent: its provider, the key of its credential, and its generation, which
+    /// is its version number.
     token: Option<(String, String, u64)>,
 }
 
 impl CallSpan {
-    /// Begins a span in the caller's trace, or in a new one. There is no span if the caller's trace is not sampled.
+    /// Begins a span in the caller's trace, or in a new one. There is no span if the caller's trace
+    /// is not sampled.
     pub(crate) fn begin(
         spans: Option<&mpsc::Sender<SpanData>>,
         method: &Method,

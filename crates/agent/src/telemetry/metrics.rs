@@ -23,15 +23,19 @@ evermint_metrics::metrics! {
         metadata: IntCounter = "evermint_agent_metadata_total";
         /// Calls that are missing in the call log, because it was too slow.
         unlogged: IntCounter = "evermint_agent_unlogged_total";
-        /// Calls that are missing in the cluster's record, because no replica accepted their report.
+        /// Calls that are missing in the cluster's record, because no replica accepted their
+        /// report.
         unreported: IntCounter = "evermint_agent_unreported_total";
-        /// 1 while a shared agent cannot admit new sandboxes, because it is cut off from the cluster or its credentials are refused.
+        /// 1 while a shared agent cannot admit new sandboxes, because it is cut off from the
+        /// cluster or its credentials are refused.
         disconnected: IntGauge = "evermint_agent_disconnected";
-        /// Requests that were refused because of their caller: another user, a wrong secret, or too many at once.
+        /// Requests that were refused because of their caller: another user, a wrong secret, or too
+        /// many at once.
         turned_away: IntCounter = "evermint_agent_turned_away_total";
         /// Sandboxes that a shared agent follows.
         sandboxes: IntGauge = "evermint_agent_sandboxes";
-        /// The longest time since the cluster has confirmed one of these sandboxes. Heartbeats keep it below 20.
+        /// The longest time since the cluster has confirmed one of these sandboxes. Heartbeats keep
+        /// it below 20.
         staleness: IntGauge = "evermint_agent_staleness_seconds";
         /// Running calls.
         in_flight: IntGauge = "evermint_agent_in_flight";

@@ -1,8 +1,8 @@
-//! Collects the records of a sandbox's calls, and passes them in batches to the local call log and to the cluster. No call waits
-//! for either.
+//! Collects the records of a sandbox's calls, and passes them in batches to the local call log and
+//! to the cluster. No call waits for either.
 //!
-//! A report to the cluster has running totals and only the newest calls, so that memory stays bounded in an outage, and a repeated
-//! report does no harm.
+//! A report to the cluster has running totals and only the newest calls, so that memory stays
+//! bounded in an outage, and a repeated report does no harm.
 
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
@@ -62,7 +62,8 @@ pub(crate) struct Recording {
 struct Outputs {
     /// The name in the call log.
     sandbox: String,
-    /// The user of the sandbox. It is kept because the last calls may be recorded after the bundle is gone.
+    /// The user of the sandbox. It is kept because the last calls may be recorded after the bundle
+    /// is gone.
     user: OnceLock<String>,
     recorder: Arc<Recorder>,
     client: Client,
@@ -70,9 +71,11 @@ struct Outputs {
     /// The metrics for calls that are missing in the log and in the cluster.
     unlogged: IntCounter,
     unreported: IntCounter,
-    /// The connection of an agent for many sandboxes. It works even after this sandbox has lost its access.
+    /// The connection of an agent for many sandboxes. It works even after this sandbox has lost its
+    /// access.
     connection: Option<AgentConnection>,
-    /// Signed by the cluster, it lets `connection` report calls in the name of this sandbox. Empty if the cluster sent none.
+    /// Signed by the cluster, it lets `connection` report calls in the name of this sandbox. Empty
+    /// if the cluster sent none.
     report_key: String,
     /// Has only the calls that the cluster has not confirmed.
     report: Mutex<CallReport>,
@@ -103,7 +106,8 @@ impl Recording {
         connection: Option<AgentConnection>,
         metrics: &Metrics,
     ) -> Self {
-        // A random id, so that the cluster can keep the running totals of several agents of one sandbox apart.
+        // A random id, so that the cluster can keep the running totals of several agents of one
+        // sandbox apart.
         let mut agent = [0; 8];
         aws_lc_rs::rand::fill(&mut agent).expect("the system has random numbers");
         let outputs = Outputs {
@@ -261,7 +265,8 @@ impl Outputs {
         }
     }
 
-    /// Sends the report. Then removes the calls that it contained, but not those that were added in the meantime.
+    /// Sends the report. Then removes the calls that it contained, but not those that were added in
+    /// the meantime.
     async fn report(&self) -> Result<(), Error> {
         let report = lock(&self.report).clone();
         let reported = report.count;

@@ -1,8 +1,9 @@
 //! Request bodies on their way from a program to an API.
 //!
-//! A body is streamed frame by frame, with backpressure. But the agent may have to send the request again, for example with a new
-//! token after a 401. So it *records* what it has streamed, up to a limit. Each attempt first *replays* the recorded part, and then
-//! continues with what the program is still sending.
+//! A body is streamed frame by frame, with backpressure. But the agent may have to send the request
+//! again, for example with a new token after a 401. So it *records* what it has streamed, up to a
+//! limit. Each attempt first *replays* the recorded part, and then continues with what the program
+//! is still sending.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -108,7 +109,8 @@ impl OutgoingBody {
         }))))
     }
 
-    /// Reads the whole body before the first attempt. `None` if it is too large to record, in which case it can still be sent once.
+    /// Reads the whole body before the first attempt. `None` if it is too large to record, in which
+    /// case it can still be sent once.
     ///
     /// # Errors
     /// [`BodyError::Broken`].
@@ -122,7 +124,8 @@ impl OutgoingBody {
         if !recorded.ended {
             return Ok(None);
         }
-        // A body with trailers, or an empty one, stays a stream, because sending it from memory would change its framing.
+        // A body with trailers, or an empty one, stays a stream, because sending it from memory
+        // would change its framing.
         if recorded.trailers.is_some() || recorded.data.as_ref().is_some_and(Vec::is_empty) {
             return Ok(recorded.data.clone().map(Bytes::from));
         }
@@ -172,7 +175,8 @@ impl Recording {
         lock(&self.0).data.is_some()
     }
 
-    /// Stops the running attempt from reading any further, provided that the body can be sent again. Returns whether it can.
+    /// Stops the running attempt from reading any further, provided that the body can be sent
+    /// again. Returns whether it can.
     pub(crate) fn rewind(&self) -> bool {
         let mut recorded = lock(&self.0);
         if recorded.data.is_none() {

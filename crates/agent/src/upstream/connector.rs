@@ -86,7 +86,8 @@ impl Service<Uri> for TcpConnector {
     }
 }
 
-/// What to add to the error for an unreachable host, if this process has a proxy in its environment that the agent ignores.
+/// What to add to the error for an unreachable host, if this process has a proxy in its environment
+/// that the agent ignores.
 pub(crate) fn unused_proxy_hint(proxies: &Proxies) -> &'static str {
     let is_set = |name| std::env::var_os(name).is_some_and(|value| !value.is_empty());
     if proxies.all().is_empty() && (is_set("HTTPS_PROXY") || is_set("https_proxy")) {

@@ -1,8 +1,8 @@
 //! Detects responses that *echo* a secret of their request.
 //!
-//! Some APIs repeat the token, for example in an error message, which would reveal it to the program. The agent
-//! reports, blocks or masks such an echo. A secret may be split across two chunks of a stream, so the detector
-//! remembers the end of the previous chunk.
+//! Some APIs repeat the token, for example in an error message, which would reveal it to the
+//! program. The agent reports, blocks or masks such an echo. A secret may be split across two
+//! chunks of a stream, so the detector remembers the end of the previous chunk.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -59,8 +59,9 @@ pub(crate) struct EchoedToken {
 }
 
 impl EchoDetector {
-    /// Creates the detector for a request that contains `secrets`. If an echo has to be blocked, this also changes the request so
-    /// that the response is not compressed, because the detector sees only raw bytes.
+    /// Creates the detector for a request that contains `secrets`. If an echo has to be blocked,
+    /// this also changes the request so that the response is not compressed, because the detector
+    /// sees only raw bytes.
     pub(crate) fn new(
         echoed: &IntCounter,
         treatment: EchoedTokens,
@@ -130,7 +131,8 @@ impl EchoDetector {
         masked.into()
     }
 
-    /// Whether bytes that may begin a secret are withheld from the program until the next chunk shows what they are.
+    /// Whether bytes that may begin a secret are withheld from the program until the next chunk
+    /// shows what they are.
     fn holds_back(&self) -> bool {
         self.masks || self.treatment == EchoedTokens::Block
     }
@@ -295,7 +297,8 @@ impl<B: HttpBody<Data = Bytes, Error = BoxError> + Unpin> HttpBody for WatchedBo
         }
     }
 
-    // Without this, a response that is only a head gets an empty body, and gRPC looks for its status in trailers.
+    // Without this, a response that is only a head gets an empty body, and gRPC looks for its
+    // status in trailers.
     fn is_end_stream(&self) -> bool {
         self.held() == 0 && self.trailers.is_none() && self.body.is_end_stream()
     }
@@ -322,7 +325,8 @@ mod tests {
         }
     }
 
-    /// Sends `text` in chunks of `length` bytes. Returns what the program gets, and whether the response was ended.
+    /// Sends `text` in chunks of `length` bytes. Returns what the program gets, and whether the
+    /// response was ended.
     fn send(detector: &mut EchoDetector, text: &str, length: usize) -> (String, bool) {
         let mut got = Vec::new();
         for chunk in text.as_bytes().chunks(length) {

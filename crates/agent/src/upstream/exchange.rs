@@ -41,7 +41,8 @@ use crate::upstream::{
 };
 use crate::vendor::anthropic;
 
-/// The pause before a *young* token is sent again: one that an API may have refused only because it does not know it yet.
+/// The pause before a *young* token is sent again: one that an API may have refused only because it
+/// does not know it yet.
 const YOUNG_TOKEN_PAUSE: Duration = Duration::from_secs(1);
 
 /// How often a request is sent again after a server has refused its stream.
@@ -158,7 +159,8 @@ impl<'a> Exchange<'a> {
         self.limits.read_body(reading).await
     }
 
-    /// Waits, within the time of the call, while `lacks_token` says that the cluster is about to supply a needed token.
+    /// Waits, within the time of the call, while `lacks_token` says that the cluster is about to
+    /// supply a needed token.
     pub(crate) async fn wait_for_token(&self, lacks_token: impl Fn(&Snapshot) -> bool) {
         if lacks_token(&self.state.client.snapshot()) {
             let deadline = self.limits.deadline();
@@ -172,8 +174,8 @@ impl<'a> Exchange<'a> {
         }
     }
 
-    /// Sends an attempt. Returns the program's response, or `None` if the caller has to send another attempt with the
-    /// current tokens. `failed` describes why there is no answer.
+    /// Sends an attempt. Returns the program's response, or `None` if the caller has to send
+    /// another attempt with the current tokens. `failed` describes why there is no answer.
     pub(crate) async fn send(
         &mut self,
         attempt: Attempt<'_>,
@@ -184,7 +186,8 @@ impl<'a> Exchange<'a> {
         self.describe(&attempt);
         self.check_rules(&attempt, upgrade.is_some())?;
         let mut request = self.framed(attempt.request, attempt.protocol, upgrade.as_ref());
-        // A token with access rules must not be echoed to the program, which could then make any request without the agent.
+        // A token with access rules must not be echoed to the program, which could then make any
+        // request without the agent.
         let treatment = match tokens
             .iter()
             .filter_map(|t| t.access())
@@ -194,8 +197,8 @@ impl<'a> Exchange<'a> {
             false => state.echoed_tokens,
         };
 
-        // A route's secret headers, such as the key of a model gateway, do not expire. They are overwritten wherever a response
-        // quotes them.
+        // A route's secret headers, such as the key of a model gateway, do not expire. They are
+        // overwritten wherever a response quotes them.
         let has_secret_headers =
             matches!(tokens, [SentToken::Route(route)] if !route.credential_headers().is_empty());
         let treatment = if has_secret_headers {
@@ -219,7 +222,8 @@ impl<'a> Exchange<'a> {
             span.sent(&uri, tokens.first().map(|token| token.source()));
         }
 
-        // The lease aborts the call, including an upload, if the sandbox loses access to one of these providers.
+        // The lease aborts the call, including an upload, if the sandbox loses access to one of
+        // these providers.
         let lease = (!tokens.is_empty())
             .then(|| Lease::new(&state.client, tokens.iter().map(|t| t.source().0)));
         if let Some(lease) = lease.as_ref().filter(|_| streamed.is_some()) {
@@ -305,7 +309,8 @@ impl<'a> Exchange<'a> {
         self.transport_retries <= retries_max
     }
 
-    /// Notes the host, the path, the provider and the model of an attempt in the record of the call.
+    /// Notes the host, the path, the provider and the model of an attempt in the record of the
+    /// call.
     fn describe(&mut self, attempt: &Attempt<'_>) {
         let Some(first) = attempt.tokens.first() else {
             return;
@@ -321,7 +326,8 @@ impl<'a> Exchange<'a> {
         self.record.set_path(path, &attempt.secrets);
         self.record.set_token(provider, token);
 
-        // A WebSocket begins with GET. Its messages are not read, so the record shows that its usage is unknown.
+        // A WebSocket begins with GET. Its messages are not read, so the record shows that its
+        // usage is unknown.
         let sends_input =
             self.head.method == Method::POST || self.head.headers.contains_key(UPGRADE);
         if sends_input && uses_tokens(uri.path(), attempt.content.is_routed) {
@@ -337,7 +343,8 @@ impl<'a> Exchange<'a> {
         }
     }
 
-    /// Checks the access rules of each token in a request. Any violation is recorded, and an enforced one refuses the request.
+    /// Checks the access rules of each token in a request. Any violation is recorded, and an
+    /// enforced one refuses the request.
     fn check_rules(
         &mut self,
         attempt: &Attempt<'_>,
@@ -370,8 +377,8 @@ impl<'a> Exchange<'a> {
         Ok(())
     }
 
-    /// Gives a request the framing and the upgrade that the program chose, and selects its HTTP version. Also adds the flag that
-    /// Anthropic's API needs with a bearer token.
+    /// Gives a request the framing and the upgrade that the program chose, and selects its HTTP
+    /// version. Also adds the flag that Anthropic's API needs with a bearer token.
     fn framed(
         &self,
         mut request: Request<Body>,
@@ -424,8 +431,9 @@ impl<'a> Exchange<'a> {
         refusals.collect()
     }
 
-    /// Reports refused tokens to the cluster, and waits for new ones. A young token is only given time instead. Returns whether to
-    /// send the request again, which requires that the API has not acted on it and that its body is still available.
+    /// Reports refused tokens to the cluster, and waits for new ones. A young token is only given
+    /// time instead. Returns whether to send the request again, which requires that the API has not
+    /// acted on it and that its body is still available.
     async fn renew(
         &mut self,
         refusals: &[(RejectedToken, Refusal)],
@@ -456,7 +464,8 @@ impl<'a> Exchange<'a> {
             return false;
         }
         let again = did_nothing && streamed.is_none_or(Recording::rewind);
-        // Also without a repeat, the response waits for the new token: the program's own retry then has it.
+        // Also without a repeat, the response waits for the new token: the program's own retry then
+        // has it.
         let mut is_replaced = false;
         for (token, _) in refusals {
             let deadline = self.limits.deadline();
@@ -468,8 +477,8 @@ impl<'a> Exchange<'a> {
         again && is_replaced
     }
 
-    /// Turns the API's answer into the program's response, whose body stays under the echo check and the lease. After status 101,
-    /// it starts the task that relays the upgraded connection.
+    /// Turns the API's answer into the program's response, whose body stays under the echo check
+    /// and the lease. After status 101, it starts the task that relays the upgraded connection.
     fn respond(
         &mut self,
         mut answer: Response<ResponseBody>,
@@ -517,7 +526,8 @@ impl<'a> Exchange<'a> {
         Ok(answer.map(|_| body::empty()))
     }
 
-    /// gRPC can refuse a token at the end of a stream. That is too late for a repeat, but the next call gets a new one.
+    /// gRPC can refuse a token at the end of a stream. That is too late for a repeat, but the next
+    /// call gets a new one.
     fn report_after_trailers(&self, body: &mut ResponseBody, tokens: &[SentToken<'_>]) {
         let tokens: Vec<_> = tokens.iter().map(|token| token.rejected()).collect();
         let state = Arc::clone(self.state);
@@ -549,11 +559,12 @@ async fn text(answer: &mut Response<ResponseBody>) -> Option<Vec<u8>> {
     refusal::decoded(answer.headers(), &body)
 }
 
-/// Overwrites the tokens in a refusal, after decompressing it if necessary. Many APIs quote the token that they refuse, and it may
-/// still be valid.
+/// Overwrites the tokens in a refusal, after decompressing it if necessary. Many APIs quote the
+/// token that they refuse, and it may still be valid.
 async fn hide_tokens(answer: &mut Response<ResponseBody>, echoes: &mut EchoDetector) {
     echoes.mask();
-    // Reading the body first also keeps it from the end of the attempt, which may close its connection.
+    // Reading the body first also keeps it from the end of the attempt, which may close its
+    // connection.
     let Some(text) = text(answer).await else {
         return;
     };
@@ -565,8 +576,9 @@ async fn hide_tokens(answer: &mut Response<ResponseBody>, echoes: &mut EchoDetec
     }
 }
 
-/// Explains why git's request without a placeholder was refused. A header from git's configuration replaces the one from the
-/// agent's credential helper, and a CI checkout stores the token of its job there.
+/// Explains why git's request without a placeholder was refused. A header from git's configuration
+/// replaces the one from the agent's credential helper, and a CI checkout stores the token of its
+/// job there.
 fn warn_of_own_git_login(headers: &HeaderMap, host: &str) {
     let is_git = headers
         .get(USER_AGENT)

@@ -1,5 +1,7 @@
-//! `Expect: 100-continue` ([RFC 9110 §10.1.1](https://www.rfc-editor.org/rfc/rfc9110#section-10.1.1)). The program gets
-//! its `100 Continue` when the agent begins to read the body, so the agent first waits for the upstream's.
+//! `Expect: 100-continue`
+//! ([RFC 9110 §10.1.1](https://www.rfc-editor.org/rfc/rfc9110#section-10.1.1)). The program gets
+//! its `100 Continue` when the agent begins to read the body, so the agent first waits for the
+//! upstream's.
 
 use std::pin::Pin;
 use std::sync::Arc;

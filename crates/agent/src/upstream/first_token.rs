@@ -1,5 +1,5 @@
-//! Lets a call wait for a token that the cluster is about to get, instead of failing. For example, the token of a user who was idle
-//! is requested from the issuer only when a sandbox needs it.
+//! Lets a call wait for a token that the cluster is about to get, instead of failing. For example,
+//! the token of a user who was idle is requested from the issuer only when a sandbox needs it.
 
 use std::time::Duration;
 

@@ -1,8 +1,10 @@
-//! Aborts a running call when its sandbox loses the access that the call was made with (guarantee G21 in `docs/guarantees.md`).
+//! Aborts a running call when its sandbox loses the access that the call was made with (guarantee
+//! G21 in `docs/guarantees.md`).
 //!
-//! An API usually checks a token only at the start of a request, so a stream could otherwise continue for hours. Each call with a
-//! token therefore holds a `Lease`. It ends when the sandbox is deleted, expires or is revoked, when the provider is detached from
-//! it, or when its user disconnects the account. A replaced token and an outage of the cluster end nothing.
+//! An API usually checks a token only at the start of a request, so a stream could otherwise
+//! continue for hours. Each call with a token therefore holds a `Lease`. It ends when the sandbox
+//! is deleted, expires or is revoked, when the provider is detached from it, or when its user
+//! disconnects the account. A replaced token and an outage of the cluster end nothing.
 
 use std::future::pending;
 use std::pin::Pin;
@@ -19,7 +21,8 @@ use tokio::time::sleep;
 use crate::error_response::ErrorResponse;
 use crate::upstream::body::{Body, BoxError};
 
-/// Longest wait for the end of a sandbox's lifetime without a look at the clock: timers stop while the machine sleeps.
+/// Longest wait for the end of a sandbox's lifetime without a look at the clock: timers stop while
+/// the machine sleeps.
 const CLOCK_CHECK: Duration = Duration::from_secs(1);
 
 /// A future that completes, with the reason, when a stream has to be aborted.
@@ -29,7 +32,8 @@ pub(crate) type Cut = Pin<Box<dyn Future<Output = BoxError> + Send>>;
 #[derive(Clone)]
 pub(crate) struct Lease {
     client: Client,
-    /// The name and the id of each provider. The id survives a rename, but replicas of earlier releases send none.
+    /// The name and the id of each provider. The id survives a rename, but replicas of earlier
+    /// releases send none.
     providers: Vec<(String, Option<String>)>,
 }
 
@@ -46,7 +50,8 @@ fn refusal(cause: &str) -> ErrorResponse {
     )
 }
 
-/// Waits until a lease ends, and returns the error for the program. Without a lease, it never completes.
+/// Waits until a lease ends, and returns the error for the program. Without a lease, it never
+/// completes.
 pub(crate) async fn ended(lease: Option<&Lease>) -> ErrorResponse {
     let Some(lease) = lease else {
         return pending().await;

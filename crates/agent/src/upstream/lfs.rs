@@ -1,7 +1,7 @@
 //! Removes the credentials that a Git LFS server puts into its responses.
 //!
-//! The agent enforces access rules on the requests to which it adds a token. A program that received a credential of its own could
-//! bypass them.
+//! The agent enforces access rules on the requests to which it adds a token. A program that
+//! received a credential of its own could bypass them.
 
 use std::time::Duration;
 
@@ -16,8 +16,9 @@ use crate::upstream::response_body::ResponseBody;
 const BATCH_MAX: usize = 4 << 20;
 const BATCH_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Removes the `Basic` credentials for `host` from the response to a batch request, in which GitLab sends them with each object.
-/// The LFS client then asks git for its credentials instead, so that its requests get their token from the agent.
+/// Removes the `Basic` credentials for `host` from the response to a batch request, in which GitLab
+/// sends them with each object. The LFS client then asks git for its credentials instead, so that
+/// its requests get their token from the agent.
 pub(super) async fn hide_logins(
     answer: &mut Response<ResponseBody>,
     host: &str,
@@ -50,7 +51,8 @@ pub(super) async fn hide_logins(
     Ok(())
 }
 
-/// Removes the `Authorization` header from one download or upload action, if it has `Basic` credentials for `host`.
+/// Removes the `Authorization` header from one download or upload action, if it has `Basic`
+/// credentials for `host`.
 fn take_login(action: &mut Value, host: &str) -> Option<Value> {
     let url: Uri = action["href"].as_str()?.parse().ok()?;
     let is_login = url.host() == Some(host)

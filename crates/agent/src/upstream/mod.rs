@@ -1,6 +1,7 @@
 //! The HTTP client with which the agent forwards a program's requests to upstream APIs.
 //!
-//! This file has the connection pools and their limits. Start with `exchange` for what happens to a request and its response.
+//! This file has the connection pools and their limits. Start with `exchange` for what happens to a
+//! request and its response.
 
 pub(crate) mod body;
 pub(crate) mod connector;
@@ -52,7 +53,8 @@ pub struct UpstreamLimits {
     pub idle: Duration,
     /// Time limit of a call if its route has none; zero for no limit.
     pub call: Duration,
-    /// Maximum size in bytes of a body that has to be read whole, because the agent has to change, check or sign it.
+    /// Maximum size in bytes of a body that has to be read whole, because the agent has to change,
+    /// check or sign it.
     pub body_max: usize,
     /// Maximum size in bytes of other bodies that are recorded for a retry.
     pub replay_max: usize,
@@ -85,8 +87,8 @@ const KEEPALIVE: (Duration, u32) = (Duration::from_secs(30), 3);
 pub(crate) const HEADERS_MAX: usize = 512;
 /// Maximum size in bytes of the headers in HTTP/2.
 pub(crate) const HEADER_LIST_MAX: u32 = 256 << 10;
-/// The flow-control window of an HTTP/2 connection in bytes. It is far larger than that of a stream, which bounds the
-/// memory, so a stream that nobody reads does not stop the others.
+/// The flow-control window of an HTTP/2 connection in bytes. It is far larger than that of a
+/// stream, which bounds the memory, so a stream that nobody reads does not stop the others.
 pub(crate) const CONNECTION_WINDOW: u32 = 1 << 30;
 
 /// The version of HTTP for an upstream, as an extension of a request.

@@ -1,8 +1,8 @@
-//! Keeps calls to a model server with an `http://` URL inside the networks that an administrator has allowed, because they carry a
-//! token without encryption.
+//! Keeps calls to a model server with an `http://` URL inside the networks that an administrator
+//! has allowed, because they carry a token without encryption.
 //!
-//! The agent checks this when it connects. The replicas cannot, because a host name may resolve differently for them, or change
-//! later.
+//! The agent checks this when it connects. The replicas cannot, because a host name may resolve
+//! differently for them, or change later.
 
 use evermint_core::network::IpNetwork;
 use http::header::HOST;
@@ -25,7 +25,8 @@ impl AllowedNetworks {
         )
     }
 
-    /// Replaces the host in the request's URL by an allowed address, so that no second DNS lookup can lead elsewhere.
+    /// Replaces the host in the request's URL by an allowed address, so that no second DNS lookup
+    /// can lead elsewhere.
     pub(super) async fn pin(self, request: &mut Request<Body>) -> Result<(), BoxError> {
         let mut uri = request.uri().clone().into_parts();
         let authority = uri.authority.ok_or("the URL has no host")?;

@@ -1,4 +1,5 @@
-//! Recognizes the responses by which an API refuses a token, so that the agent can get a new one and retry.
+//! Recognizes the responses by which an API refuses a token, so that the agent can get a new one
+//! and retry.
 //!
 //! Status 401 is the standard way, but some APIs use another status, or an error code in the body.
 //! The provider's profile lists such responses as rules.
@@ -14,7 +15,8 @@ use serde_json::Value;
 
 use crate::upstream::response_body::INSPECTED_MAX;
 
-/// Maximum window of zstd in HTTP, in bytes ([RFC 9659 §3](https://www.rfc-editor.org/rfc/rfc9659#section-3)).
+/// Maximum window of zstd in HTTP, in bytes
+/// ([RFC 9659 §3](https://www.rfc-editor.org/rfc/rfc9659#section-3)).
 const ZSTD_WINDOW_MAX: u64 = 8 << 20;
 
 /// What a response says about the token of its request.
@@ -38,7 +40,8 @@ pub(crate) struct RefusalSigns<'a> {
 }
 
 impl RefusalSigns<'_> {
-    /// Whether [`Self::judge`] needs the body of this response. A stream of events is never held back.
+    /// Whether [`Self::judge`] needs the body of this response. A stream of events is never held
+    /// back.
     pub(crate) fn need_body(self, status: StatusCode, headers: &HeaderMap) -> bool {
         let mut rules = self.rules.iter();
         rules.any(|rule| rule.status == status.as_u16() && rule.reads_body())
@@ -47,7 +50,8 @@ impl RefusalSigns<'_> {
             })
     }
 
-    /// Classifies a response, first by the profile's rules and then by the standards. `None` if it is no refusal.
+    /// Classifies a response, first by the profile's rules and then by the standards. `None` if it
+    /// is no refusal.
     pub(crate) fn judge(
         self,
         status: StatusCode,
@@ -68,9 +72,9 @@ impl RefusalSigns<'_> {
     }
 }
 
-/// Whether a response refuses the token by a standard: status 401, 403 with a header that says so (AWS, and APIs that
-/// follow [RFC 6750 §3.1](https://www.rfc-editor.org/rfc/rfc6750#section-3.1)), or gRPC's status without any message.
-/// Another 403 is about permissions.
+/// Whether a response refuses the token by a standard: status 401, 403 with a header that says so
+/// (AWS, and APIs that follow [RFC 6750 §3.1](https://www.rfc-editor.org/rfc/rfc6750#section-3.1)),
+/// or gRPC's status without any message. Another 403 is about permissions.
 pub(crate) fn rejects_token(status: StatusCode, headers: &HeaderMap) -> bool {
     let says = |name: &str, words: &[&str]| {
         header_matches(headers, name, |value| {
@@ -90,12 +94,14 @@ pub(crate) fn rejects_token(status: StatusCode, headers: &HeaderMap) -> bool {
     }
 }
 
-/// Whether headers or trailers have gRPC's [status](https://grpc.io/docs/guides/status-codes/) `UNAUTHENTICATED`.
+/// Whether headers or trailers have gRPC's [status](https://grpc.io/docs/guides/status-codes/)
+/// `UNAUTHENTICATED`.
 pub(crate) fn is_unauthenticated(fields: &HeaderMap) -> bool {
     header_matches(fields, "grpc-status", |code| code == "16")
 }
 
-/// The body without its `Content-Encoding`. `None` if that is unknown or damaged, or the result is large.
+/// The body without its `Content-Encoding`. `None` if that is unknown or damaged, or the result is
+/// large.
 pub(crate) fn decoded(headers: &HeaderMap, body: &[u8]) -> Option<Vec<u8>> {
     fn all(reader: impl Read) -> Option<Vec<u8>> {
         let mut text = Vec::new();
@@ -120,7 +126,8 @@ fn header_matches(headers: &HeaderMap, name: &str, is_meant: impl Fn(&str) -> bo
     values.any(|value| value.to_str().is_ok_and(&is_meant))
 }
 
-/// Whether the header, the text, the XML element or the JSON field that a rule refers to has one of its values.
+/// Whether the header, the text, the XML element or the JSON field that a rule refers to has one of
+/// its values.
 fn matches_rule(rule: &RefusalRule, headers: &HeaderMap, body: Option<&[u8]>) -> bool {
     if !rule.reads_body() {
         return rule.values.is_empty()

@@ -1,4 +1,5 @@
-//! Reports a token that an API has rejected to the cluster, which may then replace it early, and waits for the replacement.
+//! Reports a token that an API has rejected to the cluster, which may then replace it early, and
+//! waits for the replacement.
 //!
 //! A token is identified by its provider, the key of its credential, and its generation.
 
@@ -13,7 +14,8 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::telemetry::names;
 
-/// A token is reported again if an API still rejects it after this time, because the cluster may be willing to replace it by then.
+/// A token is reported again if an API still rejects it after this time, because the cluster may be
+/// willing to replace it by then.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A token that an upstream rejected.
@@ -46,7 +48,8 @@ impl RejectedToken {
         }
     }
 
-    /// Whether a retry would have a different outcome: there is a newer usable token, or the user has to log in.
+    /// Whether a retry would have a different outcome: there is a newer usable token, or the user
+    /// has to log in.
     fn is_replaced(&self, client: &Client) -> bool {
         let snapshot = client.snapshot();
         if snapshot.login_required(&self.provider).is_some() {
@@ -67,7 +70,8 @@ impl RejectedToken {
     }
 }
 
-/// Reports rejected tokens to the cluster. Concurrent calls that fail with the same token cause only one report.
+/// Reports rejected tokens to the cluster. Concurrent calls that fail with the same token cause
+/// only one report.
 #[derive(Debug)]
 pub(crate) struct RejectedTokens {
     /// The longest wait for a new token.
@@ -95,8 +99,8 @@ impl RejectedTokens {
         }
     }
 
-    /// Reports a rejected token unless it was replaced, then waits for a new token until the call's deadline, at most
-    /// for the configured time. Returns whether there is a new token.
+    /// Reports a rejected token unless it was replaced, then waits for a new token until the call's
+    /// deadline, at most for the configured time. Returns whether there is a new token.
     pub(crate) async fn newer(
         &self,
         client: &Client,
@@ -120,8 +124,8 @@ impl RejectedTokens {
         true
     }
 
-    /// Reports a rejected token unless that was just done, within the call's deadline. Returns whether a new token is
-    /// expected soon.
+    /// Reports a rejected token unless that was just done, within the call's deadline. Returns
+    /// whether a new token is expected soon.
     pub(crate) async fn report(
         &self,
         client: &Client,

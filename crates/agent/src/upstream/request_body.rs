@@ -1,7 +1,8 @@
 //! The body of a program's request, as it arrives.
 //!
-//! It wraps hyper's body for two reasons: buffered bytes count against the sandbox's quota, and the part that nobody has read is
-//! handed back on drop, so that the server can drain it before it refuses the request.
+//! It wraps hyper's body for two reasons: buffered bytes count against the sandbox's quota, and the
+//! part that nobody has read is handed back on drop, so that the server can drain it before it
+//! refuses the request.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -37,7 +38,8 @@ pub(crate) struct Unread(Option<oneshot::Receiver<Incoming>>);
 
 impl RequestBody {
     pub(crate) fn wrap(request: Request<Incoming>) -> (Request<Self>, Unread) {
-        // With `Expect: 100-continue`, the program is not sending yet, and a read would ask it to start.
+        // With `Expect: 100-continue`, the program is not sending yet, and a read would ask it to
+        // start.
         let is_coming = !request.body().is_end_stream() && !request.headers().contains_key(EXPECT);
         let (rest, unread) = is_coming.then(oneshot::channel).unzip();
         (
@@ -59,8 +61,8 @@ impl RequestBody {
 }
 
 impl Unread {
-    /// Reads it before a refusal. A client that is still sending would otherwise report the reset of its stream or
-    /// connection, and not the response.
+    /// Reads it before a refusal. A client that is still sending would otherwise report the reset
+    /// of its stream or connection, and not the response.
     pub(crate) async fn drain(self) {
         if let Some(Ok(mut rest)) = self.0.map(|mut unread| unread.try_recv()) {
             let reading = async {

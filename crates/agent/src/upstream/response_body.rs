@@ -1,7 +1,7 @@
 //! The body of an upstream's response on its way to the program.
 //!
-//! The agent can read ahead to inspect a small body, for example to see whether it refuses the token. The program still
-//! receives these bytes afterwards.
+//! The agent can read ahead to inspect a small body, for example to see whether it refuses the
+//! token. The program still receives these bytes afterwards.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -22,7 +22,8 @@ use crate::upstream::http2_pool::BorrowedClient;
 use crate::upstream::lease::{Cut, Lease};
 use crate::upstream::time_limits::{Exceeded, TimeLimits, log_cut};
 
-/// Maximum size in bytes of a body that is inspected before it is passed on, also after decompression.
+/// Maximum size in bytes of a body that is inspected before it is passed on, also after
+/// decompression.
 pub(crate) const INSPECTED_MAX: usize = 64 << 10;
 /// How long a response is held back for the inspection of its body.
 const INSPECTION_TIMEOUT: Duration = Duration::from_secs(2);
@@ -144,7 +145,8 @@ impl ResponseBody {
             return Poll::Ready(Some(Err(why)));
         }
         if let Poll::Ready(frame) = Pin::new(&mut self.rest).poll_frame(cx) {
-            // The idle time counts only while the program reads: a slow reader is not the upstream's fault.
+            // The idle time counts only while the program reads: a slow reader is not the
+            // upstream's fault.
             self.silence = None;
             self.ended = frame.is_none();
             return Poll::Ready(frame.map(|f| f.map_err(BoxError::from)));
@@ -206,7 +208,8 @@ impl HttpBody for ResponseBody {
                 // The connection may be dead, so no other call gets it.
                 this.borrowed = None;
 
-                // hyper discards its unsent data when a body fails. Returning `Pending` once lets it flush first.
+                // hyper discards its unsent data when a body fails. Returning `Pending` once lets
+                // it flush first.
                 (this.ended, this.failure) = (true, Some(failure));
                 cx.waker().wake_by_ref();
                 Poll::Pending

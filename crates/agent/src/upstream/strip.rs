@@ -1,13 +1,14 @@
 //! Removes the headers and query parameters that must not be forwarded.
 //!
-//! Any proxy removes hop-by-hop headers. For a call to a model, the agent also removes the program's own credentials, because it
-//! adds the token of the provider that it has selected.
+//! Any proxy removes hop-by-hop headers. For a call to a model, the agent also removes the
+//! program's own credentials, because it adds the token of the provider that it has selected.
 
 use evermint_core::upstream::{CREDENTIAL_HEADERS, CREDENTIAL_PARAMETERS, parameter_name};
 use http::header::{CONNECTION, COOKIE, FORWARDED, HOST, HeaderName, SEC_WEBSOCKET_PROTOCOL, TE};
 use http::{HeaderMap, HeaderValue};
 
-/// Headers that name the organization or project of the program's own key. They would be wrong for the provider's token.
+/// Headers that name the organization or project of the program's own key. They would be wrong for
+/// the provider's token.
 const OWNER_HEADERS: [&str; 4] = [
     "openai-organization",
     "openai-project",
@@ -28,8 +29,8 @@ const HOP_BY_HOP: [&str; 8] = [
     "upgrade",
 ];
 
-/// Removes every credential from a caller's headers. Headers that identify an owner stay if they are
-/// in `kept`.
+/// Removes every credential from a caller's headers. Headers that identify an owner stay if they
+/// are in `kept`.
 pub(crate) fn credentials(headers: &mut HeaderMap, kept: &[String]) {
     let is_credential = |name: &HeaderName| {
         let name_text = name.as_str();

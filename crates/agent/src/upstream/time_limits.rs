@@ -1,5 +1,5 @@
-//! The time limits of one call through the agent: a deadline for the whole call, and a limit on the time without data. There are
-//! none unless the agent's settings or the call's model route set one.
+//! The time limits of one call through the agent: a deadline for the whole call, and a limit on the
+//! time without data. There are none unless the agent's settings or the call's model route set one.
 
 use std::future::pending;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! Decides which TLS certificates of APIs the agent trusts: those signed by the system's CAs or by those of `--upstream-ca`.
+//! Decides which TLS certificates of APIs the agent trusts: those signed by the system's CAs or by
+//! those of `--upstream-ca`.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -10,7 +11,8 @@ use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::pki_types::CertificateDer;
 use rustls::{ClientConfig, RootCertStore};
 
-/// Trusts the system's CA certificates and `authorities`. When `file` changes, its certificates replace `authorities`.
+/// Trusts the system's CA certificates and `authorities`. When `file` changes, its certificates
+/// replace `authorities`.
 pub(crate) fn client_config(
     authorities: &[CertificateDer<'static>],
     file: Option<&Path>,

@@ -16,7 +16,8 @@ use crate::upstream::time_limits::{TimeLimits, log_cut};
 
 /// Size in bytes of the buffer of each direction.
 const BUFFER_SIZE: usize = 16 << 10;
-/// Upgrades that are not passed on, because they carry further requests that the agent could neither check nor add tokens to.
+/// Upgrades that are not passed on, because they carry further requests that the agent could
+/// neither check nor add tokens to.
 const CARRY_HTTP: [&str; 4] = ["h2c", "h2", "http", "tls"];
 
 /// A program's request to switch protocols.
@@ -47,8 +48,9 @@ impl Upgrade {
         announce(&self.protocols, headers);
     }
 
-    /// Copies bytes in both directions until both sides are done. Stops early at a time limit, when the sandbox loses its access
-    /// (`lease`), or if the API sends back a token that must not reach the program (`echoes`).
+    /// Copies bytes in both directions until both sides are done. Stops early at a time limit, when
+    /// the sandbox loses its access (`lease`), or if the API sends back a token that must not reach
+    /// the program (`echoes`).
     pub(crate) async fn relay(
         self,
         upstream: OnUpgrade,

@@ -1,8 +1,8 @@
-//! Writes a record of each API call that passes through the agent: as JSON lines to a file, and as OTLP logs to a
-//! collector.
+//! Writes a record of each API call that passes through the agent: as JSON lines to a file, and as
+//! OTLP logs to a collector.
 //!
-//! A thread writes the file, and hands the records on to a task that exports them. The queues between them are bounded,
-//! so a slow output loses records instead of delaying calls.
+//! A thread writes the file, and hands the records on to a task that exports them. The queues
+//! between them are bounded, so a slow output loses records instead of delaying calls.
 
 use std::fs::OpenOptions;
 use std::io::{self, Write};
@@ -67,8 +67,8 @@ impl CallLogArgs {
 
         let sandbox = sandbox.map(str::to_owned);
 
-        // A write to a pipe may block forever. A plain thread, unlike a blocking task, does not keep the process from
-        // exiting.
+        // A write to a pipe may block forever. A plain thread, unlike a blocking task, does not
+        // keep the process from exiting.
         std::thread::spawn(move || {
             let (mut file, mut queue) = (OutageLogger::default(), OutageLogger::default());
             while let Some(mut calls) = waiting.blocking_recv() {
@@ -159,7 +159,8 @@ fn create_exporter(url: &Url, workspace: &str, sandbox: &str) -> Result<Logs> {
     Logs::new(url.as_str(), resource).context("--call-log-endpoint")
 }
 
-/// Fills the OTLP record of a call. Attributes use OpenTelemetry's semantic conventions, where one applies.
+/// Fills the OTLP record of a call. Attributes use OpenTelemetry's semantic conventions, where one
+/// applies.
 fn describe(call: &Call, record: &mut impl LogRecord) {
     let start = SystemTime::UNIX_EPOCH + Duration::from_millis(call.time_ms);
     record.set_timestamp(start);

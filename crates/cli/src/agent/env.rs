@@ -1,5 +1,5 @@
-//! `evermint agent env` and `evermint agent init`: the variables and files for a program that uses a separately running
-//! agent, for example from a container.
+//! `evermint agent env` and `evermint agent init`: the variables and files for a program that uses
+//! a separately running agent, for example from a container.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf, absolute};
@@ -45,14 +45,17 @@ pub struct AgentEnvArgs {
     /// The sandbox's name.
     #[arg(long, env = SANDBOX, value_name = "NAME")]
     sandbox: String,
-    /// The agent's address as the program reaches it; a sidecar at http://127.0.0.1:7480 if not given.
+    /// The agent's address as the program reaches it; a sidecar at http://127.0.0.1:7480 if not
+    /// given.
     #[arg(long, value_parser = origin, value_name = "URL")]
     url: Option<String>,
-    /// Leave out the secret, for a sidecar at --url. The sandbox's own token is then enough to authenticate.
+    /// Leave out the secret, for a sidecar at --url. The sandbox's own token is then enough to
+    /// authenticate.
     #[arg(long)]
     no_secret: bool,
-    /// The path at which the program finds the `public` directory from `evermint agent init`. Without it, this
-    /// command gets the agent's CA from --url, and writes these files to ./evermint-agent-files.
+    /// The path at which the program finds the `public` directory from `evermint agent init`.
+    /// Without it, this command gets the agent's CA from --url, and writes these files to
+    /// ./evermint-agent-files.
     #[arg(long, value_name = "DIR")]
     files: Option<PathBuf>,
     /// Print commands for a shell, with quotes.
@@ -127,8 +130,9 @@ impl AgentEnvArgs {
             secret = Some(client.gateways.write(request).await?.secret);
         }
 
-        // Derive the variables from the bundle instead. That is needed for a sidecar, whose caller may have only the
-        // sandbox's own token, and for a replica of release 0.1.3, which cannot issue the environment.
+        // Derive the variables from the bundle instead. That is needed for a sidecar, whose caller
+        // may have only the sandbox's own token, and for a replica of release 0.1.3, which cannot
+        // issue the environment.
         let request = v1::GetBundleRequest {
             workspace: client.workspace.clone(),
             sandbox: self.sandbox.clone(),
@@ -150,8 +154,8 @@ impl AgentEnvArgs {
     }
 }
 
-/// Downloads the agent's CA certificates, and writes the files that make programs trust them. Returns their directory,
-/// or `None` if the agent cannot be reached from this machine.
+/// Downloads the agent's CA certificates, and writes the files that make programs trust them.
+/// Returns their directory, or `None` if the agent cannot be reached from this machine.
 async fn fetch_files(url: &str) -> Result<Option<PathBuf>> {
     let fetch = async {
         let http = reqwest::Client::builder()

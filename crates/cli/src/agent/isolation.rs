@@ -1,5 +1,6 @@
-//! The options of `evermint agent run --isolate`, and the hidden command `agent enter`, which runs the helper processes
-//! of an isolated program. The isolation itself is in the crate `evermint-isolation`.
+//! The options of `evermint agent run --isolate`, and the hidden command `agent enter`, which runs
+//! the helper processes of an isolated program. The isolation itself is in the crate
+//! `evermint-isolation`.
 
 use std::net::SocketAddr;
 use std::num::NonZeroU16;
@@ -23,13 +24,14 @@ pub(super) const ENTRY: &[&str] = &["agent", "enter"];
 
 #[derive(clap::Args, Debug)]
 pub(super) struct IsolationArgs {
-    /// Confine COMMAND to the current project. It gets your installed tools, an empty home and /tmp, and reaches the network
-    /// only through the agent. Needs Linux and bubblewrap.
+    /// Confine COMMAND to the current project. It gets your installed tools, an empty home and
+    /// /tmp, and reaches the network only through the agent. Needs Linux and bubblewrap.
     #[arg(long)]
     isolate: bool,
-    /// Let the isolated command work in a private clone of the project. When it exits, its commits and uncommitted changes
-    /// are fetched into branches named isolated/…, and your checkout is unchanged. The clone is kept:
-    /// give the same NAME again to continue in it. Without NAME, each run starts in a fresh clone.
+    /// Let the isolated command work in a private clone of the project. When it exits, its commits
+    /// and uncommitted changes are fetched into branches named isolated/…, and your checkout is
+    /// unchanged. The clone is kept: give the same NAME again to continue in it. Without NAME, each
+    /// run starts in a fresh clone.
     #[arg(long, requires = "isolate", value_name = "NAME")]
     clone: Option<Option<CloneName>>,
     /// Keep the isolated command's home directory between runs in this project.
@@ -158,7 +160,8 @@ impl IsolationArgs {
         })
     }
 
-    /// The paths of Evermint's credentials, keys and data on this machine, which the program must not see.
+    /// The paths of Evermint's credentials, keys and data on this machine, which the program must
+    /// not see.
     fn own_secrets(&self, client: &ClientArgs, agent: &AgentArgs) -> Vec<PathBuf> {
         let mut secrets = context::login_files();
         secrets.extend(

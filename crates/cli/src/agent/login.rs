@@ -1,6 +1,7 @@
 //! Handles the operator's credentials for the agent commands.
 //!
-//! The agent uses them only to get a token for its sandbox. The program that it runs must not inherit them.
+//! The agent uses them only to get a token for its sandbox. The program that it runs must not
+//! inherit them.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -14,8 +15,9 @@ use crate::common::gateways::{ClientArgs, Gateways};
 /// Shorter tokens are not searched for, because they could appear in unrelated variables by chance.
 const TOKEN_MIN: usize = 16;
 
-/// The names of the environment variables that contain the operator's token, or the path of the token file or the
-/// client key. The agent itself removes the variables that begin with `EVERMINT_`.
+/// The names of the environment variables that contain the operator's token, or the path of the
+/// token file or the client key. The agent itself removes the variables that begin with
+/// `EVERMINT_`.
 pub(super) fn variables(client: &ClientArgs) -> BTreeSet<String> {
     let token_file = client.admin_token_file.as_deref();
 
@@ -43,10 +45,11 @@ pub(super) fn variables(client: &ClientArgs) -> BTreeSet<String> {
         .collect()
 }
 
-/// Makes the agent authenticate with sandbox tokens, which are issued with the operator's credentials.
+/// Makes the agent authenticate with sandbox tokens, which are issued with the operator's
+/// credentials.
 ///
-/// Returns `builder` unchanged if there are no such credentials or no token is issued. That is not an error, because
-/// the cluster may have authentication disabled.
+/// Returns `builder` unchanged if there are no such credentials or no token is issued. That is not
+/// an error, because the cluster may have authentication disabled.
 pub(super) async fn as_sandbox(builder: Builder, sandbox: &str, operator: &ClientArgs) -> Builder {
     if operator.admin_token_file.is_none() && operator.client_cert.is_none() {
         return builder;
@@ -83,7 +86,8 @@ impl TokenSource for OperatorTokenIssuer {
             tokio::runtime::Handle::current(),
         );
 
-        // The future of a call is not `Send`, as this trait requires, so it runs on a thread of its own.
+        // The future of a call is not `Send`, as this trait requires, so it runs on a thread of its
+        // own.
         let issued = tokio::task::spawn_blocking(move || runtime.block_on(gateways.write(request)));
         Ok(issued.await??.token.into())
     }

@@ -29,7 +29,8 @@ pub enum AgentCommand {
     /// Print the variables for a program that uses `agent serve`.
     #[command(after_help = env::HELP, alias = "environment")]
     Env(env::AgentEnvArgs),
-    /// Create the certificate authority for the instances of an agent, and the files for its programs.
+    /// Create the certificate authority for the instances of an agent, and the files for its
+    /// programs.
     Init(env::AgentInitArgs),
     /// The first process of `agent run --isolate` in its namespaces.
     #[command(hide = true)]

@@ -24,7 +24,8 @@ use crate::common::gateways::ClientArgs;
 
 /// The variable of --sandbox.
 pub(super) const SANDBOX: &str = "EVERMINT_SANDBOX";
-/// The variable that may contain the sandbox's own token. It is not an option, because `ps` shows options.
+/// The variable that may contain the sandbox's own token. It is not an option, because `ps` shows
+/// options.
 pub(super) const TOKEN: &str = "EVERMINT_SANDBOX_TOKEN";
 
 /// Options of all commands.
@@ -32,20 +33,21 @@ pub(super) const TOKEN: &str = "EVERMINT_SANDBOX_TOKEN";
 pub(super) struct AgentArgs {
     /// File with the sandbox's token, as `evermint sandbox token --out` writes it.
     ///
-    /// The agent renews the token as long as it runs, and keeps new ones in memory. It reads FILE at the
-    /// start, and again if the cluster refuses the token. If FILE's token has expired, a new start needs
-    /// another one. Instead of a file, the variable EVERMINT_SANDBOX_TOKEN may contain the token; then
-    /// nothing is on disk.
+    /// The agent renews the token as long as it runs, and keeps new ones in memory. It reads FILE
+    /// at the start, and again if the cluster refuses the token. If FILE's token has expired, a new
+    /// start needs another one. Instead of a file, the variable EVERMINT_SANDBOX_TOKEN may contain
+    /// the token; then nothing is on disk.
     #[arg(long, env = "EVERMINT_SANDBOX_TOKEN_FILE", value_name = "FILE")]
     sandbox_token_file: Option<PathBuf>,
     /// Write each new token to that file, so that a later start can use it.
     ///
-    /// The file is replaced atomically and readable by its owner only; its directory must be writable. The previous
-    /// token stays valid until it expires, so a crash before the write loses nothing.
+    /// The file is replaced atomically and readable by its owner only; its directory must be
+    /// writable. The previous token stays valid until it expires, so a crash before the write loses
+    /// nothing.
     #[arg(long, requires = "sandbox_token_file")]
     keep_sandbox_token: bool,
-    /// File with an identity token that the platform renews, such as a projected service account token of
-    /// Kubernetes, instead of a token of the cluster.
+    /// File with an identity token that the platform renews, such as a projected service account
+    /// token of Kubernetes, instead of a token of the cluster.
     #[arg(
         long,
         env = "EVERMINT_IDENTITY_TOKEN_FILE",
@@ -55,33 +57,35 @@ pub(super) struct AgentArgs {
     pub(super) identity_token_file: Option<PathBuf>,
     /// Directory of the agent's own certificate authority, which the programs in the sandbox trust.
     ///
-    /// `serve` uses `evermint-agent` if it is not given. `run` creates a new authority for each command, and
-    /// deletes it afterwards.
+    /// `serve` uses `evermint-agent` if it is not given. `run` creates a new authority for each
+    /// command, and deletes it afterwards.
     #[arg(long, value_name = "DIR")]
     state_dir: Option<PathBuf>,
     /// What to do with proxy requests to endpoints that have no credential.
     #[arg(long, value_enum, default_value = "pass", value_name = "WHAT")]
     unbound: UnboundArg,
-    /// Block all hosts except these, your providers' APIs and --allow-local (repeatable). * matches one DNS label, **
-    /// several.
+    /// Block all hosts except these, your providers' APIs and --allow-local (repeatable). * matches
+    /// one DNS label, ** several.
     #[arg(long, value_delimiter = ',', value_name = "HOST[:PORT]")]
     allow_host: Vec<String>,
     /// What to do with a response that echoes the request's live token.
     #[arg(long, value_enum, default_value = "report", value_name = "WHAT")]
     echoed_tokens: EchoedTokensArg,
-    /// Allow programs to reach this host through the proxy, even if it is on this machine, link-local or a metadata
-    /// service, or has a private address at a shared agent. A network such as 10.1.0.0/16 works too (repeatable).
+    /// Allow programs to reach this host through the proxy, even if it is on this machine,
+    /// link-local or a metadata service, or has a private address at a shared agent. A network such
+    /// as 10.1.0.0/16 works too (repeatable).
     #[arg(long, value_delimiter = ',', value_name = "HOST[:PORT]")]
     allow_local: Vec<String>,
-    /// Serve live credentials at the metadata endpoints of a cloud's SDKs: google, aws or azure, and the
-    /// attached provider to use if several match (repeatable).
+    /// Serve live credentials at the metadata endpoints of a cloud's SDKs: google, aws or azure,
+    /// and the attached provider to use if several match (repeatable).
     #[arg(long, value_delimiter = ',', value_parser = metadata, value_name = "CLOUD[=PROVIDER]")]
     metadata: Vec<Metadata>,
     /// Serve Prometheus metrics of the agent at /metrics, on the address of the health checks.
     #[arg(long)]
     metrics: bool,
-    /// HTTP proxies for upstreams: http://HOST:PORT for all, DOMAIN=http://HOST:PORT or DOMAIN=direct for one
-    /// domain, or `environment` for HTTPS_PROXY, http_proxy and NO_PROXY. The first matching rule is used.
+    /// HTTP proxies for upstreams: http://HOST:PORT for all, DOMAIN=http://HOST:PORT or
+    /// DOMAIN=direct for one domain, or `environment` for HTTPS_PROXY, http_proxy and NO_PROXY. The
+    /// first matching rule is used.
     #[arg(long, value_delimiter = ',', value_name = "RULE")]
     proxies: Vec<ProxyRule>,
     /// File with the user and the password for these proxies, as USER:PASSWORD.
@@ -99,7 +103,8 @@ pub(super) struct AgentArgs {
     /// Time limit of a call, if its route has none; 0 for no limit.
     #[arg(long, default_value = "0", value_name = "TIME")]
     call_timeout: Time,
-    /// Stop using tokens after this time without contact with the cluster, because they may have been revoked.
+    /// Stop using tokens after this time without contact with the cluster, because they may have
+    /// been revoked.
     #[arg(long, default_value = "5m", value_name = "TIME")]
     max_staleness: Time,
     /// Send traces of calls to this OpenTelemetry collector (OTLP over HTTP), such as

@@ -1,4 +1,5 @@
-//! `evermint agent run`: starts an agent, runs one command behind it, and exits with that command's status.
+//! `evermint agent run`: starts an agent, runs one command behind it, and exits with that command's
+//! status.
 
 use std::fs::{self, Permissions};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -49,9 +50,9 @@ pub struct AgentRunArgs {
     task: task_sandbox::TaskSandboxArgs,
     #[command(flatten)]
     isolation: isolation::IsolationArgs,
-    /// Serve any caller that presents a secret from COMMAND's environment, such as a container that it starts.
-    /// Without it, the agent serves root, you and the users of COMMAND's processes. Systems other than Linux always
-    /// need the secret.
+    /// Serve any caller that presents a secret from COMMAND's environment, such as a container that
+    /// it starts. Without it, the agent serves root, you and the users of COMMAND's processes.
+    /// Systems other than Linux always need the secret.
     #[arg(long)]
     require_secret: bool,
     /// How long to wait for the sandbox's bundle before COMMAND is started.
@@ -100,8 +101,8 @@ impl AgentRunArgs {
             return Err(usage(problem));
         }
 
-        // Signals are not handled during this call. If it were interrupted, the sandbox could be created after its
-        // deletion.
+        // Signals are not handled during this call. If it were interrupted, the sandbox could be
+        // created after its deletion.
         task.create().await?;
         let attached = tokio::select! {
             biased;
@@ -190,7 +191,8 @@ impl AgentRunArgs {
     }
 }
 
-/// The agent waits for a cluster that is still starting, but nothing is going to start a stopped personal replica.
+/// The agent waits for a cluster that is still starting, but nothing is going to start a stopped
+/// personal replica.
 async fn fail_if_local_replica_is_stopped(client: &ClientArgs) -> Result<()> {
     if let [gateway] = client.gateway.as_slice()
         && let Some(stopped) = crate::personal::stopped(gateway, client.admin_token_file.as_deref())

@@ -1,7 +1,7 @@
 //! `evermint agent serve`: runs the Evermint agent until it gets a stop signal.
 //!
-//! The agent either serves one sandbox with that sandbox's token, or is *shared*: it then authenticates as a client,
-//! and each caller presents the secret of its own sandbox.
+//! The agent either serves one sandbox with that sandbox's token, or is *shared*: it then
+//! authenticates as a client, and each caller presents the secret of its own sandbox.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -47,15 +47,15 @@ pub struct AgentServeArgs {
     /// The sandbox's id, or its name in the workspace.
     #[arg(long, env = SANDBOX, required_unless_present = "all_sandboxes", value_name = "NAME")]
     sandbox: Option<String>,
-    /// Serve all sandboxes in the workspace of the agent's client. Each caller presents its sandbox's secret, so the
-    /// agent can listen on any address.
+    /// Serve all sandboxes in the workspace of the agent's client. Each caller presents its
+    /// sandbox's secret, so the agent can listen on any address.
     #[arg(long, group = "shared", conflicts_with_all = ["sandbox", "sandbox_token_file", "insecure_network"])]
     all_sandboxes: bool,
     /// Like --all-sandboxes, but only for --sandbox.
     #[arg(long, group = "shared", conflicts_with_all = ["sandbox_token_file", "insecure_network"])]
     require_secret: bool,
-    /// The client id that the agent authenticates with, from `evermint client create --agent`. It also needs
-    /// --client-secret-file, --identity-token-file or --client-cert.
+    /// The client id that the agent authenticates with, from `evermint client create --agent`. It
+    /// also needs --client-secret-file, --identity-token-file or --client-cert.
     #[arg(long, requires = "shared", value_name = "ID")]
     client_id: Option<String>,
     /// File with that client's secret. It is read for each call to the cluster.
@@ -72,22 +72,24 @@ pub struct AgentServeArgs {
     /// Address for calls and proxy requests.
     #[arg(long, default_value = "127.0.0.1:7480", value_name = "IP:PORT")]
     listen: SocketAddr,
-    /// Address for health checks, metrics and metadata endpoints. It must be loopback, except for a shared agent.
+    /// Address for health checks, metrics and metadata endpoints. It must be loopback, except for a
+    /// shared agent.
     #[arg(long, default_value = "127.0.0.1:7481", value_name = "IP:PORT")]
     local_listen: SocketAddr,
-    /// Accept calls from other machines, with TLS only. Any program that reaches the address can use the sandbox's
-    /// tokens.
+    /// Accept calls from other machines, with TLS only. Any program that reaches the address can
+    /// use the sandbox's tokens.
     #[arg(long)]
     insecure_network: bool,
     /// How long running calls may continue after the agent is told to stop.
     #[arg(long, default_value = "30s", value_name = "TIME")]
     shutdown_grace: Time,
-    /// Time for which a shared agent keeps accepting calls after a stop signal, while its probes fail. Give your load
-    /// balancer enough time to notice. The time of --shutdown-grace begins afterwards.
+    /// Time for which a shared agent keeps accepting calls after a stop signal, while its probes
+    /// fail. Give your load balancer enough time to notice. The time of --shutdown-grace begins
+    /// afterwards.
     #[arg(long, default_value = "0", value_name = "TIME")]
     shutdown_delay: Time,
-    /// The addresses of all instances of a shared agent, or a host name that resolves to them. An instance that has lost the
-    /// cluster then fails /servingz while another one is ready.
+    /// The addresses of all instances of a shared agent, or a host name that resolves to them. An
+    /// instance that has lost the cluster then fails /servingz while another one is ready.
     #[arg(long, requires = "shared", value_delimiter = ',', value_parser = peer, value_name = "HOST:PORT")]
     peers: Vec<String>,
     #[command(flatten)]
@@ -176,7 +178,8 @@ impl AgentServeArgs {
             Err(refused) = log_in(&agent) => return Err(refused),
         };
 
-        // Fail the probes first, so that load balancers stop sending calls before the listener closes.
+        // Fail the probes first, so that load balancers stop sending calls before the listener
+        // closes.
         let shutdown = async {
             agent.announce_stop();
             tokio::time::sleep(self.shutdown_delay.get()).await;
@@ -217,8 +220,8 @@ fn peer(text: &str) -> Result<String, &'static str> {
     }
 }
 
-/// Waits until the cluster has accepted or refused the credentials of a shared agent, and warns periodically while no
-/// gateway responds.
+/// Waits until the cluster has accepted or refused the credentials of a shared agent, and warns
+/// periodically while no gateway responds.
 async fn log_in(agent: &SharedAgent) -> Result<()> {
     let answer = loop {
         match timeout(LOGIN_WARNING_INTERVAL, agent.log_in()).await {

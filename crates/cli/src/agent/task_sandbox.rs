@@ -19,9 +19,9 @@ const DEFAULT_TTL_MS: u64 = 24 * 3_600_000;
 
 #[derive(clap::Args, Debug)]
 pub(super) struct TaskSandboxArgs {
-    /// Create a sandbox with this provider for COMMAND, and delete it when COMMAND exits (repeatable). --narrow,
-    /// --variable, --access, --allow and --deny apply to each provider, or to one if their value begins with NAME and
-    /// a colon.
+    /// Create a sandbox with this provider for COMMAND, and delete it when COMMAND exits
+    /// (repeatable). --narrow, --variable, --access, --allow and --deny apply to each provider, or
+    /// to one if their value begins with NAME and a colon.
     #[arg(
         long,
         conflicts_with_all = ["sandbox_token_file", "identity_token_file"],
@@ -38,7 +38,8 @@ pub(super) struct TaskSandboxArgs {
     terms: AttachmentArgs,
 }
 
-/// The plan for a temporary sandbox. Nothing exists in the cluster until [`create`](Self::create) is called.
+/// The plan for a temporary sandbox. Nothing exists in the cluster until [`create`](Self::create)
+/// is called.
 pub(super) struct TaskSandbox {
     pub(super) name: String,
     client: ClientContext,
@@ -74,7 +75,8 @@ impl TaskSandboxArgs {
 }
 
 impl TaskSandbox {
-    /// Creates the sandbox without providers, so that it never has a provider without the requested restrictions.
+    /// Creates the sandbox without providers, so that it never has a provider without the requested
+    /// restrictions.
     pub(super) async fn create(&self) -> Result<()> {
         let request = v1::CreateSandboxRequest {
             workspace: self.client.workspace.clone(),
@@ -95,14 +97,16 @@ impl TaskSandbox {
         Ok(())
     }
 
-    /// Deletes the sandbox. A failure is only a warning, because the exit status has to be that of the command.
+    /// Deletes the sandbox. A failure is only a warning, because the exit status has to be that of
+    /// the command.
     pub(super) async fn delete(self) {
         let request = v1::DeleteSandboxRequest {
             workspace: self.client.workspace.clone(),
             name: self.name.clone(),
         };
 
-        // The deletion is idempotent, so it is sent like a read, which is retried at other replicas.
+        // The deletion is idempotent, so it is sent like a read, which is retried at other
+        // replicas.
         if let Err(error) = self.client.gateways.read(request).await {
             let name = self.name;
             note(&format!(

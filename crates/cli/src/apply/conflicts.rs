@@ -1,7 +1,8 @@
 //! Checks that span several declared objects.
 //!
-//! The cluster cannot make them, because it sees only one batch of objects at a time and does not know the files. Each
-//! check returns one message per problem, beginning with the file and line of the object.
+//! The cluster cannot make them, because it sees only one batch of objects at a time and does not
+//! know the files. Each check returns one message per problem, beginning with the file and line of
+//! the object.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -17,8 +18,9 @@ pub(super) type Results<'f> = BTreeMap<&'f ObjectName, v1::ResourceResult>;
 /// How many more objects each workspace may hold, by workspace and kind.
 pub(super) type Room = BTreeMap<String, BTreeMap<String, u32>>;
 
-/// Finds single-use refresh tokens that would be given to a second credential, for example through a YAML anchor or a
-/// copied block. A pair that the cluster already stores unchanged is not reported.
+/// Finds single-use refresh tokens that would be given to a second credential, for example through
+/// a YAML anchor or a copied block. A pair that the cluster already stores unchanged is not
+/// reported.
 pub(super) fn shared_grants(files: &Files, plan: &Results<'_>) -> Vec<String> {
     let (mut holders, mut problems) = (BTreeMap::new(), Vec::new());
     for (name, result) in plan {
@@ -88,7 +90,8 @@ pub(super) fn shared_names(files: &Files, plan: &Results<'_>) -> Vec<String> {
     problems
 }
 
-/// Finds empty lists that would lift a stored restriction. A template with a missing value produces such lists.
+/// Finds empty lists that would lift a stored restriction. A template with a missing value produces
+/// such lists.
 pub(super) fn lifted_by_blanks(files: &Files, plan: &Results<'_>) -> Vec<String> {
     let changes = plan
         .iter()
@@ -132,8 +135,8 @@ pub(super) fn beyond_quotas(files: &Files, plan: &Results<'_>, room: &Room) -> V
     problems.collect()
 }
 
-/// Finds each `secret_file` of a new object that cannot be written, or that another object uses too. This has to be
-/// known in advance, because the cluster returns a generated secret only once.
+/// Finds each `secret_file` of a new object that cannot be written, or that another object uses
+/// too. This has to be known in advance, because the cluster returns a generated secret only once.
 pub(super) fn secret_files(files: &Files, plan: &Results<'_>) -> Vec<String> {
     let mut dependents: BTreeMap<PathBuf, Vec<&ObjectName>> = BTreeMap::new();
     for (name, declared) in &files.objects {
@@ -164,7 +167,8 @@ fn new_objects<'f>(plan: &Results<'f>) -> impl Iterator<Item = &'f ObjectName> {
     new.map(|(name, _)| *name)
 }
 
-/// Resolves the directory of a file that may not exist yet, so that two spellings of a path compare equal.
+/// Resolves the directory of a file that may not exist yet, so that two spellings of a path compare
+/// equal.
 fn comparable_path(path: &Path) -> PathBuf {
     let dir = path.parent().and_then(|dir| dir.canonicalize().ok());
     dir.zip(path.file_name())

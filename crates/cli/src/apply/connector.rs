@@ -60,7 +60,8 @@ pub(super) fn request(
     secrets: &mut Secrets,
     dir: &Path,
 ) -> Converted<v1::Resource> {
-    // The credentials and the refresh have the same form as those of a provider, so reuse that conversion.
+    // The credentials and the refresh have the same form as those of a provider, so reuse that
+    // conversion.
     let app = Provider {
         credentials: given.credentials,
         refresh: given.refresh.map(Refreshes::One),

@@ -133,13 +133,14 @@ fn add_resource(
     Ok(())
 }
 
-/// The environment variables that the exported files refer to. Each secret gets a variable of its own.
+/// The environment variables that the exported files refer to. Each secret gets a variable of its
+/// own.
 #[derive(Default)]
 pub(super) struct Variables(BTreeSet<String>);
 
 impl Variables {
-    /// Returns a reference to a new variable, named after the workspace, the object and the secret in `parts`. A name
-    /// that is taken gets a number.
+    /// Returns a reference to a new variable, named after the workspace, the object and the secret
+    /// in `parts`. A name that is taken gets a number.
     pub(super) fn reference(&mut self, parts: [&str; 3]) -> SecretRef {
         let text = parts.join("_").to_ascii_uppercase();
         let text = text
@@ -183,7 +184,8 @@ fn export_profile(text: v1::ProfileText) -> Result<Value> {
     Ok(documents.first().map_or(Value::Null, yaml_to_json))
 }
 
-/// Converts YAML to a JSON value. Unquoted numbers and booleans keep their type, but `007` stays a text.
+/// Converts YAML to a JSON value. Unquoted numbers and booleans keep their type, but `007` stays a
+/// text.
 fn yaml_to_json(node: &YamlNode) -> Value {
     match &node.value {
         YamlValue::Scalar { .. } if node.is_null() => Value::Null,

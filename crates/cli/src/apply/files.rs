@@ -1,5 +1,5 @@
-//! Finds and parses the files of `apply`, and converts their objects to API messages. Each object keeps its YAML node,
-//! so that a problem can be reported with its file and line.
+//! Finds and parses the files of `apply`, and converts their objects to API messages. Each object
+//! keeps its YAML node, so that a problem can be reported with its file and line.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -85,7 +85,8 @@ impl ObjectName {
         }
     }
 
-    /// The objects that this object's `resource` may refer to. Each name can be that of a provider or of a connector.
+    /// The objects that this object's `resource` may refer to. Each name can be that of a provider
+    /// or of a connector.
     pub(super) fn sources(&self, resource: &v1::Resource) -> Vec<Self> {
         let both = |name| [Kind::Provider, Kind::Connector].map(|kind| self.sibling(kind, name));
         request::providers_of(resource).flat_map(both).collect()
@@ -183,7 +184,8 @@ pub(super) struct Files {
     pub(super) objects: BTreeMap<ObjectName, Declared>,
     /// The set that the files name.
     pub(super) set: Option<String>,
-    /// The workspaces for which a document has a list, also an empty one; `""` for the profiles of the platform.
+    /// The workspaces for which a document has a list, also an empty one; `""` for the profiles of
+    /// the platform.
     pub(super) workspaces: BTreeSet<String>,
     /// The files that hold only white space, as after a template step that failed.
     pub(super) blank: Vec<PathBuf>,
@@ -259,7 +261,8 @@ impl Files {
             self.workspaces.insert(workspace.to_owned());
             return self.add(file, workspace, ("profiles", Kind::Profile), node);
         }
-        // Objects are converted one at a time, so that no second copy of a large document is in memory.
+        // Objects are converted one at a time, so that no second copy of a large document is in
+        // memory.
         let mut lists = Vec::new();
         if let YamlValue::Map(entries) = &mut node.value {
             for (key, value) in entries {
@@ -370,7 +373,8 @@ fn directory(file: &Path) -> &Path {
     parent.unwrap_or(Path::new("."))
 }
 
-/// Adds a file, or the YAML files below a directory in the order of their names. Hidden ones are left out.
+/// Adds a file, or the YAML files below a directory in the order of their names. Hidden ones are
+/// left out.
 fn collect_yaml_files(path: &Path, depth: usize, found: &mut Vec<PathBuf>) -> Result<()> {
     if !path.is_dir() {
         let extension = path.extension().unwrap_or_default().to_ascii_lowercase();

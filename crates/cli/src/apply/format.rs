@@ -1,6 +1,7 @@
 //! The format of the files. Their JSON Schema is generated from these types and their comments.
 //!
-//! A minimum size marks a field that restricts access, so that a blank value is refused instead of lifting the restriction.
+//! A minimum size marks a field that restricts access, so that a blank value is refused instead of
+//! lifting the restriction.
 
 use std::collections::BTreeMap;
 

@@ -1,11 +1,11 @@
 //! `evermint apply`, `diff` and `export`: manage the objects of a cluster as YAML files.
 //!
-//! A run of `apply` has four steps. It reads the files (`files`), lets the cluster check every object in a dry run
-//! (`send`), applies the changes, and with `--prune` deletes what the files no longer declare (`prune`). `diff` stops
-//! after the dry run.
+//! A run of `apply` has four steps. It reads the files (`files`), lets the cluster check every
+//! object in a dry run (`send`), applies the changes, and with `--prune` deletes what the files no
+//! longer declare (`prune`). `diff` stops after the dry run.
 //!
-//! The cluster records the *set* of each applied object: a name for the files that manage it. `--prune` deletes only
-//! objects of the same set.
+//! The cluster records the *set* of each applied object: a name for the files that manage it.
+//! `--prune` deletes only objects of the same set.
 
 mod conflicts;
 mod connector;
@@ -63,12 +63,12 @@ pub struct DiffArgs {
     /// A YAML file, a directory of them, or - for standard input (repeatable).
     #[arg(long, short = 'f', required = true, value_name = "FILE|DIR")]
     file: Vec<PathBuf>,
-    /// Also delete objects that belong to this set but are no longer in its files. Only affects workspaces that the
-    /// files list.
+    /// Also delete objects that belong to this set but are no longer in its files. Only affects
+    /// workspaces that the files list.
     #[arg(long)]
     prune: bool,
-    /// Name of the set of objects that these files manage, for --prune. Default: their `set` field, or else their
-    /// absolute paths.
+    /// Name of the set of objects that these files manage, for --prune. Default: their `set` field,
+    /// or else their absolute paths.
     #[arg(long, value_name = "NAME")]
     set: Option<String>,
     /// Move declared objects that belong to another set, or to none, into this one.
@@ -83,8 +83,9 @@ pub struct ApplyArgs {
     /// Do not ask before a grant is deleted.
     #[arg(long, short = 'y')]
     yes: bool,
-    /// Check new providers with their issuers, and wait up to TIME until each declared credential has a token
-    /// (default 60s). The exit code is 1 if a mint fails, and 3 if there is no outcome in time.
+    /// Check new providers with their issuers, and wait up to TIME until each declared credential
+    /// has a token (default 60s). The exit code is 1 if a mint fails, and 3 if there is no outcome
+    /// in time.
     #[arg(long, value_name = "TIME", num_args = 0..=1, require_equals = true, default_missing_value = "60s")]
     wait: Option<Time>,
     /// Print the JSON Schema of the files, for editors.
@@ -117,7 +118,8 @@ impl DiffArgs {
 
     /// Shows what `apply` would change.
     pub async fn run(self, client: &ClientContext) -> Result<ExitCode> {
-        // Exit code 1 means that there is a difference, so all errors become usage errors, which exit with 2.
+        // Exit code 1 means that there is a difference, so all errors become usage errors, which
+        // exit with 2.
         let report = self
             .compare(client)
             .await
@@ -190,7 +192,8 @@ impl ApplyArgs {
         let obsolete = pruning.obsolete;
         confirm_lost_grants(&plan, &obsolete, ConsentArgs { yes: self.yes }, client)?;
 
-        // An error is returned only after the report, so that the operator sees what was changed before it.
+        // An error is returned only after the report, so that the operator sees what was changed
+        // before it.
         let mut changes = Vec::new();
         let mut has_failed = false;
         let mut result = sender
@@ -285,7 +288,8 @@ fn describe_applied(
     result: v1::ResourceResult,
     files: &Files,
 ) -> Option<Changed> {
-    // If a response was lost, the retry finds the change already made, so only the plan describes it.
+    // If a response was lost, the retry finds the change already made, so only the plan describes
+    // it.
     let reports_plan = result.action() == Action::Unchanged || result.pending;
     let reported = if reports_plan { planned } else { &result };
     let action = reported.action();
@@ -343,7 +347,8 @@ fn describe_deletion(name: &ObjectName, obsolete: &Obsolete) -> Changed {
     }
 }
 
-/// Writes the secret of a new client or webhook to its file. If there is none, or that fails, the report shows the secret.
+/// Writes the secret of a new client or webhook to its file. If there is none, or that fails, the
+/// report shows the secret.
 fn keep_secret(changed: &mut Changed, result: v1::ResourceResult, file: Option<&Path>) {
     let ObjectName { kind, name, .. } = &changed.object;
     if result.action() != Action::Create {
@@ -368,11 +373,12 @@ fn keep_secret(changed: &mut Changed, result: v1::ResourceResult, file: Option<&
     }
 }
 
-/// The name of a set that the operator has not named: the absolute paths of its files, or their digest if that is too
-/// long. Empty if a path is not a file or a directory.
+/// The name of a set that the operator has not named: the absolute paths of its files, or their
+/// digest if that is too long. Empty if a path is not a file or a directory.
 fn default_set_name(paths: &[PathBuf]) -> String {
     let absolute = |path: &PathBuf| {
-        // Links are not followed: /dev/stdin is another file in each run, and a link to a release stays the same.
+        // Links are not followed: /dev/stdin is another file in each run, and a link to a release
+        // stays the same.
         let is_stable = (path.is_file() || path.is_dir())
             && path != Path::new("-")
             && !path.starts_with("/dev");

@@ -1,4 +1,5 @@
-//! `--prune`: deletes the objects of a set that its files do not declare any more, within the workspaces of the run.
+//! `--prune`: deletes the objects of a set that its files do not declare any more, within the
+//! workspaces of the run.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,7 +39,8 @@ pub(super) async fn plan(files: &Files, set: &str, client: &ClientContext) -> Re
         return Err(refusal(&[problem.to_owned()]));
     }
 
-    // Workspaces in which the set has objects, but which the files of this run do not list, are never pruned.
+    // Workspaces in which the set has objects, but which the files of this run do not list, are
+    // never pruned.
     let stored = read_stored_objects(files, client).await?;
     let other_workspaces: BTreeSet<&str> = stored
         .values()
@@ -184,7 +186,8 @@ fn left_alone_warnings(
     left_alone.collect()
 }
 
-/// Explains why nothing is pruned if the set is still empty, and the workspaces have objects that belong to no set.
+/// Explains why nothing is pruned if the set is still empty, and the workspaces have objects that
+/// belong to no set.
 fn note_objects_without_set(
     files: &Files,
     set: &str,
@@ -207,8 +210,8 @@ fn note_objects_without_set(
     }
 }
 
-/// Reads the objects of all workspaces if the caller may, because any workspace can use a profile of the platform.
-/// Otherwise it reads only the workspaces that the files list.
+/// Reads the objects of all workspaces if the caller may, because any workspace can use a profile
+/// of the platform. Otherwise it reads only the workspaces that the files list.
 async fn read_stored_objects(files: &Files, client: &ClientContext) -> Result<Stored> {
     let all = v1::ExportResourcesRequest {
         all_workspaces: true,
@@ -244,7 +247,8 @@ async fn read_stored_objects(files: &Files, client: &ClientContext) -> Result<St
     Ok(named.collect())
 }
 
-/// Deletes the objects, each before those that it uses. Calls `done` for every object that was deleted.
+/// Deletes the objects, each before those that it uses. Calls `done` for every object that was
+/// deleted.
 pub(super) async fn execute<'o>(
     obsolete: &'o Obsolete,
     client: &ClientContext,

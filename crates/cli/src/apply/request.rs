@@ -1,5 +1,5 @@
-//! Converts the declared objects of a file to messages of the API. In all functions, `given` is the declaration, and
-//! `dir` is the directory of its file, against which paths are resolved.
+//! Converts the declared objects of a file to messages of the API. In all functions, `given` is the
+//! declaration, and `dir` is the directory of its file, against which paths are resolved.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -54,7 +54,8 @@ pub(super) fn millis(field: &str, text: &str) -> Converted<Option<u64>> {
     parse_optional(field, text, |text| Ok(text.parse::<Time>()?.as_millis()))
 }
 
-/// Parses an absolute time into Unix milliseconds. Relative times are refused, because they would differ in each run.
+/// Parses an absolute time into Unix milliseconds. Relative times are refused, because they would
+/// differ in each run.
 fn parse_date(field: &str, text: &str) -> Converted<Option<u64>> {
     parse_optional(field, text, |text| {
         let at = text

@@ -1,5 +1,5 @@
-//! Reads a YAML tree by the JSON Schema of the files. The schema decides the type of each value, so `007` stays a name
-//! and `True` is a boolean.
+//! Reads a YAML tree by the JSON Schema of the files. The schema decides the type of each value, so
+//! `007` stays a name and `True` is a boolean.
 
 use std::sync::LazyLock;
 
@@ -19,8 +19,8 @@ const ENDPOINT_RESTRICTIONS: [&str; 4] = ["access", "rules", "deny_rules", "path
 /// A mistake with its line. It never repeats a value, which may be a misplaced secret.
 pub(super) type Mistake = (usize, String);
 
-/// Converts a whole document, or one entry of the top-level list named `list`. Profiles stay YAML text, because the
-/// cluster validates them.
+/// Converts a whole document, or one entry of the top-level list named `list`. Profiles stay YAML
+/// text, because the cluster validates them.
 pub(super) fn read<T: DeserializeOwned>(
     node: &YamlNode,
     list: Option<&str>,
@@ -58,8 +58,8 @@ fn has_shape_of(node: &YamlNode, schema: &Value) -> bool {
     }
 }
 
-/// Converts a node to JSON, and collects all mistakes instead of stopping at the first. `name` is what messages call
-/// the node.
+/// Converts a node to JSON, and collects all mistakes instead of stopping at the first. `name` is
+/// what messages call the node.
 fn convert(node: &YamlNode, schema: &Value, name: &str, mistakes: &mut Vec<Mistake>) -> Value {
     let mut schema = resolve_ref(schema);
     if let Some(choices) = schema["anyOf"].as_array() {
@@ -173,8 +173,9 @@ fn blank_restriction(key: &YamlKey) -> Mistake {
 
 /// Whether a field that restricts access is present but empty.
 ///
-/// A template with a missing value must not give a sandbox the unrestricted token. The schema marks such fields with a
-/// minimum size. With a minimum of 0, `[]` passes here, and is refused later only if it lifts a stored restriction.
+/// A template with a missing value must not give a sandbox the unrestricted token. The schema marks
+/// such fields with a minimum size. With a minimum of 0, `[]` passes here, and is refused later
+/// only if it lifts a stored restriction.
 fn is_empty_restriction(node: &YamlNode, schema: &Value) -> bool {
     let is_empty = match &node.value {
         YamlValue::Scalar { text, .. } => node.is_null() || text.trim().is_empty(),

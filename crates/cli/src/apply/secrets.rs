@@ -1,4 +1,5 @@
-//! Resolves the secret references in the files of `apply`: `{file: …}`, `{env: …}` and `{command: […]}`.
+//! Resolves the secret references in the files of `apply`: `{file: …}`, `{env: …}` and
+//! `{command: […]}`.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -17,8 +18,8 @@ pub(super) struct Secrets {
 }
 
 impl Secrets {
-    /// Reads the secret `key`, which is declared in a file in `dir`. Returns an empty text for an optional secret that
-    /// does not exist.
+    /// Reads the secret `key`, which is declared in a file in `dir`. Returns an empty text for an
+    /// optional secret that does not exist.
     pub(super) fn read(&mut self, key: &str, secret: &SecretRef, dir: &Path) -> Result<String> {
         let source = match (&*secret.file, &*secret.env, &*secret.command) {
             (file, "", []) if !file.is_empty() => {

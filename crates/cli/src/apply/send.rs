@@ -1,4 +1,5 @@
-//! Sends the objects to the cluster in batches: first as a dry run, to learn what would change, and then to change it.
+//! Sends the objects to the cluster in batches: first as a dry run, to learn what would change, and
+//! then to change it.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -35,7 +36,8 @@ pub(super) fn is_change(result: &v1::ResourceResult) -> bool {
     matches!(result.action(), Action::Create | Action::Update)
 }
 
-/// Whether an older replica would drop a field, and so leave a sandbox open or send calls past the company's gateway.
+/// Whether an older replica would drop a field, and so leave a sandbox open or send calls past the
+/// company's gateway.
 fn needs_current_replica(resource: &v1::Resource) -> bool {
     resource
         .sandbox
@@ -48,7 +50,8 @@ fn needs_current_replica(resource: &v1::Resource) -> bool {
 }
 
 impl<'f> Sender<'f> {
-    /// Finds out in a dry run what would happen to each object. Fails with all problems that a real run would meet.
+    /// Finds out in a dry run what would happen to each object. Fails with all problems that a real
+    /// run would meet.
     pub(super) async fn plan(&self) -> Result<Results<'f>> {
         if self
             .files
@@ -70,7 +73,8 @@ impl<'f> Sender<'f> {
         while let Some(first) = pending.last().copied() {
             line.bar("comparing", results.len(), self.files.objects.len());
 
-            // A dry run stores nothing, so each call has to repeat the changed objects that its own objects depend on.
+            // A dry run stores nothing, so each call has to repeat the changed objects that its own
+            // objects depend on.
             let mut batch = self.changed_profiles(first, &results);
             let mut bytes = 0;
             while let Some(name) = pending.pop_if(|name| {
@@ -83,7 +87,8 @@ impl<'f> Sender<'f> {
                 }
             }
 
-            // Always include `first`, so that the loop advances even if the profiles alone fill a batch.
+            // Always include `first`, so that the loop advances even if the profiles alone fill a
+            // batch.
             batch.extend(pending.pop_if(|name| *name == first));
             for (name, result) in self
                 .send(batch.into_iter().collect(), Some(&mut room))
@@ -134,7 +139,8 @@ impl<'f> Sender<'f> {
         })
     }
 
-    /// Makes the changes of a plan, until one fails. `done` gets each result at once, so that no new secret is lost.
+    /// Makes the changes of a plan, until one fails. `done` gets each result at once, so that no
+    /// new secret is lost.
     pub(super) async fn execute(
         &self,
         plan: &Results<'f>,
@@ -150,8 +156,8 @@ impl<'f> Sender<'f> {
         while let Some(first) = pending.last().copied() {
             line.bar("applying", total - pending.len(), total);
 
-            // A generated secret is returned only once. Sending such objects one by one limits what a lost response can
-            // lose.
+            // A generated secret is returned only once. Sending such objects one by one limits what
+            // a lost response can lose.
             let room = if first.kind.has_secret() {
                 1
             } else {
@@ -191,9 +197,11 @@ impl<'f> Sender<'f> {
         messages.collect()
     }
 
-    /// Sends one batch, and resends to the next gateway those objects that the cluster asks to retry.
+    /// Sends one batch, and resends to the next gateway those objects that the cluster asks to
+    /// retry.
     ///
-    /// With `dry_run`, nothing is changed, and the remaining quota of the workspace is stored in it.
+    /// With `dry_run`, nothing is changed, and the remaining quota of the workspace is stored in
+    /// it.
     async fn send(
         &self,
         mut batch: Vec<&'f ObjectName>,

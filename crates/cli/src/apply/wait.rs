@@ -18,7 +18,8 @@ use crate::refresh::mint_outcome::has_cause;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
-/// Waits until each declared credential has a token or was refused, at most for `bound`, and returns the exit code.
+/// Waits until each declared credential has a token or was refused, at most for `bound`, and
+/// returns the exit code.
 ///
 /// Unchanged providers count too, so that a second run does not pass where the first one failed.
 pub(super) async fn for_mints(
@@ -59,8 +60,8 @@ pub(super) async fn for_mints(
     }
 }
 
-/// The declared credentials whose last mint has failed or is not finished. Those that wait for a login or for a pushed
-/// token are left out, because the cluster cannot mint them.
+/// The declared credentials whose last mint has failed or is not finished. Those that wait for a
+/// login or for a pushed token are left out, because the cluster cannot mint them.
 async fn credentials_without_token(
     files: &Files,
     client: &ClientContext,

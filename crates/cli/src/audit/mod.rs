@@ -1,7 +1,8 @@
 //! `evermint audit`: lists, exports and verifies the audit trail.
 //!
-//! The trail consists of two hash chains, one of security records and one of routine records. Each record includes the
-//! digest of its predecessor, so verification detects a changed, removed or inserted record.
+//! The trail consists of two hash chains, one of security records and one of routine records. Each
+//! record includes the digest of its predecessor, so verification detects a changed, removed or
+//! inserted record.
 
 pub mod view;
 
@@ -51,8 +52,8 @@ pub struct AuditArgs {
 
 #[derive(Debug, Subcommand)]
 enum AuditCommand {
-    /// Check that no record was changed, removed or inserted: in the cluster, or in files that `export`
-    /// wrote.
+    /// Check that no record was changed, removed or inserted: in the cluster, or in files that
+    /// `export` wrote.
     Verify {
         /// Files to check, in order; the cluster's trail if none is given.
         files: Vec<PathBuf>,
@@ -62,8 +63,8 @@ enum AuditCommand {
         /// File to write, which must not exist; standard output if not given.
         #[arg(long, value_name = "FILE")]
         out: Option<PathBuf>,
-        /// Export only records after this record number, such as the last one of an earlier export. This is not the log
-        /// position that `audit --since` takes.
+        /// Export only records after this record number, such as the last one of an earlier export.
+        /// This is not the log position that `audit --since` takes.
         #[arg(long, value_name = "NUMBER", default_value_t = 0)]
         after: u64,
     },
@@ -86,10 +87,12 @@ struct AuditListArgs {
     /// Only events of this kind.
     #[arg(long, value_enum)]
     kind: Option<EventKindArg>,
-    /// Only events of callers whose name starts with this text: admin-token, sandbox:ID, or an email address.
+    /// Only events of callers whose name starts with this text: admin-token, sandbox:ID, or an
+    /// email address.
     #[arg(long, value_name = "NAME")]
     who: Option<String>,
-    /// Show records after this log position, oldest first. By default, the newest records are shown.
+    /// Show records after this log position, oldest first. By default, the newest records are
+    /// shown.
     #[arg(long, value_name = "POSITION")]
     since: Option<u64>,
     /// Maximum number of records, up to 1000.
@@ -180,7 +183,8 @@ impl AuditListArgs {
     }
 }
 
-/// Passes each record after number `after` to `take`. Returns the last page, which says where the chains end.
+/// Passes each record after number `after` to `take`. Returns the last page, which says where the
+/// chains end.
 async fn for_each_record(
     client: &ClientContext,
     after: u64,
@@ -216,7 +220,8 @@ async fn verify(client: &ClientContext) -> Result<()> {
     client.out.show(&chains)
 }
 
-/// Checks the last record against the cluster's own digest of it. `anchor` is the newest deleted record.
+/// Checks the last record against the cluster's own digest of it. `anchor` is the newest deleted
+/// record.
 fn check_end(
     chain: &RecordChain,
     head: Option<v1::AuditLink>,

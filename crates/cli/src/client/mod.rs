@@ -1,4 +1,5 @@
-//! `evermint client`: manages the OAuth clients with which services and agents read tokens from the cluster.
+//! `evermint client`: manages the OAuth clients with which services and agents read tokens from the
+//! cluster.
 
 mod update;
 pub mod view;
@@ -61,49 +62,52 @@ pub struct ClientCreateArgs {
     /// The client may read every provider with all of these labels, also future ones (repeatable).
     #[arg(long, value_parser = labels::label, value_name = "NAME=VALUE")]
     label: Vec<(String, String)>,
-    /// Create the client for an app that uses this connector. It can only create and confirm links, list and delete
-    /// connections, and read its users' tokens.
+    /// Create the client for an app that uses this connector. It can only create and confirm links,
+    /// list and delete connections, and read its users' tokens.
     #[arg(long, conflicts_with_all = ["provider", "label", "key", "narrow"], value_name = "NAME")]
     connector: Option<String>,
-    /// Create the client for `evermint agent serve --all-sandboxes`. It can only read the tokens of sandboxes in this
-    /// workspace, and needs each sandbox's secret to do so.
+    /// Create the client for `evermint agent serve --all-sandboxes`. It can only read the tokens of
+    /// sandboxes in this workspace, and needs each sandbox's secret to do so.
     #[arg(long, conflicts_with_all = ["provider", "label", "key", "narrow", "connector", "public_key"])]
     agent: bool,
     /// The only credential of the provider that the client may read.
     #[arg(long = "credential-key", alias = "key", value_name = "KEY")]
     key: Option<String>,
-    /// Give the client a token of its own, which the issuer restricts: KEY=VALUE or KEY=@FILE (repeatable), such as
-    /// scope=read. Applies to each --provider.
+    /// Give the client a token of its own, which the issuer restricts: KEY=VALUE or KEY=@FILE
+    /// (repeatable), such as scope=read. Applies to each --provider.
     #[arg(long, value_name = "KEY=VALUE")]
     narrow: Vec<KeyValue>,
     /// How long the client is valid; unlimited if not given.
     #[arg(long = "ttl", alias = "expires", value_name = "TIME")]
     expires: Option<Time>,
-    /// A network from which the client may connect, such as 10.0.0.0/8 (repeatable); all if not given.
+    /// A network from which the client may connect, such as 10.0.0.0/8 (repeatable); all if not
+    /// given.
     #[arg(long, value_name = "CIDR")]
     allow_network: Vec<String>,
     /// Replace a token early if it has less than this time left when the client requests it.
     #[arg(long = "min-ttl", alias = "min-lifetime", value_name = "TIME")]
     min_lifetime: Option<Time>,
-    /// Authenticate with identity tokens from this OpenID issuer, such as a Kubernetes cluster, instead of a secret.
+    /// Authenticate with identity tokens from this OpenID issuer, such as a Kubernetes cluster,
+    /// instead of a secret.
     #[arg(long, requires = "audience", requires = "claim", value_name = "URL")]
     issuer: Option<String>,
-    /// A claim that identity tokens must have (repeatable). A trailing * in the value matches any suffix.
+    /// A claim that identity tokens must have (repeatable). A trailing * in the value matches any
+    /// suffix.
     #[arg(long, requires = "issuer", value_parser = claim, value_name = "CLAIM=VALUE")]
     claim: Vec<(String, String)>,
-    /// Accept identity tokens only in requests that name this workspace or this client. Needed if another workspace accepts
-    /// the same tokens.
+    /// Accept identity tokens only in requests that name this workspace or this client. Needed if
+    /// another workspace accepts the same tokens.
     #[arg(long, requires = "issuer")]
     require_workspace: bool,
     /// Required audience of the client's tokens.
     #[arg(long, value_name = "AUDIENCE")]
     audience: Option<String>,
-    /// Authenticate with JWTs that the client signs, instead of a secret. Takes a file with its public key in PEM
-    /// (repeatable).
+    /// Authenticate with JWTs that the client signs, instead of a secret. Takes a file with its
+    /// public key in PEM (repeatable).
     #[arg(long, conflicts_with = "issuer", value_name = "FILE")]
     public_key: Vec<PathBuf>,
-    /// Authenticate with a TLS certificate that has this name, such as uri:spiffe://example.org/ci or cn:ci, instead
-    /// of a secret.
+    /// Authenticate with a TLS certificate that has this name, such as uri:spiffe://example.org/ci
+    /// or cn:ci, instead of a secret.
     #[arg(long, conflicts_with_all = ["issuer", "public_key", "audience"], value_name = "NAME")]
     certificate_name: Option<String>,
     #[command(flatten)]
@@ -118,7 +122,8 @@ pub struct SecretArgs {
 }
 
 impl SecretArgs {
-    /// Converts the answer about a client, and writes its new secret to a file if that was requested.
+    /// Converts the answer about a client, and writes its new secret to a file if that was
+    /// requested.
     fn into_view(
         self,
         client: Option<v1::Client>,
@@ -246,7 +251,8 @@ async fn create(args: ClientCreateArgs, client: &ClientContext) -> Result<()> {
     };
     let answer = client.gateways.write(request).await?;
 
-    // An older gateway ignores the narrowing. The client would then get unrestricted tokens, so it must not stay.
+    // An older gateway ignores the narrowing. The client would then get unrestricted tokens, so it
+    // must not stay.
     if !narrow.is_empty() && answer.client.iter().any(|c| c.narrowings.is_empty()) {
         let (workspace, name) = (client.workspace.clone(), args.name);
         let request = v1::DeleteClientRequest { workspace, name };

@@ -15,13 +15,15 @@ use crate::common::value::unique;
 pub struct ClientUpdateArgs {
     /// Name within the workspace.
     name: String,
-    /// An additional provider whose tokens the client may read, or one of its credentials (repeatable).
+    /// An additional provider whose tokens the client may read, or one of its credentials
+    /// (repeatable).
     #[arg(long, alias = "add-provider", value_name = "NAME[/KEY]")]
     provider: Vec<String>,
     /// A provider or a credential that the client may no longer read (repeatable).
     #[arg(long, value_name = "NAME[/KEY]")]
     remove_provider: Vec<String>,
-    /// A label to add or replace (repeatable). The client may read every provider with all of its labels.
+    /// A label to add or replace (repeatable). The client may read every provider with all of its
+    /// labels.
     #[arg(long, value_parser = labels::label, value_name = "NAME=VALUE")]
     label: Vec<(String, String)>,
     /// A label to delete (repeatable).
@@ -33,7 +35,8 @@ pub struct ClientUpdateArgs {
     /// A network to remove (repeatable). Without any, the client may connect from anywhere.
     #[arg(long, value_name = "CIDR")]
     remove_network: Vec<String>,
-    /// Replace a token early if it has less than this time left when the client requests it; 0 turns this off.
+    /// Replace a token early if it has less than this time left when the client requests it; 0
+    /// turns this off.
     #[arg(long = "min-ttl", alias = "min-lifetime", value_name = "TIME")]
     min_lifetime: Option<Time>,
     /// How long the client stays valid from now, or `never` to remove its expiry.

@@ -60,7 +60,8 @@ pub(crate) fn identity(login: &v1::IdentityLogin) -> String {
     format!("identity token of {}: {claims}{condition}", login.issuer)
 }
 
-/// The answer of `client create`, `get` and `rotate`. It is not `Debug`, because it may contain the secret.
+/// The answer of `client create`, `get` and `rotate`. It is not `Debug`, because it may contain the
+/// secret.
 #[derive(Serialize)]
 pub struct ClientView {
     client_id: String,

@@ -1,4 +1,5 @@
-//! `evermint cluster backup`: streams an encrypted backup from a replica to a file or to standard output.
+//! `evermint cluster backup`: streams an encrypted backup from a replica to a file or to standard
+//! output.
 
 use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
@@ -16,8 +17,8 @@ use crate::common::context::ClientContext;
 
 #[derive(Args, Debug)]
 pub struct BackupArgs {
-    /// File to write, readable by its owner only. An existing file is replaced. Without it, the backup is
-    /// written to standard output.
+    /// File to write, readable by its owner only. An existing file is replaced. Without it, the
+    /// backup is written to standard output.
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
 }

@@ -1,8 +1,9 @@
 //! `evermint cluster identity`: manages the cluster's own OpenID issuer.
 //!
-//! The cluster signs identity tokens, which providers exchange for cloud credentials. A *verifier* is the service that
-//! checks these tokens. It reads the public keys either from the replicas, or from exported files that the operator
-//! hosts. In the second case, a new key may sign only after the operator has uploaded it.
+//! The cluster signs identity tokens, which providers exchange for cloud credentials. A *verifier*
+//! is the service that checks these tokens. It reads the public keys either from the replicas, or
+//! from exported files that the operator hosts. In the second case, a new key may sign only after
+//! the operator has uploaded it.
 
 use std::path::{Path, PathBuf};
 
@@ -29,8 +30,8 @@ pub enum IdentityCommand {
     Get(ReadArgs),
     /// Create the issuer, or change it.
     Set(SetArgs),
-    /// Write the discovery document and public keys to files that you host or upload. After this, new keys need
-    /// `activate`.
+    /// Write the discovery document and public keys to files that you host or upload. After this,
+    /// new keys need `activate`.
     Export {
         /// The directory in which to create .well-known.
         #[arg(long, value_name = "DIR")]
@@ -38,10 +39,12 @@ pub enum IdentityCommand {
     },
     /// Publish a new signing key, and start using it once verifiers have it.
     Rotate {
-        /// How long to wait before signing with the new key (default 1h). Does not apply if the keys are exported.
+        /// How long to wait before signing with the new key (default 1h). Does not apply if the
+        /// keys are exported.
         #[arg(long, value_name = "TIME")]
         grace: Option<Time>,
-        /// Withdraw all keys, and sign with the new one immediately. Mints fail until verifiers have it.
+        /// Withdraw all keys, and sign with the new one immediately. Mints fail until verifiers
+        /// have it.
         #[arg(long, conflicts_with = "grace")]
         revoke: bool,
     },
@@ -56,7 +59,8 @@ pub enum IdentityCommand {
 #[derive(Args, Debug)]
 #[group(required = true, multiple = true)]
 pub struct SetArgs {
-    /// The issuer URL, under which verifiers find /.well-known: the address of the replicas' API, or of a bucket.
+    /// The issuer URL, under which verifiers find /.well-known: the address of the replicas' API,
+    /// or of a bucket.
     #[arg(long, value_name = "URL")]
     issuer: Option<String>,
     /// A workspace whose providers may use the cluster identity, or * for all (repeatable).
@@ -138,7 +142,8 @@ async fn set(args: SetArgs, client: &ClientContext) -> Result<Option<v1::Cluster
     Ok(client.gateways.write(request).await?.identity)
 }
 
-/// Writes the JWKS and the discovery document below `out`, and records in the cluster that its keys are exported.
+/// Writes the JWKS and the discovery document below `out`, and records in the cluster that its keys
+/// are exported.
 async fn export(out: &Path, client: &ClientContext) -> Result<v1::ClusterIdentity> {
     let mut identity = get(true, client).await?;
     let write_failed = || format!("cannot write to {}", out.display());

@@ -29,8 +29,8 @@ use crate::common::out::Render as _;
 use crate::common::prompt::{ProgressLine, confirm};
 use crate::sandbox::token::view::IssuedToken;
 
-/// How often the removal of a replica is requested. The cluster waits 15 seconds for running mints in each call, so all
-/// calls together outlast the longest ticket.
+/// How often the removal of a replica is requested. The cluster waits 15 seconds for running mints
+/// in each call, so all calls together outlast the longest ticket.
 const REMOVE_CALLS_MAX: u32 = 42;
 
 /// How long `cluster status` waits for the other gateways, if the first one reports a problem.
@@ -40,7 +40,8 @@ const SURVEY_WAIT: Duration = Duration::from_millis(1_500);
 pub enum ClusterCommand {
     /// Show members, leader, shard owners and log positions, as the majority sees them.
     Status(ClusterStatusArgs),
-    /// Remove a replica permanently, after it has finished its mints: its id and its data directory cannot be used again.
+    /// Remove a replica permanently, after it has finished its mints: its id and its data directory
+    /// cannot be used again.
     Remove(RemoveArgs),
     /// Create a token that lets one new replica join, for `serve --join-token-file`.
     JoinToken(JoinTokenArgs),
@@ -67,8 +68,8 @@ pub struct JoinTokenArgs {
         default_value = "15m"
     )]
     lifetime: Time,
-    /// Write the token to this file, readable by its owner only, instead of standard output. An existing file
-    /// is replaced.
+    /// Write the token to this file, readable by its owner only, instead of standard output. An
+    /// existing file is replaced.
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
 }
@@ -77,7 +78,8 @@ pub struct JoinTokenArgs {
 pub struct ClusterStatusArgs {
     #[command(flatten)]
     read: ReadArgs,
-    /// Show the hash of the replica's state, which is equal on all replicas at the same log position.
+    /// Show the hash of the replica's state, which is equal on all replicas at the same log
+    /// position.
     #[arg(long)]
     state_hash: bool,
 }

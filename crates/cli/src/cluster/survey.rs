@@ -1,7 +1,7 @@
 //! Finds the majority's view of the cluster among the responses of several gateways.
 //!
-//! A replica that is cut off reports that the cluster has no majority, and the majority reports that
-//! this replica is down. Only the two responses together show what is wrong.
+//! A replica that is cut off reports that the cluster has no majority, and the majority reports
+//! that this replica is down. Only the two responses together show what is wrong.
 
 use std::time::Duration;
 

@@ -13,7 +13,8 @@ pub struct Attempted {
 }
 
 impl Attempted {
-    /// Returns the deletions if all have succeeded. Otherwise, it shows those that have, and returns the failure.
+    /// Returns the deletions if all have succeeded. Otherwise, it shows those that have, and
+    /// returns the failure.
     pub fn into_result(self, client: &ClientContext) -> Result<Deletions> {
         let Some(failure) = self.failure else {
             return Ok(self.done);
@@ -25,8 +26,8 @@ impl Attempted {
     }
 }
 
-/// Deletes objects one after the other, until one fails. `delete` returns whether the object existed, and the position
-/// of the write.
+/// Deletes objects one after the other, until one fails. `delete` returns whether the object
+/// existed, and the position of the write.
 pub async fn delete_each(
     kind: &'static str,
     names: Vec<String>,
@@ -80,7 +81,8 @@ pub async fn try_delete_all<M: Method>(
     .await
 }
 
-/// Like [`try_delete_all`], for commands that have nothing to add to the deletions before a failure.
+/// Like [`try_delete_all`], for commands that have nothing to add to the deletions before a
+/// failure.
 pub async fn delete_all<M: Method>(
     client: &ClientContext,
     kind: &'static str,

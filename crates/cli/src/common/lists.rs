@@ -1,5 +1,5 @@
-//! [`Render`] implementations for API responses that only wrap one object or one list. They delegate to the view of
-//! that kind of object.
+//! [`Render`] implementations for API responses that only wrap one object or one list. They
+//! delegate to the view of that kind of object.
 
 use evermint_proto::v1;
 use evermint_report::page::Page;
@@ -44,7 +44,8 @@ show_object! {
     DetachProviderResponse: sandbox,
 }
 
-/// For each `Response: field, row function, text for an empty list`, renders the response as a table.
+/// For each `Response: field, row function, text for an empty list`, renders the response as a
+/// table.
 macro_rules! show_list {
     ($($response:ident: $entries:ident, $row:path, $empty:literal;)*) => {$(
         impl Render for v1::$response {

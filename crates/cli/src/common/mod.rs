@@ -72,7 +72,8 @@ pub struct DeleteArgs {
     pub names: Vec<String>,
 }
 
-/// Reads a whole list. `request` takes a page token; `page` returns the entries of an answer and the next token.
+/// Reads a whole list. `request` takes a page token; `page` returns the entries of an answer and
+/// the next token.
 pub async fn all_pages<M: Method, T>(
     client: &ClientContext,
     request: impl Fn(String) -> M,
@@ -93,8 +94,8 @@ pub async fn all_pages<M: Method, T>(
     }
 }
 
-/// Polls `missing` until it returns `None`, for at most `time_limit`. After that, `timeout_error` builds the error from
-/// what was still missing.
+/// Polls `missing` until it returns `None`, for at most `time_limit`. After that, `timeout_error`
+/// builds the error from what was still missing.
 pub async fn wait_until_none<T>(
     time_limit: Time,
     missing: impl AsyncFn() -> Result<Option<T>>,

@@ -7,7 +7,8 @@ use evermint_process::exit::usage;
 
 /// Whether a person typed this command at a terminal.
 ///
-/// A script inherits the terminal too. But only an interactive shell makes each command the leader of a process group.
+/// A script inherits the terminal too. But only an interactive shell makes each command the leader
+/// of a process group.
 pub(crate) fn is_interactive() -> bool {
     std::io::stdin().is_terminal()
         && std::io::stderr().is_terminal()

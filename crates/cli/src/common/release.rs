@@ -1,4 +1,5 @@
-//! Protects against replicas of older releases, which would silently ignore unknown fields of a request.
+//! Protects against replicas of older releases, which would silently ignore unknown fields of a
+//! request.
 
 use anyhow::Result;
 use evermint_core::version::LEVEL_5;
@@ -10,7 +11,8 @@ use crate::common::context::ClientContext;
 
 /// Fails if the cluster may have a replica before release 0.1.4, which does not know `options`.
 pub(crate) async fn require_current_replica(client: &ClientContext, options: &str) -> Result<()> {
-    // A token with narrow scopes may not read the status. Its request is still checked by a current replica.
+    // A token with narrow scopes may not read the status. Its request is still checked by a current
+    // replica.
     let request = v1::GetClusterStatusRequest::default();
     let status = client
         .gateways

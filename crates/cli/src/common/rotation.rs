@@ -1,9 +1,8 @@
 //! The order in which a command tries the replicas of a cluster.
 //!
 //! A command stays with one replica until that replica fails or loses its leader, and then tries
-//! the others in the order of `--gateway`.
-//! The gRPC calls and the credential helpers share this order. Each of them decides for itself which
-//! failures to retry, and for how long.
+//! the others in the order of `--gateway`. The gRPC calls and the credential helpers share this
+//! order. Each of them decides for itself which failures to retry, and for how long.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 

@@ -1,5 +1,5 @@
-//! Parses option values that several commands share: `KEY=VALUE` pairs, whose value may come from a file, a variable or
-//! standard input, and points in time.
+//! Parses option values that several commands share: `KEY=VALUE` pairs, whose value may come from a
+//! file, a variable or standard input, and points in time.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -14,12 +14,12 @@ use evermint_process::exit::usage;
 use evermint_process::stdio::note;
 use jiff::Timestamp;
 
-/// Smaller numbers are refused as a time in milliseconds, because they are probably seconds. The limit is
-/// March 1973.
+/// Smaller numbers are refused as a time in milliseconds, because they are probably seconds. The
+/// limit is March 1973.
 const MOMENT_MIN: u64 = 100_000_000_000;
 
-/// Variables with the path of a file, as the tools of Google, Microsoft and GitHub use them. The value is the
-/// file's content.
+/// Variables with the path of a file, as the tools of Google, Microsoft and GitHub use them. The
+/// value is the file's content.
 const PATH_VARIABLES: [&str; 3] = [
     "GOOGLE_APPLICATION_CREDENTIALS",
     "AZURE_CLIENT_CERTIFICATE_PATH",
@@ -34,9 +34,9 @@ enum ValueSource {
     Env(String),
 }
 
-/// A key with a value, as given to an option: `KEY=@FILE`, `KEY=-` (standard input), `KEY=env:NAME`, or
-/// `KEY=VALUE`, which is visible in `ps` and in the shell's history. `KEY` alone reads the variable of that
-/// name; `KEY=@@VALUE` is the value `@VALUE`.
+/// A key with a value, as given to an option: `KEY=@FILE`, `KEY=-` (standard input),
+/// `KEY=env:NAME`, or `KEY=VALUE`, which is visible in `ps` and in the shell's history. `KEY` alone
+/// reads the variable of that name; `KEY=@@VALUE` is the value `@VALUE`.
 ///
 /// `Debug` shows only the key.
 #[derive(Clone, PartialEq, Eq)]
@@ -107,8 +107,8 @@ impl KeyValue {
         self.read_value(std::fs::File::open(path).with_context(cannot)?, Some(path))
     }
 
-    /// Reads a value, without the space and the empty lines that editors and `echo` add. A key or a certificate
-    /// in DER becomes PEM.
+    /// Reads a value, without the space and the empty lines that editors and `echo` add. A key or a
+    /// certificate in DER becomes PEM.
     fn read_value(&self, from: impl Read, path: Option<&Path>) -> Result<String> {
         let (key, origin) = (&self.key, path.map_or("standard input".to_owned(), shown));
         let bytes = read_from(from, TEXT_MAX);
@@ -133,8 +133,8 @@ impl KeyValue {
     }
 }
 
-/// Removes the trailing line break that a one-line variable has if it was set from a file. Spaces are kept, so that a
-/// variable can hold a secret that ends in one.
+/// Removes the trailing line break that a one-line variable has if it was set from a file. Spaces
+/// are kept, so that a variable can hold a secret that ends in one.
 fn without_line_break(value: &str) -> &str {
     let line = value.trim_start_matches('\u{feff}');
     match line.trim_end_matches(['\r', '\n']) {
@@ -247,8 +247,8 @@ pub fn unique<V>(pairs: impl IntoIterator<Item = (String, V)>) -> Result<BTreeMa
     Ok(map)
 }
 
-/// Parses a point in time, in milliseconds since 1970: RFC 3339 (`2026-07-16T00:00:00Z`), milliseconds, or `+1h` from
-/// now.
+/// Parses a point in time, in milliseconds since 1970: RFC 3339 (`2026-07-16T00:00:00Z`),
+/// milliseconds, or `+1h` from now.
 pub fn moment(text: &str) -> Result<u64> {
     moment_after(text, evermint_report::page::wall_ms()).ok_or_else(|| {
         anyhow!(

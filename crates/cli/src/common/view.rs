@@ -1,8 +1,9 @@
 //! Helpers for the text output of commands, and the view that all delete commands share.
 //!
-//! Most results are messages of `evermint.v1`, whose JSON form is defined in the crate `proto`. Field names in JSON are
-//! stable. Dates are in RFC 3339, or `null`; durations are in milliseconds, and their names end in `_ms`. Secrets
-//! appear only in new tokens and clients, and with `--reveal` in bundles and environments.
+//! Most results are messages of `evermint.v1`, whose JSON form is defined in the crate `proto`.
+//! Field names in JSON are stable. Dates are in RFC 3339, or `null`; durations are in milliseconds,
+//! and their names end in `_ms`. Secrets appear only in new tokens and clients, and with `--reveal`
+//! in bundles and environments.
 
 use evermint_proto::v1;
 use evermint_report::page::{Cell, Page, Tone};

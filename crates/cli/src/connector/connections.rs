@@ -25,7 +25,8 @@ const MINT_WAIT: Time = Time::secs(20);
 pub struct UserArgs {
     /// The connector's name.
     pub(super) connector: String,
-    /// Your app's id for the user, such as u-1042. Avoid email addresses: ids are stored unencrypted, and stay in the audit trail.
+    /// Your app's id for the user, such as u-1042. Avoid email addresses: ids are stored
+    /// unencrypted, and stay in the audit trail.
     #[arg(long, value_parser = user_id, value_name = "ID")]
     pub(super) user: String,
 }
@@ -51,8 +52,8 @@ pub struct DisconnectArgs {
     /// Leave the grant valid at the issuer.
     #[arg(long, conflicts_with = "wait")]
     no_revoke: bool,
-    /// Wait for the issuer's response, for up to TIME (default 60s). The exit code is 1 if the grant was not revoked,
-    /// and 3 if the outcome is not known yet.
+    /// Wait for the issuer's response, for up to TIME (default 60s). The exit code is 1 if the
+    /// grant was not revoked, and 3 if the outcome is not known yet.
     #[arg(long, value_name = "TIME", num_args = 0..=1, require_equals = true, default_missing_value = "60s")]
     wait: Option<Time>,
 }

@@ -32,7 +32,8 @@ pub(crate) async fn find(name: &str, client: &ClientContext) -> Result<v1::Conne
         .unwrap_or_default())
 }
 
-/// Shows the problems of a connector, or of one user's connection, and those of the workspace's webhooks.
+/// Shows the problems of a connector, or of one user's connection, and those of the workspace's
+/// webhooks.
 pub(crate) async fn show(
     connector: v1::Connector,
     user: Option<String>,

@@ -1,7 +1,7 @@
 //! `evermint connector import`: takes over the grants of a connector's users from another system.
 //!
-//! The whole file is validated first, and then sent in batches. It contains refresh tokens, so errors report line
-//! numbers and field names, but never values.
+//! The whole file is validated first, and then sent in batches. It contains refresh tokens, so
+//! errors report line numbers and field names, but never values.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -178,7 +178,8 @@ pub(super) async fn import(args: ImportArgs, client: &ClientContext) -> Result<(
     })
 }
 
-/// Converts the cluster's errors about a batch, such as `grants[3].user`, to errors about lines of the file.
+/// Converts the cluster's errors about a batch, such as `grants[3].user`, to errors about lines of
+/// the file.
 fn at_lines(errors: &[FieldError], line_numbers: &[usize]) -> anyhow::Error {
     let with_line_number = |error: &FieldError| {
         let (index, field) = error.field.strip_prefix("grants[")?.split_once("].")?;
@@ -195,7 +196,8 @@ fn at_lines(errors: &[FieldError], line_numbers: &[usize]) -> anyhow::Error {
     anyhow::anyhow!(problems.join("\n  "))
 }
 
-/// Says why a line cannot be parsed. The messages of serde are not used, because they may quote a secret.
+/// Says why a line cannot be parsed. The messages of serde are not used, because they may quote a
+/// secret.
 fn explain_invalid_line(text: &str) -> String {
     let fields = match serde_json::from_str(text) {
         Ok(Value::Object(fields)) => fields,

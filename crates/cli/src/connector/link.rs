@@ -1,7 +1,8 @@
 //! `evermint connector link` and `confirm`: the start and the end of a user's login.
 //!
-//! `link` creates a URL at which the user logs in at the issuer. The browser then returns to the app with a
-//! confirmation code. `confirm` presents this code, which connects the account to the user.
+//! `link` creates a URL at which the user logs in at the issuer. The browser then returns to the
+//! app with a confirmation code. `confirm` presents this code, which connects the account to the
+//! user.
 
 use std::process::ExitCode;
 
@@ -23,8 +24,9 @@ use crate::common::value::{KeyValue, ValueReader};
 pub struct LinkArgs {
     #[command(flatten)]
     of: UserArgs,
-    /// Where to send the browser after the login: one of the connector's return addresses, with any query string.
-    /// Optional if the connector has exactly one. If it has none, this address is added.
+    /// Where to send the browser after the login: one of the connector's return addresses, with any
+    /// query string. Optional if the connector has exactly one. If it has none, this address is
+    /// added.
     #[arg(long, value_name = "URL")]
     return_to: Option<String>,
     /// How long the link can be opened, at most 1h.
@@ -36,7 +38,8 @@ pub struct LinkArgs {
     /// A setting that selects this user's tenant, such as subdomain=acme (repeatable).
     #[arg(long, value_name = "KEY=VALUE")]
     config: Vec<KeyValue>,
-    /// Always begin with a page that names the app and the scopes, for a link sent by email or chat.
+    /// Always begin with a page that names the app and the scopes, for a link sent by email or
+    /// chat.
     #[arg(long)]
     show_page: bool,
 }
@@ -45,13 +48,15 @@ pub struct LinkArgs {
 pub struct ConfirmArgs {
     #[command(flatten)]
     of: UserArgs,
-    /// The `confirmation` parameter of the return address, or that whole address. Accept it only from the person
-    /// named by --user, because the account of whoever logged in is connected to that user.
+    /// The `confirmation` parameter of the return address, or that whole address. Accept it only
+    /// from the person named by --user, because the account of whoever logged in is connected to
+    /// that user.
     #[arg(allow_hyphen_values = true)]
     confirmation: String,
 }
 
-/// The response together with its URL. The response's own JSON form omits the URL, because it is a secret.
+/// The response together with its URL. The response's own JSON form omits the URL, because it is a
+/// secret.
 #[derive(Serialize)]
 struct LinkView<'a> {
     url: &'a str,

@@ -106,14 +106,15 @@ struct SettingArgs {
     /// An address of your app to which a login may return (repeatable).
     #[arg(long, value_name = "URL")]
     return_to: Vec<String>,
-    /// The page of your app where a user connects. It is included in the error when a user has not connected yet.
+    /// The page of your app where a user connects. It is included in the error when a user has not
+    /// connected yet.
     #[arg(long, value_name = "URL")]
     connect_url: Option<String>,
     /// The name of your app on the pages that its users see. Default: the host of its address.
     #[arg(long, value_name = "TEXT")]
     app_name: Option<String>,
-    /// Refresh an unused connection after this time, so that the issuer does not expire its grant. 0 uses the
-    /// profile's default.
+    /// Refresh an unused connection after this time, so that the issuer does not expire its grant.
+    /// 0 uses the profile's default.
     #[arg(long, value_name = "TIME")]
     keep_alive: Option<Time>,
 }
@@ -128,8 +129,8 @@ pub struct UpdateArgs {
     /// A setting to delete (repeatable).
     #[arg(long = "remove-config", alias = "delete-config", value_name = "KEY")]
     delete_config: Vec<String>,
-    /// A secret to add or replace (repeatable), as for `provider create`. It is tested with one user's grant before
-    /// it applies to everyone.
+    /// A secret to add or replace (repeatable), as for `provider create`. It is tested with one
+    /// user's grant before it applies to everyone.
     #[arg(long, value_name = "KEY=SOURCE")]
     credential: Vec<KeyValue>,
     /// A secret to delete (repeatable).
@@ -139,8 +140,8 @@ pub struct UpdateArgs {
         value_name = "KEY"
     )]
     delete_credential: Vec<String>,
-    /// A scope to request in future logins (repeatable), replacing the current list. Existing grants keep their
-    /// scopes.
+    /// A scope to request in future logins (repeatable), replacing the current list. Existing
+    /// grants keep their scopes.
     #[arg(long, value_name = "SCOPE")]
     scope: Vec<String>,
     #[command(flatten)]
@@ -148,8 +149,8 @@ pub struct UpdateArgs {
     /// An address to which logins may no longer return (repeatable).
     #[arg(long, value_name = "URL")]
     remove_return_to: Vec<String>,
-    /// Resume the connections that a restore stopped. If a refresh token was used after the backup, the issuer may
-    /// revoke its grant.
+    /// Resume the connections that a restore stopped. If a refresh token was used after the backup,
+    /// the issuer may revoke its grant.
     #[arg(long)]
     resume: bool,
     /// Store a secret without testing it, and accept a login page at another host.
@@ -345,7 +346,8 @@ async fn delete(
     client.out.show(&attempted.into_result(client)?)
 }
 
-/// Fails if the connector has users. The cluster would refuse too, but its error cannot mention `--delete-connections`.
+/// Fails if the connector has users. The cluster would refuse too, but its error cannot mention
+/// `--delete-connections`.
 async fn refuse_if_connected(name: &str, client: &ClientContext) -> Result<()> {
     let request = v1::GetConnectorRequest {
         workspace: client.workspace.clone(),

@@ -1,4 +1,5 @@
-//! The output of `evermint connector`: table rows and details of connectors, and of their users' connections.
+//! The output of `evermint connector`: table rows and details of connectors, and of their users'
+//! connections.
 
 use evermint_proto::v1;
 use evermint_report::connectors::{account, of_connector, remark, state};

@@ -1,7 +1,8 @@
 //! Decides which cluster a command calls, in which workspace, and with which credentials.
 //!
-//! Each option comes from its flag, or else from its environment variable, or else from the context. The exceptions are
-//! the table under "Contexts" in `docs/reference/settings.md`, and each has one function here:
+//! Each option comes from its flag, or else from its environment variable, or else from the
+//! context. The exceptions are the table under "Contexts" in `docs/reference/settings.md`, and each
+//! has one function here:
 //!
 //! | The command has | Function |
 //! | --- | --- |
@@ -10,8 +11,8 @@
 //! | `--gateway`, and credentials that were exported for another gateway | `prefer_gateway_flag` |
 //! | a gateway, and a named context | `fits_context` |
 //!
-//! Where an exception sets a workspace or an identity aside that the user may have meant, it records a [`Conflict`]. The
-//! command can then read, but not change anything.
+//! Where an exception sets a workspace or an identity aside that the user may have meant, it
+//! records a [`Conflict`]. The command can then read, but not change anything.
 
 use std::path::{Path, PathBuf};
 
@@ -25,7 +26,8 @@ use super::store::{Contexts, StoredContext};
 use crate::common::gateways::{ClientArgs, Conflict};
 
 impl ClientArgs {
-    /// Completes the options from the named or the current context, and drops credentials of other clusters.
+    /// Completes the options from the named or the current context, and drops credentials of other
+    /// clusters.
     pub async fn in_context(mut self, given: &GivenOptions) -> Result<Self> {
         let given = &mut given.clone();
         let context = self.chosen_context(given)?;
@@ -80,7 +82,8 @@ impl ClientArgs {
         Ok(Some((name, stored)))
     }
 
-    /// Lets `--context` replace the variables that compete with it, and reports those that had another value.
+    /// Lets `--context` replace the variables that compete with it, and reports those that had
+    /// another value.
     async fn prefer_named_context(
         &mut self,
         name: &str,
@@ -168,7 +171,8 @@ impl ClientArgs {
         Ok(())
     }
 
-    /// Whether `EVERMINT_GATEWAY` shows that the exported credentials are not meant for the cluster of a context.
+    /// Whether `EVERMINT_GATEWAY` shows that the exported credentials are not meant for the cluster
+    /// of a context.
     async fn is_exported_for_other_cluster(&self, stored: &StoredContext) -> bool {
         let Some(gateway) = exported_gateways() else {
             return false;
@@ -185,7 +189,8 @@ impl ClientArgs {
         )
     }
 
-    /// Whether these options authenticate with the same file as a context. A token takes precedence over a certificate.
+    /// Whether these options authenticate with the same file as a context. A token takes precedence
+    /// over a certificate.
     fn has_credentials_of(&self, stored: &StoredContext) -> bool {
         let resolved = |token: &Option<PathBuf>, certificate: &Option<PathBuf>| {
             let path: &Path = token.as_ref().or(certificate.as_ref())?;
@@ -195,7 +200,8 @@ impl ClientArgs {
             == resolved(&stored.admin_token_file, &stored.client_cert)
     }
 
-    /// Ignores exported credentials if `--gateway` leads out of the cluster that they were exported for.
+    /// Ignores exported credentials if `--gateway` leads out of the cluster that they were exported
+    /// for.
     pub(super) async fn prefer_gateway_flag(&mut self, given: &mut GivenOptions) -> Result<()> {
         let Some(gateway) = exported_gateways() else {
             return Ok(());
@@ -365,7 +371,8 @@ impl ClientArgs {
     }
 }
 
-/// Ignoring the credentials of a sandbox or a client could run the command with an operator's permissions instead.
+/// Ignoring the credentials of a sandbox or a client could run the command with an operator's
+/// permissions instead.
 fn refuse_workload_variables(given: &GivenOptions) -> Result<()> {
     match WORKLOAD_CREDENTIALS
         .iter()

@@ -1,7 +1,8 @@
 //! Finds out whether a gateway belongs to a cluster, without sending it a token.
 //!
-//! A replica's health check lists opaque ids of the members of its cluster. Two gateways belong together if their lists
-//! overlap. This protects against mistakes; only TLS protects against a server that lies.
+//! A replica's health check lists opaque ids of the members of its cluster. Two gateways belong
+//! together if their lists overlap. This protects against mistakes; only TLS protects against a
+//! server that lies.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -44,7 +45,8 @@ pub(super) async fn check(home: &ClientArgs, target: &ClientArgs) -> Membership 
         members = cached_members(home).unwrap_or_default();
     }
 
-    // A replica that is down, or runs a release before 0.1.4, is recognized by its advertised address.
+    // A replica that is down, or runs a release before 0.1.4, is recognized by its advertised
+    // address.
     let mut advertised = Vec::new();
     if members.is_empty() || reported.contains(&None) {
         advertised = advertised_addresses(home).await.unwrap_or_default();
@@ -71,7 +73,8 @@ pub(super) async fn check(home: &ClientArgs, target: &ClientArgs) -> Membership 
     }
 }
 
-/// Caches the members of a context's cluster, so that they are recognized while the context's own gateways are down.
+/// Caches the members of a context's cluster, so that they are recognized while the context's own
+/// gateways are down.
 pub(super) async fn remember(home: &ClientArgs) -> Option<()> {
     let members = Vec::from_iter(members_of(home).await);
     if members.is_empty() {
@@ -94,8 +97,8 @@ fn cached_members(home: &ClientArgs) -> Option<Members> {
     parse_members(&std::fs::read_to_string(cache_path(home)?).ok()?)
 }
 
-/// The file with the cached members of a cluster. It is separate from the file of the contexts, because earlier
-/// releases refuse unknown fields there.
+/// The file with the cached members of a cluster. It is separate from the file of the contexts,
+/// because earlier releases refuse unknown fields there.
 fn cache_path(home: &ClientArgs) -> Option<PathBuf> {
     let name = hex::encode(sha256(home.gateway.join(",").as_bytes()));
     Some(store::path()?.with_file_name("members").join(name))
@@ -114,7 +117,8 @@ async fn probe_all(args: &ClientArgs) -> Vec<Option<Members>> {
     join_all(args.gateway.iter().map(|url| probe(args, url))).await
 }
 
-/// Asks one gateway for the members of its cluster, without a token. `None` if it does not respond or lists none.
+/// Asks one gateway for the members of its cluster, without a token. `None` if it does not respond
+/// or lists none.
 async fn probe(args: &ClientArgs, url: &str) -> Option<Members> {
     let anonymous = ClientArgs {
         gateway: vec![url.to_owned()],

@@ -25,8 +25,8 @@ use crate::common::gateways::{ClientArgs, Gateways};
 
 #[derive(clap::Subcommand, Debug)]
 pub enum ContextCommand {
-    /// Store --gateway, --tls-ca, the paths of your credentials and --workspace under a name. Options that are not
-    /// given stay as they are. The first context becomes the current one.
+    /// Store --gateway, --tls-ca, the paths of your credentials and --workspace under a name.
+    /// Options that are not given stay as they are. The first context becomes the current one.
     Set {
         /// Name of the context.
         name: Name,
@@ -141,8 +141,8 @@ fn to_stored_context(client: &ClientArgs) -> Result<StoredContext> {
     })
 }
 
-/// Shows the settings and the caller's identity. If the cluster refuses the credentials or cannot be reached, it shows
-/// the settings anyway, and then fails.
+/// Shows the settings and the caller's identity. If the cluster refuses the credentials or cannot
+/// be reached, it shows the settings anyway, and then fails.
 pub async fn whoami(client: &ClientArgs) -> Result<()> {
     let gateways = Gateways::new(client)?;
     // Replicas before 0.1.3 lack the method.

@@ -24,7 +24,8 @@ pub fn gateway(replica: &ReplicaDirectory) -> Result<Option<String>> {
         .and_then(|mut context| context.gateway.pop()))
 }
 
-/// Points the replica's contexts at `gateway`, or adds one. It becomes the current context only if there is none.
+/// Points the replica's contexts at `gateway`, or adds one. It becomes the current context only if
+/// there is none.
 pub fn register(replica: &ReplicaDirectory, gateway: &str) -> Result<Registered> {
     let mut name = String::new();
     let contexts = Contexts::change(|all| {

@@ -1,4 +1,5 @@
-//! Reads and writes `contexts.toml`. The file holds the paths of secrets, never the secrets themselves.
+//! Reads and writes `contexts.toml`. The file holds the paths of secrets, never the secrets
+//! themselves.
 
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File};
@@ -42,7 +43,8 @@ impl StoredContext {
     }
 }
 
-/// The file's path, according to the XDG Base Directory Specification. That ignores a relative `XDG_CONFIG_HOME`.
+/// The file's path, according to the XDG Base Directory Specification. That ignores a relative
+/// `XDG_CONFIG_HOME`.
 pub(super) fn path() -> Option<PathBuf> {
     let named = std::env::var_os("XDG_CONFIG_HOME").map(PathBuf::from);
     let config = named.filter(|dir| dir.is_absolute());

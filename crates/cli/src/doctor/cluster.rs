@@ -75,7 +75,8 @@ fn check_view(status: &v1::GetClusterStatusResponse, gateways: usize, findings: 
     );
 }
 
-/// Reports how many voters may fail, and the replicas that are unhealthy, with the remedy that fits the cause.
+/// Reports how many voters may fail, and the replicas that are unhealthy, with the remedy that fits
+/// the cause.
 fn check_quorum(status: &v1::GetClusterStatusResponse, findings: &mut CheckResults) {
     let voters = status.replicas.iter().filter(|r| r.voter).count();
     let unstable: Vec<_> = status
@@ -191,8 +192,8 @@ fn check_quorum(status: &v1::GetClusterStatusResponse, findings: &mut CheckResul
     }
 }
 
-/// Reports the health checks that replicas run in the background: all results of the replica that responded first, and the failures
-/// that only the `further` ones have.
+/// Reports the health checks that replicas run in the background: all results of the replica that
+/// responded first, and the failures that only the `further` ones have.
 fn report_replica_checks(
     status: &v1::GetClusterStatusResponse,
     further: &[v1::GetClusterStatusResponse],
@@ -246,7 +247,8 @@ fn check_clocks(
         }
     }
 
-    // The cluster read its clock during the request. If this host's clock is right, that time lies between the two.
+    // The cluster read its clock during the request. If this host's clock is right, that time lies
+    // between the two.
     let time = status.server_time_ms;
     let offset_ms = asked
         .0

@@ -58,7 +58,8 @@ fn level(refresh: &v1::RefreshStatus) -> CheckLevel {
     }
 }
 
-/// The option to put into a suggested command, so that it reaches a workspace, or all of them for `None`.
+/// The option to put into a suggested command, so that it reaches a workspace, or all of them for
+/// `None`.
 fn workspace_option(workspace: Option<&str>) -> String {
     match workspace {
         None => " --all-workspaces".to_owned(),
@@ -130,7 +131,8 @@ fn report_credentials(
 fn report_failovers(refreshes: &[v1::RefreshStatus], findings: &mut CheckResults) {
     let mut by_replica: BTreeMap<u64, Vec<_>> = BTreeMap::new();
     for refresh in refreshes {
-        // If no replica has succeeded, the fault is probably the issuer's, and the credential has its own finding.
+        // If no replica has succeeded, the fault is probably the issuer's, and the credential has
+        // its own finding.
         let taken_over = refresh
             .failover
             .iter()
@@ -227,8 +229,8 @@ async fn check_issuer_connections(
     }
 }
 
-/// Lets a replica test whether it can fetch the keys of the OpenID issuers that clients and sandboxes authenticate
-/// with.
+/// Lets a replica test whether it can fetch the keys of the OpenID issuers that clients and
+/// sandboxes authenticate with.
 async fn check_identity_issuers(
     workspaces: &ListArgs,
     client: &ClientContext,

@@ -1,7 +1,7 @@
 //! Edits one setting in the AWS configuration, and keeps every other byte.
 //!
-//! The syntax is that of botocore, which uses Python's `configparser`: names ignore case, `:` can stand for `=`,
-//! and a line with a deeper indentation continues the setting before it.
+//! The syntax is that of botocore, which uses Python's `configparser`: names ignore case, `:` can
+//! stand for `=`, and a line with a deeper indentation continues the setting before it.
 
 use std::ops::Range;
 
@@ -104,8 +104,8 @@ pub(super) fn with_process(config: &str, profile: &str, process: &str) -> String
     format!("{before}{indentation}{SETTING} = {process}{line_end}{after}")
 }
 
-/// Finds a setting of the profile that takes precedence over `credential_process`, so that the AWS tools would never
-/// call the helper. It may be in the configuration or in the credentials file.
+/// Finds a setting of the profile that takes precedence over `credential_process`, so that the AWS
+/// tools would never call the helper. It may be in the configuration or in the credentials file.
 pub(super) fn preferred(config: &str, credentials: &str, profile: &str) -> Option<String> {
     let find = |text: &str, is_wanted: &dyn Fn(&Section<'_>) -> bool, names: &[&str]| {
         let lines: Vec<&str> = text.lines().collect();

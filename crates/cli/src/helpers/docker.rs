@@ -1,5 +1,5 @@
-//! `evermint credential docker`: the protocol of `docker-credential-helpers`. Docker reads errors from standard
-//! output and compares some of them with fixed texts.
+//! `evermint credential docker`: the protocol of `docker-credential-helpers`. Docker reads errors
+//! from standard output and compares some of them with fixed texts.
 
 use std::process::ExitCode;
 
@@ -64,8 +64,8 @@ impl DockerArgs {
                     json!({ "ServerURL": server, "Username": name, "Secret": token.value() });
                 Ok(format!("{answer}\n"))
             }
-            // `docker login` stores the password that `get` gave it, `docker logout` erases it. Evermint keeps the
-            // credential itself.
+            // `docker login` stores the password that `get` gave it, `docker logout` erases it.
+            // Evermint keeps the credential itself.
             "store" | "erase" => read_server().map(|_| String::new()),
             "list" => Ok(format!(
                 "{}\n",

@@ -1,7 +1,7 @@
 //! `evermint credential env`: a token as environment variables.
 //!
-//! The readers of such files disagree. A shell needs quotes; docker keeps them as a part of the value; python-dotenv
-//! has escapes of its own, also within single quotes.
+//! The readers of such files disagree. A shell needs quotes; docker keeps them as a part of the
+//! value; python-dotenv has escapes of its own, also within single quotes.
 
 use anyhow::Result;
 use clap::ValueEnum;
@@ -30,8 +30,8 @@ pub struct EnvArgs {
     /// Put `export` before each variable, for `eval` in a shell.
     #[arg(long, conflicts_with = "format")]
     export: bool,
-    /// The program that reads the output. The default works for all of them with most tokens, and warns about tokens
-    /// for which it does not.
+    /// The program that reads the output. The default works for all of them with most tokens, and
+    /// warns about tokens for which it does not.
     #[arg(long, value_enum, value_name = "FORMAT")]
     format: Option<EnvFormat>,
 }
@@ -126,8 +126,8 @@ impl EnvFormat {
     }
 }
 
-/// Whether every reader takes the value without quotes. In an assignment, a shell expands no patterns and no
-/// braces, and `~` only at the start and after a colon.
+/// Whether every reader takes the value without quotes. In an assignment, a shell expands no
+/// patterns and no braces, and `~` only at the start and after a colon.
 fn is_bare(value: &str) -> bool {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "_-./:@%+=,!*?^~[]{}".contains(c);
     value.chars().all(is_plain) && !value.starts_with(['~', '=']) && !value.contains(":~")

@@ -33,9 +33,9 @@ the file stays as it is. SIGTERM and SIGINT stop the command and leave the file 
 const WAIT_MAX: Duration = Duration::from_secs(25);
 /// Shortest time between two requests that give no newer token.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// How long an older token is ignored after a newer one. A replica without contact to the others serves old tokens
-/// for `max_staleness`, 5 minutes by default. After that, an older generation means that the credential was deleted
-/// and registered again.
+/// How long an older token is ignored after a newer one. A replica without contact to the others
+/// serves old tokens for `max_staleness`, 5 minutes by default. After that, an older generation
+/// means that the credential was deleted and registered again.
 const IGNORE_OLDER: Duration = Duration::from_secs(600);
 /// Time for the command after a change.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);

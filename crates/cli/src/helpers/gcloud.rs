@@ -1,8 +1,8 @@
-//! `evermint credential gcloud`: the response of an executable-sourced external account, version 1. Google's
-//! libraries exchange the token for one of their own.
+//! `evermint credential gcloud`: the response of an executable-sourced external account, version 1.
+//! Google's libraries exchange the token for one of their own.
 //!
-//! The libraries read standard output and, in Python, standard error as one text. So an error is also a
-//! response, and the exit code is 0: otherwise its message is not shown.
+//! The libraries read standard output and, in Python, standard error as one text. So an error is
+//! also a response, and the exit code is 0: otherwise its message is not shown.
 
 use std::path::PathBuf;
 

@@ -58,7 +58,8 @@ impl GitRequest {
 }
 
 impl GitArgs {
-    /// Answers `get`. `store` and `erase` do nothing, and git expects helpers to ignore other operations.
+    /// Answers `get`. `store` and `erase` do nothing, and git expects helpers to ignore other
+    /// operations.
     pub async fn run(self, client: &ClientArgs) -> Result<()> {
         let request = GitRequest::parse(&read_request("git")?);
         if self.operation != "get" || !request.is_for(&self.host) {
@@ -74,8 +75,8 @@ impl GitArgs {
     }
 }
 
-/// Whether an address has a path after its host. Git does not pass the path to helpers, so a helper cannot limit a
-/// token to it.
+/// Whether an address has a path after its host. Git does not pass the path to helpers, so a helper
+/// cannot limit a token to it.
 pub(super) fn has_path(address: &str) -> bool {
     let rest = address.split_once("://").map_or(address, |(_, rest)| rest);
     rest.trim_end_matches('/').contains('/')

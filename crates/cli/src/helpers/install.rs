@@ -1,7 +1,7 @@
 //! `evermint credential install`: the configuration with which a program calls its helper.
 //!
-//! If a program has a command for its own configuration, that command writes it. Other existing settings stay
-//! unchanged.
+//! If a program has a command for its own configuration, that command writes it. Other existing
+//! settings stay unchanged.
 
 use std::fs;
 use std::io::{ErrorKind, Write as _};
@@ -27,7 +27,8 @@ use crate::common::gateways::{ClientArgs, absolute};
 
 /// Google's endpoint that exchanges tokens of external accounts.
 const GOOGLE_STS: &str = "https://sts.googleapis.com/v1/token";
-/// Time that Google's libraries give the helper, in milliseconds. More than the default of --deadline.
+/// Time that Google's libraries give the helper, in milliseconds. More than the default of
+/// --deadline.
 const GOOGLE_TIMEOUT_MS: u32 = 60_000;
 /// Time for the first token after an installation.
 const FIRST_TOKEN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -99,7 +100,8 @@ pub enum InstallCommand {
         /// The file to write. Default: the application default credentials file.
         #[arg(long, value_name = "FILE")]
         file: Option<PathBuf>,
-        /// Directory for a small program that is needed if a path contains spaces; ~/.local/bin if not given.
+        /// Directory for a small program that is needed if a path contains spaces; ~/.local/bin if
+        /// not given.
         #[arg(long, value_name = "DIR")]
         bin_dir: Option<PathBuf>,
     },
@@ -216,14 +218,15 @@ impl InstallCommand {
     }
 }
 
-/// Changes the configuration of other programs, or in a dry run only prints the changes. In its methods, `words` is the
-/// command line of the helper.
+/// Changes the configuration of other programs, or in a dry run only prints the changes. In its
+/// methods, `words` is the command line of the helper.
 struct Installer {
     dry_run: bool,
 }
 
 impl Installer {
-    /// Writes a file if its text differs. Shows `added`, and no other part of the file, which may contain secrets.
+    /// Writes a file if its text differs. Shows `added`, and no other part of the file, which may
+    /// contain secrets.
     fn write(&self, path: &Path, text: &str, added: &str, mode: u32) -> Result<()> {
         let existing = match fs::read(path) {
             Ok(bytes) => String::from_utf8(bytes).unwrap_or_default(),
@@ -272,8 +275,8 @@ impl Installer {
         Ok(())
     }
 
-    /// Adds the helper after an empty one, which disables all helpers before it. So no other helper stores a copy
-    /// of the token.
+    /// Adds the helper after an empty one, which disables all helpers before it. So no other helper
+    /// stores a copy of the token.
     fn git(&self, words: &[String], url: &str) -> Result<()> {
         let helper = format!("!{}", command_line(words));
         let key = format!("credential.{url}.helper");
@@ -299,7 +302,8 @@ impl Installer {
         }
     }
 
-    /// Docker finds helpers by name in PATH and gives them no arguments, so each registry has a small program.
+    /// Docker finds helpers by name in PATH and gives them no arguments, so each registry has a
+    /// small program.
     fn docker(&self, words: &[String], host: &str, dir: &Path) -> Result<()> {
         let suffix = format!("evermint-{}", host.replace(':', "-"));
         let path = configured_path("DOCKER_CONFIG", ".docker")?.join("config.json");
@@ -398,8 +402,9 @@ impl Installer {
         }
     }
 
-    /// Returns a command that all of Google's libraries run alike. The one for Java splits it at each space and
-    /// knows no quotes (`PluggableAuthHandler`), so a command that needs quotes goes into a program of its own.
+    /// Returns a command that all of Google's libraries run alike. The one for Java splits it at
+    /// each space and knows no quotes (`PluggableAuthHandler`), so a command that needs quotes goes
+    /// into a program of its own.
     fn google_command(&self, words: &[String], file: &Path, dir: Option<&Path>) -> Result<String> {
         let line = command_line(words);
         if line == words.join(" ") {
@@ -533,7 +538,8 @@ fn read(path: &Path) -> Result<Option<String>> {
     }
 }
 
-/// Replaces a file atomically. An existing file keeps its mode, and a symbolic link stays a link to the same target.
+/// Replaces a file atomically. An existing file keeps its mode, and a symbolic link stays a link to
+/// the same target.
 fn replace_atomically(path: &Path, text: &str, mode: u32) -> Result<()> {
     // The target of a link may be missing.
     let target = || Some(path.parent()?.join(fs::read_link(path).ok()?));

@@ -1,8 +1,9 @@
 //! `evermint credential`: live tokens for unmodified programs, by each program's own protocol.
 //!
-//! A *credential helper* is a command that a program such as git or docker runs whenever it needs a password. Each
-//! module implements the protocol of one program. `source` has the options that they share, `tokens` fetches the token
-//! from a replica, and `install` writes the helper into the program's configuration.
+//! A *credential helper* is a command that a program such as git or docker runs whenever it needs a
+//! password. Each module implements the protocol of one program. `source` has the options that they
+//! share, `tokens` fetches the token from a replica, and `install` writes the helper into the
+//! program's configuration.
 
 mod aws;
 mod aws_config;

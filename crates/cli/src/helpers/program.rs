@@ -1,4 +1,5 @@
-//! Finds the path of this executable, for the configuration of programs that run it as their credential helper.
+//! Finds the path of this executable, for the configuration of programs that run it as their
+//! credential helper.
 
 use std::path::{Path, PathBuf};
 
@@ -6,8 +7,8 @@ use anyhow::{Context, Result};
 
 /// Returns a path to this executable that survives upgrades.
 ///
-/// It prefers the symbolic link by which the user called the program, because Homebrew, Nix and version managers keep
-/// the link at an upgrade, but delete its target.
+/// It prefers the symbolic link by which the user called the program, because Homebrew, Nix and
+/// version managers keep the link at an upgrade, but delete its target.
 pub(super) fn path() -> Result<PathBuf> {
     let target = std::env::current_exe().context("cannot find this program")?;
     let target = target.canonicalize().unwrap_or(target);

@@ -1,5 +1,5 @@
-//! What the credential helpers share: the options that select a credential, and functions that format hosts, times and
-//! shell commands.
+//! What the credential helpers share: the options that select a credential, and functions that
+//! format hosts, times and shell commands.
 
 use std::borrow::Cow;
 use std::io::Read;
@@ -33,22 +33,22 @@ pub struct CredentialSource {
     /// The user whose token is read, if the provider is a connector.
     #[arg(long = "user", alias = "for-user", value_parser = user_id, value_name = "ID")]
     pub(super) for_user: Option<String>,
-    /// Id of the client that reads the token. Its secret is in the variable EVERMINT_CLIENT_SECRET or in
-    /// --client-secret-file. Without a client, your operator credentials are used.
+    /// Id of the client that reads the token. Its secret is in the variable EVERMINT_CLIENT_SECRET
+    /// or in --client-secret-file. Without a client, your operator credentials are used.
     #[arg(long, env = "EVERMINT_CLIENT_ID", value_name = "ID")]
     pub(super) client_id: Option<String>,
     /// File with the client's secret.
     #[arg(long, env = "EVERMINT_CLIENT_SECRET_FILE", value_name = "FILE")]
     pub(super) client_secret_file: Option<PathBuf>,
-    /// File with a token that the platform gives to this program, such as a Kubernetes service account token.
-    /// It replaces a client's secret, and is read for each request.
+    /// File with a token that the platform gives to this program, such as a Kubernetes service
+    /// account token. It replaces a client's secret, and is read for each request.
     #[arg(long, env = "EVERMINT_TOKEN_FILE", value_name = "FILE")]
     pub(super) token_file: Option<PathBuf>,
 }
 
 impl CredentialSource {
-    /// Creates a reader that authenticates with the first of these that is given: a token file, a client id with its
-    /// secret, or the operator's credentials.
+    /// Creates a reader that authenticates with the first of these that is given: a token file, a
+    /// client id with its secret, or the operator's credentials.
     pub(super) fn reader(&self, client: &ClientArgs) -> Result<TokenReader> {
         let bearer = |file: &PathBuf, client| TokenLogin::Bearer {
             file: file.clone(),
@@ -84,8 +84,8 @@ impl CredentialSource {
         self.reader(client)?.read().await
     }
 
-    /// Returns the command line of a helper with the same source, for the configuration of other programs.
-    /// The client's secret is omitted.
+    /// Returns the command line of a helper with the same source, for the configuration of other
+    /// programs. The client's secret is omitted.
     pub(super) fn command(
         &self,
         tool: &str,
@@ -141,7 +141,8 @@ impl CredentialSource {
     }
 }
 
-/// Reads the request that the calling program writes to standard input. `program` is its name, for errors.
+/// Reads the request that the calling program writes to standard input. `program` is its name, for
+/// errors.
 pub(super) fn read_request(program: &str) -> Result<String> {
     let text = std::io::read_to_string(std::io::stdin().lock().take(REQUEST_MAX));
     text.with_context(|| format!("cannot read {program}'s request from standard input"))

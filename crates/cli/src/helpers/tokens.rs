@@ -149,8 +149,8 @@ impl fmt::Debug for FetchedToken {
 }
 
 impl TokenReadError {
-    /// Whether the replica refused the request. A replica that has not caught up may refuse a client or
-    /// a provider that others know.
+    /// Whether the replica refused the request. A replica that has not caught up may refuse a
+    /// client or a provider that others know.
     pub fn is_refusal(&self) -> bool {
         self.status.is_some_and(|status| {
             status.is_client_error()
@@ -226,9 +226,11 @@ impl TokenReader {
         })
     }
 
-    /// Tries all replicas in rounds, with a growing pause between rounds, until one returns the token.
+    /// Tries all replicas in rounds, with a growing pause between rounds, until one returns the
+    /// token.
     ///
-    /// Gives up at the deadline, or when all replicas that respond have refused the request in two rounds in a row.
+    /// Gives up at the deadline, or when all replicas that respond have refused the request in two
+    /// rounds in a row.
     pub async fn read(&self) -> Result<FetchedToken> {
         let deadline = Instant::now() + self.deadline;
         let (mut backoff, mut refused_last_round) = (BACKOFF_MIN, false);
@@ -258,7 +260,8 @@ impl TokenReader {
                 return Err(advised(&failure.problem, advice));
             }
 
-            // One round of refusals is not enough: a replica may not have caught up with a new client or provider yet.
+            // One round of refusals is not enough: a replica may not have caught up with a new
+            // client or provider yet.
             let answered = failures.iter().filter(|failure| failure.status.is_some());
             let mut answered = answered.peekable();
             let all_refuse = answered.peek().is_some() && answered.all(TokenReadError::is_refusal);
@@ -272,14 +275,16 @@ impl TokenReader {
         }
     }
 
-    /// Whether the file with the bearer token is missing or empty: another process may be about to write it.
+    /// Whether the file with the bearer token is missing or empty: another process may be about to
+    /// write it.
     fn awaits_token_file(&self) -> bool {
         let has_content = |file: &Path| file.metadata().is_ok_and(|meta| meta.len() > 0);
         matches!(&self.login, TokenLogin::Bearer { file, .. } if !has_content(file))
     }
 
-    /// Waits up to `wait` at one replica for a token that differs from `last` (long polling). Returns `None` if the
-    /// token has not changed. After a failure, the next call goes to another replica.
+    /// Waits up to `wait` at one replica for a token that differs from `last` (long polling).
+    /// Returns `None` if the token has not changed. After a failure, the next call goes to another
+    /// replica.
     pub async fn next(
         &self,
         last: &FetchedToken,
@@ -478,7 +483,8 @@ fn credential_url(
     Some(url)
 }
 
-/// Reads a response body, and stops after [`RESPONSE_MAX`] bytes. A longer body then fails to parse as JSON.
+/// Reads a response body, and stops after [`RESPONSE_MAX`] bytes. A longer body then fails to parse
+/// as JSON.
 async fn read_body(mut response: Response) -> Result<Vec<u8>, reqwest::Error> {
     let mut body = Vec::new();
     while let Some(chunk) = response.chunk().await? {

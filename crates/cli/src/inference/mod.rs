@@ -69,21 +69,23 @@ pub struct InferenceSetArgs {
     /// Key of the provider's credential; the first one if not given.
     #[arg(long, value_name = "KEY")]
     credential_key: Option<String>,
-    /// Send calls to this model gateway or server instead of the provider's own API. Give its base URL, or the URL of a
-    /// call as the vendor's console shows it. Repeat it whenever you change the route.
+    /// Send calls to this model gateway or server instead of the provider's own API. Give its base
+    /// URL, or the URL of a call as the vendor's console shows it. Repeat it whenever you change
+    /// the route.
     #[arg(long, value_name = "URL")]
     url: Option<String>,
     /// The API that --url serves. By default, the URL or the provider's type decides.
     #[arg(long, requires = "url", value_parser = ["openai", "anthropic"], value_name = "API")]
     protocol: Option<String>,
-    /// Add a header to each call (repeatable). For a secret, end the value with {KEY}, the key of a credential of the provider.
+    /// Add a header to each call (repeatable). For a secret, end the value with {KEY}, the key of a
+    /// credential of the provider.
     #[arg(long, value_name = "NAME: VALUE")]
     header: Vec<String>,
     /// Time limit of one call, in whole seconds; by default, the agent's --call-timeout applies.
     #[arg(long, value_name = "TIME")]
     timeout: Option<Time>,
-    /// Restrict sandboxes to the models in this provider's routes, even when they call its API directly with a
-    /// placeholder.
+    /// Restrict sandboxes to the models in this provider's routes, even when they call its API
+    /// directly with a placeholder.
     #[arg(long)]
     limit_models: bool,
     /// Skip the test call to the route's model.
@@ -161,7 +163,8 @@ async fn set(args: InferenceSetArgs, client: &ClientContext) -> Result<()> {
     Ok(())
 }
 
-/// Splits each `NAME: VALUE` or `NAME=VALUE`. This is not a parser for clap, whose errors would repeat a secret value.
+/// Splits each `NAME: VALUE` or `NAME=VALUE`. This is not a parser for clap, whose errors would
+/// repeat a secret value.
 fn parse_headers(lines: &[String]) -> Result<BTreeMap<String, String>> {
     let mut headers = BTreeMap::new();
     for line in lines {

@@ -1,10 +1,11 @@
-//! Generates the configuration files of coding agents that run under `evermint agent run`. These files hold the
-//! settings that environment variables cannot provide.
+//! Generates the configuration files of coding agents that run under `evermint agent run`. These
+//! files hold the settings that environment variables cannot provide.
 
 use anyhow::Result;
 use serde_json::{Value, json};
 
-/// The URL at which the Evermint agent serves model calls. Unlike its IP address and port, it is the same in each run.
+/// The URL at which the Evermint agent serves model calls. Unlike its IP address and port, it is
+/// the same in each run.
 const INFERENCE_URL: &str = "https://inference.local/v1";
 
 /// A coding agent. Each has a page in `docs/guides/agents`.
@@ -34,7 +35,8 @@ impl CodingAgent {
         }
     }
 
-    /// The configuration that sends model calls to the routes; `None` if variables are always enough.
+    /// The configuration that sends model calls to the routes; `None` if variables are always
+    /// enough.
     pub(super) fn models(self, model: Option<&str>) -> Option<Value> {
         let mut settings = match self {
             Self::ClaudeCode => return None,

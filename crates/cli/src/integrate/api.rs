@@ -1,4 +1,5 @@
-//! Replaces the example API in a configuration from the manual with the API that accepts the provider's token.
+//! Replaces the example API in a configuration from the manual with the API that accepts the
+//! provider's token.
 
 use anyhow::{Context, Result};
 use evermint_core::profile::binding::Binding;
@@ -65,7 +66,8 @@ fn parse_destination(text: &str) -> Option<Binding> {
     })
 }
 
-/// Replaces the example API with `url`, or else with `endpoints`. Returns `None` if neither provides an API.
+/// Replaces the example API with `url`, or else with `endpoints`. Returns `None` if neither
+/// provides an API.
 pub(super) fn fill(text: &str, url: Option<&url::Url>, endpoints: &[Binding]) -> Option<String> {
     if text.contains(EXAMPLE_MCP_URL) {
         let first = endpoints.iter().find(|e| !e.host.contains('*'));

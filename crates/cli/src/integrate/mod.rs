@@ -1,8 +1,9 @@
 //! `evermint integrate`: the configuration with which another system gets its tokens from Evermint.
 //!
-//! Each service has a page in `docs/guides/integrations`. The first code block of the page is the configuration, with names
-//! of an example. This command prints it with the names of the caller. Coding agents get their tokens from
-//! `evermint agent run`; their pages are in `docs/guides/agents`.
+//! Each service has a page in `docs/guides/integrations`. The first code block of the page is the
+//! configuration, with names of an example. This command prints it with the names of the caller.
+//! Coding agents get their tokens from `evermint agent run`; their pages are in
+//! `docs/guides/agents`.
 
 mod agents;
 mod api;
@@ -42,7 +43,8 @@ docs/guides/integrations has a page for each service, and docs/guides/agents for
 /// The page of OpenShell's `token_grant`.
 const TOKEN_GRANT: &str = include_str!("../../../../docs/guides/integrations/openshell-spiffe.md");
 
-/// Longest wait for a provider's endpoints. With `--credential-key`, the command also works without a cluster.
+/// Longest wait for a provider's endpoints. With `--credential-key`, the command also works without
+/// a cluster.
 const ENDPOINTS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The systems that log in as a client.
@@ -61,7 +63,8 @@ pub struct IntegrateArgs {
     /// The system to configure.
     #[arg(value_enum)]
     system: System,
-    /// Name of the provider. Required for a service; for a coding agent, the provider of an MCP server.
+    /// Name of the provider. Required for a service; for a coding agent, the provider of an MCP
+    /// server.
     #[arg(long, value_name = "NAME", required_if_eq_any(SERVICES))]
     provider: Option<String>,
     /// Key of the credential. Needed only if the provider has several.
@@ -75,8 +78,8 @@ pub struct IntegrateArgs {
         required_if_eq_any(SERVICES)
     )]
     client_id: Option<String>,
-    /// URL of the MCP server, by default /mcp at the provider's host. For OpenShell: of the API, by default the
-    /// provider's endpoints.
+    /// URL of the MCP server, by default /mcp at the provider's host. For OpenShell: of the API, by
+    /// default the provider's endpoints.
     #[arg(long, value_name = "URL")]
     url: Option<url::Url>,
     /// For OpenShell: authenticate each sandbox with its SPIFFE token instead of a secret.
@@ -368,7 +371,8 @@ mod tests {
         scalars.collect()
     }
 
-    /// The words are those that YAML 1.1 reads as other types (yaml.org/type), and YAML's indicators.
+    /// The words are those that YAML 1.1 reads as other types (yaml.org/type), and YAML's
+    /// indicators.
     #[test]
     fn a_name_stays_text_in_yaml() {
         let long = "a word ".repeat(40);

@@ -1,14 +1,15 @@
 //! Turns an example from the manual into the user's own configuration, for `evermint integrate`.
 //!
-//! The example is the first code block of a page. Its gateway, provider, key and client are replaced with the user's
-//! values, which are quoted as YAML or the shell requires.
+//! The example is the first code block of a page. Its gateway, provider, key and client are
+//! replaced with the user's values, which are quoted as YAML or the shell requires.
 
 use saphyr_parser::{Event, Parser};
 use serde_saphyr::DoubleQuoted;
 
 use crate::helpers::source::quoted;
 
-/// The values to replace, in this order: gateway URL, gateway host, gateway port, provider, credential key, client id.
+/// The values to replace, in this order: gateway URL, gateway host, gateway port, provider,
+/// credential key, client id.
 pub(super) type TemplateValues<'a> = [&'a str; 6];
 
 /// The values that the examples in the manual use.
@@ -29,7 +30,8 @@ const PORT: &str = "7443";
 /// The lines around YAML in a shell script.
 const HERE_DOCUMENT: (&str, &str) = ("<<'EOF_PROFILE'\n", "EOF_PROFILE\n");
 
-/// Returns the first code block of `page`, with other names. It is YAML, or a script that writes a YAML file.
+/// Returns the first code block of `page`, with other names. It is YAML, or a script that writes a
+/// YAML file.
 pub(super) fn fill(page: &str, names: TemplateValues<'_>) -> String {
     let id = profile_id(names[3]);
     let [gateway, host, port, provider, key, client] = names;
@@ -51,7 +53,8 @@ pub(super) fn fill(page: &str, names: TemplateValues<'_>) -> String {
     format!("{before}{open}{document}{close}{after}")
 }
 
-/// An id that OpenShell accepts: lower-case words with hyphens, and not that of a built-in profile such as `github`.
+/// An id that OpenShell accepts: lower-case words with hyphens, and not that of a built-in profile
+/// such as `github`.
 fn profile_id(provider: &str) -> String {
     let words = provider.split(|c: char| !c.is_ascii_alphanumeric());
     let words: Vec<_> = words.filter(|word| !word.is_empty()).collect();
@@ -62,8 +65,8 @@ fn profile_id(provider: &str) -> String {
 
 /// Replaces the example's names in YAML, and keeps its layout and comments.
 ///
-/// Each scalar that contains a name is serialized again, so that it is quoted if necessary. This relies on the examples
-/// being ASCII, with the names in unquoted scalars of one line.
+/// Each scalar that contains a name is serialized again, so that it is quoted if necessary. This
+/// relies on the examples being ASCII, with the names in unquoted scalars of one line.
 fn fill_yaml(text: &str, names: [&str; 7]) -> String {
     let escaped = names.map(|name| name.escape_default().to_string());
     let comments = |text: &str| replace_names(text, escaped.each_ref().map(String::as_str));

@@ -1,7 +1,9 @@
-//! Prints the shell commands that make a cloud trust the cluster's identity tokens for one provider.
+//! Prints the shell commands that make a cloud trust the cluster's identity tokens for one
+//! provider.
 //!
-//! A cloud administrator runs these commands, but any editor of the workspace may have chosen the values in them, so
-//! every value is quoted. A value that the provider lacks is taken from a shell variable.
+//! A cloud administrator runs these commands, but any editor of the workspace may have chosen the
+//! values in them, so every value is quoted. A value that the provider lacks is taken from a shell
+//! variable.
 
 use std::collections::BTreeMap;
 
@@ -114,7 +116,8 @@ pub(super) async fn commands(
     }
 }
 
-/// The project whose APIs a provider calls. Google recommends keeping the identity pool in another one.
+/// The project whose APIs a provider calls. Google recommends keeping the identity pool in another
+/// one.
 async fn google_project(provider: &str, client: &ClientContext) -> Result<Option<String>> {
     let provider = queries::provider(provider, true, client)
         .await?
@@ -310,8 +313,8 @@ ant beta:organization:federation:rules create --name {name} --issuer-id "${{ISSU
         ))
     }
 
-    /// Prints the claims as plain values, for a verifier that has no command line tool. `step` says where to enter
-    /// them.
+    /// Prints the claims as plain values, for a verifier that has no command line tool. `step` says
+    /// where to enter them.
     fn values(&self, step: &str, audience: &str) -> String {
         let values = [
             ("iss", self.identity.issuer.as_str()),
@@ -330,7 +333,8 @@ ant beta:organization:federation:rules create --name {name} --issuer-id "${{ISSU
     }
 }
 
-/// Google never reads the issuer's URL once it has a copy of the keys, so a revoked key stays valid until this is run.
+/// Google never reads the issuer's URL once it has a copy of the keys, so a revoked key stays valid
+/// until this is run.
 const GOOGLE_KEY_REPLACEMENT: &str = r#"# Google uses this copy of the keys instead of the issuer's URL. If that URL is public, leave out --jwk-json-path.
 # Otherwise, print these commands again after each key rotation, and replace the copy:
 #   gcloud iam workload-identity-pools providers update-oidc "${AUDIENCE##*/}" --project="$PROJECT" --location=global \

@@ -39,10 +39,11 @@ pub enum KeysCommand {
         #[arg(long, value_name = "TIME", num_args = 0..=1, require_equals = true, default_missing_value = "5m")]
         wait: Option<Time>,
     },
-    /// Create a new key for signing sandbox tokens. Tokens of the old one stay valid until they expire.
+    /// Create a new key for signing sandbox tokens. Tokens of the old one stay valid until they
+    /// expire.
     RotateSigningKey {
-        /// Immediately invalidate all sandbox secrets, and all tokens signed with older keys. Every sandbox then needs a
-        /// new one.
+        /// Immediately invalidate all sandbox secrets, and all tokens signed with older keys. Every
+        /// sandbox then needs a new one.
         #[arg(long)]
         revoke: bool,
     },

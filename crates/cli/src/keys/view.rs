@@ -1,4 +1,5 @@
-//! The output of `evermint keys status`: tables of key-encryption keys (KEKs), data keys and signing keys.
+//! The output of `evermint keys status`: tables of key-encryption keys (KEKs), data keys and
+//! signing keys.
 
 use evermint_proto::v1;
 use evermint_report::page::{Cell, Page, Row, Tone, absolute};

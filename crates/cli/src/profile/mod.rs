@@ -28,7 +28,8 @@ pub enum ProfileCommand {
     /// List the profiles that the workspace can use, or search them.
     #[command(visible_alias = "ls")]
     List {
-        /// Only profiles with this text in their names, description, category, variables or strategies.
+        /// Only profiles with this text in their names, description, category, variables or
+        /// strategies.
         word: Option<String>,
         #[command(flatten)]
         scope: ScopeArgs,
@@ -72,8 +73,8 @@ pub struct ScopeArgs {
 
 #[derive(Args, Debug)]
 pub struct TextArgs {
-    /// Files with one or several documents; a directory for its *.yaml and *.yml files; - for standard input,
-    /// which is the default.
+    /// Files with one or several documents; a directory for its *.yaml and *.yml files; - for
+    /// standard input, which is the default.
     #[arg(value_name = "FILE")]
     files: Vec<PathBuf>,
     /// More files (repeatable).
@@ -130,7 +131,8 @@ async fn list(word: &str, scope: ScopeArgs, client: &ClientContext) -> Result<()
     })
 }
 
-/// Returns the profile for an id or alias. If several have that name, this is the one that shadows the others.
+/// Returns the profile for an id or alias. If several have that name, this is the one that shadows
+/// the others.
 pub async fn one(id: String, client: &ClientContext) -> Result<v1::GetProfileResponse> {
     let request = v1::GetProfileRequest {
         workspace: client.workspace.clone(),

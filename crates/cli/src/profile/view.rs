@@ -1,4 +1,5 @@
-//! The output of `evermint provider profile`: profiles, and the problems that their validation has found.
+//! The output of `evermint provider profile`: profiles, and the problems that their validation has
+//! found.
 
 use evermint_proto::v1;
 use evermint_report::page::{Page, Row};
@@ -51,7 +52,8 @@ impl Render for v1::Profile {
     }
 }
 
-/// Adds one line for each problem in the format of compilers, which editors can parse. The lines are never cut.
+/// Adds one line for each problem in the format of compilers, which editors can parse. The lines
+/// are never cut.
 fn render_findings(page: &mut Page, findings: &[v1::ProfileFinding]) {
     for p in findings {
         let position = match p.line {

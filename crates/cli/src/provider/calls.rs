@@ -18,7 +18,8 @@ use crate::profile;
 use crate::provider::minted::show_minted;
 use crate::refresh::mint_outcome::{KNOWN_TOKEN, WAIT, warn_if_failing};
 
-/// Returns the static credentials from the command line, and new expiries of credentials whose values stay.
+/// Returns the static credentials from the command line, and new expiries of credentials whose
+/// values stay.
 pub(crate) fn statics(
     values: BTreeMap<String, String>,
     ends: Vec<(String, u64)>,

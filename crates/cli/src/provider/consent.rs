@@ -1,4 +1,5 @@
-//! Asks the operator for confirmation before a command deletes a grant, which only a new login can bring back.
+//! Asks the operator for confirmation before a command deletes a grant, which only a new login can
+//! bring back.
 
 use anyhow::Result;
 use clap::Args;
@@ -35,7 +36,8 @@ impl ConsentArgs {
         Ok(())
     }
 
-    /// Asks for each of these providers that has a grant: in the credential `key`, or in any if that is empty.
+    /// Asks for each of these providers that has a grant: in the credential `key`, or in any if
+    /// that is empty.
     pub(crate) async fn ask_for(
         self,
         providers: &[String],

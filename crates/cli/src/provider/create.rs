@@ -1,4 +1,5 @@
-//! `evermint provider create`: registers a provider with credentials from the command line or from this machine.
+//! `evermint provider create`: registers a provider with credentials from the command line or from
+//! this machine.
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -56,24 +57,25 @@ struct NameArgs {
 pub struct ProviderCreateArgs {
     #[command(flatten)]
     name: NameArgs,
-    /// Type of the provider: the id or an alias of a profile, such as google-vertex-ai or vertex (see
-    /// `provider profile list`). It cannot be changed.
+    /// Type of the provider: the id or an alias of a profile, such as google-vertex-ai or vertex
+    /// (see `provider profile list`). It cannot be changed.
     #[arg(long, value_name = "TYPE")]
     r#type: String,
-    /// Mint without a stored key, using the cloud identity of the replicas' hosts or the cluster's own identity.
+    /// Mint without a stored key, using the cloud identity of the replicas' hosts or the cluster's
+    /// own identity.
     #[arg(long, value_parser = ["host", "cluster"], value_name = "WHOSE", conflicts_with = "from_existing")]
     identity: Option<String>,
     /// A plain setting (repeatable): KEY=VALUE, or a source as for --credential.
     #[arg(long, value_name = "KEY=VALUE")]
     config: Vec<KeyValue>,
-    /// A credential (repeatable): KEY=@FILE, KEY=- (standard input, once), KEY=env:NAME, or KEY alone for the
-    /// variable of that name. A key file, client secret or refresh token that the type knows stays in the
-    /// cluster and mints the tokens that sandboxes get; other values are served unchanged. KEY=VALUE works
-    /// too, but is visible in the shell's history and in `ps`.
+    /// A credential (repeatable): KEY=@FILE, KEY=- (standard input, once), KEY=env:NAME, or KEY
+    /// alone for the variable of that name. A key file, client secret or refresh token that the
+    /// type knows stays in the cluster and mints the tokens that sandboxes get; other values are
+    /// served unchanged. KEY=VALUE works too, but is visible in the shell's history and in `ps`.
     #[arg(long, value_name = "KEY=SOURCE")]
     credential: Vec<KeyValue>,
-    /// Expiry of a static credential (repeatable): 2026-07-16T00:00:00Z, milliseconds since 1970, or +1h; `KEY=never`
-    /// for none. After it, the credential is no longer served.
+    /// Expiry of a static credential (repeatable): 2026-07-16T00:00:00Z, milliseconds since 1970,
+    /// or +1h; `KEY=never` for none. After it, the credential is no longer served.
     #[arg(long, value_parser = end, value_name = "KEY=TIME", alias = "expires-at")]
     credential_expires_at: Vec<(String, u64)>,
     /// Serve a private key, client secret or refresh token to sandboxes unchanged.
@@ -95,7 +97,8 @@ pub struct ProviderCreateArgs {
 /// Options for minting, where the profile leaves a choice.
 #[derive(Args, Debug)]
 struct MintArgs {
-    /// The minted credential: the environment variable that sandboxes use. The default comes from the profile.
+    /// The minted credential: the environment variable that sandboxes use. The default comes from
+    /// the profile.
     #[arg(long, value_name = "KEY")]
     credential_key: Option<String>,
     /// The issuer's token endpoint, for types such as generic-oauth2.
@@ -107,12 +110,12 @@ struct MintArgs {
     /// A scope to request (repeatable); by default, the profile's scopes.
     #[arg(long, value_name = "SCOPE")]
     scope: Vec<String>,
-    /// How the issuer treats a reused refresh token: single-use, reusable or grace=30s. The default comes from the
-    /// profile.
+    /// How the issuer treats a reused refresh token: single-use, reusable or grace=30s. The default
+    /// comes from the profile.
     #[arg(long, value_parser = refresh::replay_policy, value_name = "POLICY")]
     replay_policy: Option<v1::ReplayPolicy>,
-    /// Wait for the first token, for up to TIME. The exit code is 1 if the mint failed, and 3 if there was no outcome
-    /// in time.
+    /// Wait for the first token, for up to TIME. The exit code is 1 if the mint failed, and 3 if
+    /// there was no outcome in time.
     #[arg(
         long,
         value_name = "TIME",

@@ -1,5 +1,5 @@
-//! Finds credentials on an operator's machine: gcloud's application default credentials, key files of service accounts,
-//! and variables and files that a provider's profile names.
+//! Finds credentials on an operator's machine: gcloud's application default credentials, key files
+//! of service accounts, and variables and files that a provider's profile names.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -217,7 +217,8 @@ impl Discovered {
         self.values.is_empty() && self.refresh.is_none()
     }
 
-    /// Uses a grant for the first credential that the profile mints in this way. Environment variables have priority.
+    /// Uses a grant for the first credential that the profile mints in this way. Environment
+    /// variables have priority.
     fn take_grant(&mut self, profile: &Profile, grant: DiscoveredGrant) {
         let is_given = |key: &CredentialKey| self.values.contains_key(key.as_str());
         let all = profile.credentials.iter();

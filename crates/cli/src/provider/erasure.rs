@@ -1,5 +1,5 @@
-//! `--wait-erased`: waits until no replica's log contains the deleted secrets. The deletion itself is
-//! immediate.
+//! `--wait-erased`: waits until no replica's log contains the deleted secrets. The deletion itself
+//! is immediate.
 
 use anyhow::Result;
 use clap::Args;
@@ -14,8 +14,8 @@ use crate::common::wait_until_none;
 /// Options of delete commands.
 #[derive(Args, Debug)]
 pub struct ErasureArgs {
-    /// Erase the encrypted copies of the deleted secrets from every replica's disk now, and wait up to TIME (default
-    /// 30s).
+    /// Erase the encrypted copies of the deleted secrets from every replica's disk now, and wait up
+    /// to TIME (default 30s).
     #[arg(long, value_name = "TIME", num_args = 0..=1, require_equals = true, default_missing_value = "30s")]
     wait_erased: Option<Time>,
 }
@@ -25,7 +25,8 @@ impl ErasureArgs {
     pub async fn wait(&self, done: &Deletions, client: &ClientContext) -> Result<()> {
         let deleted = done.deletions.iter().filter(|d| d.deleted);
 
-        // A revocation keeps its secrets until it has finished, so the log has to be erased up to that position.
+        // A revocation keeps its secrets until it has finished, so the log has to be erased up to
+        // that position.
         let revocations_end = |d: &Deletion| d.revocations.iter().map(|r| r.ended_position).max();
         let newest = deleted
             .map(|d| d.position.max(revocations_end(d).unwrap_or(0)))

@@ -13,7 +13,8 @@ use crate::common::context::ClientContext;
 use crate::common::queries;
 use crate::refresh::mint_outcome::{MintOutcome, wait_for_mint};
 
-/// Waits for the first tokens of the credentials that are being minted, and shows the provider with them.
+/// Waits for the first tokens of the credentials that are being minted, and shows the provider with
+/// them.
 pub async fn show_minted(
     done: &str,
     mut written: v1::GetProviderResponse,
@@ -51,7 +52,8 @@ pub async fn show_minted(
 
     let mut code = ExitCode::SUCCESS;
     for (outcome, status) in unminted {
-        // New material that is stored, and that the issuer could not be asked about, has not been refused.
+        // New material that is stored, and that the issuer could not be asked about, has not been
+        // refused.
         let is_outage = matches!(
             status.verdict(),
             v1::Verdict::Retrying | v1::Verdict::Throttled

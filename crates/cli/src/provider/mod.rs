@@ -47,7 +47,8 @@ pub enum ProviderCommand {
     /// Register a provider.
     #[command(visible_alias = "add", after_help = create::EXAMPLES)]
     Create(Box<ProviderCreateArgs>),
-    /// Log in at the issuer and store the grant in the cluster. Run it again if the grant expires or is revoked.
+    /// Log in at the issuer and store the grant in the cluster. Run it again if the grant expires
+    /// or is revoked.
     #[command(after_help = login::EXAMPLES)]
     Login(Box<login::LoginArgs>),
     /// Show a provider and its credentials.

@@ -25,7 +25,8 @@ use crate::refresh::mint_outcome::WAIT;
 pub struct ProviderUpdateArgs {
     /// Name within the workspace.
     name: String,
-    /// Replace the stored key with a host or cluster identity. The key is kept until the identity has minted a token.
+    /// Replace the stored key with a host or cluster identity. The key is kept until the identity
+    /// has minted a token.
     #[arg(long, value_parser = ["host", "cluster"], value_name = "WHOSE")]
     identity: Option<String>,
     /// A setting to add or replace (repeatable): KEY=VALUE, or a source as for --credential.
@@ -34,8 +35,8 @@ pub struct ProviderUpdateArgs {
     /// A setting to delete (repeatable).
     #[arg(long = "remove-config", alias = "delete-config", value_name = "KEY")]
     delete_config: Vec<String>,
-    /// A credential to add or replace (repeatable), as for `provider create`: a new key file or client secret
-    /// replaces the one that mints.
+    /// A credential to add or replace (repeatable), as for `provider create`: a new key file or
+    /// client secret replaces the one that mints.
     #[arg(long, value_name = "KEY=SOURCE")]
     credential: Vec<KeyValue>,
     /// A static credential to delete (repeatable).
@@ -45,7 +46,8 @@ pub struct ProviderUpdateArgs {
         value_name = "KEY"
     )]
     delete_credential: Vec<String>,
-    /// Expiry of a static credential (repeatable), as for `provider create`; `KEY=never` removes it.
+    /// Expiry of a static credential (repeatable), as for `provider create`; `KEY=never` removes
+    /// it.
     #[arg(long, value_parser = end, value_name = "KEY=TIME", alias = "expires-at")]
     credential_expires_at: Vec<(String, u64)>,
     /// Serve a private key, client secret or refresh token to sandboxes unchanged.
@@ -62,8 +64,8 @@ pub struct ProviderUpdateArgs {
     if_version: Option<u64>,
     #[command(flatten)]
     google: GoogleArgs,
-    /// Replace the credentials with what this machine has now, as `provider create` would. This also switches to the
-    /// current account of gcloud, az or aws.
+    /// Replace the credentials with what this machine has now, as `provider create` would. This
+    /// also switches to the current account of gcloud, az or aws.
     #[arg(long, conflicts_with_all = OTHER_CHANGES)]
     from_existing: bool,
 }

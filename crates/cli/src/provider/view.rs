@@ -1,4 +1,5 @@
-//! The output of `evermint provider`: a table row per provider, and the details of one with its credentials.
+//! The output of `evermint provider`: a table row per provider, and the details of one with its
+//! credentials.
 
 use evermint_proto::v1;
 use evermint_report::page::{Cell, Page, Row, absolute};

@@ -1,6 +1,7 @@
 //! Waits for the outcome of a mint that an operator requested.
 //!
-//! The cluster mints in the background, so the outcome is derived by polling the status of the refresh.
+//! The cluster mints in the background, so the outcome is derived by polling the status of the
+//! refresh.
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -75,8 +76,8 @@ impl MintOutcome {
         }
     }
 
-    /// Returns the outcome of the mint that was requested with the configuration `epoch`; `None` while it is
-    /// open.
+    /// Returns the outcome of the mint that was requested with the configuration `epoch`; `None`
+    /// while it is open.
     pub(crate) fn from_status(status: &v1::RefreshStatus, epoch: u64) -> Option<Self> {
         if status.authorization_epoch != epoch {
             return Some(Self::Voided);
@@ -96,8 +97,9 @@ impl MintOutcome {
     }
 }
 
-/// Whether a mint decides on the change at `position`, given the `status` in the response to it. A new grant, or a new request for the
-/// stored one, is given up if it does not mint. With a fast issuer, that can happen before the gateway has responded.
+/// Whether a mint decides on the change at `position`, given the `status` in the response to it. A
+/// new grant, or a new request for the stored one, is given up if it does not mint. With a fast
+/// issuer, that can happen before the gateway has responded.
 pub(super) fn is_tested(status: &v1::RefreshStatus, position: u64) -> bool {
     let mut rejected = status.rejected_change.iter();
     status.on_trial
@@ -106,14 +108,14 @@ pub(super) fn is_tested(status: &v1::RefreshStatus, position: u64) -> bool {
         || rejected.any(|change| change.position == position)
 }
 
-/// Whether a ticket with another reason has taken the request over and has not minted yet. Its owner asked for it just
-/// before the request.
+/// Whether a ticket with another reason has taken the request over and has not minted yet. Its
+/// owner asked for it just before the request.
 fn is_taken_over(status: &v1::RefreshStatus, requested: &v1::RefreshStatus) -> bool {
     status.wanted() == v1::Reason::Retry && status.generation == requested.generation
 }
 
-/// Waits at most `bound` for the mint that was requested at `position`, and shows the progress on a terminal. `requested`
-/// is the status after the request. Returns the newest known status.
+/// Waits at most `bound` for the mint that was requested at `position`, and shows the progress on a
+/// terminal. `requested` is the status after the request. Returns the newest known status.
 pub(crate) async fn wait_for_mint(
     client: &ClientContext,
     requested: &v1::RefreshStatus,
@@ -180,7 +182,8 @@ pub(crate) async fn wait_for_mint(
     ))
 }
 
-/// Warns about failures that a command has not caused, and that therefore do not decide its exit code.
+/// Warns about failures that a command has not caused, and that therefore do not decide its exit
+/// code.
 pub(crate) fn warn_if_failing(status: &v1::RefreshStatus) {
     if status.failures > 0 {
         note(&format!(

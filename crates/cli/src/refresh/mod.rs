@@ -66,7 +66,8 @@ pub enum RefreshCommand {
     /// The same as `provider rotate`.
     #[command(hide = true)]
     Rotate(RefreshRotateArgs),
-    /// Stop refreshing a credential and delete its material. The current token is served until it expires.
+    /// Stop refreshing a credential and delete its material. The current token is served until it
+    /// expires.
     #[command(visible_alias = "rm")]
     Delete(RefreshDeleteArgs),
     /// Show a response of the issuer that could not be read. It may contain a new refresh token.
@@ -85,8 +86,8 @@ pub struct ConfigureArgs {
     /// The credential: the environment variable that sandboxes use.
     #[arg(long, value_name = "KEY")]
     credential_key: String,
-    /// Strategy: one of the provider's profile, such as oauth2-refresh-token (see `provider profile show`);
-    /// the profile's default if not given.
+    /// Strategy: one of the provider's profile, such as oauth2-refresh-token (see
+    /// `provider profile show`); the profile's default if not given.
     #[arg(long, value_name = "STRATEGY", conflicts_with = "google")]
     strategy: Option<String>,
     #[command(flatten)]
@@ -100,16 +101,17 @@ pub struct ConfigureArgs {
     /// A scope to request (repeatable); by default, the profile's scopes.
     #[arg(long, value_name = "SCOPE")]
     scope: Vec<String>,
-    /// Material, such as client_id=… (repeatable): KEY=VALUE, or a source as for --secret-material. Known
-    /// secrets are also treated as secret here.
+    /// Material, such as client_id=… (repeatable): KEY=VALUE, or a source as for --secret-material.
+    /// Known secrets are also treated as secret here.
     #[arg(long, value_name = "KEY=VALUE")]
     material: Vec<KeyValue>,
-    /// Secret material (repeatable): KEY=@FILE, KEY=- (standard input, once), KEY=env:NAME, or KEY alone for
-    /// the variable of that name. A line break at the end is removed. KEY=VALUE works too, but is visible in
-    /// the shell's history and in `ps`.
+    /// Secret material (repeatable): KEY=@FILE, KEY=- (standard input, once), KEY=env:NAME, or KEY
+    /// alone for the variable of that name. A line break at the end is removed. KEY=VALUE works
+    /// too, but is visible in the shell's history and in `ps`.
     #[arg(long, value_name = "KEY=SOURCE")]
     secret_material: Vec<KeyValue>,
-    /// Secret material from the environment (repeatable); by default, the variable has the name of the key.
+    /// Secret material from the environment (repeatable); by default, the variable has the name of
+    /// the key.
     #[arg(long, value_name = "KEY[=VARIABLE]")]
     secret_material_env: Vec<String>,
     /// Treat this --material as secret (repeatable).
@@ -119,15 +121,16 @@ pub struct ConfigureArgs {
     /// secret_access_key=AWS_SECRET_ACCESS_KEY.
     #[arg(long, value_name = "OUTPUT=KEY")]
     mint_output: Vec<KeyValue>,
-    /// Expiry of an item of material, such as a client secret (repeatable). The status warns before it:
-    /// client_secret=2027-01-31T00:00:00Z.
+    /// Expiry of an item of material, such as a client secret (repeatable). The status warns before
+    /// it: client_secret=2027-01-31T00:00:00Z.
     #[arg(long, value_parser = end, value_name = "KEY=TIME")]
     material_expires_at: Vec<(String, u64)>,
     /// Expiry of the current value, if known: 2026-07-16T00:00:00Z, milliseconds, or +1h.
     #[arg(long, value_parser = moment, value_name = "TIME")]
     credential_expires_at: Option<u64>,
-    /// How the issuer treats a reused refresh token: `single-use` (a second use may revoke the grant), `reusable` (it
-    /// keeps working), or `grace=30s` (it works that long). The default comes from the profile.
+    /// How the issuer treats a reused refresh token: `single-use` (a second use may revoke the
+    /// grant), `reusable` (it keeps working), or `grace=30s` (it works that long). The default
+    /// comes from the profile.
     #[arg(long, value_parser = replay_policy, value_name = "POLICY")]
     replay_policy: Option<v1::ReplayPolicy>,
     /// How long before its expiry a token is replaced; calculated from its lifetime if not given.
@@ -139,8 +142,8 @@ pub struct ConfigureArgs {
     /// Maximum token lifetime.
     #[arg(long, value_name = "TIME")]
     max_lifetime: Option<Time>,
-    /// Wait for the first mint; the exit codes are those of `rotate`. The replacement of a working grant
-    /// always waits.
+    /// Wait for the first mint; the exit codes are those of `rotate`. The replacement of a working
+    /// grant always waits.
     #[arg(
         long,
         value_name = "TIME",
@@ -172,8 +175,8 @@ pub struct RefreshRotateArgs {
     credential_key: Option<String>,
     #[command(flatten)]
     selection: SelectionArgs,
-    /// Wait for the outcome, for up to TIME. The exit code is 0 if a value was minted, 1 if the mint or a revocation
-    /// failed, and 3 if there was no outcome in time or the mint is in doubt.
+    /// Wait for the outcome, for up to TIME. The exit code is 0 if a value was minted, 1 if the
+    /// mint or a revocation failed, and 3 if there was no outcome in time or the mint is in doubt.
     #[arg(
         long,
         value_name = "TIME",
@@ -182,8 +185,8 @@ pub struct RefreshRotateArgs {
         default_missing_value = "60s"
     )]
     wait: Option<Time>,
-    /// Revoke the old token at the issuer (RFC 7009) this long after the new one is available (default 5m). The delay
-    /// gives sandboxes time to switch.
+    /// Revoke the old token at the issuer (RFC 7009) this long after the new one is available
+    /// (default 5m). The delay gives sandboxes time to switch.
     #[arg(
         long,
         value_name = "AFTER",
@@ -370,8 +373,8 @@ pub async fn configure(args: ConfigureArgs, client: &ClientContext) -> Result<Ex
     Ok(ExitCode::SUCCESS)
 }
 
-/// Waits for the mint that was requested at the position of `view`, and for the revocations that are due within `wait`.
-/// Shows their outcome.
+/// Waits for the mint that was requested at the position of `view`, and for the revocations that
+/// are due within `wait`. Shows their outcome.
 async fn await_mint(
     client: &ClientContext,
     mut view: RefreshView,
@@ -454,8 +457,8 @@ pub async fn rotate(args: RefreshRotateArgs, client: &ClientContext) -> Result<E
     Ok(ExitCode::SUCCESS)
 }
 
-/// Shows an issuer's response that the cluster could not parse. Only the replica that received it has it, so every
-/// gateway is asked, whatever error the previous one returned.
+/// Shows an issuer's response that the cluster could not parse. Only the replica that received it
+/// has it, so every gateway is asked, whatever error the previous one returned.
 async fn show_unread_response(args: ResponseArgs, client: &ClientContext) -> Result<()> {
     let request = v1::GetUnreadResponseRequest {
         workspace: client.workspace.clone(),

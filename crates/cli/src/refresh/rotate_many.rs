@@ -1,5 +1,5 @@
-//! `evermint provider rotate --all`, `--problems` and `--restored`: requests a mint for many credentials, and
-//! optionally waits for all outcomes.
+//! `evermint provider rotate --all`, `--problems` and `--restored`: requests a mint for many
+//! credentials, and optionally waits for all outcomes.
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -41,8 +41,8 @@ pub struct SelectionArgs {
     /// Rotate the credentials that `refresh status --problems` shows.
     #[arg(long)]
     problems: bool,
-    /// Rotate the credentials that `cluster recover` or `cluster restore` stopped. Their single-use refresh tokens
-    /// are sent, so be sure that nothing has used them since.
+    /// Rotate the credentials that `cluster recover` or `cluster restore` stopped. Their single-use
+    /// refresh tokens are sent, so be sure that nothing has used them since.
     #[arg(long)]
     restored: bool,
     /// Select from all workspaces.
@@ -67,7 +67,8 @@ struct Rotation {
     outcome: MintOutcome,
     /// Why there is no new token; empty if it is not known.
     cause: String,
-    /// The authorization epoch at the time of the request. If it changes, the refresh was reconfigured.
+    /// The authorization epoch at the time of the request. If it changes, the refresh was
+    /// reconfigured.
     #[serde(skip)]
     epoch: u64,
 }
@@ -160,7 +161,8 @@ async fn request(selected: &[v1::RefreshStatus], client: &ClientContext) -> Resu
     Ok(rotations)
 }
 
-/// Waits for the outcomes. Issuers' rate limits can make a large selection take long, so each outcome extends the wait.
+/// Waits for the outcomes. Issuers' rate limits can make a large selection take long, so each
+/// outcome extends the wait.
 async fn wait_for_outcomes(
     rotations: &mut [Rotation],
     workspaces: &ListArgs,

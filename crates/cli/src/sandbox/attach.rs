@@ -1,6 +1,7 @@
 //! `evermint sandbox attach`: gives a sandbox the tokens of a provider.
 //!
-//! The *terms* of an attachment are its optional restrictions: a narrowed token, access rules, and renamed variables.
+//! The *terms* of an attachment are its optional restrictions: a narrowed token, access rules, and
+//! renamed variables.
 
 use std::time::Duration;
 
@@ -64,8 +65,8 @@ pub(crate) async fn attach(args: AttachArgs, client: &ClientContext) -> Result<(
     client.out.report(&done(answer.attached), &answer)
 }
 
-/// Attaches a provider on these terms, and waits for its narrowed token. The cluster rolls back a narrowing that the
-/// issuer refuses.
+/// Attaches a provider on these terms, and waits for its narrowed token. The cluster rolls back a
+/// narrowing that the issuer refuses.
 pub(crate) async fn set(
     client: &ClientContext,
     sandbox: &str,
@@ -85,7 +86,8 @@ pub(crate) async fn set(
         evermint_process::stdio::note(&format!("warning: {warning}"));
     }
 
-    // Only a narrowed attachment has a token of its own, whose first mint may be unfinished or may have failed.
+    // Only a narrowed attachment has a token of its own, whose first mint may be unfinished or may
+    // have failed.
     let mut attachments = answer
         .sandbox
         .iter()

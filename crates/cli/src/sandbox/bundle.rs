@@ -1,5 +1,5 @@
-//! The output of `evermint sandbox bundle` and `watch`: the routes, tokens and variables that a sandbox receives.
-//! Tokens are shown only with `--reveal`.
+//! The output of `evermint sandbox bundle` and `watch`: the routes, tokens and variables that a
+//! sandbox receives. Tokens are shown only with `--reveal`.
 
 use std::collections::BTreeMap;
 

@@ -13,7 +13,8 @@ use crate::common::out::Render;
 pub struct CallsArgs {
     /// The sandbox's name.
     sandbox: String,
-    /// Show only this number of calls. The cluster keeps the newest 200; `evermint agent --call-log` writes all.
+    /// Show only this number of calls. The cluster keeps the newest 200;
+    /// `evermint agent --call-log` writes all.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..), value_name = "N")]
     limit: Option<u32>,
 }

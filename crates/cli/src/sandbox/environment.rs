@@ -1,5 +1,5 @@
-//! The environment of a sandbox: its variables, their providers, and the endpoints to which their values may be sent.
-//! Secret values are shown only with `--reveal`.
+//! The environment of a sandbox: its variables, their providers, and the endpoints to which their
+//! values may be sent. Secret values are shown only with `--reveal`.
 
 use evermint_proto::json::Date;
 use evermint_proto::v1;

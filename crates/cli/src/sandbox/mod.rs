@@ -84,18 +84,21 @@ pub struct SandboxCreateArgs {
     /// Delete the sandbox and its narrowed tokens after this time.
     #[arg(long, value_name = "TIME")]
     ttl: Option<Time>,
-    /// Let the sandbox reach only these hosts through an agent, besides the APIs of its providers (repeatable). A * stands
-    /// for one label and ** for several, and `none` allows no host. The list cannot be changed.
+    /// Let the sandbox reach only these hosts through an agent, besides the APIs of its providers
+    /// (repeatable). A * stands for one label and ** for several, and `none` allows no host. The
+    /// list cannot be changed.
     #[arg(long, value_delimiter = ',', value_name = "HOST[:PORT]")]
     allow_host: Vec<String>,
-    /// Let the sandbox authenticate with identity tokens from this OpenID issuer, such as a Kubernetes cluster.
+    /// Let the sandbox authenticate with identity tokens from this OpenID issuer, such as a
+    /// Kubernetes cluster.
     #[arg(long, requires = "audience", requires = "claim", value_name = "URL")]
     issuer: Option<String>,
-    /// A claim that identity tokens must have (repeatable). A trailing * in the value matches any suffix.
+    /// A claim that identity tokens must have (repeatable). A trailing * in the value matches any
+    /// suffix.
     #[arg(long, requires = "issuer", value_parser = claim, value_name = "CLAIM=VALUE")]
     claim: Vec<(String, String)>,
-    /// Accept identity tokens only in requests that name this workspace. Needed if another workspace accepts
-    /// the same tokens.
+    /// Accept identity tokens only in requests that name this workspace. Needed if another
+    /// workspace accepts the same tokens.
     #[arg(long, requires = "issuer")]
     require_workspace: bool,
     /// Required audience of identity tokens.
@@ -124,8 +127,8 @@ pub struct BundleArgs {
     /// Wait until the gateway has this generation, or the log position of a write.
     #[arg(long, value_name = "GENERATION")]
     min_generation: Option<u64>,
-    /// Warn about tokens with less than this time left. Evermint may refresh them early if they are past half of
-    /// their lifetime, but the command does not wait for that.
+    /// Warn about tokens with less than this time left. Evermint may refresh them early if they are
+    /// past half of their lifetime, but the command does not wait for that.
     #[arg(long, value_name = "TIME")]
     min_ttl: Option<Time>,
     #[command(flatten)]
@@ -194,7 +197,8 @@ async fn create(args: SandboxCreateArgs, client: &ClientContext) -> Result<()> {
     client.out.report(&done, &register(client, request).await?)
 }
 
-/// Creates a sandbox. If an older replica has ignored a part of the request, the sandbox is deleted again.
+/// Creates a sandbox. If an older replica has ignored a part of the request, the sandbox is deleted
+/// again.
 pub(crate) async fn register(
     client: &ClientContext,
     request: v1::CreateSandboxRequest,
@@ -302,8 +306,8 @@ async fn bundle(args: BundleArgs, client: &ClientContext) -> Result<()> {
     Ok(())
 }
 
-/// Registers a sandbox if the workspace has none yet, with the providers of all routes, so that a new user
-/// sees a bundle. Later, an unknown name is an error.
+/// Registers a sandbox if the workspace has none yet, with the providers of all routes, so that a
+/// new user sees a bundle. Later, an unknown name is an error.
 async fn register_first(name: &str, client: &ClientContext) -> Result<bool> {
     let request = v1::ListSandboxesRequest {
         workspace: client.workspace.clone(),
@@ -344,8 +348,8 @@ async fn environment(args: EnvironmentArgs, client: &ClientContext) -> Result<()
     client.out.show(&shown)
 }
 
-/// Prints each new bundle of a sandbox. When a stream ends, it continues at the next replica, and asks for at least the
-/// newest generation seen, so that it never goes back in time.
+/// Prints each new bundle of a sandbox. When a stream ends, it continues at the next replica, and
+/// asks for at least the newest generation seen, so that it never goes back in time.
 async fn watch(args: WatchArgs, client: &ClientContext) -> Result<()> {
     let mut request = v1::WatchBundleRequest {
         sandbox: args.sandbox,

@@ -1,4 +1,5 @@
-//! The options that restrict how a sandbox uses a provider: narrowing, renamed variables and access rules.
+//! The options that restrict how a sandbox uses a provider: narrowing, renamed variables and access
+//! rules.
 //!
 //! A value applies to all providers of the command, or to one if it begins with `PROVIDER:`.
 
@@ -19,19 +20,22 @@ use crate::common::value::{KeyValue, ValueReader, unique};
 /// The terms on which a sandbox uses a provider.
 #[derive(Args, Debug)]
 pub(crate) struct AttachmentArgs {
-    /// Give the sandbox a token of its own, which the issuer restricts: KEY=VALUE or KEY=@FILE (repeatable). The
-    /// provider's profile says which keys there are, such as repositories, permissions, policy and scope.
+    /// Give the sandbox a token of its own, which the issuer restricts: KEY=VALUE or KEY=@FILE
+    /// (repeatable). The provider's profile says which keys there are, such as repositories,
+    /// permissions, policy and scope.
     #[arg(long, value_name = "KEY=VALUE")]
     narrow: Vec<Scoped<KeyValue>>,
-    /// Rename one of the provider's variables in the sandbox, so that you can attach two providers of the same type
-    /// (repeatable).
+    /// Rename one of the provider's variables in the sandbox, so that you can attach two providers
+    /// of the same type (repeatable).
     #[arg(long, value_name = "NAME=NEW_NAME")]
     variable: Vec<Scoped<Renaming>>,
-    /// The methods that the agent allows with the provider's tokens: read-only is GET, HEAD and OPTIONS; read-code
-    /// adds fetches of git and Git LFS, and GraphQL queries; read-write adds POST, PUT, PATCH and WebSocket.
+    /// The methods that the agent allows with the provider's tokens: read-only is GET, HEAD and
+    /// OPTIONS; read-code adds fetches of git and Git LFS, and GraphQL queries; read-write adds
+    /// POST, PUT, PATCH and WebSocket.
     #[arg(long, value_parser = LevelParser, value_name = "LEVEL")]
     access: Vec<Scoped<AccessLevel>>,
-    /// Allow only these requests, plus those that --access allows (repeatable). A * in PATH matches any text.
+    /// Allow only these requests, plus those that --access allows (repeatable). A * in PATH matches
+    /// any text.
     #[arg(long, alias = "rule", value_name = "'METHOD PATH'")]
     allow: Vec<Scoped<RequestPattern>>,
     /// Refuse these requests, even if another rule allows them (repeatable).
@@ -110,8 +114,8 @@ impl AttachmentArgs {
         self.scopes().next().is_none()
     }
 
-    /// Builds the attachment of each provider. A provider's own access level, narrowing or variable name overrides the
-    /// one given for all providers, while its own rules are added to theirs.
+    /// Builds the attachment of each provider. A provider's own access level, narrowing or variable
+    /// name overrides the one given for all providers, while its own rules are added to theirs.
     pub(crate) fn messages(&self, providers: &[String]) -> Result<Vec<v1::Attachment>> {
         if let Some(unknown) = self
             .scopes()

@@ -1,4 +1,5 @@
-//! The output of `evermint webhook`: one webhook with its new secret, or all of them with their delivery problems.
+//! The output of `evermint webhook`: one webhook with its new secret, or all of them with their
+//! delivery problems.
 
 use evermint_proto::v1;
 use evermint_report::page::{Cell, Page, Tone};
@@ -6,7 +7,8 @@ use serde::Serialize;
 
 use crate::common::out::Render;
 
-/// The answer of `webhook create` and `update`. It is not `Debug`, because it may contain the secret.
+/// The answer of `webhook create` and `update`. It is not `Debug`, because it may contain the
+/// secret.
 #[derive(Serialize)]
 pub(super) struct WebhookView {
     #[serde(skip_serializing_if = "String::is_empty")]

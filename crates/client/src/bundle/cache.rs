@@ -99,8 +99,9 @@ pub(crate) struct CachedBundle {
 }
 
 impl CachedBundle {
-    /// Whether `update` proves that the estimate of the cluster clock is ahead. That happens if an earlier update came from a
-    /// replica with a wrong clock, or if this machine's boot time has jumped.
+    /// Whether `update` proves that the estimate of the cluster clock is ahead. That happens if an
+    /// earlier update came from a replica with a wrong clock, or if this machine's boot time has
+    /// jumped.
     fn is_ahead_of(&self, update: &ReceivedUpdate, arrival: Arrival) -> bool {
         // Only a replica in contact with the leader knows the time better.
         if update.staleness > CLOCK_TOLERANCE {

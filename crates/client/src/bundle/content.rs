@@ -1,8 +1,9 @@
 //! Converts a bundle from its API messages to the form that this library serves, with secrets
 //! wrapped in [`Secret`]. A *reader* is the program that uses the library.
 //!
-//! The cluster sends a token with access rules in a separate field, `restricted_token` or `confined_token`, so that a
-//! reader which cannot enforce these rules never uses it. [`Enforcement`] says which fields this reader accepts.
+//! The cluster sends a token with access rules in a separate field, `restricted_token` or
+//! `confined_token`, so that a reader which cannot enforce these rules never uses it.
+//! [`Enforcement`] says which fields this reader accepts.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,14 +23,16 @@ use evermint_proto::v1::auth::Place;
 use crate::bundle::login_required::LoginRequired;
 use crate::placeholder::{Placeholders, SecretVariable};
 
-/// What a reader enforces, which decides the tokens that it may use. Each variant includes the previous one.
+/// What a reader enforces, which decides the tokens that it may use. Each variant includes the
+/// previous one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Enforcement {
     /// It gets only tokens without restrictions.
     Nothing,
     /// It checks the methods and paths of requests, and may use `restricted_token`.
     Rules,
-    /// It also enforces the allowed hosts and the details of model gateways, and may use `confined_token`.
+    /// It also enforces the allowed hosts and the details of model gateways, and may use
+    /// `confined_token`.
     Destinations,
 }
 
@@ -146,7 +149,8 @@ impl BundleContent {
     }
 }
 
-/// Treats the tokens for readers that enforce destinations like those for readers that enforce rules.
+/// Treats the tokens for readers that enforce destinations like those for readers that enforce
+/// rules.
 fn accept_confined(bundle: &mut v1::Bundle) {
     let routes = bundle
         .routes

@@ -5,8 +5,8 @@ use std::fmt;
 
 use evermint_proto::v1;
 
-/// The sandbox's user has no working grant at a connector. After the login, the client receives the token, and a running program
-/// needs no restart.
+/// The sandbox's user has no working grant at a connector. After the login, the client receives the
+/// token, and a running program needs no restart.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LoginRequired {

@@ -1,5 +1,5 @@
-//! The *bundle*: the current tokens and model routes of one sandbox. `cache` keeps the newest one, and `snapshot` is how programs
-//! read it.
+//! The *bundle*: the current tokens and model routes of one sandbox. `cache` keeps the newest one,
+//! and `snapshot` is how programs read it.
 
 pub(crate) mod cache;
 pub(crate) mod content;

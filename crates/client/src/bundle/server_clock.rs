@@ -1,5 +1,6 @@
-//! Estimates the *cluster clock*, the time that the replicas agree on and against which tokens expire. This machine's wall clock
-//! may be wrong, so the client uses only its monotonic boot time and the times in the replicas' messages.
+//! Estimates the *cluster clock*, the time that the replicas agree on and against which tokens
+//! expire. This machine's wall clock may be wrong, so the client uses only its monotonic boot time
+//! and the times in the replicas' messages.
 //!
 //! A message carries the cluster time of a moment between sending the request and receiving the
 //! message. At receipt, the cluster clock shows *at least* that time, and *at most* that time plus
@@ -11,7 +12,8 @@ use evermint_core::time::{MonoMs, UnixMs};
 /// An estimate of the cluster clock, as offsets from this machine's clock in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ServerClock {
-    /// Lower bound. It does not decrease, so a replica whose clock is behind cannot make an expired value valid again.
+    /// Lower bound. It does not decrease, so a replica whose clock is behind cannot make an expired
+    /// value valid again.
     floor: i64,
     /// Upper bound.
     latest: i64,
@@ -37,9 +39,9 @@ impl ServerClock {
         }
     }
 
-    /// Updates the estimate from a later message of a stream. Its sending time is unknown, so it can
-    /// only raise the estimate. If it does, the cluster clock was set ahead, and the estimate is too
-    /// low by the message's travel time until the next response.
+    /// Updates the estimate from a later message of a stream. Its sending time is unknown, so it
+    /// can only raise the estimate. If it does, the cluster clock was set ahead, and the estimate
+    /// is too low by the message's travel time until the next response.
     pub(crate) fn observe(self, received: MonoMs, server: UnixMs) -> Self {
         let floor = self.floor.max(offset(server, received));
         Self {
@@ -75,7 +77,8 @@ mod tests {
 
     const START: u64 = 1_800_000_000_000;
 
-    /// Checks the estimate at 100 s on this machine's clock, when the cluster clock shows `START` + 100 s.
+    /// Checks the estimate at 100 s on this machine's clock, when the cluster clock shows `START` +
+    /// 100 s.
     fn check(what: &str, steps: &[Step], expected_after_truth_ms: i64) {
         let mut clock = None;
         for step in steps {

@@ -3,8 +3,9 @@
 //! A snapshot has the bundle's `Credential`s and `Route`s, and for each of them a `Token` or the
 //! reason why there is none.
 //!
-//! A snapshot holds one version of the bundle, and never changes. But a token expires, and may be revoked while the client is out
-//! of contact. So every access to a secret checks the time again, on the client's estimate of the cluster's clock.
+//! A snapshot holds one version of the bundle, and never changes. But a token expires, and may be
+//! revoked while the client is out of contact. So every access to a secret checks the time again,
+//! on the client's estimate of the cluster's clock.
 //!
 //! A snapshot also hands out placeholders for child processes. A proxy *resolves* them in requests
 //! to the endpoints that each secret is *bound* to.
@@ -48,7 +49,8 @@ pub struct Snapshot {
     max_staleness: Duration,
     /// Why the cluster has taken the bundle away.
     pub(crate) end: Option<String>,
-    /// The hosts that the sandbox may reach; `None` if it has no such list. It is kept when the bundle is taken away.
+    /// The hosts that the sandbox may reach; `None` if it has no such list. It is kept when the
+    /// bundle is taken away.
     pub(crate) allowed_hosts: Option<Arc<[HostPattern]>>,
 }
 
@@ -85,8 +87,8 @@ impl Snapshot {
         }
     }
 
-    /// A snapshot with only this route, as `Inference/ResolveRoute` returns it. Its token never becomes
-    /// unusable, so use it at once.
+    /// A snapshot with only this route, as `Inference/ResolveRoute` returns it. Its token never
+    /// becomes unusable, so use it at once.
     pub fn of_route(route: evermint_proto::v1::ResolvedRoute) -> Self {
         Self::from_content(BundleContent {
             routes: vec![route.into()],
@@ -103,15 +105,16 @@ impl Snapshot {
         })
     }
 
-    /// The placeholders and settings of a bundle, as `Bundles/GetBundle` returns it. None of its tokens is usable.
+    /// The placeholders and settings of a bundle, as `Bundles/GetBundle` returns it. None of its
+    /// tokens is usable.
     pub fn without_tokens(bundle: evermint_proto::v1::Bundle) -> Self {
         let mut content = BundleContent::new(bundle, Enforcement::Destinations);
         content.bundle.expires_at_ms = Some(0);
         Self::from_content(content)
     }
 
-    /// A snapshot without a connection to the cluster. Its clock starts at zero, so no real expiry is reached, and it never becomes
-    /// stale.
+    /// A snapshot without a connection to the cluster. Its clock starts at zero, so no real expiry
+    /// is reached, and it never becomes stale.
     fn from_content(content: BundleContent) -> Self {
         let clock = Arc::new(SystemClock);
         let placeholders = Arc::new(content.placeholders(&Placeholders::default()));
@@ -125,7 +128,8 @@ impl Snapshot {
         Self::new(Some(held), placeholders, clock, Duration::MAX)
     }
 
-    /// Whether there is a bundle: false before the first one and after the cluster has ended the sandbox or its login.
+    /// Whether there is a bundle: false before the first one and after the cluster has ended the
+    /// sandbox or its login.
     pub fn is_ready(&self) -> bool {
         self.held.is_some()
     }
@@ -140,14 +144,15 @@ impl Snapshot {
         self.content().map_or("", |c| &c.bundle.sandbox_name)
     }
 
-    /// The user whose tokens the sandbox gets from connectors. Replicas before 0.1.5 do not send it.
+    /// The user whose tokens the sandbox gets from connectors. Replicas before 0.1.5 do not send
+    /// it.
     pub fn user(&self) -> Option<&str> {
         let user = self.content()?.bundle.user.as_str();
         (!user.is_empty()).then_some(user)
     }
 
-    /// Whether the sandbox's list of allowed hosts, if it has one, contains this endpoint. `host` is in lower case. The list
-    /// does not apply to the endpoints of credentials and routes.
+    /// Whether the sandbox's list of allowed hosts, if it has one, contains this endpoint. `host`
+    /// is in lower case. The list does not apply to the endpoints of credentials and routes.
     pub fn allows_host(&self, host: &str, port: u16) -> bool {
         let matches = |allowed: &HostPattern| {
             allowed.port.is_none_or(|only| only == port) && host_matches(&allowed.host, host)
@@ -157,13 +162,14 @@ impl Snapshot {
             .is_none_or(|list| list.iter().any(matches))
     }
 
-    /// The key for [`AgentConnection::report_calls`](crate::AgentConnection::report_calls). Empty without a bundle, and from
-    /// replicas before release 0.1.4.
+    /// The key for [`AgentConnection::report_calls`](crate::AgentConnection::report_calls). Empty
+    /// without a bundle, and from replicas before release 0.1.4.
     pub fn report_key(&self) -> &str {
         self.content().map_or("", |c| &c.bundle.report_key)
     }
 
-    /// The time until the sandbox ends; `None` if it has no end. The end needs no contact with the cluster.
+    /// The time until the sandbox ends; `None` if it has no end. The end needs no contact with the
+    /// cluster.
     pub fn remaining_lifetime(&self) -> Option<Duration> {
         let held = self.held.as_ref()?;
         Some(UnixMs(held.content.bundle.expires_at_ms?).since(self.now(held)))
@@ -177,8 +183,8 @@ impl Snapshot {
             .or(is_over.then_some("its time to live is over"))
     }
 
-    /// The log position of the bundle's newest change; `None` without a bundle. Never decreases from one snapshot of a client to
-    /// the next.
+    /// The log position of the bundle's newest change; `None` without a bundle. Never decreases
+    /// from one snapshot of a client to the next.
     pub fn generation(&self) -> Option<Position> {
         self.held.as_ref().map(|h| h.generation)
     }
@@ -261,13 +267,15 @@ impl Snapshot {
         self.placeholders.child_environment()
     }
 
-    /// Like [`child_environment`](Self::child_environment), with placeholders in the shapes that SDKs test for.
+    /// Like [`child_environment`](Self::child_environment), with placeholders in the shapes that
+    /// SDKs test for.
     pub fn shaped_environment(&self) -> BTreeMap<String, String> {
         self.placeholders.shaped_environment()
     }
 
-    /// Like [`shaped_environment`](Self::shaped_environment), with placeholders that stand for the newest value as long as
-    /// their provider is attached: after a new login or another configuration, and in each reader of this sandbox.
+    /// Like [`shaped_environment`](Self::shaped_environment), with placeholders that stand for the
+    /// newest value as long as their provider is attached: after a new login or another
+    /// configuration, and in each reader of this sandbox.
     pub fn lasting_environment(&self) -> BTreeMap<String, String> {
         self.placeholders.lasting_environment()
     }
@@ -317,8 +325,8 @@ impl Snapshot {
         held.clock.at(self.clock.read().boot)
     }
 
-    /// Decides whether a value that expires at `expires_at` may be used: neither it nor the sandbox has expired, and the bundle is
-    /// not stale. Returns the value's remaining lifetime.
+    /// Decides whether a value that expires at `expires_at` may be used: neither it nor the sandbox
+    /// has expired, and the bundle is not stale. Returns the value's remaining lifetime.
     fn usable(&self, expires_at: Option<UnixMs>) -> Result<Option<Duration>, Unusable> {
         let Some(held) = &self.held else {
             return Err(Unusable::Stale(Duration::MAX));
@@ -406,7 +414,8 @@ impl<'a> Route<'a> {
         Some(self.content.route.fallback_base_url.as_str()).filter(|url| !url.is_empty())
     }
 
-    /// Whether the path of a call follows the base URL directly, without a version such as `/v1` in between.
+    /// Whether the path of a call follows the base URL directly, without a version such as `/v1` in
+    /// between.
     pub fn base_url_is_exact(self) -> bool {
         self.content.route.base_url_is_exact
     }
@@ -416,12 +425,14 @@ impl<'a> Route<'a> {
         &self.content.route.query
     }
 
-    /// Headers for every call whose values are among the route's [`credentials`](Self::credentials).
+    /// Headers for every call whose values are among the route's
+    /// [`credentials`](Self::credentials).
     pub fn credential_headers(self) -> &'a [CredentialHeader] {
         &self.content.route.credential_headers
     }
 
-    /// For plain HTTP to another machine, the only networks to which calls may go, in CIDR notation.
+    /// For plain HTTP to another machine, the only networks to which calls may go, in CIDR
+    /// notation.
     pub fn plain_http_networks(self) -> Option<&'a [String]> {
         Some(&self.content.route.plain_http.as_ref()?.networks)
     }
@@ -506,7 +517,8 @@ impl<'a> Credential<'a> {
         &self.content.key
     }
 
-    /// The scopes with which its tokens are requested; empty for a static value, and from older replicas.
+    /// The scopes with which its tokens are requested; empty for a static value, and from older
+    /// replicas.
     pub fn scopes(self) -> &'a [String] {
         &self.content.scopes
     }
@@ -521,7 +533,8 @@ impl<'a> Credential<'a> {
         &self.content.rival_variables
     }
 
-    /// Whether the token is so new that the API may not know it yet, and may refuse it for that reason alone.
+    /// Whether the token is so new that the API may not know it yet, and may refuse it for that
+    /// reason alone.
     pub fn is_too_young(self) -> bool {
         let known = self.content.known_at.zip(self.snapshot.held.as_ref());
         known.is_some_and(|(at, held)| self.snapshot.now(held) < at)
@@ -542,7 +555,8 @@ impl<'a> Credential<'a> {
         self.content.access.as_ref()
     }
 
-    /// Whether this is an endpoint of the vendor that does not get the values, because they are used with a model gateway.
+    /// Whether this is an endpoint of the vendor that does not get the values, because they are
+    /// used with a model gateway.
     pub fn is_withheld_from(self, host: &str, port: u16) -> bool {
         let mut withheld = self.content.withheld_endpoints.iter();
         withheld.any(|endpoint| fits(endpoint, host, port))
@@ -624,7 +638,8 @@ impl<'a> Token<'a> {
         values.into_iter().flatten().map(|(k, v)| (k.as_str(), v))
     }
 
-    /// The version number of the value, which grows with each new one; `None` if the cluster serves no value.
+    /// The version number of the value, which grows with each new one; `None` if the cluster serves
+    /// no value.
     pub fn generation(self) -> Option<Generation> {
         self.slot.as_ref().ok().map(|t| t.generation)
     }

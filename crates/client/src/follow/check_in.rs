@@ -1,8 +1,9 @@
 //! The connection to the cluster that a shared agent has in its own name.
 //!
-//! One task sends a *check-in* to a replica every few seconds, and whenever there are records of calls to report. Its result tells
-//! the agent whether it can still reach a replica that has a leader, and so whether it can admit new sandboxes. A check-in carries
-//! the reports of many sandboxes, because all instances of an agent share the rate limit of one client.
+//! One task sends a *check-in* to a replica every few seconds, and whenever there are records of
+//! calls to report. Its result tells the agent whether it can still reach a replica that has a
+//! leader, and so whether it can admit new sandboxes. A check-in carries the reports of many
+//! sandboxes, because all instances of an agent share the rate limit of one client.
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
@@ -31,15 +32,17 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
 const BATCH_DELAY: Duration = Duration::from_millis(20);
 /// Time after a check-in that no replica has accepted.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// The agent counts as cut off after this long without reaching a replica that has a leader. That outlasts an election and a
-/// failover.
+/// The agent counts as cut off after this long without reaching a replica that has a leader. That
+/// outlasts an election and a failover.
 const CONTACT_TIMEOUT: Duration = Duration::from_secs(15);
 /// Most reports in one check-in.
 const REPORTS_MAX: usize = 256;
-/// No report is added to a check-in with this many calls and totals, so that it stays within a replica's request limit.
+/// No report is added to a check-in with this many calls and totals, so that it stays within a
+/// replica's request limit.
 const ENTRIES_MAX: usize = 800;
 
-/// Reports calls, and knows whether the cluster can be reached. It works until its last clone is dropped.
+/// Reports calls, and knows whether the cluster can be reached. It works until its last clone is
+/// dropped.
 #[derive(Clone, Debug)]
 pub struct AgentConnection {
     reports: mpsc::Sender<(v1::SandboxReport, Confirmation)>,
@@ -103,11 +106,12 @@ impl AgentConnection {
         }
     }
 
-    /// Adds calls to the record of the sandbox with this [key](crate::Snapshot::report_key), even if it was deleted. A report
-    /// may be repeated.
+    /// Adds calls to the record of the sandbox with this [key](crate::Snapshot::report_key), even
+    /// if it was deleted. A report may be repeated.
     ///
     /// # Errors
-    /// [`Error::Unanswered`], or [`Error::Refused`], which is also the result at replicas before release 0.1.4.
+    /// [`Error::Unanswered`], or [`Error::Refused`], which is also the result at replicas before
+    /// release 0.1.4.
     pub async fn report_calls(
         &self,
         report_key: &str,
@@ -171,8 +175,8 @@ impl CheckIns {
         }
     }
 
-    /// Tries the replica of the last check-in, and then all others, until one of them has a leader. Returns the most
-    /// informative result.
+    /// Tries the replica of the last check-in, and then all others, until one of them has a leader.
+    /// Returns the most informative result.
     async fn send_to_any(
         &mut self,
         request: &v1::CheckInRequest,
@@ -195,7 +199,8 @@ impl CheckIns {
         best
     }
 
-    /// Updates `best`: a response says more than a refusal, and a refusal says more than a network error.
+    /// Updates `best`: a response says more than a refusal, and a refusal says more than a network
+    /// error.
     async fn try_replica(
         &mut self,
         target: EndpointAddress,
@@ -243,8 +248,8 @@ impl CheckIns {
 
         match CallsClient::new(channel.clone()).check_in(request).await {
             Ok(response) => Ok(response.into_inner()),
-            // A replica of release 0.1.3 lacks the method. And for an agent without credentials, the older request has the
-            // clearer refusal.
+            // A replica of release 0.1.3 lacks the method. And for an agent without credentials,
+            // the older request has the clearer refusal.
             Err(status) if matches!(status.code(), Code::Unimplemented | Code::Unauthenticated) => {
                 self.test_credentials(channel).await?;
                 Ok(v1::CheckInResponse {
@@ -256,8 +261,8 @@ impl CheckIns {
         }
     }
 
-    /// Tests the agent's login without a check-in. It asks for a sandbox's tokens with an empty sandbox secret, which a replica
-    /// rejects as invalid only after it has accepted the agent.
+    /// Tests the agent's login without a check-in. It asks for a sandbox's tokens with an empty
+    /// sandbox secret, which a replica rejects as invalid only after it has accepted the agent.
     async fn test_credentials(&self, channel: Channel) -> Result<(), CallFailure> {
         let source = ShownSecret {
             secret: SANDBOX_SECRET_PREFIX.into(),

@@ -91,7 +91,8 @@ impl Connections {
         }
     }
 
-    /// Opens a stream, and waits for its first message. After a timeout, as in `call`, this client forgets the connection.
+    /// Opens a stream, and waits for its first message. After a timeout, as in `call`, this client
+    /// forgets the connection.
     pub(crate) async fn watch(
         &mut self,
         target: EndpointAddress,
@@ -124,7 +125,8 @@ impl Connections {
         }
     }
 
-    /// The connection to an endpoint. It is created if necessary, and connects at its first request.
+    /// The connection to an endpoint. It is created if necessary, and connects at its first
+    /// request.
     pub(crate) fn channel(&mut self, target: EndpointAddress) -> Result<Channel, CallFailure> {
         if let Some(channel) = self.channels.get(&target) {
             return Ok(channel.clone());

@@ -1,8 +1,9 @@
 //! The background task that keeps a client's bundle up to date.
 //!
-//! It streams or polls the bundle from one *endpoint* (an address of a replica), and moves to another when that fails. Each update
-//! is published as a new `Snapshot` for the program to read. In an outage, the last bundle stays. It is dropped only when the
-//! cluster says that the sandbox has lost its access.
+//! It streams or polls the bundle from one *endpoint* (an address of a replica), and moves to
+//! another when that fails. Each update is published as a new `Snapshot` for the program to read.
+//! In an outage, the last bundle stays. It is dropped only when the cluster says that the sandbox
+//! has lost its access.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,8 +41,8 @@ pub(crate) struct Driver {
     pub(crate) workspace: String,
     /// Decides which restricted tokens the program may use.
     pub(crate) enforcement: Enforcement,
-    /// The token with which the sandbox logs in, if a new one can be obtained after it has expired. Its expiry then does not drop
-    /// the bundle.
+    /// The token with which the sandbox logs in, if a new one can be obtained after it has expired.
+    /// Its expiry then does not drop the bundle.
     pub(crate) replaceable: Option<Arc<CurrentToken>>,
     pub(crate) max_staleness: Duration,
     pub(crate) clock: Arc<dyn Clock>,
@@ -99,7 +100,8 @@ impl Driver {
         }
     }
 
-    /// Switches back to the preferred endpoint if it responds and has a leader. Returns whether it did.
+    /// Switches back to the preferred endpoint if it responds and has a leader. Returns whether it
+    /// did.
     async fn fail_back(&mut self) -> bool {
         if Instant::now() < self.next_failback {
             return false;
@@ -187,7 +189,8 @@ impl Driver {
         search.start(&mut self.connections, wait)
     }
 
-    /// Acts on the response that a search has found. Returns whether that replica serves from now on.
+    /// Acts on the response that a search has found. Returns whether that replica serves from now
+    /// on.
     fn move_to(&mut self, found: Found) -> bool {
         let target = found.target;
         self.connections.channels.insert(target, found.channel);
@@ -423,8 +426,8 @@ impl Driver {
         Ok(())
     }
 
-    /// Publishes a new snapshot, and notifies subscribers if the content changed. `end` is the reason if the sandbox has lost its
-    /// access.
+    /// Publishes a new snapshot, and notifies subscribers if the content changed. `end` is the
+    /// reason if the sandbox has lost its access.
     fn publish(&mut self, change: CacheChange, end: Option<&str>) {
         let has_changed = change == CacheChange::Changed;
         let held = self.cache.held().cloned();
@@ -463,8 +466,9 @@ impl Driver {
         }
     }
 
-    /// Records that an endpoint failed, so that another one is tried. Also acts on what the failure says about the sandbox: it
-    /// drops the bundle if access has ended, and asks for another token if the current one was refused.
+    /// Records that an endpoint failed, so that another one is tried. Also acts on what the failure
+    /// says about the sandbox: it drops the bundle if access has ended, and asks for another token
+    /// if the current one was refused.
     fn on_endpoint_failure(&mut self, target: EndpointAddress, failure: CallFailure) {
         let endpoint = self.name(target);
         let cause = &failure.kind;
@@ -516,8 +520,9 @@ impl Driver {
         }
     }
 
-    /// Waits because every endpoint failed recently. If one of them refused the credentials and none accepted them, this drops the
-    /// bundle. It also passes a refusal on to `Client::wait_ready`.
+    /// Waits because every endpoint failed recently. If one of them refused the credentials and
+    /// none accepted them, this drops the bundle. It also passes a refusal on to
+    /// `Client::wait_ready`.
     async fn wait_for_backoff(&mut self, delay: Duration) {
         self.state.counters.blackouts.inc();
         self.scheduler.unreachable();

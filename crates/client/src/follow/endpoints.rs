@@ -1,8 +1,8 @@
-//! Selects the *endpoint*, one IP address of one of the replicas' URLs, for the client's next request. This is a state machine
-//! without IO.
+//! Selects the *endpoint*, one IP address of one of the replicas' URLs, for the client's next
+//! request. This is a state machine without IO.
 //!
-//! The client stays with the endpoint that served it last. After a failure it moves to another one immediately, and
-//! uses the failed one again only after an exponential backoff.
+//! The client stays with the endpoint that served it last. After a failure it moves to another one
+//! immediately, and uses the failed one again only after an exponential backoff.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -122,8 +122,8 @@ impl Endpoints {
 
     /// Selects the endpoint for a request at `now`.
     pub(crate) fn pick(&self, now: MonoMs) -> Selection {
-        // Among the endpoints without a running backoff, prefer few failures, then the current one, then the preferred
-        // URL.
+        // Among the endpoints without a running backoff, prefer few failures, then the current one,
+        // then the preferred URL.
         let best = self
             .known
             .iter()
@@ -142,8 +142,8 @@ impl Endpoints {
         }
     }
 
-    /// The preferred endpoint, if the client should try to fail back to it: another endpoint is in use, and the backoff
-    /// of the preferred one is over.
+    /// The preferred endpoint, if the client should try to fail back to it: another endpoint is in
+    /// use, and the backoff of the preferred one is over.
     pub(crate) fn better(&self, now: MonoMs) -> Option<EndpointAddress> {
         let preferred = self.preferred?;
         if self.current.is_none_or(|current| current.url == preferred) {

@@ -1,4 +1,5 @@
-//! Classifies the failed calls and streams with which a client asks the cluster for its sandbox's tokens.
+//! Classifies the failed calls and streams with which a client asks the cluster for its sandbox's
+//! tokens.
 //!
 //! It matters who produced an error. The gateway adds a reason code to its own. An error without
 //! one may come from a proxy or load balancer in between, and must not make the client drop its
@@ -18,8 +19,8 @@ pub(crate) const REASON: &str = "evermint-reason";
 pub(crate) const RETRY: &str = "grpc-retry-pushback-ms";
 /// The gateway's reason code for an expired token.
 const TOKEN_EXPIRED: &str = "token-expired";
-/// Reasons that prove that the sandbox was deleted or its token revoked. A replica that lags behind never gives them by
-/// mistake.
+/// Reasons that prove that the sandbox was deleted or its token revoked. A replica that lags behind
+/// never gives them by mistake.
 const ACCESS_ENDED_REASONS: [&str; 2] = ["token-revoked", "token-unknown"];
 /// Upper limit of the retry delay that a server can set.
 const RETRY_MAX: Duration = Duration::from_secs(60);
@@ -102,8 +103,8 @@ impl CallFailure {
 
     /// Classifies the status that ended a stream (`began`) or prevented it.
     pub(crate) fn from_stream(status: &Status, began: bool) -> Self {
-        // A status with a reason comes from a gateway. UNAVAILABLE before the stream began is a failed connection.
-        // Neither is a stream that a proxy has cut.
+        // A status with a reason comes from a gateway. UNAVAILABLE before the stream began is a
+        // failed connection. Neither is a stream that a proxy has cut.
         let is_classified_as_call =
             reason(status.metadata()).is_some() || (!began && status.code() == Code::Unavailable);
         // These codes may come from a proxy that authenticates by HTTP.
@@ -138,7 +139,8 @@ impl CallFailureKind {
         }
     }
 
-    /// The response, if a gateway has rejected the credentials. A proxy's rejection has no reason, and does not count.
+    /// The response, if a gateway has rejected the credentials. A proxy's rejection has no reason,
+    /// and does not count.
     pub(crate) fn refused_login(&self) -> Option<&PermanentError> {
         self.refusal().filter(|refusal| {
             refusal.reason.is_some()

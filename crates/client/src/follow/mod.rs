@@ -1,9 +1,10 @@
 //! Keeps the sandbox's bundle up to date, with failover between replicas.
 //!
-//! [`driver`] is the background task. It lets [`endpoints`] choose a replica, and [`scheduler`] choose between
-//! streaming and polling, and sends the requests through [`connections`]. [`failure`] classifies the errors. An
-//! *endpoint* is one IP address of one configured URL; [`lookup`] finds these addresses. [`search`]
-//! looks for another replica while the one in use has no leader.
+//! [`driver`] is the background task. It lets [`endpoints`] choose a replica, and [`scheduler`]
+//! choose between streaming and polling, and sends the requests through [`connections`].
+//! [`failure`] classifies the errors. An *endpoint* is one IP address of one configured URL;
+//! [`lookup`] finds these addresses. [`search`] looks for another replica while the one in use has
+//! no leader.
 
 pub(crate) mod check_in;
 pub(crate) mod connections;

@@ -18,8 +18,8 @@ use crate::follow::endpoints::EndpointAddress;
 use crate::follow::failure::CallFailure;
 use crate::follow::resolve::{Resolve, SystemResolver};
 
-/// Maximum number of clients in a group. Each has one stream open and sometimes sends a report, and a replica allows 512 concurrent
-/// streams per connection.
+/// Maximum number of clients in a group. Each has one stream open and sometimes sends a report, and
+/// a replica allows 512 concurrent streams per connection.
 const GROUP_MAX: usize = 128;
 /// How long the result of a lookup is used.
 const LOOKUP_AGE_MAX: Duration = Duration::from_secs(2);
@@ -41,7 +41,8 @@ pub(crate) struct Pool {
 pub(crate) struct Group(Mutex<HashMap<EndpointAddress, (Instant, Channel)>>);
 
 impl Pool {
-    /// Returns a group with room for one more client. Each client holds one `Arc`, so the strong count is its size.
+    /// Returns a group with room for one more client. Each client holds one `Arc`, so the strong
+    /// count is its size.
     pub(crate) fn join(&self) -> Arc<Group> {
         let mut groups = self.groups.lock().unwrap_or_else(PoisonError::into_inner);
         groups.retain(|group| group.strong_count() > 0);

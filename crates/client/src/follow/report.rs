@@ -1,4 +1,5 @@
-//! Sends reports to the cluster: that an API has rejected a token, and which calls a program has made.
+//! Sends reports to the cluster: that an API has rejected a token, and which calls a program has
+//! made.
 
 use std::fmt;
 use std::sync::Arc;
@@ -34,8 +35,8 @@ pub enum Report {
     Stuck,
 }
 
-/// The replica from which the client currently gets its tokens. The background task publishes it, so that reports and renewals of
-/// the sandbox's login use a replica that is known to work.
+/// The replica from which the client currently gets its tokens. The background task publishes it,
+/// so that reports and renewals of the sandbox's login use a replica that is known to work.
 #[derive(Clone)]
 pub(crate) struct ActiveEndpoint {
     pub(crate) channel: Channel,

@@ -1,4 +1,5 @@
-//! Decides how the client gets updates of its tokens: by a stream (*watch*), or by single requests (*calls*).
+//! Decides how the client gets updates of its tokens: by a stream (*watch*), or by single requests
+//! (*calls*).
 //!
 //! A stream is preferred, because changes arrive immediately. But some proxies cut long-lived
 //! streams, and the client then has to poll. An *endpoint* is one address of a gateway.
@@ -87,7 +88,8 @@ impl Scheduler {
         matches!(self.state, SchedulerState::Poll { .. })
     }
 
-    /// A call succeeded. If a stream to the endpoint had just ended early, that confirms that a proxy cut it.
+    /// A call succeeded. If a stream to the endpoint had just ended early, that confirms that a
+    /// proxy cut it.
     pub(crate) fn answered(&mut self, now: MonoMs) {
         if self.suspect {
             self.suspect = false;
@@ -109,7 +111,8 @@ impl Scheduler {
         self.state = SchedulerState::Poll { next, rewatch };
     }
 
-    /// A call failed. So the endpoint itself is down, and a stream that had just ended early was not cut by a proxy.
+    /// A call failed. So the endpoint itself is down, and a stream that had just ended early was
+    /// not cut by a proxy.
     pub(crate) fn unanswered(&mut self) {
         if self.suspect {
             self.suspect = false;
@@ -117,8 +120,8 @@ impl Scheduler {
         }
     }
 
-    /// A stream ended after `lifetime` without a status from a gateway. Returns whether a proxy may have cut it; the
-    /// driver then tests this with a call to the same endpoint.
+    /// A stream ended after `lifetime` without a status from a gateway. Returns whether a proxy may
+    /// have cut it; the driver then tests this with a call to the same endpoint.
     pub(crate) fn cut(&mut self, lifetime: Duration) -> bool {
         if lifetime >= self.timing.stream_min_lifetime {
             self.ended(lifetime);
@@ -130,7 +133,8 @@ impl Scheduler {
         }
     }
 
-    /// A stream ended after `lifetime` with a status from a gateway. A long-lived stream shows that streaming works.
+    /// A stream ended after `lifetime` with a status from a gateway. A long-lived stream shows that
+    /// streaming works.
     pub(crate) fn ended(&mut self, lifetime: Duration) {
         if lifetime >= self.timing.stream_min_lifetime {
             self.cuts = 0;
@@ -138,8 +142,8 @@ impl Scheduler {
         }
     }
 
-    /// No endpoint is available. Earlier cuts may then have been outages too, so they are forgotten, unless the call
-    /// that tests the last cut is still to come.
+    /// No endpoint is available. Earlier cuts may then have been outages too, so they are
+    /// forgotten, unless the call that tests the last cut is still to come.
     pub(crate) fn unreachable(&mut self) {
         if !self.suspect {
             self.cuts = 0;

@@ -26,7 +26,8 @@ enum Host {
 const SETTING: &str = "endpoints";
 
 impl Url {
-    /// Parses a URL. Plain `http` is allowed to this machine only, unless `allow_plaintext` is set: the responses contain secrets.
+    /// Parses a URL. Plain `http` is allowed to this machine only, unless `allow_plaintext` is set:
+    /// the responses contain secrets.
     pub(crate) fn parse(text: &str, allow_plaintext: bool) -> Result<Self, Error> {
         let wrong = |problem: &str| Error::setting(SETTING, format!("{text:?} {problem}"));
         let origin: Uri = text

@@ -8,8 +8,8 @@ use evermint_core::secret::Secret;
 use crate::login::token_file::TokenFile;
 use crate::login::token_source::{BoxError, TokenSource};
 
-/// The credentials of a client from `evermint client create --agent`. The default value is for a cluster without
-/// authentication.
+/// The credentials of a client from `evermint client create --agent`. The default value is for a
+/// cluster without authentication.
 #[derive(Clone, Debug, Default)]
 pub struct AgentLogin {
     /// Not needed with an identity token that only one client accepts.
@@ -19,7 +19,8 @@ pub struct AgentLogin {
 }
 
 impl AgentLogin {
-    /// The headers that authenticate the agent. The file is read each time, so that its secret can be rotated.
+    /// The headers that authenticate the agent. The file is read each time, so that its secret can
+    /// be rotated.
     pub(crate) async fn metadata(&self) -> Result<Vec<(&'static str, Secret)>, BoxError> {
         let id = self.client_id.as_deref();
         let mut metadata = Vec::from_iter(id.map(|id| ("evermint-agent-id", Secret::from(id))));
@@ -30,8 +31,8 @@ impl AgentLogin {
     }
 }
 
-/// A sandbox's secret that a program has presented to the agent, together with the agent's own credentials. The cluster requires
-/// both before it sends that sandbox's tokens.
+/// A sandbox's secret that a program has presented to the agent, together with the agent's own
+/// credentials. The cluster requires both before it sends that sandbox's tokens.
 pub(crate) struct ShownSecret {
     pub(crate) secret: Secret,
     pub(crate) agent: Arc<AgentLogin>,

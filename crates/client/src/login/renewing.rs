@@ -26,8 +26,8 @@ pub struct Issued {
     pub renew_in: Option<Duration>,
 }
 
-/// Fetches a token before the last one expires, and after it was refused. If that fails, the last one is used until it
-/// expires. Times are measured on the boot clock.
+/// Fetches a token before the last one expires, and after it was refused. If that fails, the last
+/// one is used until it expires. Times are measured on the boot clock.
 #[deprecated(note = "use `Builder::sandbox_token`, or implement `TokenSource`")]
 pub struct Renewing<F> {
     fetch: F,

@@ -1,12 +1,12 @@
 //! Renews the sandbox token. It is unrelated to the tokens for external APIs that the client
 //! receives in the bundle.
 //!
-//! A renewal does not invalidate the previous token. So a process that crashes between a renewal and
-//! the write to the file continues with the previous token, and several processes can start with one
-//! token.
+//! A renewal does not invalidate the previous token. So a process that crashes between a renewal
+//! and the write to the file continues with the previous token, and several processes can start
+//! with one token.
 //!
-//! The file is read at the start, and again only while the cluster rejects the current token. If two
-//! clients with a common file read every change, they would renew in an endless loop.
+//! The file is read at the start, and again only while the cluster rejects the current token. If
+//! two clients with a common file read every change, they would renew in an endless loop.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -60,7 +60,8 @@ pub(crate) struct CurrentToken {
     token: ArcSwapOption<Secret>,
     /// Set when the cluster rejects the token, so that the renewer reads the file again.
     refused: AtomicBool,
-    /// Set when the token has expired, so that the renewer asks the source from `Builder::sandbox_token_issuer` for a new one.
+    /// Set when the token has expired, so that the renewer asks the source from
+    /// `Builder::sandbox_token_issuer` for a new one.
     expired: AtomicBool,
 }
 
@@ -95,7 +96,8 @@ pub(crate) struct TokenRenewer {
     renewal_timeout: Duration,
     clock: Arc<dyn Clock>,
     jitter: Jitter,
-    /// When to renew the token next, on this machine's boot-time clock. Zero means as soon as possible.
+    /// When to renew the token next, on this machine's boot-time clock. Zero means as soon as
+    /// possible.
     renew_at: MonoMs,
     /// When to write the current token to the file; `None` if it is written.
     write_at: Option<MonoMs>,

@@ -10,8 +10,8 @@ use evermint_core::secret::Secret;
 
 use crate::login::token_source::{BoxError, TokenSource};
 
-/// A token in a file. As a [`TokenSource`], it reads the file before every call, so another process,
-/// such as a sidecar, must renew the token. With
+/// A token in a file. As a [`TokenSource`], it reads the file before every call, so another
+/// process, such as a sidecar, must renew the token. With
 /// [`Builder::sandbox_token_file`](crate::Builder::sandbox_token_file) the client renews the token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TokenFile(PathBuf);

@@ -10,8 +10,8 @@
 //! some-text-OPENSHELL-RESOLVE-ENV-KEY            never resolves to a secret, only to a plain value
 //! ```
 //!
-//! For SDKs that inspect a token, an alias can also name a revision or a handle, and then resolves like the second and
-//! third form: `xoxb-OPENSHELL-RESOLVE-ENV-v<revision>_KEY`.
+//! For SDKs that inspect a token, an alias can also name a revision or a handle, and then resolves
+//! like the second and third form: `xoxb-OPENSHELL-RESOLVE-ENV-v<revision>_KEY`.
 //!
 //! [`Placeholders`] stores the issued placeholders of all bundles so far. A [`Resolver`] rewrites
 //! one request to one endpoint: it resolves every placeholder or rejects the request. This module

@@ -1,5 +1,5 @@
-//! Matches requests against the host and path patterns of bindings. A *binding* is an endpoint to which a secret may be
-//! sent.
+//! Matches requests against the host and path patterns of bindings. A *binding* is an endpoint to
+//! which a secret may be sent.
 
 use evermint_core::profile::binding::Binding;
 use glob::Pattern;
@@ -63,7 +63,8 @@ pub(crate) fn fits(endpoint: &Binding, host: &str, port: u16) -> bool {
     Destination::new(host, port, String::new()).matches_host(endpoint)
 }
 
-/// Whether a segment cannot change the structure of the path, even after a server has decoded it once.
+/// Whether a segment cannot change the structure of the path, even after a server has decoded it
+/// once.
 fn is_plain_segment(segment: &str) -> bool {
     let decoded: Vec<u8> = percent_decode(segment.as_bytes()).collect();
     !matches!(&*decoded, b"." | b"..")
@@ -72,7 +73,8 @@ fn is_plain_segment(segment: &str) -> bool {
             .any(|b| matches!(b, b'/' | b'\\' | b'?' | b'#' | b'%') || b.is_ascii_control())
 }
 
-/// Whether a host in lower case matches the pattern of an endpoint, label by label; `**` stands for one or more labels.
+/// Whether a host in lower case matches the pattern of an endpoint, label by label; `**` stands for
+/// one or more labels.
 pub fn host_matches(pattern: &str, host: &str) -> bool {
     fn labels_match(pattern: &[&str], host: &[&str]) -> bool {
         match (pattern, host) {

@@ -32,8 +32,8 @@ pub enum ResolveError {
         /// The variable.
         key: String,
     },
-    /// The placeholder has no value now: it is unknown or revoked, or its value has expired or is not
-    /// served.
+    /// The placeholder has no value now: it is unknown or revoked, or its value has expired or is
+    /// not served.
     #[error("the placeholder of {key} has no value now")]
     Unresolved {
         /// The variable.
@@ -76,7 +76,8 @@ impl ResolveError {
 pub struct Resolver<'a> {
     placeholders: &'a Placeholders,
     destination: Destination,
-    /// The time on the cluster's clock. `None` if the client's data is missing or too old, and then no secret is released.
+    /// The time on the cluster's clock. `None` if the client's data is missing or too old, and then
+    /// no secret is released.
     now: Option<UnixMs>,
     /// Whether placeholders of static values follow their updates.
     newest: bool,
@@ -114,8 +115,9 @@ impl<'a> Resolver<'a> {
         }
     }
 
-    /// Resolves the placeholder of a static value to its newest value, not to the one for which it was issued. A
-    /// running program then keeps working when an operator replaces a key and revokes the previous one.
+    /// Resolves the placeholder of a static value to its newest value, not to the one for which it
+    /// was issued. A running program then keeps working when an operator replaces a key and revokes
+    /// the previous one.
     #[must_use]
     pub fn with_newest_values(mut self) -> Self {
         self.newest = true;
@@ -137,7 +139,8 @@ impl<'a> Resolver<'a> {
         self.placeholders.token_fields_of(&self.destination)
     }
 
-    /// Resolves the decoded value of one of [`Self::token_fields`]. `None` if it is not exactly one placeholder.
+    /// Resolves the decoded value of one of [`Self::token_fields`]. `None` if it is not exactly one
+    /// placeholder.
     ///
     /// # Errors
     /// [`ResolveError`]: the request must not be sent on.
@@ -240,7 +243,8 @@ impl ResolvedValue {
     }
 }
 
-/// The path of `target`, with a fixed text in place of each placeholder. Bindings are matched against this.
+/// The path of `target`, with a fixed text in place of each placeholder. Bindings are matched
+/// against this.
 ///
 /// # Errors
 /// [`ResolveError::Misplaced`] if the rest still looks like a placeholder.

@@ -1,8 +1,8 @@
 //! Finds the placeholders in each part of an HTTP request, and replaces them with the secrets in
 //! that part's encoding.
 //!
-//! `resolver.rs` decides whether a secret may be released. The result contains no placeholder, or the request is rejected. A
-//! *marker* is the fixed text by which a placeholder is recognized.
+//! `resolver.rs` decides whether a secret may be released. The result contains no placeholder, or
+//! the request is rejected. A *marker* is the fixed text by which a placeholder is recognized.
 
 use std::borrow::Cow;
 
@@ -83,8 +83,9 @@ impl Resolver<'_> {
         refuse_leftover_placeholders(out).map(Some)
     }
 
-    /// Replaces the placeholder in the value of the header `name`: the whole value, the part after one word (as in
-    /// `Bearer …` and `Token token=…`), or inside `Basic` credentials. `None` if there is none.
+    /// Replaces the placeholder in the value of the header `name`: the whole value, the part after
+    /// one word (as in `Bearer …` and `Token token=…`), or inside `Basic` credentials. `None` if
+    /// there is none.
     ///
     /// # Errors
     /// [`ResolveError`]: the request must not be sent on.
@@ -180,7 +181,8 @@ impl Resolver<'_> {
         Ok(())
     }
 
-    /// Appends the `name=value` pairs of a query or a form to `out`. A placeholder has to be a whole value.
+    /// Appends the `name=value` pairs of a query or a form to `out`. A placeholder has to be a
+    /// whole value.
     fn pairs<'p>(
         &self,
         pairs: &'p [u8],

@@ -1,6 +1,7 @@
 //! Gives a placeholder the shape of its token, for SDKs that inspect a token before they send it.
 //!
-//! Such a placeholder has a *lead* in front of it: the header and payload of a dummy JWT, or a vendor's prefix.
+//! Such a placeholder has a *lead* in front of it: the header and payload of a dummy JWT, or a
+//! vendor's prefix.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -9,7 +10,8 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 /// `{"alg":"none","typ":"JWT"}` and `{"sub":"placeholder","iat":0,"exp":4102444800}`.
 const JWT: &str = "eyJhbGciOiJub25lIiwidHlwIjoiSldUIn0.eyJzdWIiOiJwbGFjZWhvbGRlciIsImlhdCI6MCwiZXhwIjo0MTAyNDQ0ODAwfQ.";
 
-/// Prefixes by which SDKs tell kinds of tokens apart: Slack's, and OAuth tokens of Anthropic. They are not secret.
+/// Prefixes by which SDKs tell kinds of tokens apart: Slack's, and OAuth tokens of Anthropic. They
+/// are not secret.
 const PREFIXES: [&str; 6] = [
     "xoxe.xoxb-",
     "xoxe.xoxp-",
@@ -22,10 +24,12 @@ const PREFIXES: [&str; 6] = [
 /// Variables whose SDKs expect a JWT, also while the cluster has no value yet.
 const JWT_VARIABLES: [&str; 1] = ["WATSONX_TOKEN"];
 
-/// The text before `rest` in a placeholder for the variable `key`; `None` if no SDK tests the shape of its value.
+/// The text before `rest` in a placeholder for the variable `key`; `None` if no SDK tests the shape
+/// of its value.
 pub(super) fn lead(key: &str, value: &[u8], rest: &str) -> Option<String> {
     if JWT_VARIABLES.contains(&key) || is_jwt(value) {
-        // `rest` is the signature, which libraries decode. No text in base64url has a length of 4n + 1.
+        // `rest` is the signature, which libraries decode. No text in base64url has a length of
+        // 4n + 1.
         let padding = if rest.len() % 4 == 1 { "x" } else { "" };
         return Some(format!("{JWT}{padding}"));
     }

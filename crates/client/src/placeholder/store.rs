@@ -54,7 +54,8 @@ pub struct SecretVariable<'a> {
 /// previous instance.
 #[derive(Clone, Debug, Default)]
 pub struct Placeholders {
-    /// Every variable that was ever secret. Never shrinks, so that a plain value cannot take the name.
+    /// Every variable that was ever secret. Never shrinks, so that a plain value cannot take the
+    /// name.
     known: BTreeSet<Arc<str>>,
     /// The secret variables of the current bundle, by name.
     entries: BTreeMap<Arc<str>, StoreEntry>,
@@ -72,8 +73,8 @@ struct StoreEntry {
     handle: Option<Arc<str>>,
     /// A handle that stands for the newest value as long as the provider is attached.
     by_provider_id: Option<String>,
-    /// Like `by_provider_id`, but derived from the provider's name. Replicas before release 0.1.3 send no id, and a
-    /// reader may move between releases.
+    /// Like `by_provider_id`, but derived from the provider's name. Replicas before release 0.1.3
+    /// send no id, and a reader may move between releases.
     by_provider_name: Option<String>,
     bindings: Arc<[Binding]>,
     auth: Auth,
@@ -157,8 +158,8 @@ impl Placeholders {
         self
     }
 
-    /// Gives variables, each with the name and id of its provider, handles that depend on nothing else. So all readers of the
-    /// sandbox agree on them.
+    /// Gives variables, each with the name and id of its provider, handles that depend on nothing
+    /// else. So all readers of the sandbox agree on them.
     pub(crate) fn with_lasting_handles<'a>(
         mut self,
         sandbox: &str,
@@ -206,14 +207,14 @@ impl Placeholders {
         secret.chain(self.plain.clone()).collect()
     }
 
-    /// Like [`child_environment`](Self::child_environment), but the placeholder of a JWT is a JWT, and that of a
-    /// token whose prefix SDKs test has this prefix. Both forms resolve alike.
+    /// Like [`child_environment`](Self::child_environment), but the placeholder of a JWT is a JWT,
+    /// and that of a token whose prefix SDKs test has this prefix. Both forms resolve alike.
     pub fn shaped_environment(&self) -> BTreeMap<String, String> {
         self.shaped(StoreEntry::placeholder)
     }
 
-    /// Like [`shaped_environment`](Self::shaped_environment), with placeholders that stay valid as long as their
-    /// provider is attached.
+    /// Like [`shaped_environment`](Self::shaped_environment), with placeholders that stay valid as
+    /// long as their provider is attached.
     pub(crate) fn lasting_environment(&self) -> BTreeMap<String, String> {
         self.shaped(|entry, key| match entry.lasting().next() {
             Some(handle) => syntax::with_handle(handle, key),
@@ -327,8 +328,8 @@ impl Placeholders {
         fields.map(String::as_str).collect()
     }
 
-    /// The value of a secret's placeholder at `now`. The caller checks the bindings. With `newest`, an older
-    /// revision of a static value gets the newest value.
+    /// The value of a secret's placeholder at `now`. The caller checks the bindings. With `newest`,
+    /// an older revision of a static value gets the newest value.
     pub(super) fn secret(
         &self,
         form: Placeholder<'_>,
@@ -379,8 +380,8 @@ pub(super) enum BindingMatch {
 }
 
 impl StoreEntry {
-    /// Creates the entry for a variable in a new bundle. It keeps the earlier values and revisions of `before`, unless
-    /// the value now comes from another source.
+    /// Creates the entry for a variable in a new bundle. It keeps the earlier values and revisions
+    /// of `before`, unless the value now comes from another source.
     fn new(before: Option<&Self>, revision: u64, given: SecretVariable<'_>) -> Self {
         let same_source = before.filter(|before| {
             *before.identity == *given.identity && before.handle.as_deref() == given.handle

@@ -7,7 +7,8 @@
 //! - `sHANDLE_KEY`, for a minted secret. The *handle* is an opaque id that stands for the newest
 //!   value.
 //!
-//! An *alias* has other text and [`ALIAS`] in place of the prefix, so that it can look like a real token.
+//! An *alias* has other text and [`ALIAS`] in place of the prefix, so that it can look like a real
+//! token.
 
 use std::borrow::Cow;
 

@@ -1,5 +1,5 @@
-//! Selection of endpoints: the client leaves one that hangs or freezes, returns to the preferred one, and
-//! reports rejected tokens to the active one.
+//! Selection of endpoints: the client leaves one that hangs or freezes, returns to the preferred
+//! one, and reports rejected tokens to the active one.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -21,8 +21,8 @@ use crate::support::{
 
 const HOUR: u64 = 3_600_000;
 
-/// Forwards bytes to a replica until it is frozen. Then it keeps the connections open and sends nothing,
-/// like a suspended machine.
+/// Forwards bytes to a replica until it is frozen. Then it keeps the connections open and sends
+/// nothing, like a suspended machine.
 struct Relay {
     address: SocketAddr,
     frozen: watch::Sender<bool>,
@@ -259,8 +259,8 @@ async fn a_sandbox_two_hours_off_uses_no_expired_token_and_refuses_no_valid_one(
         let (client, mut changes) = ready(client).await;
         // Messages in transit while the clock jumps would look late.
         until_counted(&client, |m| m.streams_begun.get() > 0).await;
-        // The estimate is late by one round trip plus the rounding of the clock, here one millisecond, so values
-        // expire early.
+        // The estimate is late by one round trip plus the rounding of the clock, here one
+        // millisecond, so values expire early.
         for (step, usable) in [(1, true), (HOUR - 3, true), (2, false), (2 * HOUR, false)] {
             right.advance(step);
             let found = value(&client.snapshot());

@@ -1,4 +1,5 @@
-//! Failover between replicas that are killed, hung, lagging, reset, cut off by a proxy, or moved by DNS.
+//! Failover between replicas that are killed, hung, lagging, reset, cut off by a proxy, or moved by
+//! DNS.
 
 use std::io;
 use std::net::SocketAddr;

@@ -93,7 +93,8 @@ async fn a_value_stays_usable_while_nobody_serves_until_it_is_stale() {
     let token = snapshot.credential("API_TOKEN").unwrap().token();
     assert!(matches!(token.usable(), Err(Unusable::Stale(_))));
 
-    // The replica serves the same bundle again. The revision confirms it, and its values are usable.
+    // The replica serves the same bundle again. The revision confirms it, and its values are
+    // usable.
     replica.staleness(0);
     replica.restart();
     let asked = replica.asked().len();

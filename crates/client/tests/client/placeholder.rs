@@ -727,8 +727,8 @@ fn inside(bytes: &[u8]) -> Vec<u8> {
         .unwrap_or_default()
 }
 
-/// The result of rewriting `text` as a header and a body, and `path` as a target, contains no placeholder,
-/// and secrets only where they are allowed.
+/// The result of rewriting `text` as a header and a body, and `path` as a target, contains no
+/// placeholder, and secrets only where they are allowed.
 fn nothing_leaks(
     all: &Placeholders,
     (host, port): (&str, u16),

@@ -1,6 +1,7 @@
 //! The forms that change and delete an OAuth client, and rotate its secret.
 //!
-//! Each form has two functions: one describes it, and the next one sends its values to the API (see `crate::form`).
+//! Each form has two functions: one describes it, and the next one sends its values to the API (see
+//! `crate::form`).
 
 use evermint_proto::{Method, v1};
 use tonic::Status;
@@ -10,7 +11,8 @@ use crate::form::{Done, Form, Rejected, Typed, duration_text, pairs_text};
 use crate::html::field::Field;
 use crate::visit::Visit;
 
-/// An empty form about the client that the URL names, and that client. `title` builds the title from its name.
+/// An empty form about the client that the URL names, and that client. `title` builds the title
+/// from its name.
 async fn about<M: Method>(
     visit: &Visit,
     title: impl FnOnce(&str) -> String,
@@ -57,7 +59,8 @@ pub(super) async fn save(visit: Visit, typed: Typed) -> Result<Done, Rejected> {
     let (labels, delete_labels) = typed.pair_changes("labels")?;
     let min_lifetime = typed.millis("min_lifetime_ms")?.unwrap_or(0);
 
-    // If another key of a narrowed provider is added, send that provider's narrowing again, so that the key is narrowed too.
+    // If another key of a narrowed provider is added, send that provider's narrowing again, so that
+    // the key is narrowed too.
     let is_added = |narrowing: &v1::ClientNarrowing| {
         let mut added = add_credentials.iter();
         added.any(|name| name.split('/').next() == Some(&narrowing.provider))

@@ -1,4 +1,5 @@
-//! The form that creates an OAuth client: `form` describes it, and `create` sends its values to the API.
+//! The form that creates an OAuth client: `form` describes it, and `create` sends its values to the
+//! API.
 
 use evermint_proto::v1;
 use evermint_proto::v1::create_client_request::Login;

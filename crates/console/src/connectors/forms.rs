@@ -1,6 +1,7 @@
 //! The forms that create, change and delete a connector.
 //!
-//! Each form has two functions: `ask_*` describes it, and the next one sends its values to the API (see `crate::form`).
+//! Each form has two functions: `ask_*` describes it, and the next one sends its values to the API
+//! (see `crate::form`).
 
 use std::collections::BTreeMap;
 
@@ -19,8 +20,8 @@ use crate::html::sheet::Sheet;
 use crate::objects::{new_name, profiles};
 use crate::visit::{Refusal, Visit};
 
-/// Maximum number of API calls for one deletion, which removes the connections in batches. Each call takes up to 10 seconds, and the
-/// browser waits for all of them.
+/// Maximum number of API calls for one deletion, which removes the connections in batches. Each
+/// call takes up to 10 seconds, and the browser waits for all of them.
 const DELETIONS_MAX: usize = 5;
 
 /// The profile's first way of minting for which a user can log in.
@@ -29,7 +30,8 @@ fn login_of(profile: &Profile) -> Option<&RefreshSpec> {
     specs.find(|spec| profiles::has_login(spec))
 }
 
-/// The fields for a connector's settings. A setting that selects a tenant is optional, because each user's link can supply it.
+/// The fields for a connector's settings. A setting that selects a tenant is optional, because each
+/// user's link can supply it.
 fn settings(profile: Option<&Profile>, stored: &BTreeMap<String, String>) -> Vec<Field> {
     let tenancy = profile
         .and_then(|p| Some(p.tenancy(login_of(p)?, stored, &BTreeMap::new())))

@@ -1,7 +1,8 @@
 //! The forms that create a user's login link for a connector, and that confirm a login.
 //!
-//! Normally, the operator's app confirms that the browser belongs to the user. If the connector has no return address, the user sends the
-//! confirmation code to the operator instead, who enters it here.
+//! Normally, the operator's app confirms that the browser belongs to the user. If the connector has
+//! no return address, the user sends the confirmation code to the operator instead, who enters it
+//! here.
 
 use evermint_core::secret::Secret;
 use evermint_proto::v1;

@@ -18,7 +18,8 @@ use crate::visit::{Refusal, Visit};
 
 /// Users on one page.
 const USERS: u32 = 50;
-/// Maximum number of API calls for one page of users with problems. Each call examines only a limited number of connections.
+/// Maximum number of API calls for one page of users with problems. Each call examines only a
+/// limited number of connections.
 const CALLS_MAX: usize = 50;
 /// The page size when connectors are listed through the API.
 const CONNECTORS: u32 = 1_000;
@@ -38,7 +39,8 @@ pub(super) fn page(visit: &Visit, name: &str) -> String {
     visit.link("/connector", &[("connector", name)])
 }
 
-/// An empty form about the connector that the URL names, and that connector. `title` builds the title from its name.
+/// An empty form about the connector that the URL names, and that connector. `title` builds the
+/// title from its name.
 pub(super) async fn about<M: Method>(
     visit: &Visit,
     title: impl FnOnce(&str) -> String,

@@ -1,4 +1,5 @@
-//! The page of one user's connection to a connector, and the forms that mint its token and delete it.
+//! The page of one user's connection to a connector, and the forms that mint its token and delete
+//! it.
 
 use axum::response::Response;
 use evermint_proto::v1;
@@ -108,7 +109,8 @@ pub(super) async fn ask_delete(visit: Visit) -> Result<Form, Status> {
     let about = "This destroys the user's grant, and revokes it at the issuer if that is possible.";
     let form = Form::new::<v1::DeleteConnectionRequest>(&visit, title, "Delete connection", back);
 
-    // Include the time of the login, so that the form is refused if the user has logged in again since it was shown.
+    // Include the time of the login, so that the form is refused if the user has logged in again
+    // since it was shown.
     let grant = format!("{} {}", connection.id, connection.connected_at_ms);
     let keep = Field::check("keep_grant", "Leave the grant valid at the issuer");
     Ok(form

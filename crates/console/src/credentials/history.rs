@@ -106,7 +106,8 @@ async fn explain(
         ..Default::default()
     };
 
-    // Check the role first. This page reloads on every change, and would otherwise fill the audit trail with refused calls.
+    // Check the role first. This page reloads on every change, and would otherwise fill the audit
+    // trail with refused calls.
     let mints = match visit.may_audit() {
         true => visit.call(request).await.map(|list| list.records),
         false => Err(Status::permission_denied(
@@ -160,7 +161,8 @@ fn step(times: &Page, at: u64, text: String) -> EventRow {
     }
 }
 
-/// The sandboxes, routes and clients that get a credential. `may_list` says whether the user may call an API method.
+/// The sandboxes, routes and clients that get a credential. `may_list` says whether the user may
+/// call an API method.
 fn users(
     state: &ClusterState,
     credential: &CredentialId,

@@ -68,7 +68,8 @@ pub(super) async fn show(Query(filter): Query<Filter>, visit: Visit) -> Result<R
     visit.scan(page).await
 }
 
-/// The rows for the newest audit records, newest first. Of the failed mints of one credential, only the newest is shown.
+/// The rows for the newest audit records, newest first. Of the failed mints of one credential, only
+/// the newest is shown.
 fn events(
     records: Vec<v1::AuditRecord>,
     state: &ClusterState,
@@ -146,7 +147,8 @@ fn event(record: &v1::AuditRecord, state: &ClusterState, times: &Page) -> pages:
     let (object, event, link) = match known {
         Some((name, link)) => (name, event, Some(link)),
         None if matches!(record.event, Some(Event::Mint(_))) => (object, event, None),
-        // Without a credential, the event takes the object's column, so that the row reads "create-sandbox default/demo".
+        // Without a credential, the event takes the object's column, so that the row reads
+        // "create-sandbox default/demo".
         None => (event, object, None),
     };
 

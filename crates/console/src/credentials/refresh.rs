@@ -1,4 +1,5 @@
-//! The forms of a minted credential: one changes its refresh settings, and the other mints a token immediately.
+//! The forms of a minted credential: one changes its refresh settings, and the other mints a token
+//! immediately.
 
 use evermint_proto::v1;
 use evermint_proto::v1::replay_policy::Kind as Replay;

@@ -1,11 +1,12 @@
 //! Shows a form, and runs its action only once, however often the browser sends it.
 //!
-//! A route for a form is built with `action` from two functions: one describes the `Form`, and the other sends its submitted values, a
-//! `Typed`, to the API.
+//! A route for a form is built with `action` from two functions: one describes the `Form`, and the
+//! other sends its submitted values, a `Typed`, to the API.
 //!
-//! A form that fails is shown again with its values, but without its secrets. One that succeeds redirects to a page, so that a reload
-//! repeats nothing. If the session has expired, the values are kept as a *draft* while the user signs in again. A form about an existing
-//! object carries a *basis*, a digest of what the user saw, and is refused if the object has changed since.
+//! A form that fails is shown again with its values, but without its secrets. One that succeeds
+//! redirects to a page, so that a reload repeats nothing. If the session has expired, the values
+//! are kept as a *draft* while the user signs in again. A form about an existing object carries a
+//! *basis*, a digest of what the user saw, and is refused if the object has changed since.
 
 mod page;
 mod typed;
@@ -106,8 +107,8 @@ async fn show(action: Arc<Action>, visit: Visit) -> Result<Response, Refusal> {
 async fn submit(action: Arc<Action>, site: Site, request: Request) -> Result<Response, Refusal> {
     let (request, body) = request.into_parts();
     let visit = match Visit::new(&request, &site).await {
-        // The body is read only if the browser has a session, even one whose token has expired. Anonymous requests cannot make the replica
-        // store anything.
+        // The body is read only if the browser has a session, even one whose token has expired.
+        // Anonymous requests cannot make the replica store anything.
         Err(Refusal::Login(login)) if site.sessions.login(&request.headers).is_some() => Err(login),
         visit => Ok(visit?),
     };
@@ -129,7 +130,8 @@ async fn submit(action: Arc<Action>, site: Site, request: Request) -> Result<Res
         }
     };
 
-    // The hidden field `form` identifies one rendering of the form. Without it, the request is never treated as a repetition.
+    // The hidden field `form` identifies one rendering of the form. Without it, the request is
+    // never treated as a repetition.
     let body = match typed.is_on("form") {
         true => body,
         false => new_id().into(),
@@ -141,8 +143,8 @@ async fn submit(action: Arc<Action>, site: Site, request: Request) -> Result<Res
     once(visit, &body, work.boxed()).await
 }
 
-/// Runs `work` to completion, unless it has already succeeded for the same user, URL and body. Then the earlier result is returned. The
-/// error of `work` is the page to show.
+/// Runs `work` to completion, unless it has already succeeded for the same user, URL and body. Then
+/// the earlier result is returned. The error of `work` is the page to show.
 pub(crate) async fn once(
     visit: Visit,
     body: &[u8],
@@ -153,8 +155,9 @@ pub(crate) async fn once(
     let outcomes = &visit.site.forms.outcomes;
     let outcome = outcomes.get_or_insert(key, user, Arc::default());
 
-    // After a double click, the browser cancels the first request and waits for the second. A separate task lets the work finish anyway,
-    // and the lock makes the second request wait for its result.
+    // After a double click, the browser cancels the first request and waits for the second. A
+    // separate task lets the work finish anyway, and the lock makes the second request wait for its
+    // result.
     let task = tokio::spawn(async move {
         let mut outcome = outcome.lock().await;
         let next = match outcome.clone() {

@@ -35,7 +35,8 @@ pub(crate) struct Form {
     pub(super) is_allowed: bool,
     /// The id of the object that it changes.
     object: Option<String>,
-    /// A digest of the object's id and of the fields' initial values, to detect a concurrent change. Empty without an object.
+    /// A digest of the object's id and of the fields' initial values, to detect a concurrent
+    /// change. Empty without an object.
     pub(super) basis: String,
 }
 
@@ -79,8 +80,8 @@ impl Form {
         self
     }
 
-    /// Ties the form to the object `id`. The form is then refused if, since it was shown, another object has taken the name or the stored
-    /// values of its fields have changed.
+    /// Ties the form to the object `id`. The form is then refused if, since it was shown, another
+    /// object has taken the name or the stored values of its fields have changed.
     pub(crate) fn for_object(mut self, id: &str) -> Self {
         self.object = Some(id.to_owned());
         self
@@ -140,7 +141,8 @@ impl Form {
     }
 }
 
-/// Whether an error such as one of `name`, `scopes[1]` or `material["client_id"]` is about this field.
+/// Whether an error such as one of `name`, `scopes[1]` or `material["client_id"]` is about this
+/// field.
 fn is_about(error: &FieldError, field: &Field) -> bool {
     let whole = error.field.as_str();
     let key = whole.split('"').nth(1);

@@ -1,4 +1,5 @@
-//! Parses the values that a user has typed into a form, and compares them with the values that the form started with.
+//! Parses the values that a user has typed into a form, and compares them with the values that the
+//! form started with.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -42,8 +43,8 @@ impl Rejected {
 /// The values of a submitted form. It is not `Debug`, because it contains secrets.
 #[derive(Clone, Default)]
 pub(crate) struct Typed {
-    /// The values by field name, trimmed because pasted text often has white space at its ends. Several values of one field are separate
-    /// lines.
+    /// The values by field name, trimmed because pasted text often has white space at its ends.
+    /// Several values of one field are separate lines.
     values: BTreeMap<String, String>,
     /// The values with which the form began.
     initial: BTreeMap<String, String>,

@@ -5,7 +5,8 @@ pub(crate) const SECRET: &str = "secret.";
 
 #[derive(Clone, Default)]
 pub(crate) struct Field {
-    /// The name of the field in the API's request, so that the API's errors can be shown at it; `config.NAME` for an entry of a map.
+    /// The name of the field in the API's request, so that the API's errors can be shown at it;
+    /// `config.NAME` for an entry of a map.
     pub(crate) name: String,
     pub(crate) label: String,
     pub(crate) kind: Kind,
@@ -118,7 +119,8 @@ impl Field {
         self.name.starts_with(SECRET)
     }
 
-    /// Whether it is a choice whose value is not among its options. A browser would send the first option in its place.
+    /// Whether it is a choice whose value is not among its options. A browser would send the first
+    /// option in its place.
     pub(crate) fn is_unlisted(&self) -> bool {
         let is_other = |(option, _): &(String, String)| *option != self.value;
         !self.value.is_empty()

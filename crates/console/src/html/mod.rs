@@ -1,4 +1,5 @@
-//! The building blocks of pages, and helpers for links. The templates are in `templates/`, and escape each value.
+//! The building blocks of pages, and helpers for links. The templates are in `templates/`, and
+//! escape each value.
 
 pub(crate) mod field;
 pub(crate) mod sheet;
@@ -22,7 +23,8 @@ pub(crate) struct Frame {
     pub(crate) is_live: bool,
     /// What the last form has done.
     pub(crate) note: Option<String>,
-    /// A random id of this rendering. It distinguishes a form that is sent twice from one that is filled in twice.
+    /// A random id of this rendering. It distinguishes a form that is sent twice from one that is
+    /// filled in twice.
     pub(crate) form_id: String,
 }
 
@@ -103,8 +105,8 @@ struct Onward<'a> {
     url: &'a str,
 }
 
-/// Responds to a form with a page that forwards the browser to `url`. A redirect would not work: after a form, the content security policy
-/// blocks a redirect that ends at another site.
+/// Responds to a form with a page that forwards the browser to `url`. A redirect would not work:
+/// after a form, the content security policy blocks a redirect that ends at another site.
 pub(crate) fn onward(url: &str) -> Response {
     let refresh = [(HeaderName::from_static("refresh"), format!("0; url={url}"))];
     let frame = Frame::bare("Sign in");

@@ -101,7 +101,8 @@ pub(crate) struct Table {
     /// The parameters of the page that select its rows.
     pub(crate) filters: Vec<Field>,
     pub(crate) groups: Vec<Group>,
-    /// The titles of the columns. The first column has the row's name. Cells under "State" are shown as badges.
+    /// The titles of the columns. The first column has the row's name. Cells under "State" are
+    /// shown as badges.
     pub(crate) columns: &'static [&'static str],
     pub(crate) rows: Vec<Row>,
     /// The text that is shown if there are no rows.

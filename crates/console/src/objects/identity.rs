@@ -1,4 +1,5 @@
-//! The form fields for the identity tokens of a platform, such as Kubernetes, with which a sandbox or a client can authenticate.
+//! The form fields for the identity tokens of a platform, such as Kubernetes, with which a sandbox
+//! or a client can authenticate.
 
 use evermint_proto::v1;
 

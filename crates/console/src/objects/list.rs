@@ -41,7 +41,8 @@ impl Words {
     }
 }
 
-/// One page of the objects that match, the newest first. The user needs the role of the request `M` in their workspaces.
+/// One page of the objects that match, the newest first. The user needs the role of the request `M`
+/// in their workspaces.
 pub(crate) fn table<'a, M: Method, T: 'a>(
     visit: &Visit,
     objects: impl Iterator<Item = &'a T>,

@@ -22,7 +22,8 @@ use crate::visit::Visit;
 
 /// The state of a credential that is not minted.
 pub(crate) const STATIC: &str = "static";
-/// Maximum number of names that are offered as checkboxes or options. With more, the user types them.
+/// Maximum number of names that are offered as checkboxes or options. With more, the user types
+/// them.
 const BOXES_MAX: usize = 30;
 
 /// The state of a credential in one word.
@@ -71,8 +72,8 @@ pub(crate) fn add_provider_button(visit: &Visit) -> Option<Button> {
     Some(Button::main("Add a provider", catalogue))
 }
 
-/// The button for a new login, if the credential comes from one and the caller may start it. It is highlighted if the issuer refuses the
-/// grant.
+/// The button for a new login, if the credential comes from one and the caller may start it. It is
+/// highlighted if the issuer refuses the grant.
 pub(crate) fn login_button(
     caller: &Caller,
     provider: &Provider,
@@ -91,7 +92,8 @@ pub(crate) fn login_button(
     (has_login && may && !key.is_derived()).then(|| button.at_once())
 }
 
-/// The names of those providers and connectors of the page's workspace that `wanted` accepts, in order.
+/// The names of those providers and connectors of the page's workspace that `wanted` accepts, in
+/// order.
 pub(crate) fn provider_names(visit: &Visit, wanted: impl Fn(&Provider) -> bool) -> Vec<String> {
     if !visit.may::<v1::ListProvidersRequest>() {
         return Vec::new();

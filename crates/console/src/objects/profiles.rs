@@ -103,7 +103,8 @@ pub(crate) fn has_login(spec: &RefreshSpec) -> bool {
         && (!spec.authorization_endpoint.is_empty() || spec.token_url == TokenUrl::FromOperator)
 }
 
-/// The field for a value of this format: a choice if the format lists its values, and otherwise a line of text.
+/// The field for a value of this format: a choice if the format lists its values, and otherwise a
+/// line of text.
 fn formatted(name: String, label: &str, format: &Format, default: Option<&str>) -> Field {
     let default = default.unwrap_or_default();
     let Format::OneOf(values) = format else {
@@ -139,7 +140,8 @@ pub(crate) fn settings(profile: Option<&Profile>, stored: &BTreeMap<String, Stri
     declared.chain(others).collect()
 }
 
-/// A field with a stored value. A value with line breaks needs a multi-line field, because a single-line one would drop them.
+/// A field with a stored value. A value with line breaks needs a multi-line field, because a
+/// single-line one would drop them.
 pub(crate) fn stored_value(name: String, label: &str, value: &str) -> Field {
     match value.contains('\n') {
         true => Field::lines(name, label).value(value),
@@ -147,8 +149,8 @@ pub(crate) fn stored_value(name: String, label: &str, value: &str) -> Field {
     }
 }
 
-/// The fields for a new refresh: `material.NAME` and `secret.NAME`, its endpoints and its scopes. With `is_login`, a login supplies the
-/// refresh token, so there is no field for it.
+/// The fields for a new refresh: `material.NAME` and `secret.NAME`, its endpoints and its scopes.
+/// With `is_login`, a login supplies the refresh token, so there is no field for it.
 pub(crate) fn material(profile: &Profile, spec: &RefreshSpec, is_login: bool) -> Vec<Field> {
     let has_key = spec.material.iter().any(|m| m.name == "client_private_key");
     let first_secret = spec.material.iter().position(|m| m.secret);
@@ -195,7 +197,8 @@ pub(crate) fn material(profile: &Profile, spec: &RefreshSpec, is_login: bool) ->
         false => &spec.scopes,
     };
 
-    // Scopes matter for a login and for strategies without a grant. An existing refresh token already has the scopes of its login.
+    // Scopes matter for a login and for strategies without a grant. An existing refresh token
+    // already has the scopes of its login.
     let asks = is_login || !spec.strategy.has_lasting_grant();
     let is_required = asks && spec.scopes_required && usual.is_empty();
     let scopes = Field::text("scopes", "Scopes").placeholder(usual.join(" "));

@@ -1,6 +1,7 @@
 //! The forms that change and delete a provider.
 //!
-//! Each form has two functions: one describes it, and the next one sends its values to the API (see `crate::form`).
+//! Each form has two functions: one describes it, and the next one sends its values to the API (see
+//! `crate::form`).
 
 use evermint_core::change::ChangeState;
 use evermint_core::identity::Identity;

@@ -1,7 +1,7 @@
 //! The form that adds a provider of a type from the catalogue.
 //!
-//! A type usually offers several `Way`s to get a token, such as a login, a key file or a static key. The URL's parameter `way` selects one,
-//! and the form shows only the fields for it.
+//! A type usually offers several `Way`s to get a token, such as a login, a key file or a static
+//! key. The URL's parameter `way` selects one, and the form shows only the fields for it.
 
 use axum::response::Response;
 use evermint_core::identity::{IDENTITY, Identity, REPLACED};
@@ -46,7 +46,8 @@ enum Way<'p> {
 }
 
 impl<'p> Way<'p> {
-    /// The ways of a profile, the usual one first. Those that need settings or files on the replicas come last.
+    /// The ways of a profile, the usual one first. Those that need settings or files on the
+    /// replicas come last.
     fn all(profile: &'p Profile, can_log_in: bool) -> Vec<Self> {
         let mut ways = Vec::new();
         for credential in &profile.credentials {
@@ -223,7 +224,8 @@ fn refresh_fields(
     fields
 }
 
-/// Google's strategy normally starts from a credentials file. With an identity, the user enters its few values directly.
+/// Google's strategy normally starts from a credentials file. With an identity, the user enters its
+/// few values directly.
 fn adjust_for_google(fields: &mut [Field], profile: &Profile, identity: Identity) {
     let project = profile.config.iter().find(|key| key.is_called("project"));
     let is_cluster = identity == Identity::Cluster;

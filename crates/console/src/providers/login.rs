@@ -1,7 +1,7 @@
 //! The login of a provider, on the pages that the cluster hosts.
 //!
-//! The browser returns to the console, which confirms the login as the user who is signed in. The API accepts that only
-//! from the operator who began it.
+//! The browser returns to the console, which confirms the login as the user who is signed in. The
+//! API accepts that only from the operator who began it.
 
 use axum::response::{IntoResponse as _, Response};
 use evermint_proto::v1;
@@ -29,7 +29,8 @@ async fn begin(
     Ok(Done::Leave(visit.call(request).await?.url))
 }
 
-/// Begins the login of a new provider. It checks the name first, because the same request for an existing provider would replace its grant.
+/// Begins the login of a new provider. It checks the name first, because the same request for an
+/// existing provider would replace its grant.
 pub(super) async fn first(
     visit: &Visit,
     request: v1::CreateProviderLinkRequest,
@@ -46,7 +47,8 @@ pub(super) async fn first(
     }
 }
 
-/// The form for a new login. Its button on other pages submits it directly, so users normally see it only if that has failed.
+/// The form for a new login. Its button on other pages submits it directly, so users normally see
+/// it only if that has failed.
 pub(super) async fn form(visit: Visit) -> Result<Form, Status> {
     let provider = show::get(&visit).await?;
     let redirect_uri = profiles::redirect_uri(&visit).await?;
@@ -102,7 +104,8 @@ pub(super) async fn finish(visit: Visit) -> Result<Response, Refusal> {
 async fn confirm(visit: Visit) -> Result<Done, Status> {
     let (name, confirmation) = (visit.param("provider"), visit.param("confirmation"));
     if confirmation.is_empty() {
-        // Anybody can craft this URL, so the page shows only a short error code from it, and never free text.
+        // Anybody can craft this URL, so the page shows only a short error code from it, and never
+        // free text.
         let is_code = |c: char| c.is_ascii_lowercase() || c == '_' || c == '-';
         let error = Some(visit.param("error"));
         let error = error.filter(|e| (1..=ERROR_MAX).contains(&e.len()) && e.chars().all(is_code));

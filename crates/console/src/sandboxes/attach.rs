@@ -1,4 +1,5 @@
-//! The forms that attach a provider to a sandbox, change the attachment's restrictions (its *terms*), and detach it.
+//! The forms that attach a provider to a sandbox, change the attachment's restrictions (its
+//! *terms*), and detach it.
 
 use evermint_proto::v1;
 use tonic::Status;
@@ -21,7 +22,8 @@ const ACCESS: [(&str, &str); 5] = [
     ("full", "full"),
 ];
 
-/// The form that attaches a provider. With the URL parameter `provider`, it changes the terms of that attached provider instead.
+/// The form that attaches a provider. With the URL parameter `provider`, it changes the terms of
+/// that attached provider instead.
 pub(super) async fn form(visit: Visit) -> Result<Form, Status> {
     let provider = visit.param("provider");
     let title = |name: &str| match provider {
@@ -76,7 +78,8 @@ pub(super) async fn form(visit: Visit) -> Result<Form, Status> {
 pub(super) async fn attach(visit: Visit, typed: Typed) -> Result<Done, Rejected> {
     let sandbox = show::get(&visit).await?;
     let provider = match visit.param("provider") {
-        // For a provider that is already attached, the request would replace terms that the user has not seen.
+        // For a provider that is already attached, the request would replace terms that the user
+        // has not seen.
         "" if sandbox.providers.contains(&typed.text("provider")) => {
             return Err(Rejected::field("provider", "is attached already"));
         }

@@ -1,6 +1,7 @@
 //! The forms that create and delete a sandbox, and issue and revoke its tokens.
 //!
-//! Each form has two functions: `ask_*` describes it, and the next one sends its values to the API (see `crate::form`).
+//! Each form has two functions: `ask_*` describes it, and the next one sends its values to the API
+//! (see `crate::form`).
 
 use evermint_core::secret::Secret;
 use evermint_proto::v1;
@@ -60,7 +61,8 @@ pub(super) async fn create(visit: Visit, typed: Typed) -> Result<Done, Rejected>
     Ok(Done::Page(show::page(&visit, name), note))
 }
 
-/// An empty form about the sandbox that the URL names, and that sandbox. `title` builds the title from its name.
+/// An empty form about the sandbox that the URL names, and that sandbox. `title` builds the title
+/// from its name.
 pub(super) async fn about<M: evermint_proto::Method>(
     visit: &Visit,
     title: impl FnOnce(&str) -> String,

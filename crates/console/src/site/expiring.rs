@@ -1,4 +1,5 @@
-//! A bounded in-memory map whose entries expire. It holds the console's sessions, pending logins and results of forms.
+//! A bounded in-memory map whose entries expire. It holds the console's sessions, pending logins
+//! and results of forms.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -6,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use uuid::Uuid;
 
-/// Maximum number of entries. When it is reached, the owner with the most entries loses its oldest one, so that one owner cannot displace
-/// the entries of others.
+/// Maximum number of entries. When it is reached, the owner with the most entries loses its oldest
+/// one, so that one owner cannot displace the entries of others.
 const ENTRIES_MAX: usize = 1_000;
 
 /// An id that cannot be guessed.

@@ -1,4 +1,5 @@
-//! Middleware that protects the console in the browser: it refuses cross-site changes and DNS rebinding, and adds security headers.
+//! Middleware that protects the console in the browser: it refuses cross-site changes and DNS
+//! rebinding, and adds security headers.
 
 use std::net::SocketAddr;
 
@@ -58,12 +59,13 @@ fn is_local(headers: &HeaderMap) -> bool {
     name.is_ok_and(|name| is_loopback(name.host()))
 }
 
-/// Without TLS, refuses every request that is not from and for this host. Also refuses changes that do not come from a page of the console
-/// (CSRF).
+/// Without TLS, refuses every request that is not from and for this host. Also refuses changes that
+/// do not come from a page of the console (CSRF).
 fn check(scheme: Scheme, client: SocketAddr, request: &Request) -> Result<(), &'static str> {
     let headers = request.headers();
 
-    // Checking the host name prevents DNS rebinding, in which another website points its own name to this address.
+    // Checking the host name prevents DNS rebinding, in which another website points its own name
+    // to this address.
     let is_here = client.ip().to_canonical().is_loopback() && is_local(headers);
     if scheme == Scheme::Http && !is_here {
         return Err(

@@ -21,17 +21,19 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::server::{Connected as _, TcpIncoming};
 
-/// Time between two HTTP/2 pings. Their responses keep the connection of an open page from reaching [`SILENCE_MAX`].
+/// Time between two HTTP/2 pings. Their responses keep the connection of an open page from reaching
+/// [`SILENCE_MAX`].
 const PING_EVERY: Duration = Duration::from_secs(20);
-/// A connection is closed after this time without data from the browser. It also bounds how long a browser can wait for the result of a
-/// form.
+/// A connection is closed after this time without data from the browser. It also bounds how long a
+/// browser can wait for the result of a form.
 const SILENCE_MAX: Duration = Duration::from_secs(90);
 /// Maximum number of simultaneous requests on a connection.
 const STREAMS_MAX: u32 = 64;
 /// Maximum size of the headers of a request, in bytes.
 const HEADERS_MAX: u16 = 32 * 1024;
 
-/// Serves `pages` in the background until `closed`. Changed certificate files apply to new connections.
+/// Serves `pages` in the background until `closed`. Changed certificate files apply to new
+/// connections.
 pub(crate) fn start(
     listener: TcpListener,
     files: Files,

@@ -1,4 +1,5 @@
-//! What the console keeps in memory between a submitted form and the next request: its outcome, its note, a new secret, or a draft.
+//! What the console keeps in memory between a submitted form and the next request: its outcome, its
+//! note, a new secret, or a draft.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,7 +19,8 @@ const SECRET_KEPT: Duration = Duration::from_secs(60);
 const DRAFT_KEPT: Duration = Duration::from_secs(900);
 
 pub(crate) struct FormMemory {
-    /// The outcome of each form, by the digest of its request. The lock is held while the form runs.
+    /// The outcome of each form, by the digest of its request. The lock is held while the form
+    /// runs.
     pub(crate) outcomes: Expiring<Arc<tokio::sync::Mutex<Option<Outcome>>>>,
     pub(crate) notes: Expiring<String>,
     pub(crate) secrets: Expiring<NewSecret>,

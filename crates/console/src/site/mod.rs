@@ -38,7 +38,8 @@ pub type ReplicaSlot = Arc<OnceLock<Replica>>;
 /// The state of all handlers.
 pub(crate) type Site = Arc<Console>;
 
-/// The state of one listener. The two listeners share no sessions, so a cookie from the one without TLS is not valid on the other.
+/// The state of one listener. The two listeners share no sessions, so a cookie from the one without
+/// TLS is not valid on the other.
 pub(crate) struct Console {
     pub(crate) scheme: Scheme,
     replica: ReplicaSlot,

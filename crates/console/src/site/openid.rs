@@ -1,6 +1,6 @@
 //! Logins at the OpenID provider of the API, by the authorization code flow with PKCE
-//! ([OpenID Connect Core §3.1](https://openid.net/specs/openid-connect-core-1_0.html#CodeFlowAuth)). The replica
-//! exchanges the code, so the browser never has a token.
+//! ([OpenID Connect Core §3.1](https://openid.net/specs/openid-connect-core-1_0.html#CodeFlowAuth)).
+//! The replica exchanges the code, so the browser never has a token.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -94,7 +94,8 @@ impl OpenId {
         let code = begun.login.material(redirected);
         let code = code.map_err(|error| error.to_string())?;
 
-        // The minter exchanges the code, so describe the console's client as a refresh configuration.
+        // The minter exchanges the code, so describe the console's client as a refresh
+        // configuration.
         let mut config = RefreshConfig::new(Strategy::OAuth2RefreshToken, &begun.token_endpoint);
         let mut public = vec![("client_id", self.client_id.as_str())];
         let mut secrets = BTreeMap::new();

@@ -23,7 +23,8 @@ impl Scheme {
         }
     }
 
-    /// The URL of `page` on this console. If `page` leads to another site, this is the start page instead, which prevents open redirects.
+    /// The URL of `page` on this console. If `page` leads to another site, this is the start page
+    /// instead, which prevents open redirects.
     pub(crate) fn here(self, headers: &HeaderMap, page: &str) -> Result<Url, Status> {
         let first = Url::parse(&format!("{}/", self.origin(headers)));
         let first = first.map_err(|_| Status::invalid_argument("the request names no host"))?;

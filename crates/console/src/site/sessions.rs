@@ -1,7 +1,8 @@
 //! The sessions of signed-in browsers.
 //!
-//! The cookie holds only a random id, and the user's token stays in the replica's memory. Browsers send a cookie to the servers on all
-//! ports of its host, so a token in it could leak to one of them.
+//! The cookie holds only a random id, and the user's token stays in the replica's memory. Browsers
+//! send a cookie to the servers on all ports of its host, so a token in it could leak to one of
+//! them.
 
 use std::time::Duration;
 
@@ -15,7 +16,8 @@ use super::scheme::{Scheme, host};
 /// Time until a browser has to log in again.
 const LIFETIME: Duration = Duration::from_secs(12 * 3_600);
 
-/// The name of the cookie. It includes the port, because people reach several clusters through tunnels on the same host.
+/// The name of the cookie. It includes the port, because people reach several clusters through
+/// tunnels on the same host.
 fn cookie_name(headers: &HeaderMap) -> String {
     let host = host(headers).parse::<Authority>().ok();
     let port = host.and_then(|host| host.port_u16()).unwrap_or(80);

@@ -39,7 +39,8 @@ fn moment(visit: &Visit, name: &str) -> Result<Option<u64>, Status> {
 }
 
 pub(crate) async fn search(visit: Visit) -> Result<Response, Refusal> {
-    // This call lets the API check the user's role, and record a refusal. The search itself then reads the state directly.
+    // This call lets the API check the user's role, and record a refusal. The search itself then
+    // reads the state directly.
     let first = v1::ListAuditRequest {
         limit: 1,
         ..Default::default()
@@ -88,7 +89,8 @@ pub(crate) async fn search(visit: Visit) -> Result<Response, Refusal> {
     visit.scan(page).await
 }
 
-/// The text that a search is matched against: the fields of a record, and the names that the page shows.
+/// The text that a search is matched against: the fields of a record, and the names that the page
+/// shows.
 fn text(state: &State, record: &AuditRecord) -> String {
     let (shown, mut fields) = (row(state, record), record.fields());
 

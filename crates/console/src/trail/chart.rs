@@ -1,4 +1,5 @@
-//! The geometry of a bar chart. All lengths are percentages, so the SVG fits any width while its text keeps its size.
+//! The geometry of a bar chart. All lengths are percentages, so the SVG fits any width while its
+//! text keeps its size.
 
 /// The part of its slot that a bar fills.
 const FILL: f64 = 0.8;
@@ -38,7 +39,8 @@ pub(super) fn percent(share: f64) -> String {
     format!("{:.2}%", share * 100.0)
 }
 
-/// The end of an axis for `max`: the next of 2, 4, 6, 8, 10, 20, 40 and so on. Its half is a whole number.
+/// The end of an axis for `max`: the next of 2, 4, 6, 8, 10, 20, 40 and so on. Its half is a whole
+/// number.
 fn axis_end(max: u64) -> u64 {
     let powers = (0..u64::MAX.ilog10()).map(|power| 10_u64.pow(power));
     let mut ends = powers.flat_map(|power| [2, 4, 6, 8, 10].map(|step| step * power));

@@ -101,7 +101,8 @@ fn mints(state: &State, now: UnixMs, (period, length, step): (&str, u64, u64)) -
         }
     }
 
-    // The trail keeps a limited number of records. If older ones were removed, the start of the period has no data.
+    // The trail keeps a limited number of records. If older ones were removed, the start of the
+    // period has no data.
     let is_cut = state.meta.anchor(Trail::Routine).number > 0;
     let known = oldest.filter(|age| is_cut && *age < length);
     let ago = |ms: u64| match ms {

@@ -1,8 +1,9 @@
 //! Appends records to the audit trail, and removes old ones.
 //!
-//! The trail consists of two hash chains, one for security events and one for routine events (see `crate::audit`). Command handlers call
-//! the `audit_*` methods to record what they changed. For each chain, the state keeps the *head*, its newest record, and the *anchor*, the
-//! number and digest of the last removed record. The anchor lets an auditor verify the remaining chain.
+//! The trail consists of two hash chains, one for security events and one for routine events (see
+//! `crate::audit`). Command handlers call the `audit_*` methods to record what they changed. For
+//! each chain, the state keeps the *head*, its newest record, and the *anchor*, the number and
+//! digest of the last removed record. The anchor lets an auditor verify the remaining chain.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,8 +24,8 @@ use crate::version::Feature;
 /// Maximum number of records that one command removes, to limit its duration.
 const DROPS_MAX: usize = 64;
 
-/// Commands that a platform sends for every task that it runs in a sandbox, up to many times a second. They are recorded as routine events,
-/// so that they do not displace security records.
+/// Commands that a platform sends for every task that it runs in a sandbox, up to many times a
+/// second. They are recorded as routine events, so that they do not displace security records.
 const OF_TASKS: [&str; 9] = [
     "create-sandbox",
     "attach-provider",
@@ -61,7 +62,8 @@ impl Tx<'_> {
         Ok(Done::Ok)
     }
 
-    /// Appends one routine record per group of token reads. Skips groups with an overlong caller or address.
+    /// Appends one routine record per group of token reads. Skips groups with an overlong caller or
+    /// address.
     pub(super) fn record_client_reads(&mut self, command: &RecordClientReads) -> Outcome {
         check_count("groups of reads", command.reads.len(), READS_MAX)?;
 
@@ -91,7 +93,8 @@ impl Tx<'_> {
             Access::SecretIssued => "issue-sandbox-secret",
         };
 
-        // A sandbox with a limited lifetime stands for one task. A platform may read the bundle of every task, so that is routine.
+        // A sandbox with a limited lifetime stands for one task. A platform may read the bundle of
+        // every task, so that is routine.
         let is_task = sandbox.expires_at.is_some() && self.state.has(Feature::TaskRecords);
         let trail = if is_task {
             Trail::Routine
@@ -201,7 +204,8 @@ impl Tx<'_> {
             .get(self.state.audit_numbers(trail).get_min()?)
     }
 
-    /// Removes the oldest records of one chain while it has too many records, or while they exceed the maximum age.
+    /// Removes the oldest records of one chain while it has too many records, or while they exceed
+    /// the maximum age.
     fn drop_old(&mut self, trail: Trail) {
         let settings = self.settings();
         let kept = match trail {

@@ -1,4 +1,5 @@
-//! Applies the commands that create, change and delete [OAuth clients](crate::client), and records their logins and reads.
+//! Applies the commands that create, change and delete [OAuth clients](crate::client), and records
+//! their logins and reads.
 //!
 //! A client's *bindings* name the credentials that it may read. A binding can be narrowed, for
 //! example to fewer scopes. Its token is then held in a [derived credential](crate::derived), which
@@ -58,7 +59,8 @@ impl Tx<'_> {
         Ok(Done::Ok)
     }
 
-    /// Checks the bindings of a client. The first `kept` ones are already stored, so their credentials are not checked again.
+    /// Checks the bindings of a client. The first `kept` ones are already stored, so their
+    /// credentials are not checked again.
     fn check_bindings(
         &self,
         workspace: &Workspace,
@@ -96,7 +98,8 @@ impl Tx<'_> {
             }
 
             if let Some(narrowed) = &binding.narrowed {
-                // A second binding to the same provider could give the client the token that is not narrowed.
+                // A second binding to the same provider could give the client the token that is not
+                // narrowed.
                 let same = bindings.iter().filter(|b| b.provider == binding.provider);
                 check_count("credentials of a narrowed provider", same.count(), 1)?;
                 if i >= kept {
@@ -179,7 +182,8 @@ impl Tx<'_> {
         changed(true)
     }
 
-    /// Adds a secret. The previous one stays valid for `keep_old_ms`, and older ones expire immediately.
+    /// Adds a secret. The previous one stays valid for `keep_old_ms`, and older ones expire
+    /// immediately.
     pub(super) fn rotate_client_secret(&mut self, command: &RotateClientSecret) -> Outcome {
         let mut client = cloned(self.state.clients.get(&command.id), Kind::Client)?;
         let ClientAuthMethod::Secrets(secrets) = &mut client.config.login else {
@@ -216,7 +220,8 @@ impl Tx<'_> {
         changed(true)
     }
 
-    /// Audits that an operator read a live token, or an issuer's response, which can contain a refresh token.
+    /// Audits that an operator read a live token, or an issuer's response, which can contain a
+    /// refresh token.
     pub(super) fn record_token_read(&mut self, command: &RecordTokenRead) -> Outcome {
         let provider = self.provider(command.credential.provider)?;
         let key = &command.credential.key;
@@ -231,7 +236,8 @@ impl Tx<'_> {
         Ok(Done::Ok)
     }
 
-    /// Marks a client assertion as used. `Changed(false)` means that it is a replay, and the login must be refused.
+    /// Marks a client assertion as used. `Changed(false)` means that it is a replay, and the login
+    /// must be refused.
     pub(super) fn use_assertion(&mut self, command: &UseAssertion) -> Outcome {
         let mut client = cloned(self.state.clients.get(&command.client), Kind::Client)?;
         let is_new = client.assertions.insert(command.assertion, self.date());

@@ -15,12 +15,12 @@ use crate::id::{CredentialId, ReplicaId, TicketId};
 use crate::mint::{Failure, FailureClass};
 use crate::version::Feature;
 
-/// If the current token expires within this time, the credential moves after a single failed connection, because a second timeout could
-/// outlast the token.
+/// If the current token expires within this time, the credential moves after a single failed
+/// connection, because a second timeout could outlast the token.
 const URGENT_TIME_LEFT: Duration = Duration::from_secs(30);
 
-/// The defaults of a replica's circuit breaker: the failures that open it, and its longest pause in multiples of the
-/// backoff base.
+/// The defaults of a replica's circuit breaker: the failures that open it, and its longest pause in
+/// multiples of the backoff base.
 const BREAKER_FAILURES: u32 = 5;
 const BREAKER_PAUSE_MAX: u64 = 30;
 
@@ -57,7 +57,8 @@ impl Tx<'_> {
         Ok(done)
     }
 
-    /// Moves a credential on without a failed mint. Ignores the command if there was another mint or another owner since.
+    /// Moves a credential on without a failed mint. Ignores the command if there was another mint
+    /// or another owner since.
     pub(super) fn pass_credential(&mut self, command: &PassCredential) -> Outcome {
         let mut credential = self.credential(&command.credential)?;
         let now = self.stamp.at;
@@ -68,7 +69,8 @@ impl Tx<'_> {
             return Ok(Done::Changed(false));
         }
 
-        // The error of a real request tells an operator more than the state of the circuit breaker does.
+        // The error of a real request tells an operator more than the state of the circuit breaker
+        // does.
         let earlier = credential
             .failover
             .as_ref()
@@ -89,14 +91,15 @@ impl Tx<'_> {
         Ok(Done::Changed(true))
     }
 
-    /// The replica that was given `ticket`, the right to run one mint. `None` if that mint has already ended.
+    /// The replica that was given `ticket`, the right to run one mint. `None` if that mint has
+    /// already ended.
     fn ticket_holder(&self, id: &CredentialId, ticket: TicketId) -> Option<ReplicaId> {
         let open = self.state.credentials.get(id)?.open_ticket()?;
         (open.id == ticket).then_some(open.owner)
     }
 
-    /// Records that `replica` failed to mint, moves the credential if the failure is repeated or a token is urgently needed, and adjusts
-    /// the time of the retry.
+    /// Records that `replica` failed to mint, moves the credential if the failure is repeated or a
+    /// token is urgently needed, and adjusts the time of the retry.
     fn fail_over(&mut self, mut credential: Credential, replica: ReplicaId, failure: &Failure) {
         let now = self.stamp.at;
         let is_refused = failure.class.is_refusal() && self.retries_refusal(&credential);
@@ -132,7 +135,8 @@ impl Tx<'_> {
             .filter(|refresh| refresh.failures > 0)
         {
             if has_moved && is_first_round && failure.class == FailureClass::Unsent {
-                // The issuer has seen no request, so the next replica need not wait out this one's backoff.
+                // The issuer has seen no request, so the next replica need not wait out this one's
+                // backoff.
                 let soon = now + Duration::from_millis(self.settings().backoff_base_ms);
                 refresh.due_at = refresh.due_at.min(soon);
             } else if !failure.class.is_refusal() {
@@ -142,10 +146,12 @@ impl Tx<'_> {
         self.put_credential(credential);
     }
 
-    /// Delays a retry as a single circuit breaker would. Each replica has its own breaker, so an issuer that is down would
-    /// otherwise get more requests from a credential that moves than from one that stays (G16).
+    /// Delays a retry as a single circuit breaker would. Each replica has its own breaker, so an
+    /// issuer that is down would otherwise get more requests from a credential that moves than from
+    /// one that stays (G16).
     fn keep_breaker_pace(&self, refresh: &mut Refresh) {
-        // An operator waits for a rotation, and the retry of a lost mint has to stay within the issuer's grace period.
+        // An operator waits for a rotation, and the retry of a lost mint has to stay within the
+        // issuer's grace period.
         let is_timed = refresh.due_reason == Reason::Rotate || refresh.lost.is_some();
         if refresh.failures < BREAKER_FAILURES || is_timed {
             return;

@@ -1,6 +1,7 @@
 //! Applies the commands behind the API's `Idempotency-Key` header ([`crate::idempotency`]).
 //!
-//! A call first *claims* its key, then makes its write, and then *settles* the key with the response. Only the write is audited.
+//! A call first *claims* its key, then makes its write, and then *settles* the key with the
+//! response. Only the write is audited.
 
 use super::{Tx, changed};
 use crate::command::{ClaimIdempotencyKey, Outcome, SettleIdempotencyKey};

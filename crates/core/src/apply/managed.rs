@@ -1,4 +1,5 @@
-//! Applies the commands for objects that are managed as code: their labels, and the *set* that they belong to.
+//! Applies the commands for objects that are managed as code: their labels, and the *set* that they
+//! belong to.
 //!
 //! A set is the named group of files from which `evermint apply` created an object.
 
@@ -75,7 +76,8 @@ impl Tx<'_> {
         changed(true)
     }
 
-    /// Assigns an object to a set. Returns the object's name for the audit trail, or `None` if it does not exist.
+    /// Assigns an object to a set. Returns the object's name for the audit trail, or `None` if it
+    /// does not exist.
     fn put_set(&mut self, object: Key, set: &str) -> Option<String> {
         macro_rules! put {
             ($map:expr, $id:expr, $scope:ident, $($name:ident).+) => {{

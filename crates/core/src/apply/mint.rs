@@ -16,7 +16,8 @@
 //! Every command contains the ticket, so it may be repeated, delayed or reordered.
 //!
 //! The handlers also have three special cases, which the modules in `refresh/` implement:
-//! - A *trial* is a mint that tests a newly supplied grant before that replaces the working one (`change`).
+//! - A *trial* is a mint that tests a newly supplied grant before that replaces the working one
+//!   (`change`).
 //! - An *amendment* is a change of the OAuth client that a mint has to test first (`amendment`).
 //! - A ticket is *lent* if the mint uses this credential's refresh token to get a narrowed token
 //!   for a derived credential (`derived`).
@@ -64,7 +65,8 @@ impl Tx<'_> {
             });
         }
 
-        // Recompute the wait, because the issuer's grace period may have passed since the mint became in doubt.
+        // Recompute the wait, because the issuer's grace period may have passed since the mint
+        // became in doubt.
         let granted_at = self.stamp.at;
         let wait_until = match (&credential.phase, &credential.refresh) {
             (Phase::InDoubt(doubt), Some(refresh)) => {
@@ -78,8 +80,8 @@ impl Tx<'_> {
             return Err(Refusal::Pushed);
         }
 
-        // Neither gets tickets of its own: the first is minted under those of its parent, and the second only stores the OAuth
-        // client of a connector.
+        // Neither gets tickets of its own: the first is minted under those of its parent, and the
+        // second only stores the OAuth client of a connector.
         if credential.borrows_tickets() || credential.is_template() {
             return Err(Refusal::NoRefresh);
         }
@@ -103,7 +105,8 @@ impl Tx<'_> {
             });
         }
 
-        // The owner derives its deadline from the budget, so that must not be more than the current settings allow.
+        // The owner derives its deadline from the budget, so that must not be more than the current
+        // settings allow.
         if command.budget_ms > limits.budget_ms {
             return Err(Refusal::SettingsChanged);
         }
@@ -138,7 +141,8 @@ impl Tx<'_> {
         Ok(Done::Granted { attempt })
     }
 
-    /// Whether the process that requests a ticket owns the credential's shard, and is not being drained.
+    /// Whether the process that requests a ticket owns the credential's shard, and is not being
+    /// drained.
     fn is_active_owner(&self, credential: &Credential, command: &GrantTicket) -> bool {
         let owns_shard = self
             .state
@@ -153,7 +157,8 @@ impl Tx<'_> {
         owns_shard && !self.state.is_draining(command.owner, self.stamp.at)
     }
 
-    /// Checks that a mint with the stored grant may start. It supersedes a mint in doubt, but not before `wait_until`.
+    /// Checks that a mint with the stored grant may start. It supersedes a mint in doubt, but not
+    /// before `wait_until`.
     fn prepare_regular_mint(
         &self,
         credential: &mut Credential,
@@ -181,15 +186,16 @@ impl Tx<'_> {
             if refresh.health.is_final {
                 return Err(Refusal::Stopped);
             }
-            // This ticket fulfils an earlier request to rotate. A request during the ticket stays open.
+            // This ticket fulfils an earlier request to rotate. A request during the ticket stays
+            // open.
             refresh.due_reason = Reason::Retry;
         }
 
         Ok(())
     }
 
-    /// Stores the token and any new material of a successful mint, and schedules the next mint. If the mint tested a new grant, a
-    /// changed client or a login, this also completes that change.
+    /// Stores the token and any new material of a successful mint, and schedules the next mint. If
+    /// the mint tested a new grant, a changed client or a login, this also completes that change.
     pub(super) fn commit_mint(&mut self, command: &CommitMint) -> Outcome {
         let CommitMint {
             credential: ref id,
@@ -197,7 +203,8 @@ impl Tx<'_> {
             ref mint,
         } = *command;
 
-        // A revocation may be waiting for these tokens, even if the credential was deleted during the mint.
+        // A revocation may be waiting for these tokens, even if the credential was deleted during
+        // the mint.
         let is_awaited = self.revoke_late(id, ticket, Some(mint));
         if is_awaited && !self.state.credentials.contains_key(id) {
             return Err(Refusal::Voided);
@@ -228,7 +235,8 @@ impl Tx<'_> {
             return Err(Refusal::WrongOutputs);
         }
 
-        // The lifetime counts from the grant of the ticket, because the request cannot have been sent earlier.
+        // The lifetime counts from the grant of the ticket, because the request cannot have been
+        // sent earlier.
         let settings = self.settings();
         let lifetime = refresh::lifetime_ms(&settings, &refresh.config, mint.lifetime_ms);
         let generation = credential.generation.next();
@@ -257,7 +265,8 @@ impl Tx<'_> {
             let least = shortest_lifetime_ms(&refresh, sent_at, lifetime);
             let after = refresh::due_after_ms(&refresh.config, id, generation, least);
 
-            // Issuers that repeat a token until it expires would be asked again and again in its last moments.
+            // Issuers that repeat a token until it expires would be asked again and again in its
+            // last moments.
             let earliest = self.stamp.at + Duration::from_millis(settings.backoff_base_ms);
             refresh.due_at = earliest.max(ticket.granted_at + Duration::from_millis(after));
             refresh.due_reason = Reason::Due;
@@ -273,7 +282,8 @@ impl Tx<'_> {
         self.put_credential(credential);
         self.audit_mint(id, &ticket, MintEnd::Committed(generation));
 
-        // Continue what was waiting for this mint: edits that depend on a tested change, and the test of an amendment.
+        // Continue what was waiting for this mint: edits that depend on a tested change, and the
+        // test of an amendment.
         self.apply_waiting(id);
         self.continue_test(id);
         if let Some(holder) = connector_of_login {
@@ -297,7 +307,8 @@ impl Tx<'_> {
         self.check_shrinking(refresh, Ok(mint));
     }
 
-    /// Schedules the retry of a failed mint, or puts the mint in doubt if it may have used up a refresh token.
+    /// Schedules the retry of a failed mint, or puts the mint in doubt if it may have used up a
+    /// refresh token.
     pub(super) fn fail_mint(&mut self, command: &FailMint) -> Outcome {
         let FailMint {
             credential: ref id,
@@ -307,7 +318,8 @@ impl Tx<'_> {
 
         self.revoke_late(id, ticket, None);
 
-        // A refusal during the test of an amendment does not count against the credential if other material may still work.
+        // A refusal during the test of an amendment does not count against the credential if other
+        // material may still work.
         if let Some(due) = self.judge_failure(id, ticket, failure) {
             return self.excuse_failure(id, failure, due);
         }
@@ -347,7 +359,8 @@ impl Tx<'_> {
         forget_loss(&mut refresh, &ticket);
         let mut is_repeated = false;
 
-        // Earlier releases tested a changed client in place. If this failure undoes such a change, it is not counted.
+        // Earlier releases tested a changed client in place. If this failure undoes such a change,
+        // it is not counted.
         let is_rolled_back = self.undo_amendment(&mut refresh, &ticket, failure);
         if !is_rolled_back {
             refresh.failures = refresh.failures.saturating_add(1);
@@ -471,7 +484,8 @@ impl Tx<'_> {
         }
     }
 
-    /// The time of the retry after a failure. It respects `Retry-After`, and a minimum pause after a refusal.
+    /// The time of the retry after a failure. It respects `Retry-After`, and a minimum pause after
+    /// a refusal.
     fn retry_at(
         &self,
         settings: &Settings,
@@ -501,7 +515,8 @@ impl Tx<'_> {
         )
     }
 
-    /// The health that operators see after a failure. `is_final` stops the mints until an operator acts.
+    /// The health that operators see after a failure. `is_final` stops the mints until an operator
+    /// acts.
     fn diagnose(&self, credential: &Credential, refresh: &Refresh, failure: &Failure) -> Health {
         let health = |verdict| self.health(verdict, failure.cause.clone(), failure.remedy.clone());
 
@@ -539,7 +554,8 @@ impl Tx<'_> {
         refresh: &Refresh,
         failure: &Failure,
     ) -> Health {
-        // An operator cannot correct a client that Evermint registered dynamically, but a new login replaces it.
+        // An operator cannot correct a client that Evermint registered dynamically, but a new login
+        // replaces it.
         let client_owner = refresh.connector().unwrap_or(credential.id.provider);
         let needs_new_client = self.kind_of(failure) == FailureKind::InvalidClient
             && self.state.has_dynamic_client(client_owner);
@@ -556,7 +572,8 @@ impl Tx<'_> {
             health.since = refresh.health.since;
         }
 
-        // Unless the material is safe to retry, retries stop when the refusal has persisted and no valid token is left.
+        // Unless the material is safe to retry, retries stop when the refusal has persisted and no
+        // valid token is left.
         let is_confirmed = health.since + refresh::REFUSAL_CONFIRMATION <= self.stamp.at;
         let is_served = served(credential).is_some_and(|s| s.expires_at > self.stamp.at);
         health.is_final = is_confirmed && !is_served;
@@ -593,8 +610,8 @@ impl Tx<'_> {
         }
     }
 
-    /// Writes the audit record of a mint, for the credential that was to get the token. The record includes the number of failures
-    /// since the last one, and that counter is reset.
+    /// Writes the audit record of a mint, for the credential that was to get the token. The record
+    /// includes the number of failures since the last one, and that counter is reset.
     pub(super) fn audit_mint(&mut self, id: &CredentialId, ticket: &Ticket, end: MintEnd) {
         let id = &ticket.subject(id);
         let mut unrecorded = 0;
@@ -618,8 +635,8 @@ impl Tx<'_> {
     }
 }
 
-/// Checks that the trial of a new grant may start. It does not wait for a mint in doubt, which used the old grant,
-/// but it keeps the record of that mint.
+/// Checks that the trial of a new grant may start. It does not wait for a mint in doubt, which used
+/// the old grant, but it keeps the record of that mint.
 fn prepare_trial(credential: &mut Credential, command: &GrantTicket) -> Result<(), Refusal> {
     let refresh = credential.refresh.as_mut().ok_or(Refusal::NoRefresh)?;
     let mut doubt = match &credential.phase {
@@ -628,8 +645,8 @@ fn prepare_trial(credential: &mut Credential, command: &GrantTicket) -> Result<(
         Phase::InDoubt(doubt) => doubt.as_ref().clone(),
     };
 
-    // A replica's journal on disk may still hold the response of the mint in doubt. It has one entry per credential, so a trial on
-    // the same replica overwrites that response.
+    // A replica's journal on disk may still hold the response of the mint in doubt. It has one
+    // entry per credential, so a trial on the same replica overwrites that response.
     if doubt.ticket.owner == command.owner && !doubt.is_lost() {
         let not_before = doubt.until;
         doubt.prospect = Prospect::Lost { not_before };
@@ -641,8 +658,8 @@ fn prepare_trial(credential: &mut Credential, command: &GrantTicket) -> Result<(
     Ok(())
 }
 
-/// Whether a failed mint gets no audit record: after [`FAILURES_RECORDED`] equal failures, a record is written
-/// only each time their number doubles.
+/// Whether a failed mint gets no audit record: after [`FAILURES_RECORDED`] equal failures, a record
+/// is written only each time their number doubles.
 fn repeats(refresh: &Refresh, failure: &Failure) -> bool {
     refresh.failures > FAILURES_RECORDED
         && !refresh.failures.is_power_of_two()
@@ -666,8 +683,8 @@ fn settled_before(credential: &Credential, ticket: TicketId) -> Option<Outcome> 
     })
 }
 
-/// The time until the new token or any of the material expires. If the refresh token expires before the access
-/// token, the next mint has to come before that.
+/// The time until the new token or any of the material expires. If the refresh token expires before
+/// the access token, the next mint has to come before that.
 fn shortest_lifetime_ms(refresh: &Refresh, sent_at: CalendarMs, token_lifetime_ms: u64) -> u64 {
     refresh
         .learned_expiries

@@ -1,11 +1,11 @@
 //! The one function that changes the replicated state.
 //!
-//! [`apply`] can refuse a command, but it cannot fail. It reads no clock: the time is the leader's timestamp,
-//! clamped so that it never goes backwards. It returns the keys of the records that it wrote or removed, which
-//! tell the store what to persist and the readers what to reload.
+//! [`apply`] can refuse a command, but it cannot fail. It reads no clock: the time is the leader's
+//! timestamp, clamped so that it never goes backwards. It returns the keys of the records that it
+//! wrote or removed, which tell the store what to persist and the readers what to reload.
 //!
-//! `Tx::execute` passes each command to its handler, and each family of commands has a module. Start with `mint`,
-//! which implements the mint protocol.
+//! `Tx::execute` passes each command to its handler, and each family of commands has a module.
+//! Start with `mint`, which implements the mint protocol.
 
 mod audit;
 mod client;
@@ -59,8 +59,9 @@ pub fn apply_all(state: &mut State, proposals: &[Proposal], at: UnixMs) -> (Vec<
 
 /// Applies `proposals` with `execute`, and rolls back those that are refused.
 ///
-/// Saving the state before every command would be slow, because the first change after a clone copies parts of each
-/// map that it touches. Instead, a rollback restores the last saved state and replays the commands accepted since.
+/// Saving the state before every command would be slow, because the first change after a clone
+/// copies parts of each map that it touches. Instead, a rollback restores the last saved state and
+/// replays the commands accepted since.
 fn apply_by(
     state: &mut State,
     proposals: &[Proposal],
@@ -114,7 +115,8 @@ fn try_apply(
 
     match catch_unwind(AssertUnwindSafe(|| execute(&mut tx, &proposal.command))) {
         Err(_) => Err(Refusal::Internal),
-        // Only `Meta` is marked, as it is for every command. Roll back, in case the handler changed its counters.
+        // Only `Meta` is marked, as it is for every command. Roll back, in case the handler changed
+        // its counters.
         Ok(Err(refusal)) if tx.touched.len() == 1 => Err(refusal),
         Ok(outcome) => Ok(tx.finish(proposal, outcome)),
     }
@@ -137,7 +139,8 @@ impl<'a> Tx<'a> {
         }
     }
 
-    /// Whether the answer to an earlier copy of this proposal may have been removed to make room for newer ones.
+    /// Whether the answer to an earlier copy of this proposal may have been removed to make room
+    /// for newer ones.
     fn may_have_forgotten(&self, proposal: &Proposal) -> bool {
         if self.state.answers.len() < ANSWERS_MAX || !self.state.has(Feature::ForgottenAnswers) {
             return false;
@@ -154,7 +157,8 @@ impl<'a> Tx<'a> {
         earliest_position < oldest_answer.0 && !is_idempotent(&proposal.command)
     }
 
-    /// Builds the answer, and stores it for a retry of the proposal unless the command is idempotent.
+    /// Builds the answer, and stores it for a retry of the proposal unless the command is
+    /// idempotent.
     fn finish(mut self, proposal: &Proposal, outcome: Outcome) -> (Answer, BTreeSet<Key>) {
         let answer = Answer {
             position: self.stamp.position,
@@ -171,8 +175,9 @@ impl<'a> Tx<'a> {
     }
 }
 
-/// Whether repeating the command is harmless, so that its answer need not be stored. For example, the commands about a request to
-/// an issuer identify that request, and an assignment of shards names the version that it is based on.
+/// Whether repeating the command is harmless, so that its answer need not be stored. For example,
+/// the commands about a request to an issuer identify that request, and an assignment of shards
+/// names the version that it is based on.
 fn is_idempotent(command: &Command) -> bool {
     matches!(
         command,
@@ -336,8 +341,9 @@ impl Tx<'_> {
         self.state.put_provider(provider.id, provider);
     }
 
-    /// Stores a credential, and applies what follows from the change: updates the indexes, stores events for webhooks, updates the
-    /// credentials that are derived from it, and prepares the revocation of a grant that was replaced.
+    /// Stores a credential, and applies what follows from the change: updates the indexes, stores
+    /// events for webhooks, updates the credentials that are derived from it, and prepares the
+    /// revocation of a grant that was replaced.
     fn put_credential(&mut self, mut credential: Credential) {
         let id = credential.id.clone();
         if self.state.has(Feature::ConnectionDetails)
@@ -357,8 +363,8 @@ impl Tx<'_> {
         self.track_replaced(was.as_deref(), Some(&credential));
     }
 
-    /// Removes a credential, with similar follow-ups as `put_credential`. Unused credentials that are derived from it are removed
-    /// too.
+    /// Removes a credential, with similar follow-ups as `put_credential`. Unused credentials that
+    /// are derived from it are removed too.
     fn remove_credential(&mut self, id: &CredentialId) {
         self.touched.insert(Key::Credential(id.clone()));
         self.state.tickets.remove(id);

@@ -1,13 +1,14 @@
-//! Applies a *plan*: several commands that the API server prepared for one change, and that take effect atomically (guarantee G13
-//! in `docs/internals/invariants.md`).
+//! Applies a *plan*: several commands that the API server prepared for one change, and that take
+//! effect atomically (guarantee G13 in `docs/internals/invariants.md`).
 //!
 //! A plan has two kinds of commands. Its `refreshes` change how a credential gets its tokens, and
 //! its `edits` change anything else. A change of the first kind may have to be tested by a mint.
 //! The edits then *wait* in that credential, the *holder*, and are applied when the mint is
 //! committed.
 //!
-//! This module also maintains the index of [known refresh tokens](crate::spent). It holds their *fingerprints* (keyed hashes), so
-//! that a spent token is recognized when somebody submits it again.
+//! This module also maintains the index of [known refresh tokens](crate::spent). It holds their
+//! *fingerprints* (keyed hashes), so that a spent token is recognized when somebody submits it
+//! again.
 
 use std::collections::BTreeSet;
 
@@ -32,7 +33,8 @@ const EXPIRIES_MAX: usize = 16;
 
 impl Tx<'_> {
     pub(super) fn apply_plan(&mut self, plan: &ApplyPlan) -> Outcome {
-        // The steps before a refused one may have changed the state. Marking only `Meta` as changed makes `apply` roll them back.
+        // The steps before a refused one may have changed the state. Marking only `Meta` as changed
+        // makes `apply` roll them back.
         self.try_plan(plan)
             .inspect_err(|_| self.touched = BTreeSet::from([Key::Meta]))
     }
@@ -44,7 +46,8 @@ impl Tx<'_> {
             check_version(Kind::Provider, provider.version, plan.version)?;
         }
 
-        // Whether a mint has to test the change is known only once its commands have run, so run them on a copy of the state.
+        // Whether a mint has to test the change is known only once its commands have run, so run
+        // them on a copy of the state.
         let tested = plan.awaits.iter().find(|id| {
             self.rehearse(|tx| {
                 tx.run_steps(plan, &plan.refreshes).is_ok()
@@ -54,7 +57,8 @@ impl Tx<'_> {
             })
         });
 
-        // With a test, only the refresh commands run now. The edits are checked on a copy, and then wait for the mint.
+        // With a test, only the refresh commands run now. The edits are checked on a copy, and then
+        // wait for the mint.
         let done = if let Some(tested) = tested {
             let done = self.run_steps(plan, &plan.refreshes)?;
             self.rehearse(|tx| tx.run_steps(plan, &plan.edits))?;
@@ -63,8 +67,8 @@ impl Tx<'_> {
         } else {
             let done = self.run_steps(plan, plan.steps())?;
 
-            // If earlier edits are waiting for a mint, append these edits to them. Otherwise, an earlier edit could undo them when it is
-            // finally applied.
+            // If earlier edits are waiting for a mint, append these edits to them. Otherwise, an
+            // earlier edit could undo them when it is finally applied.
             let own = provider.iter().flat_map(|p| self.state.credentials_of(p));
             let holders = own.filter(|c| c.waiting().is_some()).map(|c| c.id.clone());
             for holder in Vec::from_iter(holders) {
@@ -121,7 +125,8 @@ impl Tx<'_> {
         })
     }
 
-    /// Stores edits in `holder` until the change that it is testing has minted. Drops the waiting edits of a replaced change.
+    /// Stores edits in `holder` until the change that it is testing has minted. Drops the waiting
+    /// edits of a replaced change.
     fn defer_edits(&mut self, holder: &CredentialId, edits: &[Command]) -> Result<(), Refusal> {
         let mut credential = self.credential(holder)?;
         let pending = credential.pending_change();
@@ -137,7 +142,8 @@ impl Tx<'_> {
             .unwrap_or_default();
         all.retain(|(_, edit)| !edits.contains(edit));
 
-        // A later value for a credential replaces an earlier waiting one, so that applying the edits changes each value at most once.
+        // A later value for a credential replaces an earlier waiting one, so that applying the
+        // edits changes each value at most once.
         for (_, earlier) in &mut all {
             for later in edits {
                 if let (Command::UpdateProvider(earlier), Command::UpdateProvider(later)) =
@@ -169,7 +175,8 @@ impl Tx<'_> {
         let refresh = credential.refresh.as_mut()?;
         refresh.changes.as_mut()?.waiting = None;
         for (_, edit) in &waiting.edits {
-            // A connection stores its connector's new secrets only while it tests them, so remove them again.
+            // A connection stores its connector's new secrets only while it tests them, so remove
+            // them again.
             if let Command::UpdateConnector(update) = edit
                 && let Some(template) = &update.template
             {
@@ -190,8 +197,8 @@ impl Tx<'_> {
             };
             let outcome = tx.execute(edit);
 
-            // The edit can fail because a sandbox has meanwhile used the name of one of its new credentials. The new token still needs the
-            // provider's settings, so apply those alone.
+            // The edit can fail because a sandbox has meanwhile used the name of one of its new
+            // credentials. The new token still needs the provider's settings, so apply those alone.
             if let (Err(_), Command::UpdateProvider(update)) = (&outcome, edit) {
                 let mut settings = update.clone();
                 settings.credentials.clear();
@@ -211,14 +218,15 @@ impl Tx<'_> {
         Some(())
     }
 
-    /// Records the fingerprint of a refresh token that this plan has stored and no mint has used yet. Refuses the plan if another
-    /// credential has or had that token.
+    /// Records the fingerprint of a refresh token that this plan has stored and no mint has used
+    /// yet. Refuses the plan if another credential has or had that token.
     fn record_unused_token(
         &mut self,
         id: &CredentialId,
         token: Fingerprint,
     ) -> Result<(), Refusal> {
-        // The credential may not exist, because an import skips users who already have a connection.
+        // The credential may not exist, because an import skips users who already have a
+        // connection.
         let Ok(mut credential) = self.credential(id) else {
             return Ok(());
         };
@@ -231,7 +239,8 @@ impl Tx<'_> {
             return Err(Refusal::TokenKnown);
         }
 
-        // A trial, a new grant that is waiting for its test, stores the fingerprint of its token itself.
+        // A trial, a new grant that is waiting for its test, stores the fingerprint of its token
+        // itself.
         if refresh.trial().is_none() {
             refresh.spent.get_or_insert_default().unused = Some(token);
             self.put_credential(credential);
@@ -239,8 +248,9 @@ impl Tx<'_> {
         Ok(())
     }
 
-    /// Updates the index of known refresh tokens for the change of a credential from `was` to `is`; `None` means that it does not exist.
-    /// The tokens of a deleted refresh are remembered as retired.
+    /// Updates the index of known refresh tokens for the change of a credential from `was` to `is`;
+    /// `None` means that it does not exist. The tokens of a deleted refresh are remembered as
+    /// retired.
     pub(super) fn index_tokens(&mut self, was: Option<&Credential>, is: Option<&Credential>) {
         self.state.spent.update(was, is);
 
@@ -265,7 +275,8 @@ impl Tx<'_> {
             .insert(Key::RetiredTokens(now + RETIRED_FOR, was.id.clone()));
     }
 
-    /// The tokens that the cluster must still recognize after a credential has changed from `was` to `is`.
+    /// The tokens that the cluster must still recognize after a credential has changed from `was`
+    /// to `is`.
     fn retired_tokens(&self, was: &Credential, is: Option<&Credential>) -> Option<RetiredTokens> {
         let feature = if was.is_connection() {
             Feature::ConnectionCleanup

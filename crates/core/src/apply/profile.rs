@@ -1,7 +1,8 @@
 //! Applies the commands that import, update and delete custom [profiles](crate::profile).
 //!
-//! A profile describes one type of provider: how to get its tokens, and which hosts may receive them. Its *scope* is one workspace
-//! or the whole platform. Built-in profiles are not part of the state.
+//! A profile describes one type of provider: how to get its tokens, and which hosts may receive
+//! them. Its *scope* is one workspace or the whole platform. Built-in profiles are not part of the
+//! state.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -92,8 +93,8 @@ impl Tx<'_> {
         changed(true)
     }
 
-    /// Whether the provider uses exactly this profile. A profile in use cannot be deleted, so a provider never
-    /// falls back to an older one.
+    /// Whether the provider uses exactly this profile. A profile in use cannot be deleted, so a
+    /// provider never falls back to an older one.
     fn uses_profile(&self, provider: &Provider, scope: &Scope, id: &ProfileId) -> bool {
         provider.kind.as_str() == id.as_str()
             && self

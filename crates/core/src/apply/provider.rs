@@ -3,8 +3,9 @@
 //! Each credential of a provider has either a static value or a refresh. A refresh can have
 //! additional *outputs*, such as the session token of AWS.
 //!
-//! Each credential therefore appears in a sandbox as one or more environment variables. Several checks here make sure that no two
-//! credentials of a provider or of a sandbox use the same variable.
+//! Each credential therefore appears in a sandbox as one or more environment variables. Several
+//! checks here make sure that no two credentials of a provider or of a sandbox use the same
+//! variable.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -31,7 +32,8 @@ impl Tx<'_> {
         self.create_provider_as("create-provider", command)
     }
 
-    /// Creates a provider with its static values and refreshes. `audited` is the name of the command in the audit trail.
+    /// Creates a provider with its static values and refreshes. `audited` is the name of the
+    /// command in the audit trail.
     pub(super) fn create_provider_as(
         &mut self,
         audited: &str,
@@ -71,7 +73,8 @@ impl Tx<'_> {
             set: String::new(),
         };
 
-        // A refresh can only be checked against the stored provider. If one is refused, this copy rolls everything back.
+        // A refresh can only be checked against the stored provider. If one is refused, this copy
+        // rolls everything back.
         let before = (self.state.clone(), self.touched.clone());
         self.put_provider(provider.clone());
         for (key, value) in credentials {
@@ -148,8 +151,8 @@ impl Tx<'_> {
             }
             match value {
                 None => {
-                    // A request of a deleted refresh may still be running. A new credential with the same name must not
-                    // overlap with it.
+                    // A request of a deleted refresh may still be running. A new credential with
+                    // the same name must not overlap with it.
                     if known.is_some_and(|c| c.ticket().is_some()) {
                         return Err(Refusal::TicketOutstanding);
                     }
@@ -344,8 +347,8 @@ impl Tx<'_> {
         credential
     }
 
-    /// After an external program has pushed a value, marks the refresh as fresh and schedules when the next value is expected.
-    /// Does nothing for a credential without a refresh.
+    /// After an external program has pushed a value, marks the refresh as fresh and schedules when
+    /// the next value is expected. Does nothing for a credential without a refresh.
     fn record_push(&self, credential: &mut Credential) {
         let at = self.stamp.at;
         let (Some(refresh), Some(value)) = (&mut credential.refresh, &credential.value) else {
@@ -381,8 +384,8 @@ impl Tx<'_> {
         }
     }
 
-    /// Refuses a new key that another provider of the same sandbox already has: a variable has only one
-    /// value.
+    /// Refuses a new key that another provider of the same sandbox already has: a variable has only
+    /// one value.
     pub(super) fn check_collision(
         &self,
         provider: &Provider,
@@ -407,8 +410,8 @@ impl Tx<'_> {
     }
 }
 
-/// Whether a refresh manages the credential, so that it cannot be set (`sets`) or deleted directly. A refresh whose values
-/// are pushed from outside allows setting them.
+/// Whether a refresh manages the credential, so that it cannot be set (`sets`) or deleted directly.
+/// A refresh whose values are pushed from outside allows setting them.
 fn is_managed(credential: &Credential, sets: bool) -> bool {
     let mut refreshes = credential.refresh.iter();
     refreshes.any(|r| !(sets && r.config.strategy.is_pushed()))

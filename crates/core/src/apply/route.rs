@@ -1,5 +1,5 @@
-//! Applies the commands that set and delete inference routes. A route names the provider and the model to which a
-//! sandbox's agent sends requests for `inference.local`.
+//! Applies the commands that set and delete inference routes. A route names the provider and the
+//! model to which a sandbox's agent sends requests for `inference.local`.
 
 use std::sync::Arc;
 
@@ -12,7 +12,8 @@ use crate::state::WorkspaceMeta;
 use crate::version::Feature;
 
 impl Tx<'_> {
-    /// Creates or replaces a route. A replaced route stays in its *set*, the group of files from which `evermint apply` created it.
+    /// Creates or replaces a route. A replaced route stays in its *set*, the group of files from
+    /// which `evermint apply` created it.
     pub(super) fn set_route(&mut self, command: &SetRoute) -> Outcome {
         let (workspace, name) = (&command.workspace, &command.name);
         let target = self.provider(command.provider)?;

@@ -1,5 +1,5 @@
-//! Applies the commands for sandboxes: their creation, expiry and deletion, the providers that are attached to them, and the keys
-//! that sign their tokens.
+//! Applies the commands for sandboxes: their creation, expiry and deletion, the providers that are
+//! attached to them, and the keys that sign their tokens.
 //!
 //! The derived credential of a narrowed attachment is created and released with the attachment.
 
@@ -32,7 +32,8 @@ impl Tx<'_> {
         let (id, workspace, name) = (command.id, &command.workspace, &command.name);
         let has_clock_changes = self.state.has(Feature::ClockChanges);
 
-        // An expired sandbox may still wait for its deletion. That must not keep its name from being used again.
+        // An expired sandbox may still wait for its deletion. That must not keep its name from
+        // being used again.
         if has_clock_changes
             && let Some(namesake) = self.state.sandbox_named(workspace, name)
             && namesake.is_expired(self.stamp.at)
@@ -60,7 +61,8 @@ impl Tx<'_> {
             expires_at: command
                 .ttl_ms
                 .map(|ms| self.stamp.at + Duration::from_millis(ms)),
-            // The start of the lifetime tells later whether a jump of the clock has shortened it. Earlier releases do not store it.
+            // The start of the lifetime tells later whether a jump of the clock has shortened it.
+            // Earlier releases do not store it.
             ttl_from: if has_clock_changes && command.ttl_ms.is_some() {
                 self.stamp.at
             } else {
@@ -89,8 +91,8 @@ impl Tx<'_> {
         changed(self.end_sandbox(command.id, "delete-sandbox"))
     }
 
-    /// Deletes the sandboxes whose lifetime is certainly over, which excludes time that only a jump of the clock claims.
-    /// Suspends the other expired ones.
+    /// Deletes the sandboxes whose lifetime is certainly over, which excludes time that only a jump
+    /// of the clock claims. Suspends the other expired ones.
     pub(super) fn expire_sandboxes(&mut self) -> Outcome {
         let expired = self.state.sandboxes.values().filter(|sandbox| {
             let deletable_from = self.state.deletable_from(sandbox);
@@ -105,8 +107,8 @@ impl Tx<'_> {
         changed(has_suspended || !expired.is_empty())
     }
 
-    /// Removes a sandbox and releases its derived credentials. `command` is the name for the audit trail. Returns whether the
-    /// sandbox existed.
+    /// Removes a sandbox and releases its derived credentials. `command` is the name for the audit
+    /// trail. Returns whether the sandbox existed.
     fn end_sandbox(&mut self, id: SandboxId, command: &str) -> bool {
         let Some(sandbox) = self.state.sandboxes.remove(&id) else {
             return false;
@@ -122,12 +124,14 @@ impl Tx<'_> {
         true
     }
 
-    /// Invalidates the tokens with which the sandbox logs in, by advancing the epoch that they carry. Its bundle does not change.
+    /// Invalidates the tokens with which the sandbox logs in, by advancing the epoch that they
+    /// carry. Its bundle does not change.
     pub(super) fn revoke_sandbox_tokens(&mut self, command: &RevokeSandboxTokens) -> Outcome {
         let mut sandbox = self.sandbox(command.id)?;
         sandbox.token_epoch += 1;
 
-        // Identity tokens come from another issuer and carry no epoch, so they are revoked by their date of issue.
+        // Identity tokens come from another issuer and carry no epoch, so they are revoked by their
+        // date of issue.
         if sandbox.identity.is_some() && self.state.has(Feature::IdentityGuards) {
             sandbox.revoked_at = Some(self.date());
         }
@@ -137,8 +141,8 @@ impl Tx<'_> {
         Ok(Done::Ok)
     }
 
-    /// Adds the key that signs sandbox tokens from now on. Older keys stay while their tokens can be valid, unless the command
-    /// revokes them.
+    /// Adds the key that signs sandbox tokens from now on. Older keys stay while their tokens can
+    /// be valid, unless the command revokes them.
     pub(super) fn add_signing_key(&mut self, command: &AddSigningKey) -> Outcome {
         let AddSigningKey { id, revoke, .. } = *command;
         let newest = signing::newest(self.state).map(|key| key.id);
@@ -167,7 +171,8 @@ impl Tx<'_> {
             self.require_log_purge();
         }
 
-        // The secrets of sandboxes depend on this salt, so a new one revokes them too. `apply` has no randomness of its own.
+        // The secrets of sandboxes depend on this salt, so a new one revokes them too. `apply` has
+        // no randomness of its own.
         if revoke && self.state.has(Feature::SharedAgents) {
             self.state.meta.secret_salt.0 = sha256(&command.private.ciphertext);
         }
@@ -192,7 +197,8 @@ impl Tx<'_> {
         Ok(Done::Ok)
     }
 
-    /// Records that a sandbox renewed its token. `Changed(true)` means that two holders renew copies of one token.
+    /// Records that a sandbox renewed its token. `Changed(true)` means that two holders renew
+    /// copies of one token.
     pub(super) fn record_renewal(&mut self, command: &RecordRenewal) -> Outcome {
         let mut sandbox = self.sandbox(command.sandbox)?;
         let is_shared = renewal::record(&mut sandbox.renewals, &command.renewal);
@@ -219,7 +225,8 @@ impl Tx<'_> {
         changed(true)
     }
 
-    /// Attaches a provider with a narrowing, rules or other variable names, or changes these for an attached provider.
+    /// Attaches a provider with a narrowing, rules or other variable names, or changes these for an
+    /// attached provider.
     pub(super) fn set_attachment(&mut self, command: &SetAttachment) -> Outcome {
         let (provider, mut attachment) = (command.provider, command.attachment.clone());
         let mut sandbox = self.sandbox(command.sandbox)?;
@@ -283,7 +290,8 @@ impl Tx<'_> {
         cloned(self.state.sandboxes.get(&id), Kind::Sandbox)
     }
 
-    /// Stores and audits a change of the sandbox's providers, which gives its bundle a new generation.
+    /// Stores and audits a change of the sandbox's providers, which gives its bundle a new
+    /// generation.
     fn touch_sandbox(&mut self, mut sandbox: Sandbox, command: &str, provider: &Provider) {
         sandbox.version += 1;
         sandbox.touched = self.stamp.position;

@@ -35,7 +35,8 @@ impl Tx<'_> {
         true
     }
 
-    /// Makes each derived credential of `sandboxes` a spare if, and only if, nobody needs its token.
+    /// Makes each derived credential of `sandboxes` a spare if, and only if, nobody needs its
+    /// token.
     pub(super) fn update_spares<'s>(&mut self, sandboxes: impl IntoIterator<Item = &'s Sandbox>) {
         // After a long stop, most sandboxes have expired. One scan serves all of them.
         let running = self.state.sandboxes.values().filter(|s| !s.is_suspended);

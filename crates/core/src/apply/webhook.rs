@@ -1,7 +1,8 @@
 //! Applies the commands for [webhooks](crate::webhook), and stores their events.
 //!
-//! The command that changes a credential also stores the resulting events, so none is lost. The leader delivers them, and
-//! reports the results with [`SettleDeliveries`], which removes the delivered events and schedules retries.
+//! The command that changes a credential also stores the resulting events, so none is lost. The
+//! leader delivers them, and reports the results with [`SettleDeliveries`], which removes the
+//! delivered events and schedules retries.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,11 +26,12 @@ use crate::webhook::{
 /// The longest wait of an event for its next attempt.
 const BACKOFF_MAX: Duration = Duration::from_secs(3_600);
 
-/// The longest pause of all deliveries to a failing receiver, unless its `Retry-After` asks for more.
+/// The longest pause of all deliveries to a failing receiver, unless its `Retry-After` asks for
+/// more.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 
-/// Exponential backoff: `first`, doubled for each further failure up to `most`. Up to a quarter is taken off as jitter, which is
-/// derived from `seed` because `apply` has no randomness.
+/// Exponential backoff: `first`, doubled for each further failure up to `most`. Up to a quarter is
+/// taken off as jitter, which is derived from `seed` because `apply` has no randomness.
 fn backoff(first: Duration, most: Duration, failures: u32, seed: u64) -> Duration {
     let wait = most.min(first * (1 << failures.saturating_sub(1).min(16)));
     let jitter = xxhash_rust::xxh3::xxh3_64(&seed.to_le_bytes()) % 250;
@@ -133,7 +135,8 @@ impl Tx<'_> {
         Ok(Done::Ok)
     }
 
-    /// Backs off the failed event and its webhook, and drops the events that are too old. Ignores a repeated report.
+    /// Backs off the failed event and its webhook, and drops the events that are too old. Ignores a
+    /// repeated report.
     fn fail_delivery(&mut self, webhook: &mut Webhook, failed: &FailedDelivery) {
         let event = self.state.webhooks.events.get(&(webhook.id, failed.event));
         let Some(event) = event.filter(|event| event.failures == failed.failures) else {
@@ -151,7 +154,8 @@ impl Tx<'_> {
         let pause = backoff(Duration::from_secs(1), PAUSE_MAX, deliveries.failures, seed);
         let asked = Duration::from_millis(failed.retry_after_ms).min(BACKOFF_MAX);
 
-        // If the receiver refused only this event, the others need not wait, unless it asked for a pause.
+        // If the receiver refused only this event, the others need not wait, unless it asked for a
+        // pause.
         deliveries.paused_until = now
             + if failed.is_of_event {
                 asked
@@ -179,7 +183,8 @@ impl Tx<'_> {
         }
     }
 
-    /// Stores an event for each credential whose expiry has come near since the webhook's last announcement.
+    /// Stores an event for each credential whose expiry has come near since the webhook's last
+    /// announcement.
     pub(super) fn announce_ends(&mut self, command: &AnnounceEnds) -> Outcome {
         let (mut webhook, now) = (self.webhook(command.id)?, self.stamp.at);
         if webhook.wants(EventType::EndsSoon) {
@@ -227,7 +232,8 @@ impl Tx<'_> {
         }
     }
 
-    /// Queues an event for a webhook, and drops the oldest one if the queue is full. The caller stores the webhook.
+    /// Queues an event for a webhook, and drops the oldest one if the queue is full. The caller
+    /// stores the webhook.
     fn add_event(&mut self, webhook: &mut Webhook, kind: EventType, credential: &Credential) {
         let Some(provider) = self.state.providers.get(&credential.id.provider) else {
             return;

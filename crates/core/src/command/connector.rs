@@ -17,8 +17,8 @@ use crate::granted::Granted;
 use crate::id::{CredentialId, Generation, ProviderId};
 use crate::secret::Sealed;
 
-/// Creates connections from existing refresh tokens, and skips users who already have one. A new connection is not minted until it is read
-/// or its keep-alive is due.
+/// Creates connections from existing refresh tokens, and skips users who already have one. A new
+/// connection is not minted until it is read or its keep-alive is due.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImportConnections {
     pub connector: ProviderId,
@@ -43,17 +43,20 @@ pub struct ImportedGrant {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeleteConnection {
     pub id: ProviderId,
-    /// The connector's secrets, sealed for this connection, because the revocation may still be running after the connector is deleted.
+    /// The connector's secrets, sealed for this connection, because the revocation may still be
+    /// running after the connector is deleted.
     pub material: BTreeMap<String, Sealed>,
     /// Whether to skip the revocation, so that the grant stays valid at the issuer.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub keeps_grant: bool,
-    /// A configuration with the revocation endpoint, if the profile has gained one since the user's login.
+    /// A configuration with the revocation endpoint, if the profile has gained one since the user's
+    /// login.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub endpoint: Option<Box<RefreshConfig>>,
 }
 
-/// Makes a connection due for a reader. It names the generation, so any number of readers cause one mint.
+/// Makes a connection due for a reader. It names the generation, so any number of readers cause one
+/// mint.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MintOnDemand {
     pub credential: CredentialId,
@@ -74,7 +77,8 @@ pub struct CreateLogin {
     pub user: Option<UserId>,
 }
 
-/// Advances a login from the stage `from` to the next one. Refused if the login has already left that stage, or has expired.
+/// Advances a login from the stage `from` to the next one. Refused if the login has already left
+/// that stage, or has expired.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AdvanceLogin {
     pub id: LoginId,
@@ -107,7 +111,8 @@ pub enum Rollout {
     TestedBy(Vec<ProviderId>),
     /// It applies immediately, and cancels pending changes.
     Untested,
-    /// The issuer has just registered it. New logins use it, and existing grants keep their client id.
+    /// The issuer has just registered it. New logins use it, and existing grants keep their client
+    /// id.
     Registered,
 }
 

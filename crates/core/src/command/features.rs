@@ -1,7 +1,8 @@
-//! The [feature level](crate::version) that each command needs. A command can need a higher level if it sets a newer field.
+//! The [feature level](crate::version) that each command needs. A command can need a higher level
+//! if it sets a newer field.
 //!
-//! During a rolling upgrade, older replicas cannot apply commands or fields that they do not know. So a command may be proposed only once
-//! the cluster has reached its level.
+//! During a rolling upgrade, older replicas cannot apply commands or fields that they do not know.
+//! So a command may be proposed only once the cluster has reached its level.
 
 use super::{Access, Command};
 use crate::access::AccessLevel;
@@ -170,7 +171,8 @@ fn highest(features: &[(Feature, bool)]) -> u32 {
         .fold(FIRST, u32::max)
 }
 
-/// The level of `feature`, or of [`Feature::ConnectionDetails`] if the command has such details and that level is higher.
+/// The level of `feature`, or of [`Feature::ConnectionDetails`] if the command has such details and
+/// that level is higher.
 fn with_details(feature: Feature, has_details: bool) -> u32 {
     highest(&[(feature, true), (Feature::ConnectionDetails, has_details)])
 }

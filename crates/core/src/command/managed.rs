@@ -1,4 +1,5 @@
-//! Commands that edit the labels of providers and the settings of clients, so that files for `evermint apply` can manage them.
+//! Commands that edit the labels of providers and the settings of clients, so that files for
+//! `evermint apply` can manage them.
 #![allow(missing_docs, reason = "the names say it")]
 
 use std::collections::BTreeMap;
@@ -17,7 +18,8 @@ pub struct SetLabels {
     pub labels: BTreeMap<String, Option<String>>,
 }
 
-/// Changes an OAuth client, but not its id or its authentication method. Entries are removed before others are added.
+/// Changes an OAuth client, but not its id or its authentication method. Entries are removed before
+/// others are added.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UpdateClient {
     pub id: ClientId,

@@ -1,8 +1,8 @@
 //! The commands that change the replicated state, and their outcomes.
 //!
 //! Random values (ids, nonces) are part of a command. Time is passed separately as a
-//! [`Stamp`](crate::time::Stamp). Each proposal has a [`RequestId`]; a repeated proposal returns the first
-//! outcome.
+//! [`Stamp`](crate::time::Stamp). Each proposal has a [`RequestId`]; a repeated proposal returns
+//! the first outcome.
 
 mod connector;
 mod features;
@@ -201,8 +201,8 @@ pub enum Command {
 impl Command {
     /// Builds the command that changes settings by their names.
     ///
-    /// Upgrade tests build a simulated next version with the feature `next-version`. There, the name `next` selects that version's new
-    /// command.
+    /// Upgrade tests build a simulated next version with the feature `next-version`. There, the
+    /// name `next` selects that version's new command.
     pub fn change_settings(changes: BTreeMap<String, u64>) -> Self {
         #[cfg(feature = "next-version")]
         if let Some(value) = changes.get("next") {
@@ -217,7 +217,8 @@ impl Command {
     }
 }
 
-/// Runs a command that creates an object, and marks the object as belonging to a *set*: a named group of files for `evermint apply`.
+/// Runs a command that creates an object, and marks the object as belonging to a *set*: a named
+/// group of files for `evermint apply`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CreateForSet {
     /// The name of the set.

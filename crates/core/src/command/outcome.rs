@@ -1,7 +1,8 @@
 //! The outcomes of commands.
 //!
-//! `apply` returns an outcome for every command. The newest outcomes are stored as `Answer`s, so that a retried proposal gets the same
-//! result. These types are therefore part of the stored format. Some messages of refusals are also quoted in stored statuses; see
+//! `apply` returns an outcome for every command. The newest outcomes are stored as `Answer`s, so
+//! that a retried proposal gets the same result. These types are therefore part of the stored
+//! format. Some messages of refusals are also quoted in stored statuses; see
 //! `docs/internals/state.md` before rewording one.
 
 use serde::{Deserialize, Serialize};
@@ -24,8 +25,8 @@ pub enum Done {
     Replica(ReplicaId),
     /// The new version of the object.
     Version(u64),
-    /// Whether something changed. Deleting a missing object, or attaching an attached provider, changes
-    /// nothing.
+    /// Whether something changed. Deleting a missing object, or attaching an attached provider,
+    /// changes nothing.
     Changed(bool),
     /// The epoch of the configuration.
     Configured(AuthorizationEpoch),
@@ -106,7 +107,8 @@ pub enum Refusal {
         /// The other provider.
         provider: Name,
     },
-    /// Another credential of the provider already uses the name, as its key or for one of its outputs.
+    /// Another credential of the provider already uses the name, as its key or for one of its
+    /// outputs.
     #[error(
         "{key} already comes from credential {credential} of this provider; change that one first"
     )]
@@ -116,7 +118,8 @@ pub enum Refusal {
         /// The credential that uses the name.
         credential: CredentialKey,
     },
-    /// The outputs of a mint differ from those in its refresh configuration. None of them is stored.
+    /// The outputs of a mint differ from those in its refresh configuration. None of them is
+    /// stored.
     #[error("the outputs differ from those that the refresh declares")]
     WrongOutputs,
     /// The objects are in different workspaces.

@@ -1,4 +1,5 @@
-//! The payload of each command. The names of the fields are part of the [stored format](crate::encoding).
+//! The payload of each command. The names of the fields are part of the
+//! [stored format](crate::encoding).
 //!
 //! Each struct belongs to the variant of `Command` with the same name, and has a handler in
 //! `crate::apply`. Its documentation says what the command does, and when it is *refused*, which
@@ -88,14 +89,16 @@ pub struct CreateProvider {
     pub refreshes: BTreeMap<CredentialKey, NewRefresh>,
 }
 
-/// Creates a connector. `provider` must have exactly one refresh, which becomes the template, and no static credential.
+/// Creates a connector. `provider` must have exactly one refresh, which becomes the template, and
+/// no static credential.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CreateConnector {
     pub provider: CreateProvider,
     pub connector: Connector,
 }
 
-/// Replaces a connector's settings, but not its name, its type or its credential key. Refused if `expected_version` is outdated.
+/// Replaces a connector's settings, but not its name, its type or its credential key. Refused if
+/// `expected_version` is outdated.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UpdateConnector {
     pub id: ProviderId,
@@ -108,15 +111,16 @@ pub struct UpdateConnector {
     pub resume: bool,
 }
 
-/// Stores the authorization code of a user's login as the material of their connection. A working grant stays in use until a mint has
-/// exchanged the code.
+/// Stores the authorization code of a user's login as the material of their connection. A working
+/// grant stays in use until a mint has exchanged the code.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Connect {
     pub connector: ProviderId,
     pub user: UserId,
     /// The connection for which the material is sealed.
     pub id: ProviderId,
-    /// Whether the user had no connection when the command was made. It is refused if that has changed.
+    /// Whether the user had no connection when the command was made. It is refused if that has
+    /// changed.
     pub is_new: bool,
     pub refresh: NewRefresh,
     pub login_ends_at: Option<CalendarMs>,
@@ -125,7 +129,8 @@ pub struct Connect {
     pub granted: Option<Box<Granted>>,
 }
 
-/// Merges changes into a provider's settings and static credentials; `None` deletes a key. Refused if `expected_version` is outdated.
+/// Merges changes into a provider's settings and static credentials; `None` deletes a key. Refused
+/// if `expected_version` is outdated.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UpdateProvider {
     pub id: ProviderId,
@@ -164,7 +169,8 @@ pub struct DeleteProfile {
     pub id: ProfileId,
 }
 
-/// Sets a credential's refresh, which starts a new authorization epoch. The result of a running mint of the old epoch is discarded.
+/// Sets a credential's refresh, which starts a new authorization epoch. The result of a running
+/// mint of the old epoch is discarded.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConfigureRefresh {
     pub credential: CredentialId,
@@ -174,8 +180,9 @@ pub struct ConfigureRefresh {
     pub expires_at: Option<ValueEnd>,
 }
 
-/// Replaces secret material and keeps the rest, such as a refresh token. Makes the next mint due immediately.
-/// Refused during a mint: its failure could stop the refresh although the new material is correct.
+/// Replaces secret material and keeps the rest, such as a refresh token. Makes the next mint due
+/// immediately. Refused during a mint: its failure could stop the refresh although the new material
+/// is correct.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplaceMaterial {
     pub credential: CredentialId,
@@ -184,7 +191,8 @@ pub struct ReplaceMaterial {
     pub material_ends: BTreeMap<String, CalendarMs>,
 }
 
-/// Configures a refresh. If the credential has a working grant, the new refresh is a [trial](crate::change::Trial).
+/// Configures a refresh. If the credential has a working grant, the new refresh is a
+/// [trial](crate::change::Trial).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplaceGrant {
     pub configure: ConfigureRefresh,
@@ -192,13 +200,14 @@ pub struct ReplaceGrant {
     pub based_on: Option<Position>,
     /// The refresh token in the material. Refused if the credential has spent it.
     pub token: Option<Fingerprint>,
-    /// Whether `token` is the token that the current refresh already has. If so, the command is refused while a mint may be using it.
+    /// Whether `token` is the token that the current refresh already has. If so, the command is
+    /// refused while a mint may be using it.
     pub is_stored_token: bool,
 }
 
-/// Changes a refresh, and keeps its refresh token, its strategy, its token endpoint and its outputs. A change of the
-/// request makes the next mint due, is refused during a mint, and is [undone](crate::stored_changes::Undo) if the issuer
-/// refuses it.
+/// Changes a refresh, and keeps its refresh token, its strategy, its token endpoint and its
+/// outputs. A change of the request makes the next mint due, is refused during a mint, and is
+/// [undone](crate::stored_changes::Undo) if the issuer refuses it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AmendRefresh {
     pub credential: CredentialId,
@@ -225,14 +234,16 @@ pub struct DrainReplica {
     pub for_ms: u64,
 }
 
-/// Offers a credential to the next replica, because the owner's circuit breaker keeps its mint from starting.
+/// Offers a credential to the next replica, because the owner's circuit breaker keeps its mint from
+/// starting.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PassCredential {
     /// The credential whose mint is due.
     pub credential: CredentialId,
     /// The replica that gives it up.
     pub owner: ReplicaId,
-    /// The number of the credential's tickets so far. The command has no effect after a newer ticket.
+    /// The number of the credential's tickets so far. The command has no effect after a newer
+    /// ticket.
     pub attempt: Attempt,
     /// Why the owner cannot mint, in one line.
     pub cause: String,
@@ -273,7 +284,8 @@ pub struct DeleteRoute {
     pub name: Name,
 }
 
-/// Creates a sandbox. Refused if the name is used, or if two of the providers have the same credential key.
+/// Creates a sandbox. Refused if the name is used, or if two of the providers have the same
+/// credential key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CreateSandbox {
     pub id: SandboxId,
@@ -288,7 +300,8 @@ pub struct CreateSandbox {
     /// The user whose tokens it gets from connectors.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<UserId>,
-    /// The only hosts without a credential that it may reach through an agent; empty if there is no limit.
+    /// The only hosts without a credential that it may reach through an agent; empty if there is no
+    /// limit.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub allowed_hosts: Vec<HostPattern>,
 }
@@ -348,7 +361,8 @@ pub struct GrantTicket {
     pub derived: Option<CredentialKey>,
 }
 
-/// Stores the result of a successful mint. Accepted while the ticket is the current one, or the one in doubt.
+/// Stores the result of a successful mint. Accepted while the ticket is the current one, or the one
+/// in doubt.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CommitMint {
     pub credential: CredentialId,
@@ -463,7 +477,8 @@ pub struct ClaimRevocation {
     pub expected_tries: u32,
 }
 
-/// Records the result of the revocation attempt with the number `tries`. Without a `failure`, it has succeeded.
+/// Records the result of the revocation attempt with the number `tries`. Without a `failure`, it
+/// has succeeded.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SettleRevocation {
     pub revocation: RevocationId,
@@ -537,7 +552,8 @@ pub struct DeleteClient {
     pub id: ClientId,
 }
 
-/// Writes an audit record that an operator read the live token of a credential, or a stored response of its issuer.
+/// Writes an audit record that an operator read the live token of a credential, or a stored
+/// response of its issuer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordTokenRead {
     pub credential: CredentialId,
@@ -566,7 +582,8 @@ pub struct ClaimIdempotencyKey {
     pub attempt: u128,
 }
 
-/// Stores the result of the call that has claimed an idempotency key. Without an `end`, the key is free again.
+/// Stores the result of the call that has claimed an idempotency key. Without an `end`, the key is
+/// free again.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SettleIdempotencyKey {
     pub id: IdempotencyId,
@@ -580,11 +597,12 @@ pub struct CorrectClock {
     pub ahead_ms: u64,
 }
 
-/// Records that the stamp of this entry has [jumped](crate::clock_changes). The leader puts it before the entry's other
-/// commands.
+/// Records that the stamp of this entry has [jumped](crate::clock_changes). The leader puts it
+/// before the entry's other commands.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NoteClockJump {
-    /// The stamp of the previous entry, plus the time that the leader's monotonic clock has measured since.
+    /// The stamp of the previous entry, plus the time that the leader's monotonic clock has
+    /// measured since.
     pub measured: UnixMs,
 }
 
@@ -601,8 +619,8 @@ pub struct ReplaceClusterCa {
     pub key: Sealed,
 }
 
-/// Runs the next step of the CA's rotation, if the previous step was at `position`. Only the leader proposes this, once all replicas have
-/// applied that step.
+/// Runs the next step of the CA's rotation, if the previous step was at `position`. Only the leader
+/// proposes this, once all replicas have applied that step.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AdvanceClusterCa {
     pub position: Position,
@@ -674,7 +692,8 @@ impl From<Option<CalendarMs>> for ValueEnd {
     }
 }
 
-/// Stores the access token that a revocation attempt has minted. Some issuers revoke a grant only if the request has a valid access token.
+/// Stores the access token that a revocation attempt has minted. Some issuers revoke a grant only
+/// if the request has a valid access token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RenewRevocation {
     pub revocation: RevocationId,

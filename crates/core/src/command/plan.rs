@@ -1,8 +1,10 @@
-//! The command that applies a *plan*, and the commands that rename a provider and assign an object to a set.
+//! The command that applies a *plan*, and the commands that rename a provider and assign an object
+//! to a set.
 //!
-//! The gateway turns each change of a provider or a connector into a plan: several commands that take effect atomically. If the plan
-//! changes how a credential is minted, a mint may have to test that first, and the plan's other commands wait for the result. The handler
-//! is in `apply/plan.rs`.
+//! The gateway turns each change of a provider or a connector into a plan: several commands that
+//! take effect atomically. If the plan changes how a credential is minted, a mint may have to test
+//! that first, and the plan's other commands wait for the result. The handler is in
+//! `apply/plan.rs`.
 
 use serde::{Deserialize, Serialize};
 
@@ -25,7 +27,8 @@ pub struct ApplyPlan {
     pub refreshes: Vec<Command>,
     /// All other commands.
     pub edits: Vec<Command>,
-    /// If a mint has to test a change of one of these credentials, the `edits` [wait](Waiting) for that mint.
+    /// If a mint has to test a change of one of these credentials, the `edits` [wait](Waiting) for
+    /// that mint.
     pub awaits: Vec<CredentialId>,
     /// The credentials whose change a mint has to test even if they have no working grant.
     pub tested: Vec<CredentialId>,
@@ -42,7 +45,8 @@ impl ApplyPlan {
     }
 }
 
-/// The edits that came with new material. They apply with its first mint, and are dropped if it is rejected.
+/// The edits that came with new material. They apply with its first mint, and are dropped if it is
+/// rejected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Waiting {
     /// The position of the change that is being tested.
@@ -52,7 +56,8 @@ pub struct Waiting {
 }
 
 impl Waiting {
-    /// The encrypted secrets in the edits that wait in `holder`, each with the place in the state that it will have once it is applied.
+    /// The encrypted secrets in the edits that wait in `holder`, each with the place in the state
+    /// that it will have once it is applied.
     pub(crate) fn sealed(&self, holder: &CredentialId) -> Vec<(Place, &Sealed)> {
         let mut all = Vec::new();
         for (_, edit) in &self.edits {
@@ -93,7 +98,8 @@ impl Waiting {
 /// Renames a provider. Sandboxes, routes and clients refer to its id, so they need no change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RenameProvider {
-    /// The provider. It must not be a connector, whose name is also stored in its connections and login links.
+    /// The provider. It must not be a connector, whose name is also stored in its connections and
+    /// login links.
     pub id: ProviderId,
     /// The new name. The command is refused if another provider has it.
     pub name: Name,

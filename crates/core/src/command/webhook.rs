@@ -37,7 +37,8 @@ pub struct DeleteWebhook {
     pub id: WebhookId,
 }
 
-/// Records the results of the leader's attempts to deliver events. Applying it twice changes nothing.
+/// Records the results of the leader's attempts to deliver events. Applying it twice changes
+/// nothing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SettleDeliveries {
     pub id: WebhookId,
@@ -58,12 +59,14 @@ pub struct FailedDelivery {
     pub retry_after_ms: u64,
     /// Whether the receiver wants no more events.
     pub is_gone: bool,
-    /// Whether the failure is specific to this event, so that the receiver may still accept others. Set from feature level 4 on.
+    /// Whether the failure is specific to this event, so that the receiver may still accept others.
+    /// Set from feature level 4 on.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub is_of_event: bool,
 }
 
-/// Stores an event for each credential that expires soon and has not been announced to this webhook yet.
+/// Stores an event for each credential that expires soon and has not been announced to this webhook
+/// yet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AnnounceEnds {
     pub id: WebhookId,

@@ -1,7 +1,8 @@
 //! Replay protection for the JWT assertions with which OAuth clients authenticate to Evermint.
 //!
-//! Each assertion is accepted only once ([RFC 7523 §3](https://www.rfc-editor.org/rfc/rfc7523#section-3), item 7). The used ones are part
-//! of the replicated state, so an assertion cannot be replayed at another replica either.
+//! Each assertion is accepted only once
+//! ([RFC 7523 §3](https://www.rfc-editor.org/rfc/rfc7523#section-3), item 7). The used ones are
+//! part of the replicated state, so an assertion cannot be replayed at another replica either.
 
 use std::collections::BTreeSet;
 
@@ -25,8 +26,9 @@ pub struct Assertion {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UsedAssertions {
     remembered: BTreeSet<Assertion>,
-    /// The latest expiry among the assertions that were removed from `remembered`. Every assertion that expires by then counts as used, so
-    /// neither a full list nor a wrong clock allows a replay.
+    /// The latest expiry among the assertions that were removed from `remembered`. Every assertion
+    /// that expires by then counts as used, so neither a full list nor a wrong clock allows a
+    /// replay.
     forgotten: CalendarMs,
 }
 

@@ -33,7 +33,8 @@ pub const ACCESS_BOUNDARY: &str = "access_boundary";
 /// The key of the name of an AWS session. Evermint sets it to the name of the sandbox or client.
 pub const SESSION_NAME: &str = "role_session_name";
 
-/// The terms on which a sandbox uses one provider. The default gives it all credentials under their own names.
+/// The terms on which a sandbox uses one provider. The default gives it all credentials under their
+/// own names.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Attachment {
     /// The only credential that the sandbox gets, in place of all credentials of the provider.
@@ -64,7 +65,8 @@ pub struct Narrowed {
     pub narrowing: Narrowing,
 }
 
-/// A request for a token with fewer permissions. Its form is canonical, so that equivalent requests compare equal.
+/// A request for a token with fewer permissions. Its form is canonical, so that equivalent requests
+/// compare equal.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Narrowing {
     /// The parent's strategy, for which the profile allows it.
@@ -81,7 +83,8 @@ pub enum NarrowBy {
     /// With the parent's material, as the parent's own token is.
     #[default]
     Grant,
-    /// In exchange for the parent's current token ([RFC 8693](https://www.rfc-editor.org/rfc/rfc8693)).
+    /// In exchange for the parent's current token
+    /// ([RFC 8693](https://www.rfc-editor.org/rfc/rfc8693)).
     TokenExchange,
 }
 
@@ -122,7 +125,8 @@ pub struct NarrowSpec {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, strum::Display)]
 #[strum(serialize_all = "kebab-case")]
 pub enum GrantEffect {
-    /// The refresh token keeps its scopes ([RFC 6749 §6](https://www.rfc-editor.org/rfc/rfc6749#section-6)).
+    /// The refresh token keeps its scopes
+    /// ([RFC 6749 §6](https://www.rfc-editor.org/rfc/rfc6749#section-6)).
     Stays,
     /// The next refresh token has only the scopes of the request.
     Shrinks,
@@ -131,11 +135,13 @@ pub enum GrantEffect {
 /// What narrowed mints have done to one grant.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NarrowedGrant {
-    /// A mint has left out these scopes, and replaced the refresh token. The next mint with all scopes shows whether they are lost.
+    /// A mint has left out these scopes, and replaced the refresh token. The next mint with all
+    /// scopes shows whether they are lost.
     Unchecked(Vec<String>),
     /// The grant has kept its scopes.
     Intact,
-    /// The issuer shrinks grants. This one has lost these scopes; none if it comes from a later login.
+    /// The issuer shrinks grants. This one has lost these scopes; none if it comes from a later
+    /// login.
     Shrunk(Vec<String>),
 }
 

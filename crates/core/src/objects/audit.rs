@@ -1,9 +1,10 @@
-//! The audit trail: one record for each mint, each change, and each group of denied calls. A record contains
-//! the caller, the time, the action and the outcome, but never a secret.
+//! The audit trail: one record for each mint, each change, and each group of denied calls. A record
+//! contains the caller, the time, the action and the outcome, but never a secret.
 //!
-//! The records of each [part](Trail) form a hash chain: each contains the digest of the previous one. With the digest
-//! of one record, an auditor can detect later changes of all records before it. The digest covers the record's
-//! [fields](AuditRecord::fields) as text, so other programs can verify an exported trail; see [`digest`].
+//! The records of each [part](Trail) form a hash chain: each contains the digest of the previous
+//! one. With the digest of one record, an auditor can detect later changes of all records before
+//! it. The digest covers the record's [fields](AuditRecord::fields) as text, so other programs can
+//! verify an exported trail; see [`digest`].
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -44,7 +45,8 @@ pub struct Origin {
     pub from: String,
     /// The replica that received the call.
     pub replica: ReplicaId,
-    /// The email address or user name in an operator's OpenID token. It can change, so only `who` identifies the caller.
+    /// The email address or user name in an operator's OpenID token. It can change, so only `who`
+    /// identifies the caller.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub name: String,
 }
@@ -69,8 +71,8 @@ pub struct Link {
     pub digest: AuditDigest,
 }
 
-/// The two parts of the audit trail. Each is a chain, and has its own maximum number of records: routine records
-/// never displace security events.
+/// The two parts of the audit trail. Each is a chain, and has its own maximum number of records:
+/// routine records never displace security events.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Trail {
     /// Changes, reads of secrets, issued sandbox tokens, refused calls and warnings.
@@ -103,7 +105,8 @@ pub struct AuditRecord {
     pub involved: Option<Box<Involved>>,
 }
 
-/// Recorded events. The names of the variants are part of the stored format, and the digest covers them.
+/// Recorded events. The names of the variants are part of the stored format, and the digest covers
+/// them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, strum::EnumDiscriminants)]
 #[strum_discriminants(name(EventKind), derive(strum::EnumString, strum::Display))]
 #[strum_discriminants(strum(serialize_all = "lowercase"))]
@@ -122,7 +125,8 @@ pub enum AuditEvent {
         granted_at: CalendarMs,
         /// The outcome.
         end: MintEnd,
-        /// The number of earlier mints of this credential that failed in the same way and have no record.
+        /// The number of earlier mints of this credential that failed in the same way and have no
+        /// record.
         #[serde(default, skip_serializing_if = "encoding::is_default")]
         unrecorded: u32,
     },
@@ -163,8 +167,8 @@ pub struct RefusedCalls<Time> {
     pub since: Time,
 }
 
-/// A group of reads of one token by one OAuth client. It contains names, because the provider may be deleted before the
-/// record is written.
+/// A group of reads of one token by one OAuth client. It contains names, because the provider may
+/// be deleted before the record is written.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, Display)]
 #[display("{workspace}/{provider} {key} reads={count}{}", user.as_ref().map(|user| format!(" user={user}")).unwrap_or_default())]
 pub struct ClientReads {
@@ -201,7 +205,8 @@ pub enum MintEnd {
 }
 
 impl AuditRecord {
-    /// All fields of the record as text, as they are exported and hashed. Changing a name or a format here changes the digests.
+    /// All fields of the record as text, as they are exported and hashed. Changing a name or a
+    /// format here changes the digests.
     pub fn fields(&self) -> BTreeMap<&'static str, String> {
         let mut fields = BTreeMap::from([
             ("number", self.number.to_string()),
@@ -300,9 +305,9 @@ impl AuditRecord {
     }
 }
 
-/// The digest of a record: SHA-256 of `evermint/audit/1`, the previous record's digest (32 bytes), and all
-/// fields sorted by name. Each field consists of name and value, both preceded by their length in bytes
-/// (8 bytes, big-endian).
+/// The digest of a record: SHA-256 of `evermint/audit/1`, the previous record's digest (32 bytes),
+/// and all fields sorted by name. Each field consists of name and value, both preceded by their
+/// length in bytes (8 bytes, big-endian).
 pub fn digest<N: AsRef<str>, V: AsRef<str>>(
     previous: &AuditDigest,
     fields: &BTreeMap<N, V>,

@@ -1,8 +1,9 @@
 //! OAuth clients: programs that read live tokens over HTTP, without a sandbox.
 //!
-//! An example is a CI job. The program authenticates to Evermint with one of the methods of `ClientAuthMethod`; the code calls this its
-//! *login*. These clients are unrelated to the OAuth apps that Evermint itself uses at issuers. This module has the stored types, and the
-//! checks that the gateway runs for each request.
+//! An example is a CI job. The program authenticates to Evermint with one of the methods of
+//! `ClientAuthMethod`; the code calls this its *login*. These clients are unrelated to the OAuth
+//! apps that Evermint itself uses at issuers. This module has the stored types, and the checks that
+//! the gateway runs for each request.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -55,7 +56,8 @@ pub struct OAuthClient {
     pub config: ClientConfig,
     /// When it was created, by the cluster clock.
     pub created_at: UnixMs,
-    /// When an operator last changed its expiry, by the cluster clock. Recorded from feature level 6 on.
+    /// When an operator last changed its expiry, by the cluster clock. Recorded from feature level
+    /// 6 on.
     #[serde(default, skip_serializing_if = "encoding::is_default")]
     pub expiry_changed_at: UnixMs,
     /// The JWT assertions with which it has authenticated, so that none is accepted twice.
@@ -79,11 +81,12 @@ pub struct ClientConfig {
     pub min_lifetime_ms: Option<u64>,
     /// When it expires, if it does.
     pub expires_at: Option<UnixMs>,
-    /// A label selector. If it is not empty, the client may also read the providers that have all of these labels and are not listed in
-    /// `credentials`.
+    /// A label selector. If it is not empty, the client may also read the providers that have all
+    /// of these labels and are not listed in `credentials`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: Labels,
-    /// Whether the client is a shared agent. Such a client reads the bundle of each sandbox whose sandbox secret it presents.
+    /// Whether the client is a shared agent. Such a client reads the bundle of each sandbox whose
+    /// sandbox secret it presents.
     #[serde(default, skip_serializing_if = "encoding::is_default")]
     pub agent: bool,
 }
@@ -205,8 +208,8 @@ impl OAuthClient {
         networks.is_empty() || address.is_some_and(is_in)
     }
 
-    /// Whether the client's label selector grants it a provider with these `labels`. It never does for a provider that `credentials` lists.
-    /// The caller checks the workspace.
+    /// Whether the client's label selector grants it a provider with these `labels`. It never does
+    /// for a provider that `credentials` lists. The caller checks the workspace.
     pub fn selects(&self, provider: ProviderId, labels: &Labels) -> bool {
         let config = &self.config;
         !config.labels.is_empty()
@@ -217,7 +220,8 @@ impl OAuthClient {
                 .all(|binding| binding.provider != provider)
     }
 
-    /// Whether `credentials` grants the client this credential. This ignores the label selector; see `selects`.
+    /// Whether `credentials` grants the client this credential. This ignores the label selector;
+    /// see `selects`.
     pub fn may_read(&self, credential: &CredentialId) -> bool {
         let is_for = |binding: &ClientBinding| {
             let is_named = match (&binding.narrowed, &binding.key) {

@@ -1,9 +1,12 @@
-//! The cluster's certificate authority (CA) for mTLS between replicas, and the join tokens that admit new replicas.
+//! The cluster's certificate authority (CA) for mTLS between replicas, and the join tokens that
+//! admit new replicas.
 //!
-//! The CA's private key is stored encrypted in the replicated state, so each member can sign its own certificate. A new replica presents a
-//! single-use join token to become a member. The token also contains the CA's digest, by which the new replica authenticates the cluster.
+//! The CA's private key is stored encrypted in the replicated state, so each member can sign its
+//! own certificate. A new replica presents a single-use join token to become a member. The token
+//! also contains the CA's digest, by which the new replica authenticates the cluster.
 //!
-//! Without a CA, operators provide the certificates, and any replica that can connect to a member with one of them may join.
+//! Without a CA, operators provide the certificates, and any replica that can connect to a member
+//! with one of them may join.
 
 use std::fmt;
 use std::time::Duration;
@@ -36,8 +39,8 @@ pub struct ClusterCa {
     pub change: Option<CaChange>,
 }
 
-/// The change from one cluster CA to another. Each step waits until all replicas have applied the one before, so every
-/// replica always trusts the certificates of the others.
+/// The change from one cluster CA to another. Each step waits until all replicas have applied the
+/// one before, so every replica always trusts the certificates of the others.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CaChange {
     /// The log position of the newest step.

@@ -1,8 +1,10 @@
 //! The cluster as an OpenID issuer: its URL, the workspaces that may use it, and its RS256 keys.
 //!
-//! A keyless provider stores no secret. Instead, the cluster signs a short-lived JWT, an *assertion*, which the provider's issuer exchanges
-//! for a token. That issuer is the *verifier*: it checks the assertion with the cluster's public keys, which it fetches from the cluster or
-//! has as an exported copy. A new key is therefore published before it signs, and an old key stays published for a while.
+//! A keyless provider stores no secret. Instead, the cluster signs a short-lived JWT, an
+//! *assertion*, which the provider's issuer exchanges for a token. That issuer is the *verifier*:
+//! it checks the assertion with the cluster's public keys, which it fetches from the cluster or has
+//! as an exported copy. A new key is therefore published before it signs, and an old key stays
+//! published for a while.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -39,7 +41,8 @@ pub struct ClusterIssuer {
     pub url: String,
     /// The workspaces whose providers may use it, or [`ALL_WORKSPACES`].
     pub workspaces: BTreeSet<String>,
-    /// Whether verifiers use exported copies of the public keys. A new key then signs only after the operator has activated it.
+    /// Whether verifiers use exported copies of the public keys. A new key then signs only after
+    /// the operator has activated it.
     pub is_exported: bool,
     /// The signing keys, the oldest first.
     pub keys: Vec<IssuerKey>,

@@ -1,14 +1,17 @@
 //! Credentials: their values, their refresh configuration, and the state of their mints.
 //!
-//! A `Credential` is one secret that a provider makes available to programs, such as `GITHUB_TOKEN`. Its `Value` is either static, or kept
-//! fresh by a `Refresh`. To *mint* is to request a new value from the issuer, using the refresh's *material*, such as a private key or a
+//! A `Credential` is one secret that a provider makes available to programs, such as
+//! `GITHUB_TOKEN`. Its `Value` is either static, or kept fresh by a `Refresh`. To *mint* is to
+//! request a new value from the issuer, using the refresh's *material*, such as a private key or a
 //! refresh token. Secret values and material are stored *sealed*, that is, encrypted.
 //!
 //! Only one mint of a credential may run at a time, and `Phase` tracks it:
-//! - `Idle`: no mint is running. When one is due, the replica that owns the credential's shard requests a *ticket*.
+//! - `Idle`: no mint is running. When one is due, the replica that owns the credential's shard
+//!   requests a *ticket*.
 //! - `Ticketed`: that replica holds the ticket, and may send one request. It saves the response in
 //!   its journal, and then commits it to the log.
-//! - `InDoubt`: the ticket expired or the response was lost, so the issuer may or may not have replaced the refresh token.
+//! - `InDoubt`: the ticket expired or the response was lost, so the issuer may or may not have
+//!   replaced the refresh token.
 //!
 //! This module has the stored types and read-only queries. `apply/mint.rs` changes the phase, and
 //! `docs/internals/mint-protocol.md` describes the protocol.
@@ -58,16 +61,19 @@ pub struct Credential {
     pub generation: Generation,
     /// The refresh; `None` for a static credential.
     pub refresh: Option<Refresh>,
-    /// The number of granted tickets: the fencing token of the newest one. Kept during reconfiguration.
+    /// The number of granted tickets: the fencing token of the newest one. Kept during
+    /// reconfiguration.
     pub attempt: Attempt,
-    /// The state of the current mint. Kept during reconfiguration, so that requests with the old and the
-    /// new configuration never overlap.
+    /// The state of the current mint. Kept during reconfiguration, so that requests with the old
+    /// and the new configuration never overlap.
     pub phase: Phase,
     /// The outcome of the newest settled ticket.
     pub settled: Option<Settled>,
-    /// The newest log position that changed what bundles contain of this credential. It contributes to their generation.
+    /// The newest log position that changed what bundles contain of this credential. It contributes
+    /// to their generation.
     pub touched: Position,
-    /// Set while some replica cannot mint this credential. `shard` may then differ from the home shard.
+    /// Set while some replica cannot mint this credential. `shard` may then differ from the home
+    /// shard.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failover: Option<Box<Failover>>,
 }
@@ -75,13 +81,15 @@ pub struct Credential {
 /// The result of one mint.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Value {
-    /// The sealed outputs by environment variable. A token has one output, an AWS STS session three.
+    /// The sealed outputs by environment variable. A token has one output, an AWS STS session
+    /// three.
     pub outputs: SmallMap<CredentialKey, Sealed>,
     /// The timestamp of the ticket's grant. The lifetime starts here.
     pub issued_at: UnixMs,
     /// The expiry; `None` for a static value without one.
     pub expires_at: Option<UnixMs>,
-    /// Whether an operator gave the expiry as a date. Then it moves with each correction of the clock.
+    /// Whether an operator gave the expiry as a date. Then it moves with each correction of the
+    /// clock.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub expires_by_date: bool,
     /// The credential's generation with this value.
@@ -106,7 +114,8 @@ pub struct Refresh {
     pub config: Arc<RefreshConfig>,
     /// Sealed secret material by name. A rotated refresh token replaces the previous one.
     pub material: SmallMap<String, Sealed>,
-    /// Identifies this configuration. After a reconfiguration, the results of tickets with the old epoch are discarded.
+    /// Identifies this configuration. After a reconfiguration, the results of tickets with the old
+    /// epoch are discarded.
     pub epoch: AuthorizationEpoch,
     /// The time of the next mint.
     pub due_at: UnixMs,
@@ -129,7 +138,8 @@ pub struct Refresh {
     /// The number of failed mints since the last one that has an audit record.
     #[serde(default, skip_serializing_if = "encoding::is_default")]
     pub unrecorded: u32,
-    /// Fingerprints of the refresh tokens that the issuer has replaced. Kept during reconfiguration.
+    /// Fingerprints of the refresh tokens that the issuer has replaced. Kept during
+    /// reconfiguration.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub spent: Option<Box<SpentTokens>>,
     /// Later changes of this refresh, including those that a mint has yet to test.
@@ -191,20 +201,21 @@ pub struct RefreshConfig {
     pub strategy: Strategy,
     /// The issuer's token endpoint.
     pub token_url: String,
-    /// The issuer's revocation endpoint ([RFC 7009](https://www.rfc-editor.org/rfc/rfc7009)); empty if
-    /// there is none.
+    /// The issuer's revocation endpoint ([RFC 7009](https://www.rfc-editor.org/rfc/rfc7009)); empty
+    /// if there is none.
     pub revoke_url: String,
     /// How that endpoint works.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub revocation: RevocationRules,
-    /// The endpoints that come from a built-in or platform profile. Any other endpoint has to be allowed in the replicas' configuration.
+    /// The endpoints that come from a built-in or platform profile. Any other endpoint has to be
+    /// allowed in the replicas' configuration.
     pub fixed_urls: BTreeSet<String>,
     /// The requested scopes.
     pub scopes: Vec<String>,
     /// Public material by name.
     pub material: BTreeMap<String, String>,
-    /// Additional outputs of each mint: the name in the strategy (`session_token`) and the environment
-    /// variable. They are stored and removed together with the credential.
+    /// Additional outputs of each mint: the name in the strategy (`session_token`) and the
+    /// environment variable. They are stored and removed together with the credential.
     pub outputs: BTreeMap<String, CredentialKey>,
     /// The expiry of material, as far as the operator has configured it.
     pub material_ends: BTreeMap<String, CalendarMs>,
@@ -284,10 +295,12 @@ pub struct Ticket {
     pub granted_at: UnixMs,
     /// Validity in milliseconds, on the leader's monotonic clock.
     pub ttl_ms: u64,
-    /// The derived credential that gets the token, if this credential mints on its behalf with its own refresh token.
+    /// The derived credential that gets the token, if this credential mints on its behalf with its
+    /// own refresh token.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub derived: Option<CredentialKey>,
-    /// The pending [amendment](crate::amendment) that this mint uses instead of the stored material.
+    /// The pending [amendment](crate::amendment) that this mint uses instead of the stored
+    /// material.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub amendment: Option<Position>,
 }
@@ -306,7 +319,8 @@ pub struct Doubt {
     pub ticket: Ticket,
     /// The beginning of the doubt.
     pub since: UnixMs,
-    /// When the old material is tried again, unless the ticket's replica has reported the outcome before then.
+    /// When the old material is tried again, unless the ticket's replica has reported the outcome
+    /// before then.
     pub until: UnixMs,
     /// Whether the issuer's response may still be recovered from a journal.
     #[serde(default, skip_serializing_if = "encoding::is_default")]
@@ -316,10 +330,12 @@ pub struct Doubt {
     pub is_wanted: bool,
 }
 
-/// Whether the issuer's response to a mint in doubt may still be recovered from the journal of the replica that ran it.
+/// Whether the issuer's response to a mint in doubt may still be recovered from the journal of the
+/// replica that ran it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Prospect {
-    /// Not recorded: the strategy does not consume its material, or the doubt began below feature level 3 or with a restore.
+    /// Not recorded: the strategy does not consume its material, or the doubt began below feature
+    /// level 3 or with a restore.
     #[default]
     Unknown,
     /// The ticket's replica has not reported what its journal contains.
@@ -415,7 +431,8 @@ pub enum Early {
     Rejected,
     /// The remaining lifetime is too short.
     ShortLived,
-    /// An API rejected the token of a login that gave no refresh token. No mint follows; see [`crate::refused_token`].
+    /// An API rejected the token of a login that gave no refresh token. No mint follows; see
+    /// [`crate::refused_token`].
     Irreplaceable,
 }
 
@@ -469,7 +486,8 @@ pub struct Health {
 }
 
 impl Health {
-    /// The typed cause. A status from below feature level 5 has none, so it is derived from the text of the cause.
+    /// The typed cause. A status from below feature level 5 has none, so it is derived from the
+    /// text of the cause.
     pub fn kind(&self) -> FailureKind {
         match self.kind {
             FailureKind::Other => crate::legacy_causes::status_kind(&self.cause),
@@ -478,8 +496,8 @@ impl Health {
     }
 }
 
-/// Status values of a refresh. `Expired` is not stored; it is shown instead of others when the value has
-/// expired.
+/// Status values of a refresh. `Expired` is not stored; it is shown instead of others when the
+/// value has expired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, strum::IntoStaticStr)]
 #[strum(serialize_all = "kebab-case")]
 pub enum Verdict {
@@ -493,9 +511,11 @@ pub enum Verdict {
     Throttled,
     /// The outcome of the last mint is unknown.
     InDoubt,
-    /// The issuer rejects the client or the request. It is retried with a growing [pause](crate::backoff).
+    /// The issuer rejects the client or the request. It is retried with a growing
+    /// [pause](crate::backoff).
     Misconfigured,
-    /// The issuer refuses the grant, so a user probably has to authorize again. Reusable material is still retried.
+    /// The issuer refuses the grant, so a user probably has to authorize again. Reusable material
+    /// is still retried.
     NeedsReauthorization,
     /// The value has expired.
     Expired,
@@ -509,8 +529,8 @@ impl Verdict {
 }
 
 impl Credential {
-    /// The credential's environment variables in order: its key, the additional outputs of its refresh,
-    /// and those of the current value.
+    /// The credential's environment variables in order: its key, the additional outputs of its
+    /// refresh, and those of the current value.
     pub fn names(&self) -> BTreeSet<&CredentialKey> {
         let configured = self.refresh.iter().flat_map(|r| r.config.outputs.values());
         let served = self.value.iter().flat_map(|v| v.outputs.keys());
@@ -537,13 +557,14 @@ impl Credential {
         }
     }
 
-    /// Time and reason of the next mint. `None` if no mint will run: the credential is static or pushed,
-    /// a mint is running, or an operator has to act.
+    /// Time and reason of the next mint. `None` if no mint will run: the credential is static or
+    /// pushed, a mint is running, or an operator has to act.
     pub fn due(&self) -> Option<(UnixMs, Reason)> {
         self.next_mint().map(|(_, at, reason)| (at, reason))
     }
 
-    /// Like [`due`](Self::due), but also returns the refresh that mints next: the credential's own, or its trial if that is due first.
+    /// Like [`due`](Self::due), but also returns the refresh that mints next: the credential's own,
+    /// or its trial if that is due first.
     pub fn next_mint(&self) -> Option<(&Refresh, UnixMs, Reason)> {
         let refresh = self.refresh.as_ref()?;
         let own = match &self.phase {
@@ -560,10 +581,12 @@ impl Credential {
         tried.into_iter().chain(own).min_by_key(|(_, at, _)| *at)
     }
 
-    /// When the next value is needed, which orders the mints that wait for an issuer. Usually, this is the expiry of the current value.
+    /// When the next value is needed, which orders the mints that wait for an issuer. Usually, this
+    /// is the expiry of the current value.
     ///
-    /// A credential without a value is only as urgent as one that has just become due for replacement, so that registering many at once
-    /// does not let the tokens of others expire. If a login or a reader is waiting for it, it is needed as soon as it is due.
+    /// A credential without a value is only as urgent as one that has just become due for
+    /// replacement, so that registering many at once does not let the tokens of others expire. If a
+    /// login or a reader is waiting for it, it is needed as soon as it is due.
     pub fn needed_by(&self) -> UnixMs {
         let end = self.value.as_ref().and_then(|v| v.expires_at);
         let due = self.refresh.as_ref().map_or(UnixMs(0), |r| r.due_at);
@@ -574,8 +597,9 @@ impl Credential {
         end.unwrap_or(due + Duration::from_millis(ADVISORY_MAX_MS))
     }
 
-    /// For a credential whose values another system pushes: when the next value is due, which is immediately if there is none. `None` if
-    /// the current value does not expire, or if values are not pushed.
+    /// For a credential whose values another system pushes: when the next value is due, which is
+    /// immediately if there is none. `None` if the current value does not expire, or if values are
+    /// not pushed.
     pub fn push_due(&self) -> Option<UnixMs> {
         let refresh = self.refresh.as_ref()?;
         let is_endless = self.value.as_ref().is_some_and(|v| v.expires_at.is_none());
@@ -611,7 +635,8 @@ impl Credential {
 
         let floor = Duration::from_millis(refresh.config.timing.not_before_ms.unwrap_or(0));
 
-        // A value that is merely too short-lived must reach half of its lifetime first. A rejected value is useless, so it need not wait.
+        // A value that is merely too short-lived must reach half of its lifetime first. A rejected
+        // value is useless, so it need not wait.
         let min_age = match (early, value.expires_at) {
             (Early::ShortLived, Some(end)) => end.since(value.issued_at) / 2,
             (Early::ShortLived, None) => return Err(EarlyMintRefusal::Superseded),

@@ -10,7 +10,8 @@ use crate::provider::limit;
 use crate::shared_grant::GrantToken;
 use crate::time::UnixMs;
 
-/// Scopes that request a kind of token rather than a permission. Many issuers leave them out of their response.
+/// Scopes that request a kind of token rather than a permission. Many issuers leave them out of
+/// their response.
 const NOT_PERMISSIONS: [&str; 5] = [
     "offline_access",
     "offline.access",
@@ -23,8 +24,8 @@ const NOT_PERMISSIONS: [&str; 5] = [
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Granted {
-    /// The scopes from the issuer's newest response that named any, or else those that the login asked for
-    /// ([RFC 6749 §5.1](https://www.rfc-editor.org/rfc/rfc6749#section-5.1)).
+    /// The scopes from the issuer's newest response that named any, or else those that the login
+    /// asked for ([RFC 6749 §5.1](https://www.rfc-editor.org/rfc/rfc6749#section-5.1)).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub scopes: Option<Scopes>,
     /// The scopes that the user's login link asked for in addition to those of its connector.
@@ -95,7 +96,8 @@ impl Scopes {
 
     /// Whether `asked` is among them, in any spelling in which issuers answer.
     pub fn covers(&self, asked: &str) -> bool {
-        // Google answers `email` with `https://…/userinfo.email`, and Microsoft Entra adds or drops the resource.
+        // Google answers `email` with `https://…/userinfo.email`, and Microsoft Entra adds or drops
+        // the resource.
         let is_long_form = |long: &str, short: &str| {
             let name = long.rsplit('/').next().unwrap_or(long);
             long.contains("://")
@@ -169,7 +171,8 @@ impl Refresh {
         missing
     }
 
-    /// Stores what a mint has found out about the grant, and keeps the facts that it did not report.
+    /// Stores what a mint has found out about the grant, and keeps the facts that it did not
+    /// report.
     pub(crate) fn learn_granted(&mut self, said: Option<&Granted>) {
         if let Some(said) = said {
             let known = self.granted.get_or_insert_default();

@@ -1,7 +1,9 @@
-//! Stores the idempotency keys of writes through the JSON API, with their responses. They are replicated, so a retry may go to any replica.
+//! Stores the idempotency keys of writes through the JSON API, with their responses. They are
+//! replicated, so a retry may go to any replica.
 //!
-//! One log entry *claims* a key before the write, and another stores the response after it. The state has only keyed hashes of callers,
-//! keys and requests. A stored response can be decrypted only with its idempotency key.
+//! One log entry *claims* a key before the write, and another stores the response after it. The
+//! state has only keyed hashes of callers, keys and requests. A stored response can be decrypted
+//! only with its idempotency key.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +17,8 @@ use crate::time::UnixMs;
 /// How long a key is remembered.
 pub const KEY_LIFETIME: Duration = Duration::from_secs(24 * 3_600);
 
-/// Maximum number of keys in a cluster. Beyond it, the caller with the most keys loses its oldest one.
+/// Maximum number of keys in a cluster. Beyond it, the caller with the most keys loses its oldest
+/// one.
 pub const KEYS_MAX: usize = 20_000;
 
 /// Longest stored answer, in bytes.

@@ -1,5 +1,5 @@
-//! Keyless refreshes. Instead of a stored key, they present the identity of a replica's host or of the cluster itself
-//! (workload identity federation).
+//! Keyless refreshes. Instead of a stored key, they present the identity of a replica's host or of
+//! the cluster itself (workload identity federation).
 
 use derive_more::Display;
 use serde::{Deserialize, Serialize};
@@ -95,14 +95,15 @@ impl Identity {
     }
 }
 
-/// The provider for which a refresh uses an identity. It becomes the claim `sub`, and cannot be forged: no request can set it,
-/// and names cannot contain a colon.
+/// The provider for which a refresh uses an identity. It becomes the claim `sub`, and cannot be
+/// forged: no request can set it, and names cannot contain a colon.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, Display)]
 #[display("workspace:{workspace}:provider:{provider}")]
 pub struct IdentitySubject {
     /// The workspace of the provider.
     pub workspace: Workspace,
-    /// The name of the provider when it began to use the identity. Trust policies at issuers refer to it, so a rename keeps it.
+    /// The name of the provider when it began to use the identity. Trust policies at issuers refer
+    /// to it, so a rename keeps it.
     pub provider: Name,
 }
 
@@ -121,9 +122,10 @@ impl RefreshConfig {
             .filter(|_| self.identity() == Some(Identity::Cluster))
     }
 
-    /// Whether a request outside of a mint may use up what the next mint needs: a refresh token, or the token in a
-    /// file, whose `jti` an issuer may accept once ([RFC 7523 §3](https://www.rfc-editor.org/rfc/rfc7523#section-3)).
-    /// Google, AWS and Microsoft Entra accept such tokens again.
+    /// Whether a request outside of a mint may use up what the next mint needs: a refresh token, or
+    /// the token in a file, whose `jti` an issuer may accept once
+    /// ([RFC 7523 §3](https://www.rfc-editor.org/rfc/rfc7523#section-3)). Google, AWS and Microsoft
+    /// Entra accept such tokens again.
     pub fn is_spent_by_a_check(&self) -> bool {
         let has = |name: &str| self.material.contains_key(name);
         let files = [
@@ -137,7 +139,8 @@ impl RefreshConfig {
     }
 }
 
-/// The claim `aud` that an issuer expects by default. `target` is Google's pool provider, or else the token endpoint.
+/// The claim `aud` that an issuer expects by default. `target` is Google's pool provider, or else
+/// the token endpoint.
 pub fn default_audience(strategy: Strategy, target: &str) -> &str {
     match (strategy, target.split('/').nth(2).unwrap_or_default()) {
         (Strategy::AwsStsWebIdentity, _) => "sts.amazonaws.com",

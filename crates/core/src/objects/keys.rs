@@ -1,11 +1,11 @@
 //! The keys that encrypt secrets, and the list of all sealed values in the state.
 //!
-//! Evermint uses envelope encryption. A *data key* seals each secret, and is itself stored *wrapped* by a key-encryption key
-//! (KEK) that is kept outside the cluster. A rotation adds a data key and then seals every secret again, so it needs
-//! [`sealed`] to find all of them.
+//! Evermint uses envelope encryption. A *data key* seals each secret, and is itself stored
+//! *wrapped* by a key-encryption key (KEK) that is kept outside the cluster. A rotation adds a data
+//! key and then seals every secret again, so it needs [`sealed`] to find all of them.
 //!
-//! Data keys are never deleted, because journals and backups may contain values that one of them sealed. A
-//! wrapped key has about eighty bytes.
+//! Data keys are never deleted, because journals and backups may contain values that one of them
+//! sealed. A wrapped key has about eighty bytes.
 
 use std::collections::BTreeMap;
 
@@ -28,7 +28,8 @@ pub const DATA_KEYS_MAX: usize = 1000;
 /// Maximum number of secrets in one [`Reseal`](crate::command::Command::Reseal).
 pub const RESEAL_MAX: usize = 256;
 
-/// Where a sealed value is stored. The encryption binds a value to its purpose, so a copy in another record cannot be opened.
+/// Where a sealed value is stored. The encryption binds a value to its purpose, so a copy in
+/// another record cannot be opened.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Place {
     /// One output of a credential.
@@ -140,8 +141,8 @@ pub fn newest(state: &State) -> Option<(DataKeyId, &WrappedKey)> {
 
 /// Returns all sealed values of the state.
 ///
-/// All types on the way to a sealed value are destructured by name, so a new field does not compile before
-/// somebody has decided here whether it contains one.
+/// All types on the way to a sealed value are destructured by name, so a new field does not compile
+/// before somebody has decided here whether it contains one.
 pub fn sealed(state: &State) -> impl Iterator<Item = (Place, &Sealed)> {
     let State {
         credentials,

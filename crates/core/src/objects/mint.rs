@@ -1,7 +1,8 @@
 //! The input and output of a *mint*, one request to an issuer for a new token, and of a revocation.
 //!
-//! A credential's actor passes a `MintOrder` to the minter, and gets `Minted` or a `Failure` back. It encrypts the result as a `SealedMint`
-//! for its journal and the Raft log. Types with plaintext secrets are never stored or proposed.
+//! A credential's actor passes a `MintOrder` to the minter, and gets `Minted` or a `Failure` back.
+//! It encrypts the result as a `SealedMint` for its journal and the Raft log. Types with plaintext
+//! secrets are never stored or proposed.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -19,7 +20,8 @@ use crate::secret::{Sealed, Secret};
 use crate::spent::Fingerprint;
 use crate::time::UnixMs;
 
-/// A mint that is due and has no ticket yet. The minter uses these fields to place it in its issuer's queue.
+/// A mint that is due and has no ticket yet. The minter uses these fields to place it in its
+/// issuer's queue.
 #[derive(Clone, Copy)]
 pub struct DueMint<'a> {
     /// Strategy, endpoints and public material.
@@ -28,19 +30,21 @@ pub struct DueMint<'a> {
     pub secrets: &'a BTreeMap<String, Secret>,
     /// Selects its lane in the queue, and its circuit breakers.
     pub requester: &'a Requester,
-    /// Whether nobody waits for the token. Such mints use only the part of the issuer's limits that other mints leave.
+    /// Whether nobody waits for the token. Such mints use only the part of the issuer's limits that
+    /// other mints leave.
     pub is_keep_alive: bool,
     /// When the new token is needed. The most urgent mint of a workspace is first.
     pub needed_by: UnixMs,
-    /// Whether this is the first attempt. It does not wait for an issuer that does not answer: its failure tells the
-    /// operator why there is no token.
+    /// Whether this is the first attempt. It does not wait for an issuer that does not answer: its
+    /// failure tells the operator why there is no token.
     pub is_first: bool,
-    /// Whether a person has just asked for this mint, or a reader waits for the network to return. It probes a failing
-    /// issuer without waiting for the circuit breaker.
+    /// Whether a person has just asked for this mint, or a reader waits for the network to return.
+    /// It probes a failing issuer without waiting for the circuit breaker.
     pub is_attended: bool,
 }
 
-/// The right to send one request to an issuer, within the issuer's limits. Dropping it returns the right.
+/// The right to send one request to an issuer, within the issuer's limits. Dropping it returns the
+/// right.
 pub type Admission = Box<dyn Any + Send>;
 
 /// The input of one mint.
@@ -68,19 +72,20 @@ impl std::fmt::Debug for MintOrder {
     }
 }
 
-/// The time limit of a mint. It is checked in every poll of a request, and again directly before the request is
-/// written (guarantee G2).
+/// The time limit of a mint. It is checked in every poll of a request, and again directly before
+/// the request is written (guarantee G2).
 pub trait MintDeadline: Send + Sync {
     /// Whether the limit has passed on *any* clock of this process. Never becomes false again.
     fn passed(&self) -> bool;
     /// Remaining time on the clock that shows the least; zero after the limit.
     fn remaining(&self) -> Duration;
-    /// Remaining time for the response to a request that was sent. Unlike [`remaining`](Self::remaining), it
-    /// does not end when a wall clock is set.
+    /// Remaining time for the response to a request that was sent. Unlike
+    /// [`remaining`](Self::remaining), it does not end when a wall clock is set.
     fn remaining_for_response(&self) -> Duration {
         self.remaining()
     }
-    /// Confirms that the ticket is still the current one. Called directly before the request is written.
+    /// Confirms that the ticket is still the current one. Called directly before the request is
+    /// written.
     ///
     /// # Errors
     /// The reason why nothing may be sent.
@@ -95,8 +100,9 @@ pub trait MintDeadline: Send + Sync {
     fn requester(&self) -> Option<&Requester> {
         None
     }
-    /// Stores a successful response that cannot be parsed, before anything else is decided: it may contain the only copy of a new refresh
-    /// token. Returns a description of where it is stored; `None` if responses are not stored.
+    /// Stores a successful response that cannot be parsed, before anything else is decided: it may
+    /// contain the only copy of a new refresh token. Returns a description of where it is stored;
+    /// `None` if responses are not stored.
     fn save_response(&self, response: Secret) -> BoxFuture<'static, Option<String>> {
         drop(response);
         Box::pin(std::future::ready(None))
@@ -110,8 +116,8 @@ pub struct Minted {
     pub token: Secret,
     /// Additional outputs by their names in the strategy, such as the secret key of an STS session.
     pub extra_outputs: BTreeMap<String, Secret>,
-    /// Lifetime from before the request was sent; `None` if neither the response nor the token contains
-    /// it.
+    /// Lifetime from before the request was sent; `None` if neither the response nor the token
+    /// contains it.
     pub lifetime: Option<Duration>,
     /// New material by name, such as a rotated refresh token.
     pub new_material: BTreeMap<String, Secret>,
@@ -120,8 +126,8 @@ pub struct Minted {
     /// The granted scopes. Without them, the requested scopes were granted
     /// ([RFC 6749 §5.1](https://www.rfc-editor.org/rfc/rfc6749#section-5.1)).
     pub scopes: Option<Vec<String>>,
-    /// Set if the token allows more than a narrowing asked for, with the explanation. The token is then discarded, but the new material is
-    /// still stored.
+    /// Set if the token allows more than a narrowing asked for, with the explanation. The token is
+    /// then discarded, but the new material is still stored.
     pub excess: Option<String>,
     /// Settings of the provider that the exchange of a login's code has found.
     pub settings: BTreeMap<String, String>,
@@ -155,7 +161,8 @@ pub struct SealedMint {
     pub lifetime_ms: Option<u64>,
     /// New material by name, such as a rotated refresh token.
     pub new_material: BTreeMap<String, Sealed>,
-    /// Lifetimes of material in milliseconds from before the request was sent, as far as the issuer sent them.
+    /// Lifetimes of material in milliseconds from before the request was sent, as far as the issuer
+    /// sent them.
     pub material_lifetimes_ms: BTreeMap<String, u64>,
     /// The refresh token that `new_material` replaces. Set from feature level 3 on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -275,7 +282,8 @@ pub enum FailureKind {
     InvalidScope,
     /// The replica could not obtain its host's identity.
     HostIdentity,
-    /// A restore has stopped the refresh, because its single-use token may have been used since the backup.
+    /// A restore has stopped the refresh, because its single-use token may have been used since the
+    /// backup.
     Restored,
     /// The OAuth app has no grant yet.
     NoLogin,
@@ -304,10 +312,11 @@ pub enum FailureClass {
     Unclear,
     /// A refusal without a standard reason, perhaps by a firewall. Retried slowly.
     UnknownRefusal,
-    /// The issuer rejects the grant or the key. Retried slowly if the material is [safe to send again](crate::backoff).
+    /// The issuer rejects the grant or the key. Retried slowly if the material is
+    /// [safe to send again](crate::backoff).
     GrantRefused,
-    /// The issuer rejects the client or the request, so an operator probably has to correct the configuration. Retried
-    /// slowly.
+    /// The issuer rejects the client or the request, so an operator probably has to correct the
+    /// configuration. Retried slowly.
     ConfigRefused,
 }
 

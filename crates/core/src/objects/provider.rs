@@ -1,8 +1,9 @@
 //! The stored types of providers, routes and sandboxes.
 //!
-//! A *provider* is an account at an external service, and has credentials. A *route* names a model and the provider that serves it. A
-//! *sandbox* is the identity of a program: it lists the providers that are *attached* to it, and receives their tokens and routes in its
-//! *bundle*. The `touched` positions of these objects determine the generation of that bundle.
+//! A *provider* is an account at an external service, and has credentials. A *route* names a model
+//! and the provider that serves it. A *sandbox* is the identity of a program: it lists the
+//! providers that are *attached* to it, and receives their tokens and routes in its *bundle*. The
+//! `touched` positions of these objects determine the generation of that bundle.
 
 use std::collections::BTreeMap;
 
@@ -55,7 +56,8 @@ pub struct Provider {
     pub version: u64,
     /// When it was created.
     pub created_at: CalendarMs,
-    /// The newest log position that changed a bundle with this provider, except for its credentials.
+    /// The newest log position that changed a bundle with this provider, except for its
+    /// credentials.
     pub touched: Position,
     /// Lists and clients select providers by these.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -102,10 +104,12 @@ pub struct Route {
     pub set: String,
 }
 
-/// The prefix of the secret with which a sandbox's programs authenticate to a shared agent. It also lets secret scanners recognize it.
+/// The prefix of the secret with which a sandbox's programs authenticate to a shared agent. It also
+/// lets secret scanners recognize it.
 pub const SANDBOX_SECRET_PREFIX: &str = "evermint-sandbox-";
 
-/// The identity of a program that reads a bundle. It is only a record, and does not confine any process.
+/// The identity of a program that reads a bundle. It is only a record, and does not confine any
+/// process.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sandbox {
     /// The unique id.
@@ -124,16 +128,19 @@ pub struct Sandbox {
     pub created_at: CalendarMs,
     /// The log position of the newest change.
     pub touched: Position,
-    /// The newest sandbox token of each holder, the newest last, to detect a copied token (see `crate::renewal`).
+    /// The newest sandbox token of each holder, the newest last, to detect a copied token (see
+    /// `crate::renewal`).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub renewals: Vec<ChainEnd>,
-    /// The identity tokens of its platform with which it can authenticate instead of a sandbox token.
+    /// The identity tokens of its platform with which it can authenticate instead of a sandbox
+    /// token.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub identity: Option<IdentityRule>,
     /// Identity tokens that were issued until this date are revoked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revoked_at: Option<CalendarMs>,
-    /// The restrictions of the attached providers. A provider with the default attachment has no entry.
+    /// The restrictions of the attached providers. A provider with the default attachment has no
+    /// entry.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub attachments: BTreeMap<ProviderId, Attachment>,
     /// When it expires, by the cluster clock.
@@ -148,7 +155,8 @@ pub struct Sandbox {
     /// The user whose tokens it gets from connectors; never changes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<UserId>,
-    /// The only hosts without a credential that it may reach through an agent; empty if there is no limit.
+    /// The only hosts without a credential that it may reach through an agent; empty if there is no
+    /// limit.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub allowed_hosts: Vec<HostPattern>,
     /// The set of files for which `evermint apply` created it; empty if it did not.
@@ -162,7 +170,8 @@ impl Sandbox {
         self.attachments.get(&provider).cloned().unwrap_or_default()
     }
 
-    /// Whether it has expired by the cluster clock. It is deleted only once that is [certain](crate::state::State::deletable_from).
+    /// Whether it has expired by the cluster clock. It is deleted only once that is
+    /// [certain](crate::state::State::deletable_from).
     pub fn is_expired(&self, now: UnixMs) -> bool {
         self.expires_at.is_some_and(|end| end <= now)
     }

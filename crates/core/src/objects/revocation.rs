@@ -1,10 +1,10 @@
 //! Revocations of tokens at their issuer ([RFC 7009](https://www.rfc-editor.org/rfc/rfc7009)).
 //!
-//! A revocation needs the material that a deletion removes. So the command that deletes a refresh, or replaces a
-//! value, moves the material to an open revocation. It is not served or used for mints any more. The owner of the
-//! credential's shard *claims* each attempt in the log, which also counts it. So only one replica at a time makes an
-//! attempt. After the last one, at the latest after [`LASTING_BOUND`], the material is
-//! deleted, and only the result is kept for a while.
+//! A revocation needs the material that a deletion removes. So the command that deletes a refresh,
+//! or replaces a value, moves the material to an open revocation. It is not served or used for
+//! mints any more. The owner of the credential's shard *claims* each attempt in the log, which also
+//! counts it. So only one replica at a time makes an attempt. After the last one, at the latest
+//! after [`LASTING_BOUND`], the material is deleted, and only the result is kept for a while.
 //!
 //! A claim expires on the cluster clock, unlike a mint ticket, because revoking twice is harmless.
 
@@ -112,7 +112,8 @@ pub enum Stage {
     Ended(Ended),
 }
 
-/// Everything that an open revocation still needs: the data for the request to the issuer, and the schedule of its attempts.
+/// Everything that an open revocation still needs: the data for the request to the issuer, and the
+/// schedule of its attempts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Work {
     /// Strategy and endpoints.
@@ -135,17 +136,19 @@ pub struct Work {
     pub claim: Option<RevocationAttempt>,
     /// The error of the last attempt; empty without one.
     pub cause: String,
-    /// Whether the credential had a live token that is not in `tokens`, because this refresh did not mint it.
+    /// Whether the credential had a live token that is not in `tokens`, because this refresh did
+    /// not mint it.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub lacks_token: bool,
     /// Whether it began at feature level 4, which has [`LASTING_BOUND`] and no limit of attempts.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub is_lasting: bool,
-    /// Whether it makes no attempts for now, because it would also revoke a grant that is in use: the one that replaced this
-    /// grant, or with `is_deferred` that of another holder.
+    /// Whether it makes no attempts for now, because it would also revoke a grant that is in use:
+    /// the one that replaced this grant, or with `is_deferred` that of another holder.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub is_held: bool,
-    /// The connector of a user's grant. While the connector exists, its current client secrets are used.
+    /// The connector of a user's grant. While the connector exists, its current client secrets are
+    /// used.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub connector: Option<ProviderId>,
     /// The expiry of the last of `tokens`, if it is known.
@@ -154,13 +157,15 @@ pub struct Work {
     /// The issuer's id of the account, if it is known.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub account: Option<String>,
-    /// The fingerprint of the grant's token, which identifies other credentials that hold the same grant.
+    /// The fingerprint of the grant's token, which identifies other credentials that hold the same
+    /// grant.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub token: Option<Fingerprint>,
     /// Whether it is held until the last other holder of its account leaves.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub is_deferred: bool,
-    /// The secrets of an amendment that was still pending. They are tried if the issuer refuses the stored client.
+    /// The secrets of an amendment that was still pending. They are tried if the issuer refuses the
+    /// stored client.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub pending_material: BTreeMap<String, Sealed>,
 }

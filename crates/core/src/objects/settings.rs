@@ -1,7 +1,8 @@
-//! Cluster-wide settings, which are part of the replicated state so that all replicas use the same values.
+//! Cluster-wide settings, which are part of the replicated state so that all replicas use the same
+//! values.
 //!
-//! The bootstrap sets them, and `evermint cluster settings` changes them. Each replica also has local settings, which are in the `server`
-//! crate.
+//! The bootstrap sets them, and `evermint cluster settings` changes them. Each replica also has
+//! local settings, which are in the `server` crate.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -73,12 +74,14 @@ pub struct SettingsError {
 }
 
 impl Settings {
-    /// How long the owner of a ticket may work under it, counted from before it requests the ticket.
+    /// How long the owner of a ticket may work under it, counted from before it requests the
+    /// ticket.
     pub fn mint_budget(&self) -> Duration {
         Duration::from_millis(self.ticket_ttl_ms.saturating_sub(self.ticket_margin_ms))
     }
 
-    /// The margin of a ticket that lasts `ttl_ms`. A shortened ticket has a proportionally shorter margin.
+    /// The margin of a ticket that lasts `ttl_ms`. A shortened ticket has a proportionally shorter
+    /// margin.
     pub fn margin_ms(&self, ttl_ms: u64) -> u64 {
         self.ticket_margin_ms * ttl_ms / self.ticket_ttl_ms.max(1)
     }

@@ -1,7 +1,7 @@
 //! Keys that sign sandbox tokens.
 //!
-//! The keys are replicated, so every replica accepts the tokens that any other has issued. After a rotation, the replaced key stays valid
-//! until its last token has expired.
+//! The keys are replicated, so every replica accepts the tokens that any other has issued. After a
+//! rotation, the replaced key stays valid until its last token has expired.
 
 use std::time::Duration;
 
@@ -12,7 +12,8 @@ use crate::secret::Sealed;
 use crate::state::State;
 use crate::time::UnixMs;
 
-/// Maximum number of stored keys: the current one, and replaced ones whose tokens can still be valid.
+/// Maximum number of stored keys: the current one, and replaced ones whose tokens can still be
+/// valid.
 pub const SIGNING_KEYS_MAX: usize = 8;
 
 /// How long the tokens of a replaced key stay valid: the longest lifetime of a token, one day.

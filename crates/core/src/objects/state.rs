@@ -1,13 +1,15 @@
 //! The replicated state: everything that the replicas of a cluster agree on through Raft.
 //!
-//! Each replica holds the whole `State` in memory, and changes it only by applying the commands of the log. `docs/concepts/README.md`
-//! defines the objects in it.
+//! Each replica holds the whole `State` in memory, and changes it only by applying the commands of
+//! the log. `docs/concepts/README.md` defines the objects in it.
 //!
-//! The maps are persistent data structures: cloning a [`State`] copies only a few pointers. So readers and snapshots have a consistent copy
-//! while new entries are applied. The maps are ordered, so iteration is the same on every replica.
+//! The maps are persistent data structures: cloning a [`State`] copies only a few pointers. So
+//! readers and snapshots have a consistent copy while new entries are applied. The maps are
+//! ordered, so iteration is the same on every replica.
 //!
-//! On disk, in snapshots and in the state hash, each object is one *record*: a `Key` and the encoded value. `State::record`, `State::keys`
-//! and `State::load` convert between the two forms, so a new kind of object has to be added to all three.
+//! On disk, in snapshots and in the state hash, each object is one *record*: a `Key` and the
+//! encoded value. `State::record`, `State::keys` and `State::load` convert between the two forms,
+//! so a new kind of object has to be added to all three.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -48,8 +50,9 @@ use crate::time::{CalendarMs, UnixMs};
 use crate::webhook::Webhooks;
 use crate::{encoding, version};
 
-/// The number of *answers*, the stored outcomes of proposals, that are kept so that a retried proposal is not applied twice. A proposal
-/// that is older than all of them is refused: see [`RequestId::after`].
+/// The number of *answers*, the stored outcomes of proposals, that are kept so that a retried
+/// proposal is not applied twice. A proposal that is older than all of them is refused: see
+/// [`RequestId::after`].
 pub const ANSWERS_MAX: usize = 4096;
 
 /// The replicated state of a cluster. Only [`apply`](crate::apply::apply) changes it.
@@ -118,8 +121,8 @@ pub struct Meta {
     pub position: Position,
     /// The newest timestamp.
     pub clock: UnixMs,
-    /// How far the cluster clock is ahead of real time, in milliseconds: it was pushed ahead by wrong
-    /// wall clocks, and never runs back.
+    /// How far the cluster clock is ahead of real time, in milliseconds: it was pushed ahead by
+    /// wrong wall clocks, and never runs back.
     #[serde(default, skip_serializing_if = "encoding::is_default")]
     pub clock_ahead_ms: u64,
     /// The recent jumps and corrections of the cluster clock.
@@ -135,8 +138,8 @@ pub struct Meta {
     pub draining: BTreeMap<ReplicaId, UnixMs>,
     /// Increases with every change of the shards' owners.
     pub placement_version: u64,
-    /// The newest command that deleted or replaced secrets for an operator. Copies remain in the logs until
-    /// every replica has purged its log up to here.
+    /// The newest command that deleted or replaced secrets for an operator. Copies remain in the
+    /// logs until every replica has purged its log up to here.
     pub destroyed: Position,
     /// The newest command that wrapped data keys with another KEK.
     pub rewrapped: Position,
@@ -150,12 +153,12 @@ pub struct Meta {
     /// The newest deleted routine audit record.
     #[serde(default, skip_serializing_if = "encoding::is_default")]
     pub routine_anchor: Link,
-    /// The command that raised the feature level to [`version::GROUPED_RECORDS`] or beyond. Later audit records and answers share rows on
-    /// disk.
+    /// The command that raised the feature level to [`version::GROUPED_RECORDS`] or beyond. Later
+    /// audit records and answers share rows on disk.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub grouped_since: Option<Position>,
-    /// An input of each sandbox's secret. It changes when the signing keys are revoked, which invalidates those secrets too. No API shows
-    /// it.
+    /// An input of each sandbox's secret. It changes when the signing keys are revoked, which
+    /// invalidates those secrets too. No API shows it.
     #[serde(default, skip_serializing_if = "encoding::is_default")]
     pub secret_salt: crate::audit::AuditDigest,
     /// The leaders that wrote this state.
@@ -237,7 +240,8 @@ pub struct WorkspaceMeta {
     pub route_deleted: Position,
 }
 
-/// The part of [`Meta`] that every release can read. It is decoded first, so that a newer state is not mistaken for a damaged one.
+/// The part of [`Meta`] that every release can read. It is decoded first, so that a newer state is
+/// not mistaken for a damaged one.
 #[derive(Deserialize)]
 struct Level {
     feature_level: u32,
@@ -330,7 +334,8 @@ impl State {
         })
     }
 
-    /// The revocations of one credential, oldest first. The credential itself may have been deleted.
+    /// The revocations of one credential, oldest first. The credential itself may have been
+    /// deleted.
     pub fn revocations_of<'a>(
         &'a self,
         credential: &'a CredentialId,
@@ -397,9 +402,11 @@ impl State {
         }
     }
 
-    /// Stores a provider, and indexes it: a connection by its connector and user, and any other provider by its name.
+    /// Stores a provider, and indexes it: a connection by its connector and user, and any other
+    /// provider by its name.
     pub(crate) fn put_provider(&mut self, id: ProviderId, provider: Provider) {
-        // Inserting copies part of a shared index even if the entry is unchanged, so both branches look it up first.
+        // Inserting copies part of a shared index even if the entry is unchanged, so both branches
+        // look it up first.
         let name = (provider.workspace.clone(), provider.name.clone());
         if let Some(connection) = &provider.connection {
             let user = (connection.connector, connection.user.clone());
@@ -414,7 +421,8 @@ impl State {
         put(&mut self.providers, id, provider);
     }
 
-    /// Removes the name under which a provider is currently stored, unless another provider has taken that name.
+    /// Removes the name under which a provider is currently stored, unless another provider has
+    /// taken that name.
     fn unindex_provider_name(&mut self, id: ProviderId) {
         let Some(stored) = self.providers.get(&id) else {
             return;
@@ -527,7 +535,8 @@ impl State {
         Ok(state)
     }
 
-    /// Adds a stored record. Load [`Key::Meta`] first: it says whether this build can read the other records.
+    /// Adds a stored record. Load [`Key::Meta`] first: it says whether this build can read the
+    /// other records.
     ///
     /// # Errors
     /// [`BadRecord`] if the record cannot be decoded or has another format.

@@ -1,10 +1,10 @@
 //! Webhooks, and the events that wait for their delivery.
 //!
-//! An event is stored by the command that causes it, and removed after its receiver has accepted it. So it is delivered
-//! at least once, whichever replica leads.
+//! An event is stored by the command that causes it, and removed after its receiver has accepted
+//! it. So it is delivered at least once, whichever replica leads.
 //!
-//! `apply` finds the events by comparing each credential before and after a command (`EventType::happens`). The leader delivers them; that
-//! code is in the `server` crate.
+//! `apply` finds the events by comparing each credential before and after a command
+//! (`EventType::happens`). The leader delivers them; that code is in the `server` crate.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -56,7 +56,8 @@ impl Webhooks {
         all.find(|w| w.name == *name && w.workspace == *workspace)
     }
 
-    /// The events to send at `now`: first attempts before retries, and the oldest first within each group.
+    /// The events to send at `now`: first attempts before retries, and the oldest first within each
+    /// group.
     pub fn due(&self, id: WebhookId, now: UnixMs) -> impl Iterator<Item = (u64, &Arc<Event>)> {
         let deliveries = self.all.get(&id).map(|webhook| &webhook.deliveries);
         let is_open = deliveries.is_some_and(|d| !d.is_gone && d.paused_until <= now);
@@ -144,7 +145,8 @@ pub struct Event {
     pub kind: EventType,
     /// When, by the cluster clock.
     pub at: UnixMs,
-    /// The command that caused it. Unlike the number of the event, it is not used again after a restore.
+    /// The command that caused it. Unlike the number of the event, it is not used again after a
+    /// restore.
     pub position: Position,
     /// The provider or the connector.
     pub provider: Name,
@@ -213,11 +215,11 @@ impl EventType {
         matches!(self, Self::Recovered | Self::Extended)
     }
 
-    /// Whether the change of a credential from `was` to `is` causes an event of this type. `None` means that the credential
-    /// does not exist.
+    /// Whether the change of a credential from `was` to `is` causes an event of this type. `None`
+    /// means that the credential does not exist.
     ///
-    /// `announced_at` is the webhook's [`Webhook::announced_at`]. `has_recovery` tells whether the cluster's feature level
-    /// has the events that cancel earlier ones.
+    /// `announced_at` is the webhook's [`Webhook::announced_at`]. `has_recovery` tells whether the
+    /// cluster's feature level has the events that cancel earlier ones.
     pub(crate) fn happens(
         self,
         was: Option<&Credential>,
@@ -228,7 +230,8 @@ impl EventType {
         let begins =
             |holds: &dyn Fn(&Credential) -> bool| is.is_some_and(holds) && !was.is_some_and(holds);
 
-        // A restore is not applied through the log by other replicas, so its events need not depend on the feature level.
+        // A restore is not applied through the log by other replicas, so its events need not depend
+        // on the feature level.
         let is_exact = has_recovery || begins(&is_restored);
         match self {
             Self::NeedsReauthorization | Self::Failing if is_exact => {
@@ -277,8 +280,8 @@ impl std::str::FromStr for EventType {
 }
 
 impl Credential {
-    /// The problem event that describes the credential now, if any. A credential that a restore has stopped counts as failing,
-    /// because the operator has to act, and not the user.
+    /// The problem event that describes the credential now, if any. A credential that a restore has
+    /// stopped counts as failing, because the operator has to act, and not the user.
     pub fn trouble(&self) -> Option<EventType> {
         if is_restored(self) || is_failing(self) {
             return Some(EventType::Failing);
@@ -286,8 +289,9 @@ impl Credential {
         needs_reauthorization(self).then_some(EventType::NeedsReauthorization)
     }
 
-    /// Carries over from `was`, the previous version of this credential, that it had a problem, until a mint succeeds. A rotation or a new
-    /// configuration clears the status, but is no proof of a recovery.
+    /// Carries over from `was`, the previous version of this credential, that it had a problem,
+    /// until a mint succeeds. A rotation or a new configuration clears the status, but is no proof
+    /// of a recovery.
     pub(crate) fn inherit_trouble(&mut self, was: &Self) {
         let Some((refresh, old)) = self.refresh.as_mut().zip(was.refresh.as_ref()) else {
             return;
@@ -308,7 +312,8 @@ fn is_restored(credential: &Credential) -> bool {
     credential.refresh.iter().any(Refresh::is_restored)
 }
 
-/// Whether the present configuration has given a token. Its epoch is the position at which it was stored.
+/// Whether the present configuration has given a token. Its epoch is the position at which it was
+/// stored.
 fn is_connected(credential: &Credential) -> bool {
     let minted = credential.refresh.as_ref().zip(credential.value.as_ref());
     minted.is_some_and(|(refresh, value)| value.position.0 >= refresh.epoch.0)
@@ -327,8 +332,9 @@ fn is_failing(credential: &Credential) -> bool {
     }) && !needs_reauthorization(credential)
 }
 
-/// The cluster time of the first expiry that no mint extends: that of a static value, or of material. The expiry of material is
-/// a date, so this needs to know how far the cluster clock is `ahead`.
+/// The cluster time of the first expiry that no mint extends: that of a static value, or of
+/// material. The expiry of material is a date, so this needs to know how far the cluster clock is
+/// `ahead`.
 pub fn fixed_expiry(credential: &Credential, ahead: Duration) -> Option<UnixMs> {
     match &credential.refresh {
         Some(refresh) => {
@@ -339,16 +345,17 @@ pub fn fixed_expiry(credential: &Credential, ahead: Duration) -> Option<UnixMs> 
     }
 }
 
-/// Whether somebody has to replace a credential within a week, given how far the cluster clock is `ahead`.
+/// Whether somebody has to replace a credential within a week, given how far the cluster clock is
+/// `ahead`.
 pub fn expires_soon(credential: &Credential, now: UnixMs, ahead: Duration) -> bool {
     !credential.is_derived()
         && !needs_reauthorization(credential)
         && fixed_expiry(credential, ahead).is_some_and(|end| end <= now + material_expiry::URGENT)
 }
 
-/// The offset of the cluster clock that stored events assume, whatever the recorded one is. While the clock is ahead, they
-/// announce the expiry of material too early. All replicas must store the same events for a log entry, so using the recorded
-/// offset needs a new feature level.
+/// The offset of the cluster clock that stored events assume, whatever the recorded one is. While
+/// the clock is ahead, they announce the expiry of material too early. All replicas must store the
+/// same events for a log entry, so using the recorded offset needs a new feature level.
 pub(crate) const EVENT_CLOCK_OFFSET: Duration = Duration::ZERO;
 
 /// [`expires_soon`] with the clock offset that stored events assume.

@@ -1,8 +1,10 @@
-//! What a profile knows about an issuer beyond one token request: its clouds and custom domains, the effect of a
-//! refresh on the old token, and replay policies that earlier versions of the profile had wrong.
+//! What a profile knows about an issuer beyond one token request: its clouds and custom domains,
+//! the effect of a refresh on the old token, and replay policies that earlier versions of the
+//! profile had wrong.
 //!
-//! A *variant* replaces the endpoints and scopes of a `RefreshSpec` for providers with certain settings, such as those in another national
-//! cloud. `RefreshSpec::selected` picks the variant when a refresh is planned.
+//! A *variant* replaces the endpoints and scopes of a `RefreshSpec` for providers with certain
+//! settings, such as those in another national cloud. `RefreshSpec::selected` picks the variant
+//! when a refresh is planned.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -26,22 +28,24 @@ pub struct IssuerBehavior {
     /// How its revocation endpoint works.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub revocation: super::revocation::RevocationRules,
-    /// The replay policy of an earlier version of the profile. The status of a refresh that has it shows a warning.
+    /// The replay policy of an earlier version of the profile. The status of a refresh that has it
+    /// shows a warning.
     pub former_replay: Option<ReplayPolicy>,
     /// Other endpoints and scopes for some providers. The first one that fits is used.
     pub variants: Vec<Variant>,
-    /// Public material that sandboxes receive, such as a client id that API calls need: the variable by the name of
-    /// the material.
+    /// Public material that sandboxes receive, such as a client id that API calls need: the
+    /// variable by the name of the material.
     pub material_env_vars: BTreeMap<String, CredentialKey>,
 }
 
-/// The endpoints and scopes of a cloud or a custom domain. Empty fields keep the value of the [`RefreshSpec`].
+/// The endpoints and scopes of a cloud or a custom domain. Empty fields keep the value of the
+/// [`RefreshSpec`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[allow(missing_docs, reason = "the fields are those of `RefreshSpec`")]
 pub struct Variant {
-    /// Conditions: each of these settings or items of public material must have one of the values, or [`ANY_GIVEN`].
-    /// A value can have `*` at either end.
+    /// Conditions: each of these settings or items of public material must have one of the values,
+    /// or [`ANY_GIVEN`]. A value can have `*` at either end.
     pub when: BTreeMap<String, Vec<String>>,
     pub token_url: String,
     pub revoke_url: String,
@@ -82,15 +86,16 @@ impl RefreshSpec {
         spec
     }
 
-    /// This specification with the first variant whose conditions hold for these settings and this public material. Unchanged if no variant
-    /// matches.
+    /// This specification with the first variant whose conditions hold for these settings and this
+    /// public material. Unchanged if no variant matches.
     pub fn selected(
         &self,
         profile: &Profile,
         settings: &BTreeMap<String, String>,
         material: &BTreeMap<String, String>,
     ) -> Cow<'_, Self> {
-        // A condition names either an item of public material or a setting. The material takes precedence.
+        // A condition names either an item of public material or a setting. The material takes
+        // precedence.
         let holds = |(name, wanted): (&String, &Vec<String>)| {
             let known = self.material.iter().find(|m| m.name == *name);
             let key = profile.config.iter().find(|key| key.name == *name);
@@ -125,7 +130,8 @@ impl Profile {
         spec.is_some_and(|spec| spec.behavior.ends_old_token)
     }
 
-    /// The profile's replay policy, if the credential has the wrong one of an earlier version of the profile.
+    /// The profile's replay policy, if the credential has the wrong one of an earlier version of
+    /// the profile.
     pub fn corrected_replay(&self, credential: &Credential) -> Option<ReplayPolicy> {
         let stored = credential.refresh.as_ref()?.config.replay;
         let spec = self.spec_of(credential)?;

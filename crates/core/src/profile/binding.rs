@@ -1,8 +1,8 @@
-//! Applies a profile to the environment of a sandbox: the endpoints that accept each credential, and the variables
-//! that are not secret.
+//! Applies a profile to the environment of a sandbox: the endpoints that accept each credential,
+//! and the variables that are not secret.
 //!
-//! A *binding* is one of a profile's endpoints, with the provider's settings filled into its host. The Evermint agent inserts a credential
-//! only into requests that match one of its bindings.
+//! A *binding* is one of a profile's endpoints, with the provider's settings filled into its host.
+//! The Evermint agent inserts a credential only into requests that match one of its bindings.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -113,7 +113,8 @@ impl Profile {
         credential.map(|c| c.auth.clone()).unwrap_or_default()
     }
 
-    /// The value of the setting `name` in `config`, or its default, together with its format. Templates are filled from this.
+    /// The value of the setting `name` in `config`, or its default, together with its format.
+    /// Templates are filled from this.
     pub fn config_value<'a>(
         &'a self,
         config: &'a BTreeMap<String, String>,
@@ -123,14 +124,15 @@ impl Profile {
         Some((key.value(config)?, &key.format))
     }
 
-    /// The endpoints that accept the credentials of a provider with these settings, sorted and without duplicates. An
-    /// endpoint with missing or invalid placeholders is left out, which never allows more than the profile.
+    /// The endpoints that accept the credentials of a provider with these settings, sorted and
+    /// without duplicates. An endpoint with missing or invalid placeholders is left out, which
+    /// never allows more than the profile.
     pub fn bindings(&self, config: &BTreeMap<String, String>) -> Vec<Binding> {
         self.bindings_without(config, &[])
     }
 
-    /// The [`bindings`](Self::bindings) that belong to the vendor of a model API. A host that the operator has entered is
-    /// not one of them.
+    /// The [`bindings`](Self::bindings) that belong to the vendor of a model API. A host that the
+    /// operator has entered is not one of them.
     pub(crate) fn vendor_bindings(&self, config: &BTreeMap<String, String>) -> Vec<Binding> {
         if self.inference.is_empty() {
             return Vec::new();
@@ -141,7 +143,8 @@ impl Profile {
         self.bindings_without(config, &Vec::from_iter(entered.iter().map(String::as_str)))
     }
 
-    /// As [`bindings`](Self::bindings), without the endpoints that have one of these templates as their host.
+    /// As [`bindings`](Self::bindings), without the endpoints that have one of these templates as
+    /// their host.
     pub(crate) fn bindings_without(
         &self,
         config: &BTreeMap<String, String>,
@@ -169,7 +172,8 @@ impl Profile {
         bindings
     }
 
-    /// The environment variables through which sandboxes receive the provider's non-secret settings.
+    /// The environment variables through which sandboxes receive the provider's non-secret
+    /// settings.
     pub fn environment(
         &self,
         config: &BTreeMap<String, String>,

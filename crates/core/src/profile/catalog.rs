@@ -1,7 +1,8 @@
-//! Finds the profile of a provider type. A workspace's own profiles take precedence over *platform* profiles, which an admin has imported
-//! for all workspaces, and those over built-in ones.
+//! Finds the profile of a provider type. A workspace's own profiles take precedence over *platform*
+//! profiles, which an admin has imported for all workspaces, and those over built-in ones.
 //!
-//! Imported profiles are part of the replicated state. Built-in ones are compiled into the program, and held by the `Catalog`.
+//! Imported profiles are part of the replicated state. Built-in ones are compiled into the program,
+//! and held by the `Catalog`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,8 +11,8 @@ use super::{CustomProfile, Profile, Scope};
 use crate::id::{ProfileId, ProviderType, Workspace};
 use crate::state::State;
 
-/// The built-in profiles. They can differ between versions of Evermint; the configuration of a refresh is stored, so it
-/// does not change with the version.
+/// The built-in profiles. They can differ between versions of Evermint; the configuration of a
+/// refresh is stored, so it does not change with the version.
 #[derive(Clone, Debug, Default)]
 pub struct Catalog {
     builtin: BTreeMap<ProfileId, Arc<Profile>>,
@@ -36,8 +37,9 @@ impl CatalogEntry {
         }
     }
 
-    /// Whether its fixed endpoints are allowed for all workspaces: it is built in, or an admin imported it for the
-    /// platform. The endpoints in a workspace's own profile are like those that an operator configures.
+    /// Whether its fixed endpoints are allowed for all workspaces: it is built in, or an admin
+    /// imported it for the platform. The endpoints in a workspace's own profile are like those that
+    /// an operator configures.
     pub fn is_platform_wide(&self) -> bool {
         match self {
             Self::Builtin(_) => true,
@@ -123,8 +125,9 @@ impl Catalog {
         }
     }
 
-    /// Converts the type that an operator wrote: an alias becomes the id of its profile, in lower case. A type without a
-    /// profile stays as it is; its providers can only have static credentials.
+    /// Converts the type that an operator wrote: an alias becomes the id of its profile, in lower
+    /// case. A type without a profile stays as it is; its providers can only have static
+    /// credentials.
     pub fn canonical(
         &self,
         state: &State,

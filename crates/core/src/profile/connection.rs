@@ -1,7 +1,7 @@
 //! Settings that a login discovers, such as the id of a user's tenant or the URL of their instance.
 //!
-//! The issuer sends these values, and they can end up in URLs that receive tokens. So each one is checked against the format
-//! and the hosts that the profile allows.
+//! The issuer sends these values, and they can end up in URLs that receive tokens. So each one is
+//! checked against the format and the hosts that the profile allows.
 
 use std::collections::BTreeMap;
 
@@ -19,8 +19,8 @@ impl Profile {
         specs.any(|spec| spec.scopes_required || !spec.login.is_default())
     }
 
-    /// Whether a provider's own settings or material can choose an arbitrary host for the API from which a login reads `setting`. That API
-    /// receives the new access token.
+    /// Whether a provider's own settings or material can choose an arbitrary host for the API from
+    /// which a login reads `setting`. That API receives the new access token.
     pub fn can_select_api_host(&self, setting: &str) -> bool {
         let mut specs = self.credentials.iter().flat_map(|c| &c.refresh);
         specs.any(|spec| {
@@ -41,8 +41,9 @@ impl Profile {
 
     /// Validates what the issuer sent for `wanted`, and returns the new value of its setting.
     ///
-    /// `found` starts with the value at the profile's field. If that field is in a list, such as a user's accounts, the values of the other
-    /// items follow. Returns `None` if the setting stays as it is: nothing was found, or `settings` already has one of the values.
+    /// `found` starts with the value at the profile's field. If that field is in a list, such as a
+    /// user's accounts, the values of the other items follow. Returns `None` if the setting stays
+    /// as it is: nothing was found, or `settings` already has one of the values.
     ///
     /// # Errors
     /// If the value is outside the profile's bounds. The text does not contain the value.
@@ -56,7 +57,8 @@ impl Profile {
         wanted.map_or(Ok(None), |wanted| wanted.setting(found))
     }
 
-    /// A value with its bounds, for a provider with these settings. `None` if the profile has no setting for it.
+    /// A value with its bounds, for a provider with these settings. `None` if the profile has no
+    /// setting for it.
     pub fn wanted_value(
         &self,
         value: &ConnectionValue,
@@ -73,7 +75,8 @@ impl Profile {
     }
 }
 
-/// The issuer sent a value that is outside the profile's bounds. The text does not contain the value.
+/// The issuer sent a value that is outside the profile's bounds. The text does not contain the
+/// value.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the issuer's {field} {problem}")]
 pub struct RefusedValue {
@@ -126,8 +129,8 @@ impl WantedValue {
 }
 
 impl ConnectionValue {
-    /// Checks `value` against the allowed hosts and `format`, and returns it as it is stored. For a setting that is a host, a URL is
-    /// reduced to its host.
+    /// Checks `value` against the allowed hosts and `format`, and returns it as it is stored. For a
+    /// setting that is a host, a URL is reduced to its host.
     fn accept(&self, value: &str, format: &Format) -> Result<String, ValueProblem> {
         if value.len() > limit::TEXT || value.contains(char::is_control) {
             return Err(ValueProblem::NotOneLine);
@@ -157,7 +160,8 @@ fn host_of(text: &str) -> Option<String> {
     template::is_host(&host).then_some(host)
 }
 
-/// Whether `host` matches `pattern`, label by label: `*` matches within a label, and `**.` at the start matches one or more labels.
+/// Whether `host` matches `pattern`, label by label: `*` matches within a label, and `**.` at the
+/// start matches one or more labels.
 fn is_within(pattern: &str, host: &str) -> bool {
     let pattern = pattern.to_ascii_lowercase();
     let below = pattern.strip_prefix("**.");

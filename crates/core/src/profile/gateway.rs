@@ -1,8 +1,8 @@
 //! Applies a route's own URL and headers on top of the provider's profile.
 //!
-//! They usually lead to a *model gateway*: a proxy, such as LiteLLM, that serves models through the API of OpenAI or Anthropic. It is
-//! unrelated to Evermint's own gateway. The result is the route's `Upstream`, which tells the Evermint agent where and how to send model
-//! calls.
+//! They usually lead to a *model gateway*: a proxy, such as LiteLLM, that serves models through the
+//! API of OpenAI or Anthropic. It is unrelated to Evermint's own gateway. The result is the route's
+//! `Upstream`, which tells the Evermint agent where and how to send model calls.
 
 use std::collections::BTreeMap;
 
@@ -62,8 +62,9 @@ impl RouteUpstream {
         Ok(upstream)
     }
 
-    /// The upstream of a route that has its own URL. The API family is the one that the operator named, or else the one that the URL
-    /// suggests. Without either, it is the profile's own API if that accepts any base URL, and otherwise OpenAI's.
+    /// The upstream of a route that has its own URL. The API family is the one that the operator
+    /// named, or else the one that the URL suggests. Without either, it is the profile's own API if
+    /// that accepts any base URL, and otherwise OpenAI's.
     fn at_own_url(
         &self,
         url: &UpstreamUrl,
@@ -108,8 +109,8 @@ impl RouteUpstream {
             }
         };
 
-        // OpenAI's SDKs add no version to a base URL, but other tools do, so gateways document both forms. Use the URL as given, and fall
-        // back to the one with `/v1`.
+        // OpenAI's SDKs add no version to a base URL, but other tools do, so gateways document both
+        // forms. Use the URL as given, and fall back to the one with `/v1`.
         let path = path_of(&upstream.base_url);
         let is_openai = upstream
             .protocols

@@ -5,7 +5,8 @@ use crate::strategy::Strategy;
 /// The `type` of a file whose `source_credentials` impersonate a service account.
 pub const IMPERSONATED: &str = "impersonated_service_account";
 
-/// The `type` of gcloud's file for a user of a workforce pool. It mints as [`GoogleFileType::AUTHORIZED_USER`] does.
+/// The `type` of gcloud's file for a user of a workforce pool. It mints as
+/// [`GoogleFileType::AUTHORIZED_USER`] does.
 pub const WORKFORCE_USER: &str = "external_account_authorized_user";
 
 /// A type of credential file.

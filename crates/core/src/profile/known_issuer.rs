@@ -1,7 +1,8 @@
 //! Recognizes issuers that deviate from the OAuth standards, by the URLs of their endpoints.
 //!
-//! A login that finds its issuer by discovery has no profile with that issuer's special parameters. This module names the built-in profile
-//! that describes them, and adds the rules that profiles do not express.
+//! A login that finds its issuer by discovery has no profile with that issuer's special parameters.
+//! This module names the built-in profile that describes them, and adds the rules that profiles do
+//! not express.
 
 /// An issuer for which the standard parameters of a login do not work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,7 +53,8 @@ impl KnownIssuer {
 
 /// Whether requests to an endpoint may have the parameter `resource` of RFC 8707.
 ///
-/// Entra's v2.0 endpoints take the resource from the scopes, and refuse the parameter with AADSTS9010010.
+/// Entra's v2.0 endpoints take the resource from the scopes, and refuse the parameter with
+/// AADSTS9010010.
 pub fn takes_resource(endpoint: &str) -> bool {
     KnownIssuer::at(endpoint) != Some(KnownIssuer::Entra)
 }

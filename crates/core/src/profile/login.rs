@@ -1,7 +1,9 @@
-//! The part of a profile that describes a user's OAuth login, and the checks of the issuer's identity during a login.
+//! The part of a profile that describes a user's OAuth login, and the checks of the issuer's
+//! identity during a login.
 //!
-//! `LoginRules` has what a service requires beyond the standard flow, and the values that a login stores as settings, such as a tenant's
-//! id. `ExpectedIssuer` protects against mix-up attacks, in which a code from one issuer is sent to another.
+//! `LoginRules` has what a service requires beyond the standard flow, and the values that a login
+//! stores as settings, such as a tenant's id. `ExpectedIssuer` protects against mix-up attacks, in
+//! which a code from one issuer is sent to another.
 
 use std::collections::BTreeMap;
 
@@ -91,7 +93,8 @@ impl RedirectKind {
     }
 }
 
-/// A value of a login that belongs to the connection, such as the id of a company or the host of a tenant.
+/// A value of a login that belongs to the connection, such as the id of a company or the host of a
+/// tenant.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConnectionValue {
     /// The name of the setting that stores it.
@@ -142,8 +145,9 @@ impl LoginRules {
         parameters
     }
 
-    /// Adds parameters for the audience and the resource in this public material. Issuers bind a grant to them at the
-    /// login ([RFC 8707 §2.1](https://www.rfc-editor.org/rfc/rfc8707#section-2.1)).
+    /// Adds parameters for the audience and the resource in this public material. Issuers bind a
+    /// grant to them at the login
+    /// ([RFC 8707 §2.1](https://www.rfc-editor.org/rfc/rfc8707#section-2.1)).
     pub fn add_target(&mut self, material: &BTreeMap<String, String>, token_url: &str) {
         let resource = takes_resource(token_url).then_some("resource");
         for name in ["audience"].into_iter().chain(resource) {
@@ -160,8 +164,9 @@ impl LoginRules {
     }
 }
 
-/// Whether `other` names the issuer whose metadata has `published`. Compares as text. For its endpoints of several
-/// tenants, Microsoft Entra publishes an issuer with `{tenantid}` in place of one segment.
+/// Whether `other` names the issuer whose metadata has `published`. Compares as text. For its
+/// endpoints of several tenants, Microsoft Entra publishes an issuer with `{tenantid}` in place of
+/// one segment.
 pub fn is_same_issuer(published: &str, other: &str) -> bool {
     let Some((before, after)) = published.split_once("/{tenantid}/") else {
         return published == other;
@@ -206,8 +211,9 @@ impl ExpectedIssuer {
         }
     }
 
-    /// Checks the parameter `iss` of a redirect ([RFC 9207 §2.4](https://www.rfc-editor.org/rfc/rfc9207#section-2.4)).
-    /// An issuer whose identifier is not known has to be at the origin of one of its endpoints.
+    /// Checks the parameter `iss` of a redirect
+    /// ([RFC 9207 §2.4](https://www.rfc-editor.org/rfc/rfc9207#section-2.4)). An issuer whose
+    /// identifier is not known has to be at the origin of one of its endpoints.
     ///
     /// # Errors
     /// Why the code must not be used.

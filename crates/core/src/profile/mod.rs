@@ -1,9 +1,10 @@
-//! Profiles describe the types of providers: their credentials, how these are minted, the endpoints that accept them,
-//! and the inference APIs.
+//! Profiles describe the types of providers: their credentials, how these are minted, the endpoints
+//! that accept them, and the inference APIs.
 //!
-//! A profile comes from a YAML file (`evermint-profiles`) or from the replicated state, and contains no secret. Its
-//! texts are not trusted, so URLs are built with [`template`]. [`catalog`] finds the profile of a provider, [`route`]
-//! applies it to an inference route, and [`binding`] to the environment of a sandbox.
+//! A profile comes from a YAML file (`evermint-profiles`) or from the replicated state, and
+//! contains no secret. Its texts are not trusted, so URLs are built with [`template`]. [`catalog`]
+//! finds the profile of a provider, [`route`] applies it to an inference route, and [`binding`] to
+//! the environment of a sandbox.
 //!
 //! The types here are the stored form of a profile; `docs/reference/profiles.md` describes the
 //! YAML. In these modules, a *setting* is a non-secret entry in a provider's `config`. Evermint
@@ -71,7 +72,8 @@ pub struct Profile {
     pub config: Vec<ConfigKey>,
     /// The endpoints that accept the credentials. Sandboxes cannot use them elsewhere.
     pub endpoints: Vec<Endpoint>,
-    /// How the API reports a refused token, where it differs from status 401. The first rule that fits decides.
+    /// How the API reports a refused token, where it differs from status 401. The first rule that
+    /// fits decides.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub refusals: Vec<refusal::RefusalRule>,
     /// Fields of request bodies in which the API takes a token.
@@ -79,11 +81,13 @@ pub struct Profile {
     pub token_fields: Vec<String>,
     /// Places on an operator's computer that may contain credentials.
     pub discovery: Discovery,
-    /// The inference APIs. The first one that matches a route is used; without one, routes are not possible.
+    /// The inference APIs. The first one that matches a route is used; without one, routes are not
+    /// possible.
     pub inference: Vec<Api>,
     /// Other metadata.
     pub annotations: BTreeMap<String, String>,
-    /// Fields of other products, such as OpenShell's `binaries`, as JSON by name. Evermint only stores them.
+    /// Fields of other products, such as OpenShell's `binaries`, as JSON by name. Evermint only
+    /// stores them.
     pub carried: BTreeMap<String, String>,
 }
 
@@ -139,7 +143,8 @@ pub struct ProfileCredential {
     pub name: String,
     /// A description for users.
     pub description: String,
-    /// The names in sandboxes. The first one is the key of a minted credential; a static value may use any.
+    /// The names in sandboxes. The first one is the key of a minted credential; a static value may
+    /// use any.
     pub env_vars: Vec<CredentialKey>,
     /// Whether a provider needs it.
     pub required: bool,
@@ -147,7 +152,8 @@ pub struct ProfileCredential {
     pub auth: Auth,
     /// The ways to mint it, the usual one first. Empty if it cannot be minted.
     pub refresh: Vec<RefreshSpec>,
-    /// Settings for sandboxes that request the token with their own identity. Evermint only stores them.
+    /// Settings for sandboxes that request the token with their own identity. Evermint only stores
+    /// them.
     pub token_grant: Option<TokenGrant>,
 }
 
@@ -159,7 +165,8 @@ pub enum Auth {
     #[default]
     #[strum(serialize = "")]
     Unspecified,
-    /// `Authorization: Bearer VALUE`, [RFC 6750 §2.1](https://www.rfc-editor.org/rfc/rfc6750#section-2.1).
+    /// `Authorization: Bearer VALUE`,
+    /// [RFC 6750 §2.1](https://www.rfc-editor.org/rfc/rfc6750#section-2.1).
     Bearer {
         /// The header; empty for `authorization`.
         header: String,
@@ -209,7 +216,8 @@ pub struct RefreshSpec {
     pub scopes_required: bool,
     /// The required and optional material.
     pub material: Vec<MaterialSpec>,
-    /// Additional outputs of a mint: from the output to the name of the credential in this profile that receives it.
+    /// Additional outputs of a mint: from the output to the name of the credential in this profile
+    /// that receives it.
     pub outputs: BTreeMap<String, String>,
     /// Time in seconds between the replacement of a token and its expiry.
     pub refresh_before_secs: Option<u64>,
@@ -222,13 +230,16 @@ pub struct RefreshSpec {
     /// Clouds, custom domains, and the effect of a mint on the old token.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub behavior: behavior::IssuerBehavior,
-    /// The revocation endpoint ([RFC 7009](https://www.rfc-editor.org/rfc/rfc7009)) as a template; empty if there is none.
+    /// The revocation endpoint ([RFC 7009](https://www.rfc-editor.org/rfc/rfc7009)) as a template;
+    /// empty if there is none.
     pub revoke_url: String,
-    /// The page where a user logs in ([RFC 6749 §3.1](https://www.rfc-editor.org/rfc/rfc6749#section-3.1)), as a template
-    /// that can have a query; empty if there is none.
+    /// The page where a user logs in
+    /// ([RFC 6749 §3.1](https://www.rfc-editor.org/rfc/rfc6749#section-3.1)), as a template that
+    /// can have a query; empty if there is none.
     pub authorization_endpoint: String,
     /// The endpoint for logins with a code on another device
-    /// ([RFC 8628 §3.1](https://www.rfc-editor.org/rfc/rfc8628#section-3.1)), as a template; empty if there is none.
+    /// ([RFC 8628 §3.1](https://www.rfc-editor.org/rfc/rfc8628#section-3.1)), as a template; empty
+    /// if there is none.
     pub device_authorization_endpoint: String,
     /// The scopes of a login; empty if they are the same as [`scopes`](Self::scopes).
     pub authorization_scopes: Vec<String>,
@@ -238,10 +249,12 @@ pub struct RefreshSpec {
     /// The number of days without a mint after which the issuer expires a login's grant.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub login_idle_days: Option<u16>,
-    /// The number of days after which the issuer expires a login's grant, however often tokens are minted.
+    /// The number of days after which the issuer expires a login's grant, however often tokens are
+    /// minted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub login_lifetime_days: Option<u16>,
-    /// The ways in which the issuer can restrict a token for one sandbox or client, such as to certain repositories.
+    /// The ways in which the issuer can restrict a token for one sandbox or client, such as to
+    /// certain repositories.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub narrow: NarrowSpec,
 }
@@ -262,8 +275,9 @@ pub enum TokenUrl {
 pub struct MaterialSpec {
     /// The name in the strategy.
     pub name: String,
-    /// Other names that operators can use when they create a provider, such as `GOOGLE_SERVICE_ACCOUNT_JSON`. Several
-    /// items can have the same alias if one file contains them all.
+    /// Other names that operators can use when they create a provider, such as
+    /// `GOOGLE_SERVICE_ACCOUNT_JSON`. Several items can have the same alias if one file contains
+    /// them all.
     pub aliases: Vec<String>,
     /// A description for users.
     pub description: String,
@@ -302,7 +316,8 @@ pub enum Format {
     /// Any text.
     #[default]
     Text,
-    /// A path segment or a part of one: letters, digits, `-`, `_`, `.` and `~`, but not `.` or `..`.
+    /// A path segment or a part of one: letters, digits, `-`, `_`, `.` and `~`, but not `.` or
+    /// `..`.
     Segment,
     /// A label of a host name or a part of one: letters, digits and `-`.
     Label,
@@ -344,8 +359,8 @@ pub struct Endpoint {
     /// HTTP statuses, besides 401, that may mean a refused token.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub refused_statuses: Vec<u16>,
-    /// Network policy of other products, such as OpenShell's `access` and `rules`, as JSON by name. Evermint only
-    /// stores it.
+    /// Network policy of other products, such as OpenShell's `access` and `rules`, as JSON by name.
+    /// Evermint only stores it.
     pub policy: BTreeMap<String, String>,
 }
 
@@ -385,10 +400,11 @@ pub struct DiscoveryFile {
 pub struct Api {
     /// The models, with `*` at either end as a wildcard; empty for all models.
     pub models: Vec<String>,
-    /// Conditions: each of these settings must have one of the values. The empty value also matches a setting that has
-    /// only its default.
+    /// Conditions: each of these settings must have one of the values. The empty value also matches
+    /// a setting that has only its default.
     pub when: BTreeMap<String, Vec<String>>,
-    /// The base URL as a [`template`] with the provider's settings. Empty if the operator has to configure it.
+    /// The base URL as a [`template`] with the provider's settings. Empty if the operator has to
+    /// configure it.
     pub base_url: String,
     /// Settings that replace the base URL; the first one with a value is used.
     pub base_url_from: Vec<String>,
@@ -396,20 +412,22 @@ pub struct Api {
     pub protocols: Vec<String>,
     /// The place of the credential in requests. If unspecified, that of the credential.
     pub auth: Auth,
-    /// Headers that are added to each request. A value `{SETTING}` stands for a setting of the provider.
+    /// Headers that are added to each request. A value `{SETTING}` stands for a setting of the
+    /// provider.
     pub headers: BTreeMap<String, String>,
     /// Headers that are copied from the caller's request.
     pub passthrough_headers: Vec<String>,
     /// Whether the path contains the model. Otherwise, the body does.
     pub model_in_path: bool,
-    /// The path after the base URL, and after the model if the path contains it. `None`: the caller's path. An empty
-    /// text adds nothing.
+    /// The path after the base URL, and after the model if the path contains it. `None`: the
+    /// caller's path. An empty text adds nothing.
     pub request_path: Option<String>,
     /// The model for routes without one; empty if routes need a model.
     pub default_model: String,
 }
 
-/// Settings for sandboxes that request a token with their SPIFFE identity. Evermint only stores them.
+/// Settings for sandboxes that request a token with their SPIFFE identity. Evermint only stores
+/// them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "the fields are OpenShell's")]
 pub struct TokenGrant {
@@ -484,8 +502,8 @@ impl Profile {
         self.credentials.iter().find(|c| c.env_vars.contains(key))
     }
 
-    /// The environment variables for the additional outputs of a mint, by output. Outputs without a credential or a
-    /// variable are left out.
+    /// The environment variables for the additional outputs of a mint, by output. Outputs without a
+    /// credential or a variable are left out.
     pub fn output_keys(&self, spec: &RefreshSpec) -> BTreeMap<String, CredentialKey> {
         spec.outputs
             .iter()
@@ -518,7 +536,8 @@ impl ConfigKey {
         self.name == name || self.aliases.iter().any(|alias| alias == name)
     }
 
-    /// The value in a provider's settings under the name or an alias, or the default. Blank values are ignored.
+    /// The value in a provider's settings under the name or an alias, or the default. Blank values
+    /// are ignored.
     pub fn value<'a>(&'a self, config: &'a BTreeMap<String, String>) -> Option<&'a str> {
         std::iter::once(&self.name)
             .chain(&self.aliases)

@@ -1,14 +1,17 @@
-//! Finds the base URL of a model API in a URL that an operator copied from a vendor's console. Consoles often show the URL of one call,
-//! such as `https://api.example.com/v1/chat/completions`, instead of the base URL.
+//! Finds the base URL of a model API in a URL that an operator copied from a vendor's console.
+//! Consoles often show the URL of one call, such as `https://api.example.com/v1/chat/completions`,
+//! instead of the base URL.
 
 use crate::upstream::{ApiFamily, UpstreamUrl, parameter_name};
 
-/// The version of Azure OpenAI's API that is used if the URL of a deployment has none. Azure requires one there.
+/// The version of Azure OpenAI's API that is used if the URL of a deployment has none. Azure
+/// requires one there.
 pub const AZURE_API_VERSION: &str = "2024-10-21";
 
 const CHAT: &str = "/chat/completions";
 
-/// The path suffixes of model calls, with their APIs. `CHAT` has to come before `/completions`, which it ends with.
+/// The path suffixes of model calls, with their APIs. `CHAT` has to come before `/completions`,
+/// which it ends with.
 const CALLS: [(&str, ApiFamily); 5] = [
     (CHAT, ApiFamily::OpenAi),
     ("/completions", ApiFamily::OpenAi),
@@ -22,7 +25,8 @@ pub(super) struct PastedUrl {
     /// The URL without the path of a call, and without the query.
     pub(super) base: String,
     pub(super) query: String,
-    /// Set if the URL is that of a call or a deployment. The paths of calls then follow `base` directly.
+    /// Set if the URL is that of a call or a deployment. The paths of calls then follow `base`
+    /// directly.
     pub(super) family: Option<ApiFamily>,
 }
 
@@ -31,8 +35,8 @@ impl PastedUrl {
         let call = CALLS.iter().find_map(|(end, family)| {
             let base = url.path.strip_suffix(end)?;
 
-            // A gateway can also serve a whole API below a path such as `/embeddings`, so the suffix alone does not prove that this is a
-            // call.
+            // A gateway can also serve a whole API below a path such as `/embeddings`, so the
+            // suffix alone does not prove that this is a call.
             let is_call = *end == CHAT
                 || !url.query.is_empty()
                 || has_version(base)

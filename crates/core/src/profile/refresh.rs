@@ -1,7 +1,9 @@
-//! Turns the [`RefreshRequest`] of an operator into a complete [`Plan`], with the defaults and endpoints of a profile.
+//! Turns the [`RefreshRequest`] of an operator into a complete [`Plan`], with the defaults and
+//! endpoints of a profile.
 //!
-//! The gateway calls `Profile::plan` whenever a refresh is configured or changed. The plan's `RefreshConfig` is what the cluster stores, so
-//! a later change of the profile cannot redirect the refresh's secrets.
+//! The gateway calls `Profile::plan` whenever a refresh is configured or changed. The plan's
+//! `RefreshConfig` is what the cluster stores, so a later change of the profile cannot redirect the
+//! refresh's secrets.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +26,8 @@ pub struct RefreshRequest {
     pub key: Option<CredentialKey>,
     /// `None` selects the first strategy of the profile.
     pub strategy: Option<Strategy>,
-    /// The expiry of the value that is served now. `None` leaves it unchanged, and `Some(None)` means that it never expires.
+    /// The expiry of the value that is served now. `None` leaves it unchanged, and `Some(None)`
+    /// means that it never expires.
     pub expires_at: Option<Option<CalendarMs>>,
     /// The issuer's token endpoint.
     pub token_url: String,
@@ -60,13 +63,13 @@ pub struct Plan {
     pub secrets: BTreeMap<String, Secret>,
     /// See [`RefreshRequest::expires_at`].
     pub expires_at: Option<Option<CalendarMs>>,
-    /// The names of the placeholders in the endpoints' templates. Material with such a name is in use, even if the strategy does not need
-    /// it.
+    /// The names of the placeholders in the endpoints' templates. Material with such a name is in
+    /// use, even if the strategy does not need it.
     pub placed: BTreeSet<String>,
     /// The endpoints and scopes with which a user logs in.
     pub login: LoginSpec,
-    /// All problems that the profile shows. Fields are `token_url`, `revoke_url` and names of material. With an error,
-    /// `config` is not usable.
+    /// All problems that the profile shows. Fields are `token_url`, `revoke_url` and names of
+    /// material. With an error, `config` is not usable.
     pub errors: Vec<FieldError>,
 }
 
@@ -75,11 +78,13 @@ pub struct Plan {
 pub struct LoginSpec {
     /// The login page; empty if there is none, or if a setting for it is missing.
     pub authorization_endpoint: String,
-    /// The endpoint for logins on another device; empty if there is none, or if a setting for it is missing.
+    /// The endpoint for logins on another device; empty if there is none, or if a setting for it is
+    /// missing.
     pub device_authorization_endpoint: String,
     /// The scopes of the login.
     pub scopes: Vec<String>,
-    /// The profile's rules with the values of their placeholders. Those that lack a value are left out.
+    /// The profile's rules with the values of their placeholders. Those that lack a value are left
+    /// out.
     pub rules: LoginRules,
 }
 
@@ -143,7 +148,8 @@ impl RefreshSpec {
         }
     }
 
-    /// Recovers the material that was filled into `token_url`, such as a tenant, because it is not stored separately.
+    /// Recovers the material that was filled into `token_url`, such as a tenant, because it is not
+    /// stored separately.
     pub fn placed_in(&self, token_url: &str) -> BTreeMap<String, String> {
         let TokenUrl::Template(template) = &self.token_url else {
             return BTreeMap::new();
@@ -158,8 +164,8 @@ impl RefreshSpec {
     }
 }
 
-/// Fills the placeholders of `rules`, and leaves out the entries that lack a value. `url` fills a URL template, and `value` looks up a
-/// name.
+/// Fills the placeholders of `rules`, and leaves out the entries that lack a value. `url` fills a
+/// URL template, and `value` looks up a name.
 fn fill_login_rules(
     rules: &LoginRules,
     url: impl Fn(&str) -> String,
@@ -189,8 +195,9 @@ fn fill_login_rules(
 }
 
 impl Profile {
-    /// The specification for a mint of the credential `key` with `strategy`. If no credential of the profile has this
-    /// key, the first one that supports the strategy is used, because operators can select other keys.
+    /// The specification for a mint of the credential `key` with `strategy`. If no credential of
+    /// the profile has this key, the first one that supports the strategy is used, because
+    /// operators can select other keys.
     pub fn refresh_spec(
         &self,
         key: Option<&CredentialKey>,
@@ -247,8 +254,8 @@ impl Profile {
             let sends_secret = known.name == "client_auth"
                 && known.default.as_deref() == Some("client_secret_basic");
 
-            // Skip material that does not apply. A public client has no secret to send, and a keyless provider's identity replaces some of
-            // the material.
+            // Skip material that does not apply. A public client has no secret to send, and a
+            // keyless provider's identity replaces some of the material.
             if (is_public && sends_secret)
                 || (identity.is_some() && identity::REPLACED.contains(&known.name.as_str()))
             {
@@ -276,7 +283,8 @@ impl Profile {
             }
         }
 
-        // Fill the templates of the endpoints from the public material, or else from the provider's settings.
+        // Fill the templates of the endpoints from the public material, or else from the provider's
+        // settings.
         let value = |name: &str| -> Option<(&str, &Format)> {
             let known = spec.material.iter().find(|m| m.name == name && !m.secret);
             let given = known.and_then(|m| Some((material.get(name)?.as_str(), &m.format)));
@@ -311,11 +319,13 @@ impl Profile {
         let mut has_own_revocation = false;
         let revoke_url = match (spec.revoke_url.as_str(), request.revoke_url.as_str()) {
             ("", given) => given.to_owned(),
-            // A problem of the token endpoint usually affects this one, too, and is already reported.
+            // A problem of the token endpoint usually affects this one, too, and is already
+            // reported.
             (template, given) => match template::fill(template, value) {
                 Ok(url) if given.is_empty() || given == url => url,
-                // The operator gave another endpoint, perhaps because an earlier version of the profile had none. It does not count as
-                // fixed, so the replicas' configuration has to allow it.
+                // The operator gave another endpoint, perhaps because an earlier version of the
+                // profile had none. It does not count as fixed, so the replicas' configuration has
+                // to allow it.
                 Ok(_) => {
                     has_own_revocation = true;
                     given.to_owned()
@@ -341,14 +351,16 @@ impl Profile {
             rules: fill_login_rules(&spec.login, page, |name| Some(value(name)?.0.to_owned())),
         };
 
-        // A refresh token has the scopes of its login, and the login checks them. Only other strategies need scopes here.
+        // A refresh token has the scopes of its login, and the login checks them. Only other
+        // strategies need scopes here.
         let needs_scopes = spec.scopes_required && !spec.strategy.has_lasting_grant();
         if needs_scopes && request.scopes.is_empty() && spec.scopes.is_empty() {
             let problem = "are missing; this issuer requires at least one: add --scope SCOPE";
             errors.push(FieldError::new("scopes", problem));
         }
 
-        // An endpoint is fixed if the profile determines its host, whatever values the operator enters.
+        // An endpoint is fixed if the profile determines its host, whatever values the operator
+        // enters.
         let format = |name: &str| value(name).map(|(_, format)| format);
         let fixed = |template: &str, url: &str| {
             let is_fixed = !url.is_empty() && !template::can_select_host(template, format);
@@ -416,7 +428,8 @@ impl Profile {
                 let value = settings[*name].as_str();
                 let mut checked = key.format.check(value);
 
-                // The URL of a model API can also have a query, or use plain HTTP where the replica allows it.
+                // The URL of a model API can also have a query, or use plain HTTP where the replica
+                // allows it.
                 if checked.is_err() && key.format == Format::Url && self.is_base_url(name) {
                     checked = value
                         .parse::<UpstreamUrl>()

@@ -1,5 +1,5 @@
-//! Interprets the values that an operator enters for a new provider: finds the material of a mint, and splits base URLs
-//! into settings.
+//! Interprets the values that an operator enters for a new provider: finds the material of a mint,
+//! and splits base URLs into settings.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,8 +23,8 @@ pub struct EnteredValues<'a> {
 }
 
 impl Profile {
-    /// Chooses how to mint the credential `key` with an identity instead of a stored key. Prefers the specification that knows
-    /// most of the `given` names, and among equal ones a federation.
+    /// Chooses how to mint the credential `key` with an identity instead of a stored key. Prefers
+    /// the specification that knows most of the `given` names, and among equal ones a federation.
     pub fn minted_with(
         &self,
         identity: Identity,
@@ -47,10 +47,11 @@ impl Profile {
             })
     }
 
-    /// The credential that can be minted with the entered values, and its specification. `None` if there is no material.
+    /// The credential that can be minted with the entered values, and its specification. `None` if
+    /// there is no material.
     ///
-    /// A name can stand for a credential and for material: AWS keys can be used as they are, or to assume a role. They
-    /// are material if there is also a value that only a mint needs.
+    /// A name can stand for a credential and for material: AWS keys can be used as they are, or to
+    /// assume a role. They are material if there is also a value that only a mint needs.
     pub fn minted_from(
         &self,
         given: &EnteredValues<'_>,
@@ -71,8 +72,9 @@ impl Profile {
         best
     }
 
-    /// Rates how well the entered values fit a specification: the number of names that are its material, and whether all required
-    /// material is there. The number is 0 if nothing suggests that the operator wants this mint.
+    /// Rates how well the entered values fit a specification: the number of names that are its
+    /// material, and whether all required material is there. The number is 0 if nothing suggests
+    /// that the operator wants this mint.
     fn score(&self, spec: &RefreshSpec, given: &EnteredValues<'_>) -> (usize, bool) {
         let is_material = |name: &&&str| spec.material.iter().any(|m| m.is_called(name));
         let is_served = |name: &str| {
@@ -87,7 +89,8 @@ impl Profile {
             names.any(|name| m.is_called(name)) || self.has_default(m)
         });
 
-        // A mint is wanted if there is a secret that cannot be served as it is, or a setting that only a mint needs.
+        // A mint is wanted if there is a secret that cannot be served as it is, or a setting that
+        // only a mint needs.
         let has_secret = credentials.iter().any(|name| !is_served(name));
         let has_hint = settings
             .iter()
@@ -115,9 +118,9 @@ impl Profile {
         key.filter(|_| !material.secret)
     }
 
-    /// Splits a base URL that matches one of the profile's templates: region, project and so on become settings, which
-    /// apply to all models. Existing settings are not changed, and neither is a URL that does not match. `...` at the end
-    /// of a URL, as in documentation, is removed.
+    /// Splits a base URL that matches one of the profile's templates: region, project and so on
+    /// become settings, which apply to all models. Existing settings are not changed, and neither
+    /// is a URL that does not match. `...` at the end of a URL, as in documentation, is removed.
     pub fn unfold_base_url(&self, settings: &mut BTreeMap<String, String>) {
         let names: BTreeSet<&String> = self
             .inference
@@ -149,7 +152,8 @@ impl Profile {
         }
     }
 
-    /// The settings in a base URL, and whether they describe it completely. `None` if it matches no API of the profile.
+    /// The settings in a base URL, and whether they describe it completely. `None` if it matches no
+    /// API of the profile.
     fn read_base_url(&self, url: &str) -> Option<(BTreeMap<String, String>, bool)> {
         // A URL states its settings, so the APIs that replace a default do not apply.
         let replaces_default = |api: &&Api| {

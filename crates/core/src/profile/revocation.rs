@@ -1,4 +1,5 @@
-//! How an issuer revokes tokens, where it differs from [RFC 7009](https://www.rfc-editor.org/rfc/rfc7009) or says more.
+//! How an issuer revokes tokens, where it differs from
+//! [RFC 7009](https://www.rfc-editor.org/rfc/rfc7009) or says more.
 
 use serde::{Deserialize, Serialize};
 use strum::Display;
@@ -80,8 +81,9 @@ impl RefreshConfig {
             .extend(other.fixed_urls.get(&other.revoke_url).cloned());
     }
 
-    /// Removes the rules, for a cluster that does not have [`LastingRevocations`](crate::version::Feature::LastingRevocations) yet. If the
-    /// endpoint does not work without them, it is removed too.
+    /// Removes the rules, for a cluster that does not have
+    /// [`LastingRevocations`](crate::version::Feature::LastingRevocations) yet. If the endpoint
+    /// does not work without them, it is removed too.
     pub fn drop_revocation_rules(&mut self) {
         let rules = std::mem::take(&mut self.revocation);
         if rules.format.is_some() || rules.token == Some(TokenKind::Access) {
@@ -96,7 +98,8 @@ impl RefreshConfig {
             && self.material.get("client_id") == other.material.get("client_id")
     }
 
-    /// Whether the issuer counts the clients of both as one app. Google does so for all clients of a project.
+    /// Whether the issuer counts the clients of both as one app. Google does so for all clients of
+    /// a project.
     pub fn has_app_of(&self, other: &Self) -> bool {
         fn project(config: &RefreshConfig) -> Option<&str> {
             let name = config

@@ -104,7 +104,8 @@ impl Profile {
             .ok_or(NoUpstream::NoApi)?;
         let mut address = self.address(api, config, model)?;
 
-        // A later API with the same models, conditions and protocols is a second address of the same API, and serves as the fallback.
+        // A later API with the same models, conditions and protocols is a second address of the
+        // same API, and serves as the fallback.
         let twin = apis.find(|other| {
             (&other.models, &other.when, &other.protocols)
                 == (&api.models, &api.when, &api.protocols)
@@ -139,7 +140,8 @@ impl Profile {
         })
     }
 
-    /// Where the credential `key` is placed in calls. A key that the profile does not know is treated like the profile's first credential.
+    /// Where the credential `key` is placed in calls. A key that the profile does not know is
+    /// treated like the profile's first credential.
     pub(super) fn auth_of_calls(&self, key: Option<&CredentialKey>) -> Auth {
         let credential = key
             .and_then(|key| self.credential_for(key))
@@ -147,8 +149,8 @@ impl Profile {
         credential.map(|c| c.auth.clone()).unwrap_or_default()
     }
 
-    /// The default credential of a route: the provider's first one, in the order of the profile. Keys that only
-    /// sign requests are skipped.
+    /// The default credential of a route: the provider's first one, in the order of the profile.
+    /// Keys that only sign requests are skipped.
     ///
     /// # Errors
     /// [`NoUpstream::NoCredential`] if the provider has only such keys.
@@ -166,7 +168,8 @@ impl Profile {
         let known = carried
             .iter()
             .find_map(|key| provider.credentials.iter().find(|k| k == key));
-        // A key that the profile does not know is treated like its first credential, so it is no error if `known` is `None`.
+        // A key that the profile does not know is treated like its first credential, so it is no
+        // error if `known` is `None`.
         if known.is_some() || carried.is_empty() || has.any(|k| self.credential_for(k).is_none()) {
             return Ok(known);
         }
@@ -206,8 +209,8 @@ impl Profile {
         })
     }
 
-    /// Adds the headers of an API. In a value, `{NAME}` stands for a setting or a credential of the profile. The header of a
-    /// setting that has no value is left out.
+    /// Adds the headers of an API. In a value, `{NAME}` stands for a setting or a credential of the
+    /// profile. The header of a setting that has no value is left out.
     fn add_headers(&self, upstream: &mut Upstream, api: &Api, config: &BTreeMap<String, String>) {
         for (name, value) in &api.headers {
             let setting = value.strip_prefix('{').and_then(|v| v.strip_suffix('}'));
@@ -235,7 +238,8 @@ impl Profile {
         }
     }
 
-    /// The address of `api` if a provider's setting gives its URL. The setting may be a base URL, or the URL of one call.
+    /// The address of `api` if a provider's setting gives its URL. The setting may be a base URL,
+    /// or the URL of one call.
     fn at_setting(
         &self,
         api: &Api,
@@ -250,7 +254,8 @@ impl Profile {
             && domain_of(&api.base_url).eq(domain_of(&url.origin));
 
         let mut address = if is_for_other_api && !has_own_path {
-            // Azure's portal shows the URL of one OpenAI call, and the same host serves Claude at its own path.
+            // Azure's portal shows the URL of one OpenAI call, and the same host serves Claude at
+            // its own path.
             let (base_url, _) = self.at_given_url(api, config, &url.origin)?;
             Upstream::at(base_url, None)
         } else if has_own_path || pasted.family.is_none() {
@@ -261,8 +266,9 @@ impl Profile {
                 ..Upstream::at(base_url, fallback)
             }
         } else {
-            // The URL is that of a call or a deployment, and all routes of the provider share it. On Azure, a route's model is the name of
-            // its deployment, so try that deployment first.
+            // The URL is that of a call or a deployment, and all routes of the provider share it.
+            // On Azure, a route's model is the name of its deployment, so try that deployment
+            // first.
             let at = match deployment(&pasted.base) {
                 Some((root, _)) if root.ends_with("/openai") && template::is_segment(model) => {
                     Upstream::at(
@@ -283,10 +289,11 @@ impl Profile {
         Ok(address)
     }
 
-    /// Completes the URL `given` from a provider's setting, and returns the base URL of `api` and an optional fallback.
+    /// Completes the URL `given` from a provider's setting, and returns the base URL of `api` and
+    /// an optional fallback.
     ///
-    /// A bare host, as the vendors' SDKs take it, gets the path from the profile. So does the URL of another API of the same profile, such
-    /// as Gemini's on a route to Claude.
+    /// A bare host, as the vendors' SDKs take it, gets the path from the profile. So does the URL
+    /// of another API of the same profile, such as Gemini's on a route to Claude.
     fn at_given_url(
         &self,
         api: &Api,
@@ -297,7 +304,8 @@ impl Profile {
         let (own, path) = (path_of(&api.base_url), path_of(given));
         let origin = &given[..given.len() - path.len()];
 
-        // Whether the given path looks like that of an API. A template with placeholders is compared only by its last segment.
+        // Whether the given path looks like that of an API. A template with placeholders is
+        // compared only by its last segment.
         let is_of = |api: &Api| {
             let theirs = path_of(&api.base_url);
             theirs.matches('/').count() > 1
@@ -326,13 +334,15 @@ impl Profile {
             return Ok((format!("{given}{own}"), None));
         }
 
-        // Keep the given URL if the profile's path has only one segment, such as `/v1`, which the agent adds by itself. Also keep it if its
-        // path is neither a prefix of the profile's nor that of another API.
+        // Keep the given URL if the profile's path has only one segment, such as `/v1`, which the
+        // agent adds by itself. Also keep it if its path is neither a prefix of the profile's nor
+        // that of another API.
         if own.matches('/').count() < 2 || !(is_beginning || is_of_other) {
             return Ok((given.to_owned(), None));
         }
 
-        // Use the profile's path, but keep the given segments up to `locations/NAME`, which select the project and the location.
+        // Use the profile's path, but keep the given segments up to `locations/NAME`, which select
+        // the project and the location.
         let (own, path) = (
             Vec::from_iter(own.split('/')),
             Vec::from_iter(path.split('/')),
@@ -345,7 +355,8 @@ impl Profile {
         let kept = named("locations").map_or(1, |at| (at + 2).min(path.len()).min(own.len()));
         let whole = origin.to_owned() + &[&path[..kept], &own[kept..]].concat().join("/");
 
-        // A host of another vendor probably serves its compatible API at the given URL, so that URL is tried first.
+        // A host of another vendor probably serves its compatible API at the given URL, so that URL
+        // is tried first.
         let is_compatible = whole.contains('{') && !is_at_vendor;
         let whole = template::fill(&whole, |name| self.config_value(config, name));
         if api.model_in_path || is_of_other {
@@ -358,8 +369,8 @@ impl Profile {
         })
     }
 
-    /// The base URL, the fallback and the query of `api`: from the first setting in `base_url_from` that has a value, or else from the
-    /// profile.
+    /// The base URL, the fallback and the query of `api`: from the first setting in `base_url_from`
+    /// that has a value, or else from the profile.
     fn address(
         &self,
         api: &Api,
@@ -376,7 +387,8 @@ impl Profile {
                     return self.at_setting(api, config, model, &url);
                 }
 
-                // `Format::Url` accepts some unusual URLs that the parser does not, and they may be stored.
+                // `Format::Url` accepts some unusual URLs that the parser does not, and they may be
+                // stored.
                 Format::Url
                     .check(given)
                     .map_err(|_| NoUpstream::BadBaseUrl(name.clone()))?;

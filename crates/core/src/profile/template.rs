@@ -1,8 +1,9 @@
 //! Templates with `{placeholders}` for token endpoints, base URLs and hosts.
 //!
-//! A value can only fill one path segment, or a part of a host label. It cannot contain a slash, a port, a user name, a
-//! query or an escape, and a dot in the host only with [`Format::Subdomain`]. It can only select a whole host if the
-//! profile allows that with [`Format::Host`] or a list of hosts.
+//! A value can only fill one path segment, or a part of a host label. It cannot contain a slash, a
+//! port, a user name, a query or an escape, and a dot in the host only with [`Format::Subdomain`].
+//! It can only select a whole host if the profile allows that with [`Format::Host`] or a list of
+//! hosts.
 
 use std::collections::BTreeMap;
 
@@ -30,7 +31,8 @@ pub enum TemplateError {
     },
 }
 
-/// A value does not have its [`Format`]. The text follows the name of the value, and does not contain the value.
+/// A value does not have its [`Format`]. The text follows the name of the value, and does not
+/// contain the value.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FormatError {
     /// Describes the expected syntax.
@@ -50,7 +52,8 @@ pub enum Piece<'a> {
     Placeholder(&'a str, bool),
 }
 
-/// Parses a template. The host ends at the first slash after `://`; a template without `://` is a host.
+/// Parses a template. The host ends at the first slash after `://`; a template without `://` is a
+/// host.
 ///
 /// # Errors
 /// [`TemplateError::Malformed`].
@@ -126,8 +129,8 @@ pub struct TemplateMatch {
     pub is_filled: bool,
 }
 
-/// The reverse of [`fill`]: compares `url` with a template up to the first different segment. `None` if the hosts
-/// differ.
+/// The reverse of [`fill`]: compares `url` with a template up to the first different segment.
+/// `None` if the hosts differ.
 pub fn read(template: &str, url: &str) -> Option<TemplateMatch> {
     let (scheme, template) = template.split_once("://")?;
     let url = url.strip_prefix(scheme)?.strip_prefix("://")?;
@@ -155,8 +158,8 @@ pub fn read(template: &str, url: &str) -> Option<TemplateMatch> {
     (reading.agreed > 0).then_some(reading)
 }
 
-/// The values of the placeholders, if all of `url` follows the template. A segment with several placeholders matches
-/// any text, and gives no values.
+/// The values of the placeholders, if all of `url` follows the template. A segment with several
+/// placeholders matches any text, and gives no values.
 pub fn read_whole(template: &str, url: &str) -> Option<BTreeMap<String, String>> {
     let (wanted, given) = (template.split('/'), url.split('/'));
     if wanted.clone().count() != given.clone().count() {
@@ -173,8 +176,8 @@ pub fn read_whole(template: &str, url: &str) -> Option<BTreeMap<String, String>>
     Some(values)
 }
 
-/// Compares one segment. Returns the placeholder and its value, if it contains one. Segments with several placeholders
-/// do not match.
+/// Compares one segment. Returns the placeholder and its value, if it contains one. Segments with
+/// several placeholders do not match.
 #[expect(
     clippy::option_option,
     reason = "no agreement is not the same as no placeholder"
@@ -197,7 +200,8 @@ pub fn can_select_host<'a>(template: &str, format: impl Fn(&str) -> Option<&'a F
     pieces(template).is_ok_and(|pieces| pieces.into_iter().any(is_free))
 }
 
-/// Checks that a value cannot change the structure of the URL. `in_host` tells whether its placeholder is in the host or in the path.
+/// Checks that a value cannot change the structure of the URL. `in_host` tells whether its
+/// placeholder is in the host or in the path.
 fn check_placeholder_value(
     value: &str,
     format: &Format,
@@ -282,7 +286,8 @@ fn is_uuid(text: &str) -> bool {
             .all(|p| p.chars().all(|c| c.is_ascii_hexdigit()))
 }
 
-/// An `https` URL with a host, or an `http` URL with a loopback host. User, query and fragment are not allowed.
+/// An `https` URL with a host, or an `http` URL with a loopback host. User, query and fragment are
+/// not allowed.
 pub(crate) fn is_url(text: &str) -> bool {
     let plain = |rest: &str| {
         let host = rest.split('/').next().unwrap_or("");

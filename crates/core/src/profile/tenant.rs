@@ -1,10 +1,12 @@
 //! The settings with which each user of a connector selects a tenant at the issuer.
 //!
-//! Some token endpoints differ per customer, such as `https://{subdomain}.example.com/token`. If a connector gives such a placeholder no
-//! value, the setting is *open*, and each user supplies it. A user's value can only fill a path segment, or labels below a domain that the
-//! profile or the connector names, so the app's secret stays at that domain.
+//! Some token endpoints differ per customer, such as `https://{subdomain}.example.com/token`. If a
+//! connector gives such a placeholder no value, the setting is *open*, and each user supplies it. A
+//! user's value can only fill a path segment, or labels below a domain that the profile or the
+//! connector names, so the app's secret stays at that domain.
 //!
-//! To validate a connector before it has users, each required open setting is filled with a dummy value, its *stand-in*.
+//! To validate a connector before it has users, each required open setting is filled with a dummy
+//! value, its *stand-in*.
 
 use std::collections::BTreeMap;
 
@@ -38,7 +40,8 @@ impl Tenancy<'_> {
             .find(|key| key.is_called(name))
     }
 
-    /// `settings` with a stand-in for each required value, so that a connector can be checked without a user.
+    /// `settings` with a stand-in for each required value, so that a connector can be checked
+    /// without a user.
     pub fn completed(&self, settings: &Values) -> Values {
         let required = self.0.iter().filter(|open| open.is_required);
         let mut settings = settings.clone();
@@ -53,8 +56,8 @@ impl Tenancy<'_> {
         })
     }
 
-    /// Replaces the stand-ins in the endpoints of `config` by `{NAME}`. Such an endpoint does not count as fixed, and no request to it is
-    /// allowed.
+    /// Replaces the stand-ins in the endpoints of `config` by `{NAME}`. Such an endpoint does not
+    /// count as fixed, and no request to it is allowed.
     pub fn leave_open(&self, config: &mut RefreshConfig) {
         config.token_url = self.pattern(&config.token_url);
         config.revoke_url = self.pattern(&config.revoke_url);
@@ -88,7 +91,8 @@ impl Profile {
         });
         let mut tenancy = Tenancy(open.collect());
 
-        // Keep those that appear in the token endpoint, and cannot change the domain of any endpoint.
+        // Keep those that appear in the token endpoint, and cannot change the domain of any
+        // endpoint.
         let completed = tenancy.completed(settings);
         tenancy.0.retain(|open| {
             let mut settings = completed.clone();
@@ -111,7 +115,8 @@ impl Profile {
         tenancy
     }
 
-    /// Plans a stored configuration again with other settings, to get the endpoints and the login for those settings.
+    /// Plans a stored configuration again with other settings, to get the endpoints and the login
+    /// for those settings.
     pub fn plan_with(&self, spec: &RefreshSpec, config: &RefreshConfig, settings: &Values) -> Plan {
         let mut material = spec.placed_in(&config.token_url);
         material.extend(config.material.clone());
@@ -126,7 +131,8 @@ impl Profile {
     }
 }
 
-/// Whether `value` stays out of the last two labels of the host, so that it cannot select another domain. `url` may be a bare host.
+/// Whether `value` stays out of the last two labels of the host, so that it cannot select another
+/// domain. `url` may be a bare host.
 fn is_bounded(url: &str, value: &str) -> bool {
     let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
     let host = rest.split('/').next().unwrap_or(rest).trim_end_matches('.');

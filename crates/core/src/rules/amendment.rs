@@ -1,11 +1,14 @@
-//! Amendments: changes of a refresh's OAuth client or token request, such as a new client secret or scope, that no mint has tested yet.
+//! Amendments: changes of a refresh's OAuth client or token request, such as a new client secret or
+//! scope, that no mint has tested yet.
 //!
-//! A mistyped secret must not replace a working one (guarantee G13 in `docs/internals/invariants.md`). So an amendment is stored beside the working
-//! configuration, and only a mint whose ticket names the amendment sends its secrets. This module has the stored types and their queries;
-//! `apply/refresh/amendment.rs` runs the test.
+//! A mistyped secret must not replace a working one (guarantee G13 in
+//! `docs/internals/invariants.md`). So an amendment is stored beside the working configuration, and
+//! only a mint whose ticket names the amendment sends its secrets. This module has the stored types
+//! and their queries; `apply/refresh/amendment.rs` runs the test.
 //!
-//! The *holder* is the credential that stores the amendments, and the *tester* is the credential whose mints test them. For a plain
-//! provider, both are the same credential. For a connector, the holder is its template, and the tester is a user's connection.
+//! The *holder* is the credential that stores the amendments, and the *tester* is the credential
+//! whose mints test them. For a plain provider, both are the same credential. For a connector, the
+//! holder is its template, and the tester is a user's connection.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -37,8 +40,8 @@ pub struct Pending {
     pub turn: Turn,
     /// How often the stored material has minted after the amendment failed without a clear refusal.
     pub misses: u32,
-    /// The issuer's refusal of the amendment, if the tester's own grant may be the cause. The next mint with the stored material shows
-    /// which of the two is at fault.
+    /// The issuer's refusal of the amendment, if the tester's own grant may be the cause. The next
+    /// mint with the stored material shows which of the two is at fault.
     pub refusal: Option<Failure>,
     /// Whether the issuer refuses the stored material. All mints use the amendment then.
     pub is_needed: bool,
@@ -54,8 +57,9 @@ impl Pending {
     }
 }
 
-/// A tester alternates between the amendment and the stored material, so that neither can keep the other from minting.
-/// A round consists of one ticket for each. It is stored as the number of tickets.
+/// A tester alternates between the amendment and the stored material, so that neither can keep the
+/// other from minting. A round consists of one ticket for each. It is stored as the number of
+/// tickets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "u32", into = "u32")]
 pub enum Turn {
@@ -123,7 +127,8 @@ pub struct Amendment {
     pub material: BTreeMap<String, Sealed>,
     /// The names of the secrets that it removes.
     pub removed: BTreeSet<String>,
-    /// For a connector: its complete `Provider::config` and its `Connector` settings after the change.
+    /// For a connector: its complete `Provider::config` and its `Connector` settings after the
+    /// change.
     pub settings: Option<(BTreeMap<String, String>, Connector)>,
 }
 
@@ -140,7 +145,8 @@ impl Amendment {
             .retain(|name, _| !self.material.contains_key(name));
     }
 
-    /// Copies each non-secret field that differs between `from` and `to` into this amendment: a three-way merge in which `to` wins.
+    /// Copies each non-secret field that differs between `from` and `to` into this amendment: a
+    /// three-way merge in which `to` wins.
     pub(crate) fn merge(&mut self, from: &Self, to: &Self) {
         merge_map(
             &mut self.config.material,
@@ -177,7 +183,8 @@ impl Credential {
         pending.map_or(&[], |pending| &pending.queue)
     }
 
-    /// The credential as it would be after the amendment at `asked`. `None` if that is no longer pending.
+    /// The credential as it would be after the amendment at `asked`. `None` if that is no longer
+    /// pending.
     pub fn amended(&self, asked: Position) -> Option<Self> {
         let amendment = self
             .amendments()
@@ -188,7 +195,8 @@ impl Credential {
         Some(amended)
     }
 
-    /// The credential that stores its OAuth client: the connector's template for a connection, and otherwise itself.
+    /// The credential that stores its OAuth client: the connector's template for a connection, and
+    /// otherwise itself.
     pub fn client_holder(&self) -> CredentialId {
         CredentialId {
             provider: self.connector().unwrap_or(self.id.provider),
@@ -203,8 +211,8 @@ impl State {
         self.credentials.get(holder)?.refresh.as_ref()?.pending()
     }
 
-    /// The credential whose mints test the amendments in `holder`: the first listed tester that still exists and, if it is a connection,
-    /// has a grant that the issuer accepts.
+    /// The credential whose mints test the amendments in `holder`: the first listed tester that
+    /// still exists and, if it is a connection, has a grant that the issuer accepts.
     pub fn tester_of(&self, holder: &CredentialId) -> Option<&Arc<Credential>> {
         self.pending_of(holder)?
             .testers

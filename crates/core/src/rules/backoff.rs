@@ -1,11 +1,12 @@
 //! Decides whether a refused mint is retried, and how far a reader can bring a retry forward.
 //!
-//! A refusal does not prove that the material is invalid. Google now and then refuses a valid key, and a Conditional Access
-//! policy refuses valid grants until an admin changes it. So the *material* decides whether Evermint retries at all, and the
-//! *error* decides only how soon.
+//! A refusal does not prove that the material is invalid. Google now and then refuses a valid key,
+//! and a Conditional Access policy refuses valid grants until an admin changes it. So the
+//! *material* decides whether Evermint retries at all, and the *error* decides only how soon.
 //!
-//! A *reader* is a sandbox or client that asks for the credential's token. Material that nobody reads is retried rarely, and a reader
-//! shortens that pause. `apply/refresh/backoff.rs` applies these rules when a mint fails.
+//! A *reader* is a sandbox or client that asks for the credential's token. Material that nobody
+//! reads is retried rarely, and a reader shortens that pause. `apply/refresh/backoff.rs` applies
+//! these rules when a mint fails.
 
 use std::time::Duration;
 
@@ -21,10 +22,12 @@ use crate::time::{UnixMs, millis};
 /// The longest pause between two retries of refused material that nobody reads.
 pub const REFUSAL_PAUSE_MAX: Duration = Duration::from_secs(86_400);
 
-/// The shortest pause for a refused connection that nobody reads. It is long because users often revoke their grants on purpose.
+/// The shortest pause for a refused connection that nobody reads. It is long because users often
+/// revoke their grants on purpose.
 const CONNECTION_PAUSE_MIN: Duration = Duration::from_secs(300);
 
-/// The pause after a failed mint. It ends at [`Refresh::due_at`], unless a reader needs the token earlier.
+/// The pause after a failed mint. It ends at [`Refresh::due_at`], unless a reader needs the token
+/// earlier.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Backoff {
     /// The earliest time to which a reader can bring the retry forward.
@@ -56,7 +59,8 @@ impl Refresh {
         self.config.strategy.consumes_material() && self.config.replay != ReplayPolicy::Safe
     }
 
-    /// Whether the material can be sent again, for as long as it takes, after a failure of this class.
+    /// Whether the material can be sent again, for as long as it takes, after a failure of this
+    /// class.
     pub(crate) fn is_safe_to_retry(&self, class: FailureClass) -> bool {
         // An authorization code works once, and expires within minutes.
         if self.is_logging_in() {
@@ -107,9 +111,9 @@ impl Credential {
 
 /// The time of the next retry of material that has been refused since `refused_since`.
 ///
-/// The pause is as long as the refusal has lasted, so it doubles with each retry, up to [`REFUSAL_PAUSE_MAX`]. A jitter
-/// adds up to a tenth. A provider is retried before its current token expires, but nothing is retried before
-/// `earliest_retry`.
+/// The pause is as long as the refusal has lasted, so it doubles with each retry, up to
+/// [`REFUSAL_PAUSE_MAX`]. A jitter adds up to a tenth. A provider is retried before its current
+/// token expires, but nothing is retried before `earliest_retry`.
 pub(crate) fn retry_after_refusal(
     credential: &Credential,
     refused_since: UnixMs,

@@ -1,8 +1,10 @@
-//! Collects the objects of the state from which a sandbox's *bundle*, its current tokens and routes, is built.
+//! Collects the objects of the state from which a sandbox's *bundle*, its current tokens and
+//! routes, is built.
 //!
-//! The gateway calls `inputs`, decrypts the tokens and encodes the bundle. It uses `Affected` to find the bundles that it has to rebuild
-//! after a change. A bundle's *generation* is the newest log position that changed one of its inputs. Clients compare generations with
-//! `SeenGeneration`, so that a replica that is behind cannot give them an older bundle.
+//! The gateway calls `inputs`, decrypts the tokens and encodes the bundle. It uses `Affected` to
+//! find the bundles that it has to rebuild after a change. A bundle's *generation* is the newest
+//! log position that changed one of its inputs. Clients compare generations with `SeenGeneration`,
+//! so that a replica that is behind cannot give them an older bundle.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -38,7 +40,8 @@ pub struct RouteInput {
     pub route: Arc<Route>,
     /// The provider that the route points to.
     pub provider: Arc<Provider>,
-    /// The provider's profile, if it was imported. Otherwise it is a built-in one, or there is none.
+    /// The provider's profile, if it was imported. Otherwise it is a built-in one, or there is
+    /// none.
     pub profile: Option<Arc<CustomProfile>>,
     /// The credential of the route: the one it names, or the provider's first.
     pub credential: Option<Arc<Credential>>,
@@ -51,10 +54,12 @@ pub struct RouteInput {
 pub struct AttachedInput {
     /// As stored in the state. A connector also has the settings of the user's connection.
     pub provider: Arc<Provider>,
-    /// The provider's profile, if it was imported. Otherwise it is a built-in one, or there is none.
+    /// The provider's profile, if it was imported. Otherwise it is a built-in one, or there is
+    /// none.
     pub profile: Option<Arc<CustomProfile>>,
-    /// The provider's credentials, ordered by key; with a narrowing, only the derived credential. For a connector, the credential of the
-    /// user's connection, or the connector's template if the user has not connected.
+    /// The provider's credentials, ordered by key; with a narrowing, only the derived credential.
+    /// For a connector, the credential of the user's connection, or the connector's template if the
+    /// user has not connected.
     pub credentials: Vec<Arc<Credential>>,
     /// The restrictions with which the provider is attached to the sandbox.
     pub attachment: Attachment,
@@ -104,7 +109,8 @@ pub fn inputs(state: &State, sandbox: SandboxId) -> Option<Inputs> {
         })
         .collect();
 
-    // A deleted route has no record any more, so the workspace remembers the position of the deletion.
+    // A deleted route has no record any more, so the workspace remembers the position of the
+    // deletion.
     let marks = state.workspaces.get(workspace).map(|m| m.route_deleted);
     let generation = std::iter::once(sandbox.touched)
         .chain(marks)
@@ -113,7 +119,8 @@ pub fn inputs(state: &State, sandbox: SandboxId) -> Option<Inputs> {
                 .chain(a.profile.iter().map(|p| p.touched))
                 .chain(a.credentials.iter().map(|c| c.touched))
         }))
-        // Count all routes of the workspace: a route that moved to an unattached provider has changed the bundle by leaving it.
+        // Count all routes of the workspace: a route that moved to an unattached provider has
+        // changed the bundle by leaving it.
         .chain(of_workspace.iter().map(|route| route.touched))
         .max()
         .unwrap_or_default();
@@ -149,8 +156,8 @@ impl RouteInput {
         })
     }
 
-    /// Adapts the route to a sandbox. For a connector, it uses the connection of the sandbox's user. With a narrowing, it uses the derived
-    /// credential or none, but never the parent.
+    /// Adapts the route to a sandbox. For a connector, it uses the connection of the sandbox's
+    /// user. With a narrowing, it uses the derived credential or none, but never the parent.
     fn for_sandbox(mut self, state: &State, sandbox: &Sandbox) -> Self {
         self.attachment = sandbox.attachment(self.provider.id);
         if self.provider.is_connector() && self.credential.is_some() {
@@ -190,8 +197,8 @@ impl Inputs {
     }
 }
 
-/// For a connector, a copy that includes the settings from the login of the sandbox's user, such as a tenant. Any other provider is
-/// returned unchanged.
+/// For a connector, a copy that includes the settings from the login of the sandbox's user, such as
+/// a tenant. Any other provider is returned unchanged.
 fn with_settings_of_user(
     state: &State,
     provider: &Arc<Provider>,
@@ -265,8 +272,8 @@ impl Affected {
         *self == Self::default()
     }
 
-    /// The changed providers and sandboxes. `None` if the changes can affect bundles with other ones, so all bundles have
-    /// to be checked.
+    /// The changed providers and sandboxes. `None` if the changes can affect bundles with other
+    /// ones, so all bundles have to be checked.
     pub fn objects(&self) -> Option<(&BTreeSet<ProviderId>, &BTreeSet<SandboxId>)> {
         let is_wide = !self.workspaces.is_empty() || !self.profiles.is_empty();
         (!is_wide).then_some((&self.providers, &self.sandboxes))

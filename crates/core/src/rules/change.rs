@@ -1,5 +1,5 @@
-//! Changes of a refresh that could destroy its grant (guarantee G13). Nobody can read a refresh token back, so
-//! what works stays stored until its replacement has minted.
+//! Changes of a refresh that could destroy its grant (guarantee G13). Nobody can read a refresh
+//! token back, so what works stays stored until its replacement has minted.
 //!
 //! A refresh is in one state of [`Test`], and only the methods of [`Changes`] move it to another:
 //!
@@ -11,8 +11,9 @@
 //! | `Amendments` | the oldest one mints, or is rejected | `finish_amendment` | `Amendments` if more are queued, or else `None` |
 //! | `Amendments` | they are withdrawn or replaced | `cancel_amendments` | `None` |
 //!
-//! A *trial* is a complete second refresh with its own grant or strategy. An *amendment* keeps the grant, and changes only the OAuth client
-//! or the request (see `crate::amendment`). The handlers in `apply/refresh` make these transitions. The numbered guarantees are in
+//! A *trial* is a complete second refresh with its own grant or strategy. An *amendment* keeps the
+//! grant, and changes only the OAuth client or the request (see `crate::amendment`). The handlers
+//! in `apply/refresh` make these transitions. The numbered guarantees are in
 //! `docs/internals/invariants.md`.
 
 use std::sync::Arc;
@@ -71,7 +72,8 @@ impl ChangeState {
     }
 }
 
-/// The changes that were requested for a refresh after it was configured, and the state of their test.
+/// The changes that were requested for a refresh after it was configured, and the state of their
+/// test.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "StoredChanges", into = "StoredChanges")]
 pub struct Changes {
@@ -79,11 +81,13 @@ pub struct Changes {
     pub position: Position,
     /// The change that a mint has yet to test.
     pub(crate) test: Test,
-    /// Other edits from the same request. They are applied if the test succeeds, and dropped if it fails.
+    /// Other edits from the same request. They are applied if the test succeeds, and dropped if it
+    /// fails.
     pub(crate) waiting: Option<Box<Waiting>>,
     /// How earlier tests have ended.
     pub(crate) results: TestResults,
-    /// The previous configuration, for a change that was stored in place. Only clusters below feature level 5 create this.
+    /// The previous configuration, for a change that was stored in place. Only clusters below
+    /// feature level 5 create this.
     pub(crate) legacy_undo: Option<Box<Undo>>,
 }
 
@@ -97,16 +101,17 @@ pub enum Test {
     Trial {
         /// The replacement.
         trial: Box<Trial>,
-        /// Amendments that a user's connection had when the user logged in again. Gateways put them into a connection only
-        /// below feature level 5, but such a command can be committed just after the level has risen.
+        /// Amendments that a user's connection had when the user logged in again. Gateways put them
+        /// into a connection only below feature level 5, but such a command can be committed just
+        /// after the level has risen.
         suspended: Option<Box<Pending>>,
     },
     /// Changes of the client or the request, which keep the grant.
     Amendments(Box<Pending>),
 }
 
-/// The outcomes of finished tests, which callers and operators may still ask for. Both can be set, because a connector can queue several
-/// amendments.
+/// The outcomes of finished tests, which callers and operators may still ask for. Both can be set,
+/// because a connector can queue several amendments.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct TestResults {
     /// The newest change, if it was given up.
@@ -232,7 +237,8 @@ pub struct Trial {
     pub refresh: Refresh,
     /// The fingerprint of its refresh token, if it has one.
     pub token: Option<Fingerprint>,
-    /// The working grant's mint in doubt. It is kept here while the credential's `phase` holds the trial's ticket.
+    /// The working grant's mint in doubt. It is kept here while the credential's `phase` holds the
+    /// trial's ticket.
     pub doubt: Option<Doubt>,
 }
 
@@ -248,7 +254,8 @@ pub struct Rejected {
 }
 
 impl RefreshConfig {
-    /// This configuration with the settings of `other` that do not appear in a request to the issuer.
+    /// This configuration with the settings of `other` that do not appear in a request to the
+    /// issuer.
     #[must_use]
     pub fn with_timing_of(&self, other: &Self) -> Self {
         Self {
@@ -263,7 +270,8 @@ impl RefreshConfig {
 }
 
 impl Refresh {
-    /// The position of the newest change. Commands carry the revision that they were planned for, and are refused if it is outdated.
+    /// The position of the newest change. Commands carry the revision that they were planned for,
+    /// and are refused if it is outdated.
     pub fn revision(&self) -> Position {
         let changes = self.changes.as_ref();
         changes.map_or(Position(self.epoch.0), |changes| changes.position)
@@ -322,13 +330,15 @@ impl Refresh {
         self.spent.as_ref().is_some_and(|s| s.contains(token))
     }
 
-    /// Whether the refresh is stopped because the cluster was restored from a backup, so that its refresh token may already be spent. The
-    /// token is then sent only when an operator asks for it.
+    /// Whether the refresh is stopped because the cluster was restored from a backup, so that its
+    /// refresh token may already be spent. The token is then sent only when an operator asks for
+    /// it.
     pub fn is_restored(&self) -> bool {
         self.health.is_final && self.health.kind() == FailureKind::Restored
     }
 
-    /// Records that the refresh changes at `position`, and returns its `Changes` for the caller to update.
+    /// Records that the refresh changes at `position`, and returns its `Changes` for the caller to
+    /// update.
     pub(crate) fn change_at(&mut self, position: Position) -> &mut Changes {
         let changes = self.changes.get_or_insert_default();
         changes.position = position;
@@ -401,7 +411,8 @@ impl Credential {
         self.refresh.iter().chain(tried).find(|r| r.epoch == epoch)
     }
 
-    /// The credential as a mint of `epoch` has to see it. If that is the epoch of the trial, the trial takes the place of the refresh.
+    /// The credential as a mint of `epoch` has to see it. If that is the epoch of the trial, the
+    /// trial takes the place of the refresh.
     pub fn in_epoch(self: &Arc<Self>, epoch: AuthorizationEpoch) -> Arc<Self> {
         match self.trial().filter(|trial| trial.refresh.epoch == epoch) {
             Some(trial) => Arc::new(self.with_trial(trial)),
@@ -409,7 +420,8 @@ impl Credential {
         }
     }
 
-    /// A copy of the credential with the trial as its refresh. A mint in doubt belongs to the working grant, so the copy has none.
+    /// A copy of the credential with the trial as its refresh. A mint in doubt belongs to the
+    /// working grant, so the copy has none.
     #[must_use]
     pub fn with_trial(&self, trial: &Trial) -> Self {
         Self {
@@ -422,19 +434,21 @@ impl Credential {
         }
     }
 
-    /// Whether it has a [working grant](Self::has_working_grant) that the issuer is not refusing at present.
+    /// Whether it has a [working grant](Self::has_working_grant) that the issuer is not refusing at
+    /// present.
     pub fn has_accepted_grant(&self) -> bool {
         self.has_working_grant() && !self.refresh.iter().any(Refresh::is_grant_refused)
     }
 
-    /// Whether its refresh may hold the only copy of a refresh token that the issuer accepts: it has minted or is
-    /// minting, and the issuer has not refused the grant.
+    /// Whether its refresh may hold the only copy of a refresh token that the issuer accepts: it
+    /// has minted or is minting, and the issuer has not refused the grant.
     pub fn has_working_grant(&self) -> bool {
         let Some(refresh) = &self.refresh else {
             return false;
         };
 
-        // The value alone does not show this: a mint for a derived credential stores no value here, and an idle connection has none.
+        // The value alone does not show this: a mint for a derived credential stores no value here,
+        // and an idle connection has none.
         let has_minted = self.value.iter().any(|v| v.position.0 > refresh.epoch.0)
             || refresh.spent.as_ref().is_some_and(|s| s.holds_issued())
             || (self.is_connection() && !refresh.is_logging_in());

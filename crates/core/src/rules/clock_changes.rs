@@ -1,15 +1,17 @@
 //! Tells time that has certainly passed from time that only the wall clocks claim.
 //!
-//! While a leader runs, its monotonic clock measures the time between log entries. If the cluster clock advances by more than
-//! that, it has *jumped*. Either all replicas were stopped or suspended, or wall clocks are wrong, and nobody can tell which.
-//! Evermint therefore treats the time of a jump in two ways:
+//! While a leader runs, its monotonic clock measures the time between log entries. If the cluster
+//! clock advances by more than that, it has *jumped*. Either all replicas were stopped or
+//! suspended, or wall clocks are wrong, and nobody can tell which. Evermint therefore treats the
+//! time of a jump in two ways:
 //!
 //! - It counts for *access*: whatever appears to have expired is denied immediately.
 //! - It does not count for *deletion*, until the jump has stood for [`CONFIRMATION_TIME`].
 //!
-//! When wrong wall clocks are set right, the leader records a *correction*. The time that a jump and a correction have in common
-//! never passed, so it is given back to everything that began before both. A correction without a jump means that the wall
-//! clocks were set back, and extends nothing.
+//! When wrong wall clocks are set right, the leader records a *correction*. The time that a jump
+//! and a correction have in common never passed, so it is given back to everything that began
+//! before both. A correction without a jump means that the wall clocks were set back, and extends
+//! nothing.
 
 use std::time::Duration;
 
@@ -23,7 +25,8 @@ use crate::version::Feature;
 /// A smaller difference between the cluster clock and the measured time is not a jump.
 pub const JUMP_MIN: Duration = Duration::from_secs(5);
 
-/// A jump or a correction is final, and is forgotten, once the cluster has run for this long after it.
+/// A jump or a correction is final, and is forgotten, once the cluster has run for this long after
+/// it.
 pub const CONFIRMATION_TIME: Duration = Duration::from_secs(7 * 86_400);
 
 /// The most changes that the state keeps. Beyond that, it forgets the smallest one.

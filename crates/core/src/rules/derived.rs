@@ -1,10 +1,10 @@
 //! Derived credentials: narrower tokens from the grant of another credential, their *parent*.
 //!
-//! A derived credential is a [`Credential`] of its parent's provider and shard, with a key such as `GITHUB_TOKEN~17`.
-//! The provider does not list it, and it has no material.
+//! A derived credential is a [`Credential`] of its parent's provider and shard, with a key such as
+//! `GITHUB_TOKEN~17`. The provider does not list it, and it has no material.
 //!
-//! If its mints send a refresh token, it has no tickets of its own either. The parent *lends* its ticket to such a
-//! *borrower*, so that only one mint at a time uses the refresh token.
+//! If its mints send a refresh token, it has no tickets of its own either. The parent *lends* its
+//! ticket to such a *borrower*, so that only one mint at a time uses the refresh token.
 
 use std::sync::Arc;
 
@@ -26,8 +26,8 @@ pub struct Derivation {
 }
 
 impl RefreshConfig {
-    /// The configuration of a credential that is derived from this one. `None` if the narrowing is for another
-    /// strategy.
+    /// The configuration of a credential that is derived from this one. `None` if the narrowing is
+    /// for another strategy.
     pub fn narrowed(&self, narrowing: &Narrowing) -> Option<Self> {
         if self.strategy != narrowing.strategy {
             return None;
@@ -62,12 +62,14 @@ impl Refresh {
         matches!(self.narrowed.as_deref(), Some(NarrowedGrant::Shrunk(_)))
     }
 
-    /// Whether its next mint is the first attempt to find out what a narrowing has done to the grant.
+    /// Whether its next mint is the first attempt to find out what a narrowing has done to the
+    /// grant.
     pub fn checks_grant(&self) -> bool {
         self.failures == 0 && matches!(self.narrowed.as_deref(), Some(NarrowedGrant::Unchecked(_)))
     }
 
-    /// What the refresh with the configuration `next` inherits from this one: the knowledge that their issuer shrinks grants.
+    /// What the refresh with the configuration `next` inherits from this one: the knowledge that
+    /// their issuer shrinks grants.
     pub(crate) fn narrowed_at(&self, next: &RefreshConfig) -> Option<Box<NarrowedGrant>> {
         let is_same_issuer =
             (self.config.strategy, &self.config.token_url) == (next.strategy, &next.token_url);
@@ -94,8 +96,9 @@ impl Credential {
         configs.any(|c| c.narrowing.is_some() && c.strategy.has_lasting_grant())
     }
 
-    /// Whether its next ticket can be for a derived credential. After a lost response or a pending change, the parent mints for
-    /// itself first, because that mint decides which material is valid.
+    /// Whether its next ticket can be for a derived credential. After a lost response or a pending
+    /// change, the parent mints for itself first, because that mint decides which material is
+    /// valid.
     pub fn can_lend_ticket(&self) -> bool {
         self.refresh.as_ref().is_some_and(|refresh| {
             self.phase == Phase::Idle
@@ -168,7 +171,8 @@ pub fn blocking_parent<'a>(state: &'a State, child: &Credential) -> Option<&'a A
     is_blocked.then_some(parent)
 }
 
-/// The credentials that a user of `provider` gets: the derived one alone, or without a narrowing those of the provider.
+/// The credentials that a user of `provider` gets: the derived one alone, or without a narrowing
+/// those of the provider.
 pub fn granted(
     state: &State,
     provider: &Provider,

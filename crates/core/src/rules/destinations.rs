@@ -6,7 +6,8 @@
 //! model gateways, whose keys have the type of the vendor that they imitate, and
 //! `profile::own_server` handles the vendors' own servers.
 //!
-//! Bundles, permission checks and the views of a provider all take their destinations from this module.
+//! Bundles, permission checks and the views of a provider all take their destinations from this
+//! module.
 
 use crate::credential::{Credential, RefreshConfig};
 use crate::environment::base_url;
@@ -82,8 +83,8 @@ struct RoutedApi {
 }
 
 impl<'a> ProviderDestinations<'a> {
-    /// Computes the destinations from the provider's profile and routes in `state`. `provider` may have other settings than the stored
-    /// ones.
+    /// Computes the destinations from the provider's profile and routes in `state`. `provider` may
+    /// have other settings than the stored ones.
     pub fn in_state(state: &'a State, catalog: &'a Catalog, provider: &'a Provider) -> Self {
         let id = ProfileId::new(provider.kind.as_str()).ok();
         let custom = id.and_then(|id| state.custom_profile(&provider.workspace, &id));
@@ -91,7 +92,8 @@ impl<'a> ProviderDestinations<'a> {
         Self::new(profile, provider, state.routes_of(provider))
     }
 
-    /// Computes the destinations from a given profile and routes. Ignores the `routes` of other providers.
+    /// Computes the destinations from a given profile and routes. Ignores the `routes` of other
+    /// providers.
     pub fn new<'r>(
         profile: Option<&'a Profile>,
         provider: &'a Provider,
@@ -245,7 +247,8 @@ impl<'a> ProviderDestinations<'a> {
         self.endpoints.is_empty() && self.base_endpoint.is_none()
     }
 
-    /// Whether the vendor's endpoints get a credential that these routes use. This implements the table at `ALLOW_VENDOR_HOSTS`.
+    /// Whether the vendor's endpoints get a credential that these routes use. This implements the
+    /// table at `ALLOW_VENDOR_HOSTS`.
     fn is_bound_to_vendor(&self, own_routes: Vec<&ModelApi>) -> bool {
         // A credential that no route uses follows the other credentials of its provider.
         let mut apis = own_routes;
@@ -267,12 +270,14 @@ impl<'a> ProviderDestinations<'a> {
         self.allows_vendor == Some(true)
     }
 
-    /// Whether a route leads to a gateway. `None` if the provider has no such route, or the route has no address.
+    /// Whether a route leads to a gateway. `None` if the provider has no such route, or the route
+    /// has no address.
     pub fn leads_to_gateway(&self, route: &Name) -> Option<bool> {
         Some(self.route(route)?.api.is_gateway)
     }
 
-    /// Whether a credential of this route is withheld from the vendor only because of routes, and not because of a setting or a base URL.
+    /// Whether a credential of this route is withheld from the vendor only because of routes, and
+    /// not because of a setting or a base URL.
     pub fn relies_on(&self, route: &Name) -> bool {
         let mut keys = self.route(route).into_iter().flat_map(|route| &route.keys);
         self.allows_vendor.is_none()
@@ -313,7 +318,8 @@ impl<'a> ProviderDestinations<'a> {
 }
 
 impl ModelApi {
-    /// The API at `urls`. It counts as a gateway if the operator entered the address (`is_entered`), and none of its hosts is the vendor's.
+    /// The API at `urls`. It counts as a gateway if the operator entered the address
+    /// (`is_entered`), and none of its hosts is the vendor's.
     fn at(urls: &[&str], is_entered: bool, vendor: &[Binding]) -> Self {
         let addresses = Vec::from_iter(urls.iter().filter_map(|url| Binding::below(url)));
         let is_at_vendor = addresses

@@ -1,11 +1,14 @@
-//! Calculates when a mint in doubt is retried, and how long tickets last at an issuer with a grace period.
+//! Calculates when a mint in doubt is retried, and how long tickets last at an issuer with a grace
+//! period.
 //!
-//! A mint is *in doubt* if its response was lost, so that the issuer may have replaced the refresh token. Sending the old token again can
-//! then revoke the grant. The refresh's `ReplayPolicy` decides what happens:
+//! A mint is *in doubt* if its response was lost, so that the issuer may have replaced the refresh
+//! token. Sending the old token again can then revoke the grant. The refresh's `ReplayPolicy`
+//! decides what happens:
 //! - `Safe`: the old token stays valid, so the retry need not wait.
-//! - `Grace`: the issuer accepts the old token for a short *grace period*, so the retry has to fit into a `GraceWindow`.
-//! - `Strict`, or after that window: the retry is a *last resort*. It is postponed, because the replica that ran the mint may still deliver
-//!   the response from its journal.
+//! - `Grace`: the issuer accepts the old token for a short *grace period*, so the retry has to fit
+//!   into a `GraceWindow`.
+//! - `Strict`, or after that window: the retry is a *last resort*. It is postponed, because the
+//!   replica that ran the mint may still deliver the response from its journal.
 
 use std::time::Duration;
 
@@ -18,8 +21,8 @@ use crate::strategy::ReplayPolicy;
 use crate::time::UnixMs;
 use crate::version::Feature;
 
-/// Maximum time that is reserved for each of two steps of a retry: from the ticket to the send, and from there to
-/// the issuer.
+/// Maximum time that is reserved for each of two steps of a retry: from the ticket to the send, and
+/// from there to the issuer.
 const RESERVE_MAX: Duration = Duration::from_secs(2);
 
 /// A grace period shortens a ticket to no less than `ticket_ttl` divided by this number.
@@ -46,7 +49,8 @@ impl GraceWindow {
         })
     }
 
-    /// Brings the retry at `retry_at` forward if necessary, so that several retries fit into the rest of the window.
+    /// Brings the retry at `retry_at` forward if necessary, so that several retries fit into the
+    /// rest of the window.
     pub(crate) fn limit(self, retry_at: UnixMs, now: UnixMs) -> UnixMs {
         const DELAY_MIN: Duration = Duration::from_millis(100);
         retry_at.min(now + (self.last_start.since(now) / 4).max(DELAY_MIN))
@@ -72,8 +76,9 @@ pub struct TicketLimits {
 
 /// The limits of the next ticket of `refresh`, which is the credential's refresh or its trial.
 ///
-/// The first use of a token ends within half of the grace period, so that a retry fits after a request that hangs
-/// or an owner that crashes. A retry waits the full time for its response, so a slow issuer still succeeds.
+/// The first use of a token ends within half of the grace period, so that a retry fits after a
+/// request that hangs or an owner that crashes. A retry waits the full time for its response, so a
+/// slow issuer still succeeds.
 pub fn ticket_limits(state: &State, credential: &Credential, refresh: &Refresh) -> TicketLimits {
     let settings = state.settings();
     let full = settings.ticket_ttl_ms.max(1);
@@ -91,7 +96,8 @@ pub fn ticket_limits(state: &State, credential: &Credential, refresh: &Refresh) 
     }
 }
 
-/// The time until which the material of a mint in doubt must not be tried again, calculated at `at`.
+/// The time until which the material of a mint in doubt must not be tried again, calculated at
+/// `at`.
 pub(crate) fn until(
     state: &State,
     credential: &Credential,
@@ -124,8 +130,9 @@ pub(crate) fn until(
 
 /// When the old refresh token is sent again, although the issuer may revoke the grant for it.
 ///
-/// This is as late as the current access tokens allow, but not before the ticket's replica has had time to deliver the response from its
-/// journal. If that response is certainly lost and somebody is waiting for a token, the retry is not postponed.
+/// This is as late as the current access tokens allow, but not before the ticket's replica has had
+/// time to deliver the response from its journal. If that response is certainly lost and somebody
+/// is waiting for a token, the retry is not postponed.
 pub fn last_resort(state: &State, credential: &Credential, doubt: &Doubt) -> UnixMs {
     let earliest = match doubt.prospect {
         Prospect::Lost { not_before } => not_before.max(doubt.since),
@@ -137,7 +144,8 @@ pub fn last_resort(state: &State, credential: &Credential, doubt: &Doubt) -> Uni
         return earliest;
     }
 
-    // Derived credentials that mint under this credential's tickets are blocked too, so their tokens also limit the wait.
+    // Derived credentials that mint under this credential's tickets are blocked too, so their
+    // tokens also limit the wait.
     let borrowers = derived::borrowers(state, &credential.id);
     let borrowed = borrowers.filter_map(|child| served(child));
     let borrowed = borrowed.filter(|value| value.expires_at > doubt.since);
@@ -146,8 +154,8 @@ pub fn last_resort(state: &State, credential: &Credential, doubt: &Doubt) -> Uni
     first.map_or(earliest, |first| first.max(earliest))
 }
 
-/// The credential whose retry in doubt would be brought forward if somebody needed a new token of `id`: that one, or the
-/// parent whose tickets it borrows.
+/// The credential whose retry in doubt would be brought forward if somebody needed a new token of
+/// `id`: that one, or the parent whose tickets it borrows.
 pub fn deferred_retry<'a>(state: &'a State, id: &CredentialId) -> Option<&'a Credential> {
     let mut holder = state.credentials.get(id)?;
     if holder.borrows_tickets() {
@@ -157,7 +165,8 @@ pub fn deferred_retry<'a>(state: &'a State, id: &CredentialId) -> Option<&'a Cre
     (is_deferred && state.has(Feature::FairQueues)).then_some(holder)
 }
 
-/// The number of running or in-doubt mints whose responses can reach the cluster only through `replica`. This scans all credentials.
+/// The number of running or in-doubt mints whose responses can reach the cluster only through
+/// `replica`. This scans all credentials.
 pub fn answers_owed(state: &State, replica: ReplicaId) -> usize {
     let is_owed = |credential: &Credential| {
         let awaited = credential.doubt();
@@ -168,7 +177,8 @@ pub fn answers_owed(state: &State, replica: ReplicaId) -> usize {
     state.credentials.values().filter(|c| is_owed(c)).count()
 }
 
-/// The issue time and expiry of the credential's value; `None` if it has no value, or the value does not expire.
+/// The issue time and expiry of the credential's value; `None` if it has no value, or the value
+/// does not expire.
 pub(crate) fn served(credential: &Credential) -> Option<Served> {
     let value = credential.value.as_ref()?;
     Some(Served {

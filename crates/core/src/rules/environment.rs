@@ -1,9 +1,10 @@
-//! A sandbox's environment: its variables, their sources, and the endpoints to which secrets may be sent.
+//! A sandbox's environment: its variables, their sources, and the endpoints to which secrets may be
+//! sent.
 //!
 //! The *handle* in a placeholder identifies a minted value across its mints.
 //!
-//! The environment depends only on the bundle's inputs and the profiles, so all replicas calculate the same handles. An
-//! error in one provider becomes a [`Problem`] and does not affect others.
+//! The environment depends only on the bundle's inputs and the profiles, so all replicas calculate
+//! the same handles. An error in one provider becomes a [`Problem`] and does not affect others.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -21,8 +22,8 @@ use crate::profile::catalog::Catalog;
 use crate::profile::{Auth, Profile};
 use crate::provider::Provider;
 
-/// Hosts that built-in profiles have had since release 0.1.3. They are no part of handles, so that programs under an
-/// earlier agent keep their placeholders while the cluster is upgraded.
+/// Hosts that built-in profiles have had since release 0.1.3. They are no part of handles, so that
+/// programs under an earlier agent keep their placeholders while the cluster is upgraded.
 const ADDED_HOSTS: &[&str] = &[
     "raw.githubusercontent.com",
     "media.githubusercontent.com",
@@ -82,7 +83,8 @@ pub struct SecretPart {
     pub variables: Vec<Variable>,
     /// The endpoints to which the values may be sent, in order.
     pub bindings: Arc<[Binding]>,
-    /// The vendor's endpoints that are not in `bindings`, because the credential is used with a model gateway.
+    /// The vendor's endpoints that are not in `bindings`, because the credential is used with a
+    /// model gateway.
     pub withheld: Vec<Binding>,
     /// The terms on which the sandbox uses the provider.
     pub attachment: Attachment,
@@ -132,7 +134,8 @@ pub fn environment(inputs: &Inputs, catalog: &Catalog) -> Environment {
     builder.environment
 }
 
-/// Whether a variable name is reserved because it looks like a revision or a handle in a placeholder.
+/// Whether a variable name is reserved because it looks like a revision or a handle in a
+/// placeholder.
 pub fn is_reserved(key: &str) -> bool {
     let is_number = |text: &str| !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit());
     let is_hex = |text: &str| text.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
@@ -173,7 +176,8 @@ impl<'a> EnvironmentBuilder<'a> {
             );
         }
 
-        // Handles do not depend on routes, so running programs keep their placeholders when a route changes.
+        // Handles do not depend on routes, so running programs keep their placeholders when a route
+        // changes.
         let built_in = profile.filter(|_| attached.profile.is_none());
         let in_handles = built_in.map_or_else(
             || bindings.to_vec(),
@@ -303,10 +307,11 @@ fn variable(
     }
 }
 
-/// The name of a minted value in placeholders. It stays the same between mints, and changes with the configuration,
-/// the sandbox, the provider or the endpoints. `None` for a static value.
+/// The name of a minted value in placeholders. It stays the same between mints, and changes with
+/// the configuration, the sandbox, the provider or the endpoints. `None` for a static value.
 ///
-/// For a connector, only the sandbox and the connector count: a program gets its placeholder before the user's login.
+/// For a connector, only the sandbox and the connector count: a program gets its placeholder before
+/// the user's login.
 fn handle(
     sandbox: SandboxId,
     credential: &Credential,

@@ -1,11 +1,12 @@
 //! Moves a credential to another replica when its owner cannot mint it.
 //!
-//! The cause of a failed mint can be local to one replica: its DNS, its firewall, its metadata server, or an IP allowlist
-//! at the issuer. Evermint does not try to diagnose that. It lets each other replica try the credential once, which is
-//! called a *round*.
+//! The cause of a failed mint can be local to one replica: its DNS, its firewall, its metadata
+//! server, or an IP allowlist at the issuer. Evermint does not try to diagnose that. It lets each
+//! other replica try the credential once, which is called a *round*.
 //!
-//! A credential moves by joining a shard of the next replica. So it has exactly one owner at any time, and if that replica
-//! fails, the credential moves on with the shard. Its *home shard* is the one that [`shard_of`] calculates.
+//! A credential moves by joining a shard of the next replica. So it has exactly one owner at any
+//! time, and if that replica fails, the credential moves on with the shard. Its *home shard* is the
+//! one that [`shard_of`] calculates.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -23,11 +24,12 @@ use crate::version::Feature;
 const ROUND_PAUSE_MIN: Duration = Duration::from_secs(10);
 const ROUND_PAUSE_MAX: Duration = Duration::from_secs(600);
 
-/// How long a credential stays away from its home shard, at least, after the owner of that shard has failed.
+/// How long a credential stays away from its home shard, at least, after the owner of that shard
+/// has failed.
 const RETURN_DELAY: Duration = Duration::from_secs(120);
 
-/// The same if the issuer has refused that owner again after a return. Each refusal reaches webhooks
-/// and readers, so the owner is tested rarely.
+/// The same if the issuer has refused that owner again after a return. Each refusal reaches
+/// webhooks and readers, so the owner is tested rarely.
 const BLOCKED_RETURN_DELAY: Duration = Duration::from_secs(86_400);
 
 /// The failover state of a credential. It is removed when the owner of the home shard mints again.
@@ -99,8 +101,8 @@ impl Credential {
         is_repeated
     }
 
-    /// Moves the credential from its owner `from` to the next replica, or ends the round if all have tried.
-    /// Returns whether another replica gets its turn.
+    /// Moves the credential from its owner `from` to the next replica, or ends the round if all
+    /// have tried. Returns whether another replica gets its turn.
     pub(crate) fn pass_on(&mut self, state: &State, from: ReplicaId, now: UnixMs) -> bool {
         if owner_of(state, self.shard) != Some(from) || now < self.movable_from() {
             return false;
@@ -125,8 +127,9 @@ impl Credential {
             return true;
         }
 
-        // The issuer is probably down for everyone. The credential waits at one replica, whose circuit breaker limits
-        // the requests. Rounds get rarer as the outage goes on, but one more fits in before the token expires.
+        // The issuer is probably down for everyone. The credential waits at one replica, whose
+        // circuit breaker limits the requests. Rounds get rarer as the outage goes on, but one more
+        // fits in before the token expires.
         let mut pause = now.since(failover.failing_since.unwrap_or(now));
         if !time_left.is_zero() {
             pause = pause.min(time_left / 2);
@@ -140,7 +143,8 @@ impl Credential {
         false
     }
 
-    /// Records that `replica` has minted, and returns the credential to its home shard when it is time to try that again.
+    /// Records that `replica` has minted, and returns the credential to its home shard when it is
+    /// time to try that again.
     pub(crate) fn note_success(&mut self, state: &State, replica: ReplicaId, now: UnixMs) {
         let home = self.home_shard(state);
         let Some(failover) = self.failover.take() else {
@@ -170,7 +174,8 @@ impl Credential {
     }
 }
 
-/// All shards with their owners, beginning at `first`. The credentials of one replica thus spread over all others.
+/// All shards with their owners, beginning at `first`. The credentials of one replica thus spread
+/// over all others.
 fn shards_from(state: &State, first: ShardId) -> impl Iterator<Item = (ShardId, ReplicaId)> {
     let shards = state
         .shards

@@ -1,4 +1,5 @@
-//! Decides which commands the leader accepts from other replicas, and which author the audit trail records.
+//! Decides which commands the leader accepts from other replicas, and which author the audit trail
+//! records.
 //!
 //! The leader calls [`admit`] with the replica that it authenticated, before a forwarded proposal
 //! enters the log. `apply` then checks everything that depends on the state at that moment.

@@ -1,5 +1,5 @@
-//! Invariants of each state and of each step, one function for each. The simulation checks them after every
-//! step, and replicas check them in debug builds.
+//! Invariants of each state and of each step, one function for each. The simulation checks them
+//! after every step, and replicas check them in debug builds.
 //!
 //! Names such as G1 refer to the numbered guarantees in `docs/internals/invariants.md`.
 
@@ -201,7 +201,8 @@ fn g1_the_ticket_is_the_newest_attempt(credential: &Credential) -> Result<(), Vi
     Ok(())
 }
 
-/// A credential's position and value are not newer than the state, and it belongs to the shard that its id selects.
+/// A credential's position and value are not newer than the state, and it belongs to the shard that
+/// its id selects.
 fn credential_is_consistent(state: &State, credential: &Credential) -> Result<(), Violation> {
     let promise = "values are of their time";
     if credential.touched > state.meta.position {
@@ -232,8 +233,8 @@ fn history_goes_forward(before: &State, after: &State) -> Result<(), Violation> 
     }
 }
 
-/// G1 and G3: generation and attempt never decrease. A value changes only together with its generation, by
-/// one, and for a refreshed credential only when the current ticket is settled.
+/// G1 and G3: generation and attempt never decrease. A value changes only together with its
+/// generation, by one, and for a refreshed credential only when the current ticket is settled.
 fn g1_g3_tickets_are_fenced(was: &Credential, is: &Credential) -> Result<(), Violation> {
     if is.attempt < was.attempt || is.attempt.0 > was.attempt.0 + 1 {
         return violated("G1 one ticket", format!("{}: attempt jumped", is.id));
@@ -263,7 +264,8 @@ fn g1_g3_tickets_are_fenced(was: &Credential, is: &Credential) -> Result<(), Vio
     Ok(())
 }
 
-/// G1 for a grant: a credential that borrows tickets has none of its own, and gets a value only under its parent's.
+/// G1 for a grant: a credential that borrows tickets has none of its own, and gets a value only
+/// under its parent's.
 fn g1_a_family_has_one_ticket(
     before: &State,
     was: &Credential,
@@ -278,7 +280,8 @@ fn g1_a_family_has_one_ticket(
     }
 }
 
-/// G17: a derived credential exists as long as it has users or a spare token, and has no material. Its users get nothing else.
+/// G17: a derived credential exists as long as it has users or a spare token, and has no material.
+/// Its users get nothing else.
 fn g17_narrowed_users_get_derived_credentials(state: &State) -> Result<(), Violation> {
     let promise = "G17 narrowed tokens";
     for child in state.credentials.values().filter(|c| c.is_derived()) {
@@ -392,8 +395,8 @@ fn described(value: &Value) -> impl PartialEq + use<> {
     (names, *issued_at, *expires_at, *generation, *position)
 }
 
-/// G10: new records continue the chain of their part, and after removing old records, the rest still continues
-/// from the last removed one.
+/// G10: new records continue the chain of their part, and after removing old records, the rest
+/// still continues from the last removed one.
 fn g10_the_audit_trail_is_one_chain(before: &State, after: &State) -> Result<(), Violation> {
     let promise = "G10 every mint is explained";
     for trail in [Trail::Security, Trail::Routine] {
@@ -443,8 +446,8 @@ fn shard_epochs_grow(before: &State, after: &State) -> Result<(), Violation> {
     Ok(())
 }
 
-/// G6 on one replica: a sandbox's bundle never becomes older, and its inputs change only together with its
-/// generation.
+/// G6 on one replica: a sandbox's bundle never becomes older, and its inputs change only together
+/// with its generation.
 fn g6_bundles_never_grow_older(before: &State, after: &State) -> Result<(), Violation> {
     for id in before.sandboxes.keys() {
         let (Some(was), Some(is)) = (bundle::inputs(before, *id), bundle::inputs(after, *id))

@@ -1,8 +1,9 @@
 //! Tells whether two replicas have the same history.
 //!
-//! Raft keeps histories from forking only as long as disks keep what they have acknowledged. After a disk is restored from
-//! an older snapshot, two replicas can hold different commands at the same position. Log ids cannot always reveal that:
-//! a restored replica reuses terms, and purged entries have no id any more. So the state lists the leaders that wrote it.
+//! Raft keeps histories from forking only as long as disks keep what they have acknowledged. After
+//! a disk is restored from an older snapshot, two replicas can hold different commands at the same
+//! position. Log ids cannot always reveal that: a restored replica reuses terms, and purged entries
+//! have no id any more. So the state lists the leaders that wrote it.
 
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
@@ -19,15 +20,16 @@ const TENURES_MAX: usize = 128;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lineage(OrdMap<Position, Tenure>);
 
-/// The period in which one process led the cluster. A process never writes two commands at one position, so two histories agree at a
-/// position if the same tenure wrote it.
+/// The period in which one process led the cluster. A process never writes two commands at one
+/// position, so two histories agree at a position if the same tenure wrote it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tenure {
     /// The Raft term.
     pub term: u64,
     /// The replica that led.
     pub leader: ReplicaId,
-    /// The timestamp of its first command, which distinguishes two processes that used the same term.
+    /// The timestamp of its first command, which distinguishes two processes that used the same
+    /// term.
     pub began_at: UnixMs,
 }
 
@@ -82,8 +84,8 @@ impl History {
 
     /// Whether each of the two histories has a command that the other one lacks.
     ///
-    /// Returns `false` if that cannot be decided, because the shorter history ends before the oldest leader that the
-    /// longer one remembers.
+    /// Returns `false` if that cannot be decided, because the shorter history ends before the
+    /// oldest leader that the longer one remembers.
     pub fn conflicts_with(&self, other: &Self) -> bool {
         let common_end = self.position.min(other.position);
         match (self.writer_of(common_end), other.writer_of(common_end)) {

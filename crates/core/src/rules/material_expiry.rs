@@ -1,9 +1,10 @@
-//! The expiry of material. Client secrets, certificates and refresh tokens expire, too; without a warning, the
-//! first sign is a failed mint. Operators configure the expiry, and issuers report that of refresh tokens. The
-//! status warns before the first one.
+//! The expiry of material. Client secrets, certificates and refresh tokens expire, too; without a
+//! warning, the first sign is a failed mint. Operators configure the expiry, and issuers report
+//! that of refresh tokens. The status warns before the first one.
 //!
-//! An expiry that each mint extends needs no warning, because the next mint is due earlier. An expiry that does
-//! not move between mints is the end of the authorization, and a user has to authorize again.
+//! An expiry that each mint extends needs no warning, because the next mint is due earlier. An
+//! expiry that does not move between mints is the end of the authorization, and a user has to
+//! authorize again.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,14 +20,16 @@ const DAY: Duration = Duration::from_secs(86_400);
 /// The status warns this long before the expiry.
 pub const SOON: Duration = Duration::from_secs(30 * 86_400);
 
-/// Suffix for the name of a secret's successor, such as `client_secret_next`, which is stored beside it.
+/// Suffix for the name of a secret's successor, such as `client_secret_next`, which is stored
+/// beside it.
 pub const NEXT: &str = "_next";
 
 /// The warning is urgent this long before the expiry.
 pub const URGENT: Duration = Duration::from_secs(7 * 86_400);
 
-/// Updates `known` with the lifetimes of material that the issuer reported in `mint`. If an item is replaced without a new lifetime, its
-/// expiry becomes unknown. The lifetimes start at `sent_at`; `last_mint_at` is the time of the previous committed mint.
+/// Updates `known` with the lifetimes of material that the issuer reported in `mint`. If an item is
+/// replaced without a new lifetime, its expiry becomes unknown. The lifetimes start at `sent_at`;
+/// `last_mint_at` is the time of the previous committed mint.
 pub(crate) fn learn(
     known: &mut BTreeMap<String, LearnedExpiry>,
     sent_at: CalendarMs,
@@ -41,7 +44,8 @@ pub(crate) fn learn(
     for (name, ms) in lifetimes_ms {
         let at = sent_at + Duration::from_millis(*ms);
 
-        // If the expiry moved by less than half of the time since the last mint, mints do not extend it.
+        // If the expiry moved by less than half of the time since the last mint, mints do not
+        // extend it.
         let is_fixed = match known.get(name) {
             Some(was) if between > Duration::ZERO => at.since(was.at) < between / 2,
             Some(was) => was.is_fixed,
@@ -63,8 +67,8 @@ pub fn expiries(refresh: &Refresh) -> BTreeMap<String, CalendarMs> {
     expiries
 }
 
-/// The expiries that need an operator's action: those that mints do not extend. Of a secret and its successor (`client_secret` and
-/// `client_secret_next`), only the later expiry counts.
+/// The expiries that need an operator's action: those that mints do not extend. Of a secret and its
+/// successor (`client_secret` and `client_secret_next`), only the later expiry counts.
 pub fn deadlines(refresh: &Refresh) -> BTreeMap<String, CalendarMs> {
     let mut deadlines = expiries(refresh);
     let learned = &refresh.learned_expiries;

@@ -1,4 +1,5 @@
-//! Pure functions of the state: what is due, who owns it, what a sandbox gets, and what always holds.
+//! Pure functions of the state: what is due, who owns it, what a sandbox gets, and what always
+//! holds.
 
 pub mod amendment;
 pub mod backoff;

@@ -1,7 +1,8 @@
 //! The assignment of credentials to shards, and of shards to replicas.
 //!
-//! A *shard* is a fixed group of credentials, and its *owner* is the replica that mints them. A hash of the credential's id selects its
-//! shard. The leader calls `rendezvous` to select the owners, and stores them in the state.
+//! A *shard* is a fixed group of credentials, and its *owner* is the replica that mints them. A
+//! hash of the credential's id selects its shard. The leader calls `rendezvous` to select the
+//! owners, and stores them in the state.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +22,8 @@ pub struct Assignment {
     pub epoch: ShardEpoch,
 }
 
-/// Calculates the shard of a credential; a derived one is in that of its parent. The result is stored, so the calculation must not change.
+/// Calculates the shard of a credential; a derived one is in that of its parent. The result is
+/// stored, so the calculation must not change.
 pub fn shard_of(credential: &CredentialId, shards: u16) -> ShardId {
     let mut hasher = Xxh3::new();
     hasher.update(&credential.provider.0.to_be_bytes());
@@ -30,8 +32,8 @@ pub fn shard_of(credential: &CredentialId, shards: u16) -> ShardId {
     ShardId(u16::try_from(shard).expect("below a u16"))
 }
 
-/// Selects the owner of `shard` among the `live` replicas by rendezvous hashing (highest random weight). When a
-/// replica leaves, only its shards move; when one joins, only its new shards move.
+/// Selects the owner of `shard` among the `live` replicas by rendezvous hashing (highest random
+/// weight). When a replica leaves, only its shards move; when one joins, only its new shards move.
 pub fn rendezvous(
     shard: ShardId,
     live: &BTreeMap<ReplicaId, SessionId>,

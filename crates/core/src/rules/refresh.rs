@@ -1,9 +1,9 @@
 //! Calculates when a credential is due, from its lifetime, the settings and its id.
 //!
-//! There are two windows before a token's expiry, proportional to its lifetime. In the *advisory* window the
-//! token is replaced. In the *mandatory* window, the last minute, retries are fast. The jitter is a hash of
-//! credential and generation, so it is the same on every replica, and credentials that were created together are
-//! not due together.
+//! There are two windows before a token's expiry, proportional to its lifetime. In the *advisory*
+//! window the token is replaced. In the *mandatory* window, the last minute, retries are fast. The
+//! jitter is a hash of credential and generation, so it is the same on every replica, and
+//! credentials that were created together are not due together.
 
 use std::time::Duration;
 
@@ -23,8 +23,9 @@ pub const URGENT_RETRY_MS: u64 = 5_000;
 pub const LIFETIME_MAX_MS: u64 = 10 * 366 * 86_400_000;
 /// Maximum accepted `Retry-After` in milliseconds.
 pub const RETRY_AFTER_MAX_MS: u64 = 3_600_000;
-/// How long a refused client or request is retried if its material is not [safe to retry](crate::backoff) indefinitely.
-/// Entra refuses new client secrets for up to two minutes, and good ones now and then.
+/// How long a refused client or request is retried if its material is not
+/// [safe to retry](crate::backoff) indefinitely. Entra refuses new client secrets for up to two
+/// minutes, and good ones now and then.
 pub const REFUSAL_CONFIRMATION: Duration = Duration::from_secs(600);
 /// Maximum of [`refusal_floor_ms`], in multiples of the backoff base.
 const REFUSAL_FLOOR_BASES: u64 = 30;
@@ -42,8 +43,8 @@ pub(crate) fn jitter(credential: &CredentialId, salt: (&str, u64), bound: u64) -
     }
 }
 
-/// The lifetime of a token in milliseconds: the issuer's value or the configured default, limited by the
-/// configured maximum.
+/// The lifetime of a token in milliseconds: the issuer's value or the configured default, limited
+/// by the configured maximum.
 pub fn lifetime_ms(settings: &Settings, config: &RefreshConfig, issued: Option<u64>) -> u64 {
     issued
         .unwrap_or(settings.default_lifetime_ms)
@@ -53,8 +54,8 @@ pub fn lifetime_ms(settings: &Settings, config: &RefreshConfig, issued: Option<u
 
 /// The time in milliseconds from the request for a token until its replacement.
 ///
-/// The window before the expiry is `refresh_before_ms`, or min(15 min, lifetime / 4), with a jitter of ±10 %, and
-/// at most half of the lifetime. The configured minimum age has priority.
+/// The window before the expiry is `refresh_before_ms`, or min(15 min, lifetime / 4), with a jitter
+/// of ±10 %, and at most half of the lifetime. The configured minimum age has priority.
 pub fn due_after_ms(
     config: &RefreshConfig,
     credential: &CredentialId,
@@ -73,8 +74,8 @@ pub fn due_after_ms(
         .min(lifetime_ms)
 }
 
-/// The time in milliseconds after which a connection that nobody reads is minted: `keep_alive_ms`, less a jitter of up
-/// to a tenth.
+/// The time in milliseconds after which a connection that nobody reads is minted: `keep_alive_ms`,
+/// less a jitter of up to a tenth.
 pub fn keep_alive_after_ms(
     credential: &CredentialId,
     generation: Generation,
@@ -83,8 +84,8 @@ pub fn keep_alive_after_ms(
     keep_alive_ms - jitter(credential, ("keep-alive", generation.0), keep_alive_ms / 10)
 }
 
-/// Minimum time between mints that sandboxes request: a quarter of the value's lifetime, and at least one
-/// minute. So a malicious sandbox can cause at most four mints per lifetime.
+/// Minimum time between mints that sandboxes request: a quarter of the value's lifetime, and at
+/// least one minute. So a malicious sandbox can cause at most four mints per lifetime.
 pub fn early_gap(lifetime: Option<Duration>) -> Duration {
     const GAP_MIN: Duration = Duration::from_secs(60);
     lifetime.map_or(GAP_MIN, |lifetime| (lifetime / 4).max(GAP_MIN))
@@ -112,8 +113,8 @@ impl Served {
     }
 }
 
-/// Minimum delay after a refusal in milliseconds: 4, 16 and then 30 times the backoff base. Issuers lock clients that fail
-/// too often.
+/// Minimum delay after a refusal in milliseconds: 4, 16 and then 30 times the backoff base. Issuers
+/// lock clients that fail too often.
 pub fn refusal_floor_ms(settings: &Settings, failures: u32) -> u64 {
     let bases = 4_u64.saturating_pow(failures).min(REFUSAL_FLOOR_BASES);
     (settings.backoff_base_ms * bases).min(settings.backoff_cap_ms)
@@ -121,8 +122,9 @@ pub fn refusal_floor_ms(settings: &Settings, failures: u32) -> u64 {
 
 /// The time of the next attempt after `failures` failures in a row.
 ///
-/// Exponential backoff with full jitter. An attempt is never delayed beyond the beginning of the mandatory
-/// window. In that window, the delay is at most [`URGENT_RETRY_MS`]. The issuer's `Retry-After` has priority.
+/// Exponential backoff with full jitter. An attempt is never delayed beyond the beginning of the
+/// mandatory window. In that window, the delay is at most [`URGENT_RETRY_MS`]. The issuer's
+/// `Retry-After` has priority.
 pub fn retry_at(
     settings: &Settings,
     credential: &CredentialId,

@@ -1,7 +1,9 @@
-//! Detects that a user has revoked an access token that cannot be refreshed, because its login gave no refresh token.
+//! Detects that a user has revoked an access token that cannot be refreshed, because its login gave
+//! no refresh token.
 //!
-//! The issuer is never contacted again for such a token, so the only evidence is that agents report refusals by APIs. A single
-//! refusal can be a fault of the API, so a later report has to confirm it.
+//! The issuer is never contacted again for such a token, so the only evidence is that agents report
+//! refusals by APIs. A single refusal can be a fault of the API, so a later report has to confirm
+//! it.
 
 use std::time::Duration;
 
@@ -23,8 +25,8 @@ impl Refresh {
             && self.health.kind() == FailureKind::RefusedByApi
     }
 
-    /// Whether the token still counts as refused after a mint, which returns the same token. Only an operator's rotation
-    /// overrules the reports.
+    /// Whether the token still counts as refused after a mint, which returns the same token. Only
+    /// an operator's rotation overrules the reports.
     pub(crate) fn stays_refused(&self, reason: Reason) -> bool {
         self.is_refused_by_api() && reason != Reason::Rotate
     }
@@ -36,7 +38,8 @@ impl Refresh {
             .filter(|at| now < *at + FORGET_AFTER)
     }
 
-    /// Checks that a report at `now` counts: the refusal is not confirmed yet, and the first report is old enough.
+    /// Checks that a report at `now` counts: the refusal is not confirmed yet, and the first report
+    /// is old enough.
     pub(crate) fn check_refusal(&self, now: UnixMs) -> Result<(), EarlyMintRefusal> {
         match self.first_refusal(now).map(|at| at + CONFIRM_AFTER) {
             _ if self.is_refused_by_api() => Err(EarlyMintRefusal::Stopped),
@@ -47,9 +50,11 @@ impl Refresh {
 }
 
 impl Credential {
-    /// Records a [checked](Refresh::check_refusal) report. The second one marks the credential as needing a new login.
+    /// Records a [checked](Refresh::check_refusal) report. The second one marks the credential as
+    /// needing a new login.
     ///
-    /// A connection then loses its token. A provider's token is still served, because one sandbox must not stop all others.
+    /// A connection then loses its token. A provider's token is still served, because one sandbox
+    /// must not stop all others.
     pub(crate) fn count_refusal(&mut self, stamp: Stamp, kind: FailureKind) {
         let is_final = self.is_connection();
         let Some(refresh) = &mut self.refresh else {

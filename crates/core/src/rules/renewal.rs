@@ -1,10 +1,12 @@
 //! Detects that a sandbox token was copied, from the order of its renewals.
 //!
-//! An operator issues a sandbox token, and its holder keeps exchanging it for a new one. These tokens form a *chain*, and the newest token
-//! is the chain's *end*. If somebody copies a token and renews it too, the chain gets a second end.
+//! An operator issues a sandbox token, and its holder keeps exchanging it for a new one. These
+//! tokens form a *chain*, and the newest token is the chain's *end*. If somebody copies a token and
+//! renews it too, the chain gets a second end.
 //!
-//! A second end alone proves nothing: a lost response, or an agent that restarts with an older token, also leaves one. But nobody renews
-//! such an abandoned end. So a second holder is reported only when an end is renewed although its chain has a newer one.
+//! A second end alone proves nothing: a lost response, or an agent that restarts with an older
+//! token, also leaves one. But nobody renews such an abandoned end. So a second holder is reported
+//! only when an end is renewed although its chain has a newer one.
 
 use serde::{Deserialize, Serialize};
 
@@ -36,8 +38,8 @@ pub struct ChainEnd {
     pub is_reported: bool,
 }
 
-/// Records a renewal in `ends`, the ends of all chains of a sandbox with the newest last. Returns whether the renewal reveals a second
-/// holder that has not been reported yet.
+/// Records a renewal in `ends`, the ends of all chains of a sandbox with the newest last. Returns
+/// whether the renewal reveals a second holder that has not been reported yet.
 pub(crate) fn record(ends: &mut Vec<ChainEnd>, renewal: &Renewal) -> bool {
     let at = ends.iter().position(|end| end.token == renewal.old);
     let of_chain = |end: &&ChainEnd| end.issued == renewal.issued;

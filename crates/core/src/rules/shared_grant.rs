@@ -1,10 +1,12 @@
-//! Finds the providers and connections that would lose access if a grant were revoked (guarantee G23).
+//! Finds the providers and connections that would lose access if a grant were revoked (guarantee
+//! G23).
 //!
-//! Two grants of one app depend on each other if they have the same token, or if they belong to the same account and the
-//! profile does not say that revocation stops at one login.
+//! Two grants of one app depend on each other if they have the same token, or if they belong to the
+//! same account and the profile does not say that revocation stops at one login.
 //!
-//! `apply` uses this to postpone or drop a revocation that would disconnect somebody else. To avoid a scan of all credentials, an in-memory
-//! index maps a *mark*, a 32-bit hash of an account or a token, to the providers that have it. The numbered guarantees are in
+//! `apply` uses this to postpone or drop a revocation that would disconnect somebody else. To avoid
+//! a scan of all credentials, an in-memory index maps a *mark*, a 32-bit hash of an account or a
+//! token, to the providers that have it. The numbered guarantees are in
 //! `docs/internals/invariants.md`.
 
 use serde::{Deserialize, Serialize};
@@ -17,7 +19,8 @@ use crate::revocation::{Revocation, Target};
 use crate::spent::Fingerprint;
 use crate::state::State;
 
-/// The number of bits that the index omits from a provider's id. It stores only the first 32 of the 128 bits.
+/// The number of bits that the index omits from a provider's id. It stores only the first 32 of the
+/// 128 bits.
 const ID_SUFFIX_BITS: u32 = 96;
 
 /// A token that the issuer may have given to several logins.
@@ -30,8 +33,8 @@ pub enum GrantToken {
 }
 
 impl Credential {
-    /// The fingerprint of the token that another holder of the same grant would have too: the login's token, or one that no mint has
-    /// replaced.
+    /// The fingerprint of the token that another holder of the same grant would have too: the
+    /// login's token, or one that no mint has replaced.
     pub(crate) fn lasting_token(&self) -> Option<Fingerprint> {
         let refresh = self.refresh.as_ref()?;
         match refresh.granted.as_ref().and_then(|granted| granted.token) {
@@ -59,7 +62,8 @@ impl State {
             return None;
         }
 
-        // The candidates are the providers with the same account or token, and the same user's connections at any connector.
+        // The candidates are the providers with the same account or token, and the same user's
+        // connections at any connector.
         let indexed = marks(work.account.as_deref(), work.token)
             .flat_map(|mark| self.spent.holders.range((mark, 0)..=(mark, u32::MAX)))
             .flat_map(|((_, prefix), _)| {
@@ -105,8 +109,8 @@ impl State {
             return account == revoked;
         }
 
-        // Without the issuer's account ids, only the app's own user id can link two grants. A user who disconnects and
-        // starts over at the same connector often does so to change accounts.
+        // Without the issuer's account ids, only the app's own user id can link two grants. A user
+        // who disconnects and starts over at the same connector often does so to change accounts.
         let user = self
             .providers
             .get(&other.id.provider)
@@ -118,7 +122,8 @@ impl State {
     }
 }
 
-/// The index entries of a credential: the marks of its account and of its token, each with the first 32 bits of its provider's id.
+/// The index entries of a credential: the marks of its account and of its token, each with the
+/// first 32 bits of its provider's id.
 ///
 /// Eight bytes per entry keep the index small with very many users. Lookups verify each candidate.
 pub(crate) fn index_entries(credential: Option<&Credential>) -> Vec<(u32, u32)> {

@@ -1,8 +1,10 @@
-//! Remembers fingerprints of the refresh tokens that the cluster holds or has *spent*, that is, exchanged for new ones.
+//! Remembers fingerprints of the refresh tokens that the cluster holds or has *spent*, that is,
+//! exchanged for new ones.
 //!
 //! A second use of a spent token can make the issuer revoke the whole grant
-//! ([RFC 9700 §4.14.2](https://www.rfc-editor.org/rfc/rfc9700#section-4.14.2)). The cluster therefore recognizes such a token
-//! when an operator enters it again, in any workspace. The tokens of a deleted refresh are kept for a while as *retired* tokens.
+//! ([RFC 9700 §4.14.2](https://www.rfc-editor.org/rfc/rfc9700#section-4.14.2)). The cluster
+//! therefore recognizes such a token when an operator enters it again, in any workspace. The tokens
+//! of a deleted refresh are kept for a while as *retired* tokens.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,20 +37,22 @@ pub const GIVEN_MAX: usize = 8;
 /// Maximum number of remembered tokens that came with the issuer's responses, for each credential.
 pub const ISSUED_MAX: usize = 16;
 
-/// A keyed hash of a refresh token; below feature level 4, also of its workspace. Without the key, it does not confirm a
-/// guess.
+/// A keyed hash of a refresh token; below feature level 4, also of its workspace. Without the key,
+/// it does not confirm a guess.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fingerprint(pub u64);
 
 /// The spent refresh tokens of one credential, the newest last.
 ///
-/// Tokens that operators entered (`given`) are kept apart from those that the issuer returned (`issued`). The former remain in scripts and
-/// files and are the most likely to be entered again, so frequent mints must not displace them.
+/// Tokens that operators entered (`given`) are kept apart from those that the issuer returned
+/// (`issued`). The former remain in scripts and files and are the most likely to be entered again,
+/// so frequent mints must not displace them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SpentTokens {
     given: Box<[Fingerprint]>,
     issued: Box<[Fingerprint]>,
-    /// Whether the current token came from the issuer's response to a mint, and not from an operator.
+    /// Whether the current token came from the issuer's response to a mint, and not from an
+    /// operator.
     holds_issued: bool,
     /// The current token, until a mint has used it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -87,7 +91,8 @@ impl SpentTokens {
     }
 }
 
-/// The spent tokens of a deleted refresh. Its grant may still be in use elsewhere, such as in a cluster that was restored from a backup.
+/// The spent tokens of a deleted refresh. Its grant may still be in use elsewhere, such as in a
+/// cluster that was restored from a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RetiredTokens {
     workspace: Workspace,
@@ -98,7 +103,8 @@ pub struct RetiredTokens {
 }
 
 impl RetiredTokens {
-    /// The token that a new login replaces. An old import file may still contain it after the user has disconnected.
+    /// The token that a new login replaces. An old import file may still contain it after the user
+    /// has disconnected.
     pub(crate) fn from_replaced_login(credential: &Credential, user: &UserId) -> Option<Self> {
         let refresh = credential.refresh.as_ref()?;
         let key = disconnect_key(credential.lasting_token()?, refresh.connector()?, user);
@@ -116,7 +122,8 @@ impl RetiredTokens {
             .map(|(token, config)| index_key(token, config))
             .collect();
 
-        // An old import file may contain any of these. A later token can only come from a deliberate export.
+        // An old import file may contain any of these. A later token can only come from a
+        // deliberate export.
         if let Some((connector, user)) = refresh.connector().zip(user) {
             let given = refresh.spent.iter().flat_map(|spent| &spent.given).copied();
             let known = given.chain(credential.lasting_token());
@@ -145,13 +152,15 @@ pub enum Holder<'s> {
 /// An index of all known tokens, which rules out an unknown token without scanning the credentials.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SpentIndex {
-    /// Counts the tokens by the upper half of their [`index_key`], to save memory. A match can therefore be a false positive.
+    /// Counts the tokens by the upper half of their [`index_key`], to save memory. A match can
+    /// therefore be a false positive.
     tokens: OrdMap<u32, u32>,
     /// Counts the holders by token endpoint and workspace.
     workspaces: OrdMap<(u64, Option<Workspace>), u32>,
     /// Finds the holders of an account or a token; see [`shared_grant::index_entries`].
     pub(crate) holders: OrdMap<(u32, u32), u32>,
-    /// The tokens of deleted refreshes, by the time until which they are remembered. Unlike the indices, these are stored.
+    /// The tokens of deleted refreshes, by the time until which they are remembered. Unlike the
+    /// indices, these are stored.
     pub(crate) retired: OrdMap<(UnixMs, CredentialId), Arc<RetiredTokens>>,
 }
 
@@ -194,8 +203,8 @@ impl SpentIndex {
         self.retired.extend(is.map(|is| (id, is)));
     }
 
-    /// The workspaces with tokens of this token endpoint. Fingerprints from below feature level 4 include the workspace, so a lookup has to
-    /// compute one for each of these.
+    /// The workspaces with tokens of this token endpoint. Fingerprints from below feature level 4
+    /// include the workspace, so a lookup has to compute one for each of these.
     pub fn workspaces(&self, config: &RefreshConfig) -> impl Iterator<Item = &Workspace> {
         let issuer = issuer_hash(config);
         let rest = self.workspaces.range((issuer, None)..);
@@ -223,8 +232,9 @@ impl State {
             })
     }
 
-    /// Finds who, other than `except`, has or had the token with these fingerprints, for the client and the token endpoint of
-    /// `config`. Returns `None` if `config` says that tokens are reusable. A match in the index leads to a scan of all credentials.
+    /// Finds who, other than `except`, has or had the token with these fingerprints, for the client
+    /// and the token endpoint of `config`. Returns `None` if `config` says that tokens are
+    /// reusable. A match in the index leads to a scan of all credentials.
     pub fn holder_of(
         &self,
         fingerprints: &[Fingerprint],
@@ -281,8 +291,8 @@ fn tokens(credential: &Credential) -> impl Iterator<Item = (Fingerprint, &Refres
     })
 }
 
-/// Decrements the counts of the keys in `was`, and increments those in `is`. Keys in both are skipped, because each write copies a part of
-/// the persistent map.
+/// Decrements the counts of the keys in `was`, and increments those in `is`. Keys in both are
+/// skipped, because each write copies a part of the persistent map.
 fn recount<K: Ord + Clone>(counts: &mut OrdMap<K, u32>, was: Vec<K>, mut is: Vec<K>) {
     for key in was {
         if let Some(at) = is.iter().position(|other| *other == key) {
@@ -312,7 +322,8 @@ fn issuer_hash(config: &RefreshConfig) -> u64 {
     xxh3_64(config.token_url.as_bytes())
 }
 
-/// Identifies a token together with its client and its token endpoint. It is stored in [`RetiredTokens`].
+/// Identifies a token together with its client and its token endpoint. It is stored in
+/// [`RetiredTokens`].
 pub fn index_key(token: Fingerprint, config: &RefreshConfig) -> u64 {
     let client = config.material.get("client_id").map_or("", String::as_str);
     xxh3_64_with_seed(client.as_bytes(), token.0 ^ issuer_hash(config))

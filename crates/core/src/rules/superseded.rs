@@ -28,7 +28,8 @@ impl Refresh {
             .map_or(&[], |superseded| &superseded.tickets)
     }
 
-    /// The mint that explains a refusal of the refresh token, because its response was lost or late.
+    /// The mint that explains a refusal of the refresh token, because its response was lost or
+    /// late.
     pub(crate) fn suspected_mint(&self) -> Option<&LostMint> {
         self.lost
             .as_deref()

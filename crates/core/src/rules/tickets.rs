@@ -1,4 +1,5 @@
-//! An index of the credentials that have a mint ticket, so that the leader can time the tickets without scanning all credentials.
+//! An index of the credentials that have a mint ticket, so that the leader can time the tickets
+//! without scanning all credentials.
 
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
@@ -28,8 +29,8 @@ impl CurrentTickets {
         self.0.keys()
     }
 
-    /// The credentials whose ticket was granted, settled or replaced since `earlier`. If one index descends from a clone of the
-    /// other, the cost depends only on the number of changes.
+    /// The credentials whose ticket was granted, settled or replaced since `earlier`. If one index
+    /// descends from a clone of the other, the cost depends only on the number of changes.
     pub fn changed_since<'a>(
         &'a self,
         earlier: &'a Self,

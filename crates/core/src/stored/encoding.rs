@@ -3,8 +3,8 @@
 //! Fields and variants are found by their names, so a later version can add some and still read
 //! what an earlier one wrote. The rules for a change:
 //!
-//! - A new field is `#[serde(default, skip_serializing_if = "…")]`: a record that does not use it has
-//!   the same bytes in every version, and so the same digest on every replica.
+//! - A new field is `#[serde(default, skip_serializing_if = "…")]`: a record that does not use it
+//!   has the same bytes in every version, and so the same digest on every replica.
 //! - A new field, variant or command is used only from the [feature level](crate::version) on that
 //!   brings it.
 //! - Names and types of fields never change, and a name is never used again. `Option<Option<T>>`
@@ -47,7 +47,8 @@ impl Unreadable {
     }
 }
 
-/// Implements the conversions for `#[serde(try_from = "String", into = "String")]` with `FromStr` and `Display`.
+/// Implements the conversions for `#[serde(try_from = "String", into = "String")]` with `FromStr`
+/// and `Display`.
 #[macro_export]
 macro_rules! string_conversions {
     ($type:ty) => {
@@ -109,7 +110,8 @@ fn write<T: Serialize>(to: Sink<'_>, value: &T) {
         .expect("stored types are plain data, and memory takes any number of bytes");
 }
 
-/// Either collects the bytes or only counts them. With one writer type for both, each stored type's serializer is compiled only once.
+/// Either collects the bytes or only counts them. With one writer type for both, each stored type's
+/// serializer is compiled only once.
 enum Sink<'a> {
     Bytes(&'a mut Vec<u8>),
     Length(&'a mut usize),

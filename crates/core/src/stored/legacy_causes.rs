@@ -1,7 +1,7 @@
 //! The causes that releases before 0.1.4 identify by their text.
 //!
-//! These texts are part of the stored format. Old log entries have to produce the same state on every replica, so they
-//! must not be reworded. This is the only module that interprets them.
+//! These texts are part of the stored format. Old log entries have to produce the same state on
+//! every replica, so they must not be reworded. This is the only module that interprets them.
 
 use crate::mint::{Failure, FailureKind};
 

@@ -1,7 +1,8 @@
 //! The stored format: one [`Key`] and its bytes for every object of the state.
 //!
-//! The state machine's tree, snapshots and the state hash all consist of these records. Keys are encoded with
-//! [postcard](https://postcard.jamesmunns.com/wire-format), values as [`encoding`](crate::encoding) describes.
+//! The state machine's tree, snapshots and the state hash all consist of these records. Keys are
+//! encoded with [postcard](https://postcard.jamesmunns.com/wire-format), values as
+//! [`encoding`](crate::encoding) describes.
 
 use serde::{Deserialize, Serialize};
 
@@ -18,7 +19,8 @@ use crate::secret::DataKeyId;
 use crate::time::UnixMs;
 use crate::version::Newer;
 
-/// Identifies one object of the state. The order is part of the stored format; add new variants at the end.
+/// Identifies one object of the state. The order is part of the stored format; add new variants at
+/// the end.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "the names say it")]
 pub enum Key {

@@ -1,7 +1,8 @@
 //! The stored form of [`Changes`].
 //!
-//! In memory, `Changes` uses an enum for the state of its test. On disk, it keeps the flat fields of earlier releases, so that replicas of
-//! different releases write the same bytes. serde converts between the two.
+//! In memory, `Changes` uses an enum for the state of its test. On disk, it keeps the flat fields
+//! of earlier releases, so that replicas of different releases write the same bytes. serde converts
+//! between the two.
 
 use serde::{Deserialize, Serialize};
 
@@ -28,7 +29,8 @@ pub(crate) struct StoredChanges {
     amended: Option<(Position, UnixMs)>,
 }
 
-/// Below feature level 5, a changed request is stored in place. The refresh returns to this state if the issuer refuses it.
+/// Below feature level 5, a changed request is stored in place. The refresh returns to this state
+/// if the issuer refuses it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Undo {
     /// The position of the change.

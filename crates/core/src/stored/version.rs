@@ -1,9 +1,9 @@
 //! Versions that run together: which commands and fields a cluster may use.
 //!
-//! Each version of Evermint knows features up to a level. The cluster has a level of its own, in the
-//! replicated state. The leader raises it by a command once every replica knows the next one; until
-//! then, a replica can go back to the version before. Commands and fields of a level are used only
-//! from then on, so no replica ever finds something in the log that it cannot read.
+//! Each version of Evermint knows features up to a level. The cluster has a level of its own, in
+//! the replicated state. The leader raises it by a command once every replica knows the next one;
+//! until then, a replica can go back to the version before. Commands and fields of a level are used
+//! only from then on, so no replica ever finds something in the log that it cannot read.
 
 /// The newest feature level that this build knows. It grows with each version that adds a command
 /// or a stored field.
@@ -31,7 +31,8 @@ pub const LEVEL_7: u32 = 7;
 
 /// A command, stored field or rule that replicas of an earlier release do not know.
 ///
-/// Code checks for a feature with [`State::has`](crate::state::State::has) instead of comparing levels.
+/// Code checks for a feature with [`State::has`](crate::state::State::has) instead of comparing
+/// levels.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Feature {
     /// The allowed hosts of a sandbox.
@@ -44,11 +45,13 @@ pub enum Feature {
     Attachments,
     /// Reads of clients are recorded in groups.
     ClientReads,
-    /// Scopes, accounts and tenants of connections, names of apps, refusals of lasting tokens, and events of recovery.
+    /// Scopes, accounts and tenants of connections, names of apps, refusals of lasting tokens, and
+    /// events of recovery.
     ConnectionDetails,
     /// Connectors and their connections.
     Connectors,
-    /// A mint in doubt records whether a journal may still supply the response, and is retried within the issuer's grace period.
+    /// A mint in doubt records whether a journal may still supply the response, and is retried
+    /// within the issuer's grace period.
     DoubtProspects,
     /// A replica settles its mints before it is removed.
     Draining,
@@ -56,13 +59,16 @@ pub enum Feature {
     Failover,
     /// The state records which leaders wrote it, so that replicas can detect a forked history.
     Lineage,
-    /// Readers and operators mark the mints that they wait for, and a refused event does not pause its webhook.
+    /// Readers and operators mark the mints that they wait for, and a refused event does not pause
+    /// its webhook.
     FairQueues,
     /// Revocations are retried for days, follow the issuer's rules, and cover replaced grants.
     LastingRevocations,
-    /// Narrowed tokens are kept for the next task, and a grant is checked after its first narrowing.
+    /// Narrowed tokens are kept for the next task, and a grant is checked after its first
+    /// narrowing.
     SparedGrants,
-    /// A retried proposal is refused if the stored result of its first attempt may have been dropped.
+    /// A retried proposal is refused if the stored result of its first attempt may have been
+    /// dropped.
     ForgottenAnswers,
     /// New material is on trial until it has minted.
     GrantTrials,
@@ -72,11 +78,13 @@ pub enum Feature {
     IdempotencyKeys,
     /// Refreshes with the identity of a host or of the cluster, and the cluster's OpenID issuer.
     Identities,
-    /// Single-use assertions, rules that require a workspace, and revocation of a sandbox's identity tokens.
+    /// Single-use assertions, rules that require a workspace, and revocation of a sandbox's
+    /// identity tokens.
     IdentityGuards,
     /// Keys as JWK, ID-JAG, and an issuer's own parameters in a federation.
     MaterialForms,
-    /// Fingerprints of refresh tokens hold across workspaces, cover unused ones, and outlast their provider.
+    /// Fingerprints of refresh tokens hold across workspaces, cover unused ones, and outlast their
+    /// provider.
     KnownTokens,
     /// Labels of providers and clients.
     Labels,
@@ -100,7 +108,8 @@ pub enum Feature {
     TaskRecords,
     /// A changed client or request is stored apart from the working one until it has minted.
     PendingAmendments,
-    /// A grant is revoked only when nobody else depends on it, and again after its client secret was corrected.
+    /// A grant is revoked only when nobody else depends on it, and again after its client secret
+    /// was corrected.
     SharedGrants,
     /// Failures and statuses carry a [`FailureKind`](crate::mint::FailureKind).
     FailureKinds,
@@ -110,7 +119,8 @@ pub enum Feature {
     KeyExports,
     /// Webhooks and their events.
     Webhooks,
-    /// Refused material that is safe to send again is retried, and readers can bring a retry forward.
+    /// Refused material that is safe to send again is retried, and readers can bring a retry
+    /// forward.
     RetriedRefusals,
     /// The state records jumps of the cluster clock, so that a wrong clock deletes nothing.
     ClockChanges,
@@ -121,7 +131,8 @@ pub enum Feature {
     /// The response of a mint in doubt supplies its refresh token even after a retry, and a
     /// revocation records that such a response is missing.
     LateResponses,
-    /// A refusal reaches webhooks immediately, and is retried from other replicas within rate limits.
+    /// A refusal reaches webhooks immediately, and is retried from other replicas within rate
+    /// limits.
     PromptRefusals,
     /// An expired sandbox causes no mints and blocks no deletion while it waits for its own.
     SuspendedSandboxes,

@@ -1,7 +1,8 @@
 //! Rules that restrict a sandbox's API requests by HTTP method and path.
 //!
-//! An operator sets the rules when attaching a provider to a sandbox. The cluster only validates and stores them. The Evermint agent, the
-//! proxy in front of the sandbox's program, enforces them. The presets and the syntax follow those of OpenShell, another product.
+//! An operator sets the rules when attaching a provider to a sandbox. The cluster only validates
+//! and stores them. The Evermint agent, the proxy in front of the sandbox's program, enforces them.
+//! The presets and the syntax follow those of OpenShell, another product.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -20,7 +21,8 @@ pub mod limit {
 /// The pseudo-method that matches messages on a WebSocket connection, as in OpenShell.
 pub const WEBSOCKET: &str = "WEBSOCKET_TEXT";
 
-/// The methods in rules of attachments. Any other word is more likely a mistake, which would disable a deny rule.
+/// The methods in rules of attachments. Any other word is more likely a mistake, which would
+/// disable a deny rule.
 const METHODS: [&str; 17] = [
     "*",
     "GET",
@@ -51,7 +53,8 @@ pub enum AccessLevel {
     ReadWrite,
     /// All methods.
     Full,
-    /// Like `ReadOnly`, plus the POST requests that git, Git LFS and GraphQL use for reading. OpenShell does not have this preset.
+    /// Like `ReadOnly`, plus the POST requests that git, Git LFS and GraphQL use for reading.
+    /// OpenShell does not have this preset.
     ReadCode,
 }
 
@@ -67,8 +70,8 @@ pub struct RequestPattern {
     pub query: BTreeMap<String, Vec<String>>,
 }
 
-/// Allows a request that matches `access` or one of `allow`, and none of `deny`. Without `access` and `allow`, it
-/// allows all that is not denied.
+/// Allows a request that matches `access` or one of `allow`, and none of `deny`. Without `access`
+/// and `allow`, it allows all that is not denied.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "the type describes them")]
 pub struct AccessRules {
@@ -110,7 +113,8 @@ impl FromStr for AccessLevel {
 }
 
 impl AccessRules {
-    /// The preset that applies: `Full` if there is neither a preset nor an allow rule, and `None` if only allow rules grant access.
+    /// The preset that applies: `Full` if there is neither a preset nor an allow rule, and `None`
+    /// if only allow rules grant access.
     pub fn level(&self) -> Option<AccessLevel> {
         let all = self.allow.is_empty().then_some(AccessLevel::Full);
         self.access.or(all)

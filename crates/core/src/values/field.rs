@@ -8,7 +8,8 @@ pub struct FieldError {
     pub field: String,
     /// The problem and the allowed values, as the end of a sentence that begins with the field.
     pub problem: String,
-    /// Whether the field is public and its value looks like a secret, so that no client should show it again.
+    /// Whether the field is public and its value looks like a secret, so that no client should show
+    /// it again.
     pub is_misplaced_secret: bool,
 }
 

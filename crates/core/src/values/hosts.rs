@@ -1,4 +1,5 @@
-//! Parses the hosts that a sandbox is allowed to reach, and the URL at which programs reach an Evermint agent.
+//! Parses the hosts that a sandbox is allowed to reach, and the URL at which programs reach an
+//! Evermint agent.
 
 use std::fmt;
 use std::net::Ipv6Addr;
@@ -9,13 +10,15 @@ use serde::{Deserialize, Serialize};
 /// Maximum number of allowed hosts of one sandbox.
 pub const ALLOWED_HOSTS_MAX: usize = 256;
 
-/// The entry that matches no host. An empty list cannot say this, because it means that there is no limit.
+/// The entry that matches no host. An empty list cannot say this, because it means that there is no
+/// limit.
 pub const NO_HOST: &str = "none";
 
 /// A host or a pattern of hosts, with an optional port.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostPattern {
-    /// In lower case and without brackets. `*` matches within a label, and `**` matches one or more labels.
+    /// In lower case and without brackets. `*` matches within a label, and `**` matches one or more
+    /// labels.
     pub host: String,
     /// `None` allows every port.
     pub port: Option<u16>,
@@ -72,8 +75,8 @@ impl fmt::Display for HostPattern {
     }
 }
 
-/// The origin at which programs reach an agent. It always has a port, because programs disagree about the default port
-/// of a proxy.
+/// The origin at which programs reach an agent. It always has a port, because programs disagree
+/// about the default port of a proxy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AgentUrl(String);
 

@@ -1,7 +1,7 @@
 //! Names and ids, validated when they are parsed.
 //!
-//! Each kind has its own type, so that they cannot be mixed up. Three macros define them: `name!` for validated text, `uuid_id!` for
-//! 128-bit ids, and `counter!` for sequence numbers.
+//! Each kind has its own type, so that they cannot be mixed up. Three macros define them: `name!`
+//! for validated text, `uuid_id!` for 128-bit ids, and `counter!` for sequence numbers.
 
 use std::fmt;
 use std::str::FromStr;
@@ -42,8 +42,8 @@ pub enum NameError {
     Forbidden,
 }
 
-// Defines a validated name. `first` and `rest` check its characters, and `except` rejects whole names. `stored` is a more lenient parser
-// for deserialization; the default is `new`.
+// Defines a validated name. `first` and `rest` check its characters, and `except` rejects whole
+// names. `stored` is a more lenient parser for deserialization; the default is `new`.
 macro_rules! name {
     (@stored) => { Self::new };
     (@stored $parse:path) => { $parse };
@@ -172,11 +172,13 @@ impl Name {
     }
 }
 
-/// Separates the key of a parent from the number of its derived credential. No variable name contains it.
+/// Separates the key of a parent from the number of its derived credential. No variable name
+/// contains it.
 const DERIVED: char = '~';
 
 impl CredentialKey {
-    /// Like [`new`](Self::new), but also accepts the key of a derived credential, such as `GITHUB_TOKEN~17`.
+    /// Like [`new`](Self::new), but also accepts the key of a derived credential, such as
+    /// `GITHUB_TOKEN~17`.
     ///
     /// # Errors
     /// [`NameError`] contains the violated rule.
@@ -229,7 +231,8 @@ macro_rules! uuid_id {
         pub struct $type(pub u128);
 
         impl fmt::Display for $type {
-            /// The hyphenated form of [RFC 9562 §4](https://www.rfc-editor.org/rfc/rfc9562#section-4).
+            /// The hyphenated form of
+            /// [RFC 9562 §4](https://www.rfc-editor.org/rfc/rfc9562#section-4).
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 let x = self.0;
                 write!(
@@ -287,7 +290,8 @@ uuid_id!(
     WebhookId
 );
 uuid_id!(
-    /// One process of a replica. After a restart, a replica does not own the shards of the previous process.
+    /// One process of a replica. After a restart, a replica does not own the shards of the previous
+    /// process.
     SessionId
 );
 uuid_id!(
@@ -306,10 +310,11 @@ impl RequestId {
     /// The position fills the 48 bits before the version.
     const POSITION_SHIFT: u32 = 80;
 
-    /// Creates an id that records `applied`, the position that the proposer had applied. `random` is a random UUID.
+    /// Creates an id that records `applied`, the position that the proposer had applied. `random`
+    /// is a random UUID.
     ///
-    /// The state keeps only the newest answers. With this position, `apply` can tell that a proposal is older than all of them, and so may
-    /// already have been applied.
+    /// The state keeps only the newest answers. With this position, `apply` can tell that a
+    /// proposal is older than all of them, and so may already have been applied.
     pub fn after(applied: Position, random: u128) -> Self {
         let random = random & ((1 << Self::POSITION_SHIFT) - 1) & !Self::VERSION.0;
         Self(u128::from(applied.0) << Self::POSITION_SHIFT | Self::VERSION.1 | random)
@@ -388,7 +393,8 @@ counter!(
 );
 
 counter!(
-    /// The number of a command in the log. A replica at position 7 has applied exactly the commands 1 to 7.
+    /// The number of a command in the log. A replica at position 7 has applied exactly the commands
+    /// 1 to 7.
     Position
 );
 

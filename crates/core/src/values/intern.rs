@@ -1,7 +1,8 @@
 //! Interning: equal values that are decoded share one allocation.
 //!
-//! Many credentials have the same key, workspace and refresh configuration. Sharing changes no value, so `apply` stays
-//! deterministic. Never intern a secret: a value stays in the pool for some time after its last use.
+//! Many credentials have the same key, workspace and refresh configuration. Sharing changes no
+//! value, so `apply` stays deterministic. Never intern a secret: a value stays in the pool for some
+//! time after its last use.
 
 use std::collections::HashSet;
 use std::hash::Hash;

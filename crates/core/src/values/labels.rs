@@ -1,4 +1,5 @@
-//! Labels of providers. A *selection* is a set of labels, and matches the providers that have all of them.
+//! Labels of providers. A *selection* is a set of labels, and matches the providers that have all
+//! of them.
 
 use std::collections::BTreeMap;
 

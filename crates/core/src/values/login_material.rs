@@ -1,11 +1,13 @@
 //! The three kinds of value that the material `refresh_token` can hold.
 //!
-//! They are stored as one secret, with a prefix for each kind that is no refresh token. Only this module knows the prefixes.
+//! They are stored as one secret, with a prefix for each kind that is no refresh token. Only this
+//! module knows the prefixes.
 
 use crate::secret::Secret;
 use crate::time::CalendarMs;
 
-/// Marks an access token. It is followed by the expiry in milliseconds (empty if unknown), a colon, and the token.
+/// Marks an access token. It is followed by the expiry in milliseconds (empty if unknown), a colon,
+/// and the token.
 const ACCESS_TOKEN_PREFIX: &str = "access-token?";
 
 /// Marks an unfinished login. It is followed by the URL-encoded parameters of the token request.
@@ -18,7 +20,8 @@ pub enum LoginMaterial {
     RefreshToken(Secret),
     /// The login gave no refresh token, so each mint returns its access token.
     AccessToken(LoginAccessToken),
-    /// The login is not finished. These are the parameters of its token request, as a URL-encoded form.
+    /// The login is not finished. These are the parameters of its token request, as a URL-encoded
+    /// form.
     Code(Secret),
 }
 

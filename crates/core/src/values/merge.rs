@@ -1,5 +1,5 @@
-//! Three-way merges. Each function applies the difference between `from` and `to` to a third value, `own`, and leaves the
-//! rest of `own` as it is.
+//! Three-way merges. Each function applies the difference between `from` and `to` to a third value,
+//! `own`, and leaves the rest of `own` as it is.
 
 use std::collections::BTreeMap;
 

@@ -29,7 +29,8 @@ impl IpNetwork {
 impl FromStr for IpNetwork {
     type Err = NotANetwork;
     fn from_str(text: &str) -> Result<Self, NotANetwork> {
-        // The parser of `ipnet` accepts leading zeros in an address, which other programs read as octal.
+        // The parser of `ipnet` accepts leading zeros in an address, which other programs read as
+        // octal.
         let parsed = text
             .split_once('/')
             .and_then(|(base, prefix)| IpNet::new(base.parse().ok()?, prefix.parse().ok()?).ok());
@@ -48,7 +49,8 @@ pub fn is_loopback(host: &str) -> bool {
         || address.is_ok_and(|ip| ip.to_canonical().is_loopback())
 }
 
-/// The kinds of addresses that are not public. The minter and the agent both guard against SSRF with this table.
+/// The kinds of addresses that are not public. The minter and the agent both guard against SSRF
+/// with this table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
 #[strum(serialize_all = "lowercase")]
 #[allow(missing_docs, reason = "the names are those of the IANA registries")]
@@ -72,7 +74,8 @@ pub enum SpecialAddress {
 }
 
 impl SpecialAddress {
-    /// Classifies an address; `None` if it is public. An IPv4 address inside an IPv6 address counts as itself.
+    /// Classifies an address; `None` if it is public. An IPv4 address inside an IPv6 address counts
+    /// as itself.
     pub fn classify(ip: IpAddr) -> Option<Self> {
         match ip.to_canonical() {
             IpAddr::V4(ip) => Self::from_v4(ip),

@@ -15,8 +15,9 @@ const ENVIRONMENT: &str = "environment";
 /// Selects a connection without a proxy.
 const DIRECT: &str = "direct";
 
-/// One rule: `http://proxy:3128` for all hosts, `example.com=http://proxy:3128` or `example.com=direct` for a domain
-/// with its subdomains, an address or a network, or `environment`.
+/// One rule: `http://proxy:3128` for all hosts, `example.com=http://proxy:3128` or
+/// `example.com=direct` for a domain with its subdomains, an address or a network, or
+/// `environment`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, Display)]
 #[display("{text}")]
 #[serde(try_from = "String", into = "String")]
@@ -88,8 +89,8 @@ pub enum ProxyError {
 pub struct Proxies(Vec<ProxyRoute>);
 
 impl Proxies {
-    /// Combines the rules with the credentials and the environment. `credentials` are for all proxies of the rules;
-    /// those of the environment have their own in the variable.
+    /// Combines the rules with the credentials and the environment. `credentials` are for all
+    /// proxies of the rules; those of the environment have their own in the variable.
     ///
     /// # Errors
     /// [`ProxyError::UnusableVariable`].
@@ -112,7 +113,8 @@ impl Proxies {
         Ok(Self(routes))
     }
 
-    /// The proxy for `host`, a name or an address. `None` for a direct connection, which loopback always has.
+    /// The proxy for `host`, a name or an address. `None` for a direct connection, which loopback
+    /// always has.
     pub fn for_host(&self, host: &str) -> Option<&Proxy> {
         let host = host.trim_matches(['[', ']', '.']).to_ascii_lowercase();
         let address = host.parse::<IpAddr>().ok();
@@ -143,8 +145,9 @@ impl Proxies {
     }
 }
 
-/// The rules from `HTTPS_PROXY` or `ALL_PROXY`, preceded by the exceptions in `NO_PROXY`. If no proxy is set, there are no rules and no
-/// error, so that the same configuration works on a laptop outside the office.
+/// The rules from `HTTPS_PROXY` or `ALL_PROXY`, preceded by the exceptions in `NO_PROXY`. If no
+/// proxy is set, there are no rules and no error, so that the same configuration works on a laptop
+/// outside the office.
 fn environment(variable: &impl Fn(&str) -> Option<String>) -> Result<Vec<ProxyRoute>, ProxyError> {
     let first = |names: [&str; 2]| {
         let mut values = names.into_iter().filter_map(variable);

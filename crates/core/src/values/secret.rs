@@ -1,13 +1,14 @@
 //! Secrets in plaintext and sealed.
 //!
-//! [`Secret`] contains plaintext. It has no `Display` and no `Serialize`, and its `Debug` output is empty. [`Sealed`]
-//! is encrypted; only sealed values are stored and sent to other replicas.
+//! [`Secret`] contains plaintext. It has no `Display` and no `Serialize`, and its `Debug` output is
+//! empty. [`Sealed`] is encrypted; only sealed values are stored and sent to other replicas.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// A plaintext secret, such as a token, a client secret or a private key. Its memory is cleared on drop.
+/// A plaintext secret, such as a token, a client secret or a private key. Its memory is cleared on
+/// drop.
 #[derive(Clone)]
 pub struct Secret(Vec<u8>);
 
@@ -52,7 +53,8 @@ impl Secret {
 
 impl Drop for Secret {
     fn drop(&mut self) {
-        // One `memset` of the whole buffer. `Zeroizing` writes single bytes, which slows down each token request.
+        // One `memset` of the whole buffer. `Zeroizing` writes single bytes, which slows down each
+        // token request.
         self.0.clear();
         self.0.resize(self.0.capacity(), 0);
         zeroize::optimization_barrier(self.0.as_slice());
@@ -81,7 +83,8 @@ impl fmt::Debug for Secret {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct DataKeyId(pub u32);
 
-/// A secret that is encrypted for one object of the state. `Debug` shows only the key and the length.
+/// A secret that is encrypted for one object of the state. `Debug` shows only the key and the
+/// length.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sealed {
     /// The data key that encrypted it.

@@ -1,6 +1,7 @@
 //! The minting strategies: the protocols by which Evermint gets a token from an issuer.
 //!
-//! This module has only their names and the properties that the state machine needs. The `minter` crate implements them.
+//! This module has only their names and the properties that the state machine needs. The `minter`
+//! crate implements them.
 
 use std::fmt;
 use std::str::FromStr;
@@ -14,8 +15,8 @@ enum Spends {
     Material,
 }
 
-/// Defines a strategy in each line: variant, name, consumption of material, and description. The name is part of
-/// the stored format.
+/// Defines a strategy in each line: variant, name, consumption of material, and description. The
+/// name is part of the stored format.
 macro_rules! strategies {
     ($($(#[doc = $doc:literal])+ $variant:ident = $name:literal, $spends:ident, $about:literal;)+) => {
         /// The supported minting strategies.
@@ -51,7 +52,8 @@ strategies! {
     /// The refresh token of `gcloud auth application-default login`. Google does not rotate it.
     GoogleAuthorizedUser = "google-authorized-user", Nothing,
         "a user's Google account with the credentials of gcloud";
-    /// Google's workload identity federation, based on [RFC 8693](https://www.rfc-editor.org/rfc/rfc8693).
+    /// Google's workload identity federation, based on
+    /// [RFC 8693](https://www.rfc-editor.org/rfc/rfc8693).
     GoogleExternalAccount = "google-external-account", Nothing,
         "Google's workload identity federation, with or without a service account";
     /// [RFC 8693](https://www.rfc-editor.org/rfc/rfc8693).
@@ -91,8 +93,8 @@ impl Strategy {
         self.row().1 == Spends::Material
     }
 
-    /// Whether all tokens come from one lasting grant. An issuer that revokes one of them may revoke the
-    /// grant, too ([RFC 7009 §2.1](https://www.rfc-editor.org/rfc/rfc7009#section-2.1)).
+    /// Whether all tokens come from one lasting grant. An issuer that revokes one of them may
+    /// revoke the grant, too ([RFC 7009 §2.1](https://www.rfc-editor.org/rfc/rfc7009#section-2.1)).
     pub fn has_lasting_grant(self) -> bool {
         matches!(self, Self::OAuth2RefreshToken | Self::GoogleAuthorizedUser)
     }
@@ -129,14 +131,14 @@ impl FromStr for Strategy {
     }
 }
 
-/// Whether an issuer accepts a refresh token that was already used. Determines how a mint with unknown outcome is
-/// retried.
+/// Whether an issuer accepts a refresh token that was already used. Determines how a mint with
+/// unknown outcome is retried.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum ReplayPolicy {
     /// The old token stays valid (Google, Microsoft): retry immediately.
     Safe,
-    /// The old token stays valid for this number of milliseconds after its use (Okta, Cognito, Auth0
-    /// with leeway).
+    /// The old token stays valid for this number of milliseconds after its use (Okta, Cognito,
+    /// Auth0 with leeway).
     Grace(u64),
     /// Single use: a second use may revoke the whole grant
     /// ([RFC 9700 §4.14.2](https://www.rfc-editor.org/rfc/rfc9700#section-4.14.2)).

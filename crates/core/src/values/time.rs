@@ -1,11 +1,13 @@
 //! One type for each kind of time, so that the compiler rejects code that mixes them.
 //!
 //! - [`UnixMs`] is *cluster time*. It measures lifetimes and due times, and never runs backwards.
-//! - [`CalendarMs`] is *calendar time*, also called a *date*: what wall clocks show, and what people, certificates and JWTs mean.
+//! - [`CalendarMs`] is *calendar time*, also called a *date*: what wall clocks show, and what
+//!   people, certificates and JWTs mean.
 //! - [`MonoMs`] measures elapsed time within one process.
 //!
-//! Cluster time and calendar time are usually equal. After wall clocks were wrong, cluster time stays ahead by an offset that the
-//! state records. [`State::date`](crate::state::State::date) and [`State::time_at`](crate::state::State::time_at) convert with it.
+//! Cluster time and calendar time are usually equal. After wall clocks were wrong, cluster time
+//! stays ahead by an offset that the state records. [`State::date`](crate::state::State::date) and
+//! [`State::time_at`](crate::state::State::time_at) convert with it.
 //!
 //! This crate reads no clocks; times are arguments.
 
@@ -36,8 +38,9 @@ impl UnixMs {
 
     /// The time of a cluster clock that agrees with `wall`.
     ///
-    /// This is only for deriving the cluster clock from wall clocks, and for measuring its offset. All other code converts
-    /// with [`State::time_at`](crate::state::State::time_at), which applies the recorded offset.
+    /// This is only for deriving the cluster clock from wall clocks, and for measuring its offset.
+    /// All other code converts with [`State::time_at`](crate::state::State::time_at), which applies
+    /// the recorded offset.
     pub fn from_wall_clock(wall: CalendarMs) -> Self {
         Self(wall.0)
     }
@@ -55,7 +58,8 @@ impl Add<Duration> for UnixMs {
     }
 }
 
-/// A date: milliseconds since 1970-01-01T00:00:00Z in real time. Unlike [cluster time](UnixMs), it can be set back.
+/// A date: milliseconds since 1970-01-01T00:00:00Z in real time. Unlike [cluster time](UnixMs), it
+/// can be set back.
 ///
 /// Both types have the same serialized form.
 #[derive(
@@ -135,8 +139,8 @@ pub struct Clocks {
     pub boot: MonoMs,
     /// The wall clock, which people and NTP can change. Read it with [`date`](Self::date).
     ///
-    /// This is not cluster time. The field has that type because programs that give the client library their own
-    /// [`Clock`](crate::port::Clock) set it, and have to keep compiling.
+    /// This is not cluster time. The field has that type because programs that give the client
+    /// library their own [`Clock`](crate::port::Clock) set it, and have to keep compiling.
     pub wall: UnixMs,
 }
 

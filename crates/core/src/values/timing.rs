@@ -2,7 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Maximum length of the default *advisory window*, the time before a token's expiry in which it is replaced, in milliseconds.
+/// Maximum length of the default *advisory window*, the time before a token's expiry in which it is
+/// replaced, in milliseconds.
 pub const ADVISORY_MAX_MS: u64 = 15 * 60_000;
 
 /// When a token is replaced, as far as an operator or a profile says it.
@@ -10,8 +11,8 @@ pub const ADVISORY_MAX_MS: u64 = 15 * 60_000;
 pub struct RefreshTiming {
     /// How long before its expiry a token is replaced, in milliseconds; calculated if `None`.
     pub refresh_before_ms: Option<u64>,
-    /// Minimum age of a token before its replacement, in milliseconds, for issuers that refuse early
-    /// refreshes.
+    /// Minimum age of a token before its replacement, in milliseconds, for issuers that refuse
+    /// early refreshes.
     pub not_before_ms: Option<u64>,
     /// Maximum token lifetime in milliseconds.
     pub max_lifetime_ms: Option<u64>,

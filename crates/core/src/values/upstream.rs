@@ -1,6 +1,8 @@
-//! Where a route sends its calls, and with which headers. These values are parsed once, when an operator sets them.
+//! Where a route sends its calls, and with which headers. These values are parsed once, when an
+//! operator sets them.
 //!
-//! Errors never repeat a URL or the value of a header, because either may contain a secret by mistake.
+//! Errors never repeat a URL or the value of a header, because either may contain a secret by
+//! mistake.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -49,7 +51,8 @@ pub const CREDENTIAL_PARAMETERS: [&str; 10] = [
     "subscription-key",
 ];
 
-/// Headers that describe the connection or the body of one request, so that a route cannot choose their value.
+/// Headers that describe the connection or the body of one request, so that a route cannot choose
+/// their value.
 const RESERVED_HEADERS: [&str; 13] = [
     "accept-encoding",
     "connection",
@@ -116,8 +119,9 @@ impl UpstreamUrl {
         self.origin.starts_with("http://") && !is_loopback(self.host())
     }
 
-    /// Checks that the URL uses TLS, or may lead into one of the networks in which plain HTTP is allowed. For a host name,
-    /// only the agent can tell, since it may have another DNS server than the cluster.
+    /// Checks that the URL uses TLS, or may lead into one of the networks in which plain HTTP is
+    /// allowed. For a host name, only the agent can tell, since it may have another DNS server than
+    /// the cluster.
     ///
     /// # Errors
     /// The problem, and the setting that allows the URL.
@@ -295,7 +299,8 @@ impl fmt::Display for HeaderValue {
 /// Why a route cannot send a header. The text follows the name of the field.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HeaderNameError {
-    /// The name is not valid in HTTP. It is not repeated, because it may be a whole header line with a secret.
+    /// The name is not valid in HTTP. It is not repeated, because it may be a whole header line
+    /// with a secret.
     #[error("has an invalid header name: use letters, digits and '-', without spaces")]
     Invalid,
     /// The agent sets this header itself.

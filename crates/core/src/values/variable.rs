@@ -37,8 +37,8 @@ const FORBIDDEN: &[&str] = &[
     "SSL_CERT_FILE",
 ];
 
-/// Forbidden prefixes of names: dynamic linkers, exported shell functions, .NET profilers, Git's configuration, and
-/// Evermint's own settings.
+/// Forbidden prefixes of names: dynamic linkers, exported shell functions, .NET profilers, Git's
+/// configuration, and Evermint's own settings.
 #[rustfmt::skip]
 const FORBIDDEN_PREFIXES: &[&str] = &[
     "BASH_FUNC_", "CORECLR_", "COR_", "DYLD_", "EVERMINT_", "GIT_CONFIG", "LD_",

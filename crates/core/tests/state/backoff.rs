@@ -151,7 +151,8 @@ fn readers_shorten_the_pause_to_4_then_16_and_then_30_seconds() {
     let mut pauses = Vec::new();
     for _ in 0..8 {
         mint(&mut w, Some(GrantRefused));
-        // The requests of other replicas' readers arrive too early, and must not shorten it further.
+        // The requests of other replicas' readers arrive too early, and must not shorten it
+        // further.
         read(&mut w);
         read(&mut w);
         pauses.push(due_in(&w) / 1_000);

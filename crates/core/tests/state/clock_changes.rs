@@ -1,4 +1,5 @@
-//! What wrong wall clocks do to things that expire: they deny access for a while, and delete nothing.
+//! What wrong wall clocks do to things that expire: they deny access for a while, and delete
+//! nothing.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! Tests of key rotation in the state machine. A result that was prepared with an older state does not overwrite
-//! newer data.
+//! Tests of key rotation in the state machine. A result that was prepared with an older state does
+//! not overwrite newer data.
 
 #![allow(clippy::unwrap_used, missing_docs, reason = "tests")]
 
@@ -366,7 +366,8 @@ fn every_secret_of_the_state_is_found_and_sealed_anew() {
         };
         w.state.records().map(|(_, bytes)| in_record(bytes)).sum()
     };
-    // One value, two items of material, the token and material of the replaced value, and four keys.
+    // One value, two items of material, the token and material of the replaced value, and four
+    // keys.
     assert_eq!(stored(&w), 10);
     assert_eq!(keys::sealed(&w.state).count(), stored(&w));
 

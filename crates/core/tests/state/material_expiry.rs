@@ -1,4 +1,5 @@
-//! Tests of the expiry of refresh tokens: mints are scheduled before it, and the status shows it and warns.
+//! Tests of the expiry of refresh tokens: mints are scheduled before it, and the status shows it
+//! and warns.
 
 #![allow(clippy::unwrap_used, missing_docs, reason = "tests")]
 
@@ -16,7 +17,8 @@ use crate::support::*;
 const HOUR: u64 = 3_600_000;
 const DAY: u64 = 24 * HOUR;
 
-/// Mints a token that is valid for one hour. The response contains the lifetime of the refresh token.
+/// Mints a token that is valid for one hour. The response contains the lifetime of the refresh
+/// token.
 fn mint(w: &mut World, ticket: u128, refresh_lifetime: Option<u64>, rotates: bool) {
     let claim = w.claim(ticket);
     w.done(claim);

@@ -8,8 +8,8 @@ use evermint_core::secret::Secret;
 
 const LENGTH: usize = 4_096;
 
-/// Drops `value`, and returns whether its bytes are still in the memory of this process. The allocator uses the
-/// first bytes of freed memory itself.
+/// Drops `value`, and returns whether its bytes are still in the memory of this process. The
+/// allocator uses the first bytes of freed memory itself.
 fn is_left<T>(memory: &File, value: T, bytes: fn(&T) -> &[u8]) -> bool {
     let address = bytes(&value)[LENGTH / 2..].as_ptr().addr() as u64;
     let mut found = [0; 64];

@@ -1,4 +1,5 @@
-//! Property tests: all sequences of commands keep the invariants, and replaying a log always gives the same state.
+//! Property tests: all sequences of commands keep the invariants, and replaying a log always gives
+//! the same state.
 
 #![allow(clippy::unwrap_used, missing_docs, reason = "tests")]
 
@@ -26,8 +27,8 @@ use proptest::prelude::*;
 
 use crate::support::*;
 
-/// A step that becomes a command for the current state, so its ticket and generation are often correct, and
-/// sometimes off by one.
+/// A step that becomes a command for the current state, so its ticket and generation are often
+/// correct, and sometimes off by one.
 #[derive(Clone, Debug)]
 enum Step {
     Claim { ticket: u8, off: u8 },
@@ -327,8 +328,8 @@ proptest! {
     // CI runs more cases, with `PROPTEST_CASES`.
     #![proptest_config(ProptestConfig { cases: 40, ..ProptestConfig::default() })]
 
-    /// `World::apply` checks all invariants after every step, and that all changed records were reported. The time
-    /// jumps in both directions, but the state's clock must not go back.
+    /// `World::apply` checks all invariants after every step, and that all changed records were
+    /// reported. The time jumps in both directions, but the state's clock must not go back.
     #[test]
     fn any_history_keeps_the_promises(
         steps in prop::collection::vec((step(), -5_000_i64..120_000), 1..120)

@@ -1,4 +1,5 @@
-//! The `evermint` program of the tests, with failpoints, which pretends to be the next version. Never released.
+//! The `evermint` program of the tests, with failpoints, which pretends to be the next version.
+//! Never released.
 
 fn main() -> std::process::ExitCode {
     evermint::cli::main()

@@ -1,4 +1,5 @@
-//! `evermint cluster …`: adds the commands that work on a data directory to those that call a cluster.
+//! `evermint cluster …`: adds the commands that work on a data directory to those that call a
+//! cluster.
 
 use anyhow::Result;
 use clap::Subcommand;
@@ -8,14 +9,15 @@ use super::recovery::{self, InitArgs, RecoverArgs, RestoreArgs};
 
 #[derive(Debug, Subcommand)]
 pub enum ClusterCommand {
-    /// Create a new cluster of one replica, in an empty data directory. Needed once, before the first `serve`.
+    /// Create a new cluster of one replica, in an empty data directory. Needed once, before the
+    /// first `serve`.
     Init(Box<InitArgs>),
     #[command(flatten)]
     Running(evermint_cli::cluster::ClusterCommand),
     /// Create a new cluster of one replica from a backup, if the old cluster is lost.
     Restore(Box<RestoreArgs>),
-    /// Create a new cluster of one replica from one data directory, if the majority of the replicas is lost
-    /// permanently.
+    /// Create a new cluster of one replica from one data directory, if the majority of the replicas
+    /// is lost permanently.
     Recover(Box<RecoverArgs>),
 }
 

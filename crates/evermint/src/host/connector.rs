@@ -1,4 +1,5 @@
-//! `evermint connector …`: adds `export`, which reads a backup, to the commands that call a cluster.
+//! `evermint connector …`: adds `export`, which reads a backup, to the commands that call a
+//! cluster.
 //!
 //! Each user's connection is stored as a provider with one credential, whose refresh token is the
 //! user's grant. `export` decrypts these tokens and writes one JSON line for each user, so that
@@ -41,8 +42,8 @@ pub(crate) const EXPORT_SETTINGS: [(&str, &str); 2] = [
 pub enum ConnectorCommand {
     #[command(flatten)]
     Running(evermint_cli::connector::ConnectorCommand),
-    /// Export all users' grants from a backup, in the format of `import`. Needs the key-encryption key, but no
-    /// running cluster.
+    /// Export all users' grants from a backup, in the format of `import`. Needs the key-encryption
+    /// key, but no running cluster.
     Export(Box<ExportArgs>),
 }
 
@@ -78,7 +79,8 @@ impl ConnectorCommand {
     }
 }
 
-/// Decrypts the backup with the cluster's key, writes the connector's grants to a new file, and warns of tokens that may be stale.
+/// Decrypts the backup with the cluster's key, writes the connector's grants to a new file, and
+/// warns of tokens that may be stale.
 async fn export(args: ExportArgs, client: &ClientArgs) -> Result<()> {
     let out = args.out.display();
     if args.out.exists() || args.out.as_os_str() == "-" {
@@ -124,7 +126,8 @@ async fn export(args: ExportArgs, client: &ClientArgs) -> Result<()> {
     client.output.show_as(&done, |page| page.line(text))
 }
 
-/// Writes a line for each connection that has a working grant. The file appears only when it is complete.
+/// Writes a line for each connection that has a working grant. The file appears only when it is
+/// complete.
 fn write(state: &State, keyring: &Keyring, connector: &Provider, out: &Path) -> Result<Exported> {
     let directory = out.parent().filter(|parent| !parent.as_os_str().is_empty());
     let file = tempfile::NamedTempFile::new_in(directory.unwrap_or(Path::new(".")))?;
@@ -169,8 +172,9 @@ fn line(
         .granted
         .as_ref()
         .and_then(|granted| granted.account.as_ref());
-    // An imported grant that has never been used here has no time of its last mint. But its keep-alive, the mint that stops an idle
-    // grant from expiring, is due a fixed time after its last use.
+    // An imported grant that has never been used here has no time of its last mint. But its
+    // keep-alive, the mint that stops an idle grant from expiring, is due a fixed time after its
+    // last use.
     let connector = refresh
         .connector()
         .and_then(|id| state.providers.get(&id)?.connector.as_ref());

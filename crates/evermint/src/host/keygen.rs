@@ -1,5 +1,5 @@
-//! `evermint keygen`: creates a key-encryption key (KEK), which protects the keys that encrypt a cluster's secrets. `cluster init`
-//! creates its secret files with the same code.
+//! `evermint keygen`: creates a key-encryption key (KEK), which protects the keys that encrypt a
+//! cluster's secrets. `cluster init` creates its secret files with the same code.
 
 use std::path::{Path, PathBuf};
 
@@ -37,8 +37,8 @@ impl KeygenArgs {
     }
 }
 
-/// New files with 256 random bits each. They are deleted again unless they are kept, so that a command that fails
-/// leaves no key that belongs to no cluster.
+/// New files with 256 random bits each. They are deleted again unless they are kept, so that a
+/// command that fails leaves no key that belongs to no cluster.
 #[derive(Default)]
 pub(crate) struct NewSecrets(Vec<PathBuf>);
 

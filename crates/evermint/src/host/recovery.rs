@@ -1,7 +1,9 @@
-//! `evermint cluster init`, `restore` and `recover`: each prepares the data directory of a new cluster of one replica, which is
-//! empty, or filled from a backup, or filled from a surviving replica's directory.
+//! `evermint cluster init`, `restore` and `recover`: each prepares the data directory of a new
+//! cluster of one replica, which is empty, or filled from a backup, or filled from a surviving
+//! replica's directory.
 //!
-//! These commands work on files and start no server. `new_cluster` does the work; this file has the options and the messages.
+//! These commands work on files and start no server. `new_cluster` does the work; this file has the
+//! options and the messages.
 
 use std::path::{Path, PathBuf};
 
@@ -66,8 +68,8 @@ pub struct RestoreArgs {
 pub struct RecoverArgs {
     /// The remaining data directory. Its replica must not run. The directory is not changed.
     survivor: PathBuf,
-    /// For a migration from release 0.1.0: the data directories of the other replicas. With all of them, no refresh is
-    /// stopped.
+    /// For a migration from release 0.1.0: the data directories of the other replicas. With all of
+    /// them, no refresh is stopped.
     #[arg(value_name = "OTHER")]
     others: Vec<PathBuf>,
     #[command(flatten)]
@@ -125,7 +127,8 @@ async fn verify(settings: &Settings, backup: &Path, out: OutputFormat) -> Result
     out.show_as(&result, |page| page.line(text))
 }
 
-/// Creates a new cluster from one data directory. Data in the format of release 0.1.0 are migrated instead.
+/// Creates a new cluster from one data directory. Data in the format of release 0.1.0 are migrated
+/// instead.
 pub(crate) async fn recover(args: RecoverArgs, out: OutputFormat) -> Result<()> {
     let settings = args.replica.settings()?;
     let format = evermint_replica::check_format(&args.survivor);
@@ -156,9 +159,10 @@ async fn migrate(settings: &Settings, directories: &[PathBuf], out: OutputFormat
     show(settings, &migrated.restarted, out)
 }
 
-/// Shows the new cluster, and the number of credentials whose refresh waits for an operator. Their single-use refresh tokens may
-/// have been spent since the data were written, and presenting one again could revoke its grant. Also warns if the new cluster can
-/// sign identity tokens in the name of the old one.
+/// Shows the new cluster, and the number of credentials whose refresh waits for an operator. Their
+/// single-use refresh tokens may have been spent since the data were written, and presenting one
+/// again could revoke its grant. Also warns if the new cluster can sign identity tokens in the name
+/// of the old one.
 fn show(settings: &Settings, restarted: &Restarted, out: OutputFormat) -> Result<()> {
     let (dir, replica) = (&settings.data_dir, restarted.replica.0);
     if let Some(issuer) = &restarted.issuer {

@@ -1,11 +1,13 @@
 //! The options of `serve` in commands that work on a replica's files.
 //!
-//! Each such command takes [`ServeArgs`](evermint_server::serve::ServeArgs), so that it reads the same flags, variables
-//! and file as the replica. Its help lists only the settings that it usually needs.
+//! Each such command takes [`ServeArgs`](evermint_server::serve::ServeArgs), so that it reads the
+//! same flags, variables and file as the replica. Its help lists only the settings that it usually
+//! needs.
 
 use evermint_server::settings;
 
-/// Gives each setting its environment variable, and hides it unless it is in `shown`, which has names and their help.
+/// Gives each setting its environment variable, and hides it unless it is in `shown`, which has
+/// names and their help.
 pub(crate) fn showing(command: clap::Command, shown: &[(&str, &'static str)]) -> clap::Command {
     command.mut_args(|arg| {
         let arg = settings::describe(arg);

@@ -1,5 +1,6 @@
-//! `evermint support-bundle`: collects the status, settings, metrics and recent audit records of a cluster in a tar archive that
-//! has no secrets. It works as far as it can when the cluster is broken.
+//! `evermint support-bundle`: collects the status, settings, metrics and recent audit records of a
+//! cluster in a tar archive that has no secrets. It works as far as it can when the cluster is
+//! broken.
 
 use std::fs::File;
 use std::io::{self, IsTerminal as _, Write as _};

@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 
 use crate::test_env::{TIMEOUT, TestEnv};
 
-/// An agent whose command prints `ready` and its environment, and ends when its standard input closes.
+/// An agent whose command prints `ready` and its environment, and ends when its standard input
+/// closes.
 struct Agent {
     process: Child,
     input: Option<ChildStdin>,

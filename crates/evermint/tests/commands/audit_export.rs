@@ -1,4 +1,5 @@
-//! Export of audit records to a SIEM: complete, in order, and before the answer if that is required.
+//! Export of audit records to a SIEM: complete, in order, and before the answer if that is
+//! required.
 
 use std::io::{BufRead as _, BufReader};
 use std::os::unix::net::UnixListener;

@@ -1,4 +1,5 @@
-//! One command registers a provider of each built-in type that mints, and its material is never served.
+//! One command registers a provider of each built-in type that mints, and its material is never
+//! served.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
@@ -66,8 +67,8 @@ impl Simulation {
         format!("{}-{}", self.profile, self.strategy)
     }
 
-    /// The arguments of the command that registers a provider, with the usual names of its material. `None` if the
-    /// profile leaves some of it to `provider refresh configure`.
+    /// The arguments of the command that registers a provider, with the usual names of its
+    /// material. `None` if the profile leaves some of it to `provider refresh configure`.
     fn create(&self, pem: &str, token_file: &str) -> Option<Vec<String>> {
         let catalog = evermint_profiles::catalog();
         let profile = catalog.builtin().find(|p| p.id.as_str() == self.profile);

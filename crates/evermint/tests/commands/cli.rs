@@ -1,4 +1,5 @@
-//! The command line: every spelling is accepted, every option has help, and `deploy/` uses existing options.
+//! The command line: every spelling is accepted, every option has help, and `deploy/` uses existing
+//! options.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -237,8 +238,8 @@ fn deployed_command_lines_parse() {
     commands.retain(|command| command[0] != "install");
     assert_eq!(commands.len(), 3);
     commands.iter().for_each(|c| runs(c));
-    // After a disk was replaced, the replica must not start a second cluster: no replica has special
-    // settings.
+    // After a disk was replaced, the replica must not start a second cluster: no replica has
+    // special settings.
     assert!(commands.iter().all(|c| *c == commands[0]), "{commands:?}");
     let probes = lists(&compose, "test: ");
     assert_eq!(probes.len(), 1);
@@ -312,7 +313,8 @@ fn describe(command: &clap::Command, path: &str, page: &mut String) {
     }
 }
 
-/// A table of arguments, or nothing. Options that an earlier command of the `page` explains get a link to it.
+/// A table of arguments, or nothing. Options that an earlier command of the `page` explains get a
+/// link to it.
 fn arguments<'a>(arguments: impl Iterator<Item = &'a clap::Arg>, page: &str) -> String {
     let mut table = String::new();
     let mut shared = std::collections::BTreeMap::<&str, Vec<String>>::new();

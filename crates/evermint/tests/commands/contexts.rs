@@ -187,7 +187,8 @@ async fn a_gateway_and_its_credentials_come_from_one_source() {
     tokio::join!(prod.stop(), staging.stop());
 }
 
-/// How a command comes to the context `prod`, which has the workspace `sales` and the token file `admin`.
+/// How a command comes to the context `prod`, which has the workspace `sales` and the token file
+/// `admin`.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Naming {
     Current,
@@ -205,7 +206,8 @@ enum Address {
     Foreign,
 }
 
-/// The options of one command. The exported workspace is `acme`, and the exported token file is `exported`.
+/// The options of one command. The exported workspace is `acme`, and the exported token file is
+/// `exported`.
 #[derive(Clone, Copy, Debug)]
 struct Given {
     naming: Naming,
@@ -252,7 +254,8 @@ impl Given {
         all
     }
 
-    /// What the table under "Contexts" in docs/reference/settings.md says. `None` if the command is refused.
+    /// What the table under "Contexts" in docs/reference/settings.md says. `None` if the command is
+    /// refused.
     fn documented_target(self) -> Option<Target> {
         let is_foreign = |address| address == Address::Foreign;
         let mut gateway = self.gateway_flag.or(self.gateway_variable);

@@ -26,7 +26,8 @@ fn refused(env: &TestEnv, line: &str, reason: &str) {
     );
 }
 
-/// A test environment whose provider `corp` has the type `openai`, and is attached to the sandbox `box`.
+/// A test environment whose provider `corp` has the type `openai`, and is attached to the sandbox
+/// `box`.
 async fn site_with_provider(options: &str) -> TestEnv {
     let env = TestEnv::start().await;
     run_ok(
@@ -38,7 +39,8 @@ async fn site_with_provider(options: &str) -> TestEnv {
     env
 }
 
-/// Whether the vendor gets a credential of `corp`. The listed destinations and the bundle have to agree.
+/// Whether the vendor gets a credential of `corp`. The listed destinations and the bundle have to
+/// agree.
 #[track_caller]
 fn vendor_gets(env: &TestEnv, key: &str) -> bool {
     let has_vendor = |credentials: &Value, field: &str| {

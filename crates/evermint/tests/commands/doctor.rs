@@ -227,8 +227,8 @@ async fn a_further_gateway_that_does_not_respond_is_a_warning() {
     assert_eq!(found.unwrap()["level"], "warning");
 }
 
-/// An issuer of identity tokens. It answers 404 until `serves` is set, and like kube-apiserver, it refuses requests for its
-/// keys that do not accept `application/jwk-set+json`.
+/// An issuer of identity tokens. It answers 404 until `serves` is set, and like kube-apiserver, it
+/// refuses requests for its keys that do not accept `application/jwk-set+json`.
 fn platform(serves: Arc<AtomicBool>) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());

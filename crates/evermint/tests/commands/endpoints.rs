@@ -1,5 +1,5 @@
-//! Token endpoints that operators may use without an entry in the replicas' configuration: only those of
-//! built-in profiles and of the platform's profiles.
+//! Token endpoints that operators may use without an entry in the replicas' configuration: only
+//! those of built-in profiles and of the platform's profiles.
 
 use crate::test_env::{CommandResult, TestEnv};
 

@@ -1,4 +1,5 @@
-//! Secrets, keys, certificates, settings and profiles, in the forms in which people get and save them.
+//! Secrets, keys, certificates, settings and profiles, in the forms in which people get and save
+//! them.
 
 use std::fs;
 use std::path::Path;
@@ -89,8 +90,8 @@ fn jwk(dir: &Path) -> Value {
     jwk
 }
 
-/// An issuer that takes only assertions for `audience` by the key `key-1` of the client `app`, as in
-/// <https://developer.okta.com/docs/guides/implement-oauth-for-okta-serviceapp/main/>.
+/// An issuer that takes only assertions for `audience` by the key `key-1` of the client `app`, as
+/// in <https://developer.okta.com/docs/guides/implement-oauth-for-okta-serviceapp/main/>.
 fn issuer_for(audience: &'static str, public: &str) -> EndpointOverride {
     let key = DecodingKey::from_rsa_pem(public.as_bytes()).unwrap();
     let mut rules = Validation::new(Algorithm::RS256);

@@ -1,5 +1,6 @@
-//! Runs the commands of docs/getting-started.md as they are written. The environment sets free ports,
-//! and the test issuer in place of Google's token endpoint. Those that call a model are left to `test_manual.py`.
+//! Runs the commands of docs/getting-started.md as they are written. The environment sets free
+//! ports, and the test issuer in place of Google's token endpoint. Those that call a model are left
+//! to `test_manual.py`.
 
 mod cloud_login;
 mod personal;

@@ -1,4 +1,5 @@
-//! Repeated and mistaken commands against an issuer that revokes a grant when a refresh token is used twice.
+//! Repeated and mistaken commands against an issuer that revokes a grant when a refresh token is
+//! used twice.
 
 use std::time::Duration;
 

@@ -222,7 +222,8 @@ async fn a_workspace_uses_only_the_commands_and_token_files_that_are_for_it() {
             configure(caller, workspace, "oauth2-client-credentials", &assertion),
         ] {
             let what = format!("{caller} {command} {directory}: {ran:#?}");
-            // The issuer takes no assertions from this client, so the trial of an allowed file fails there.
+            // The issuer takes no assertions from this client, so the trial of an allowed file
+            // fails there.
             let is_used = ran.code == Some(0) || ran.out.contains("invalid_client");
             assert_eq!(is_used, is_allowed, "{what}");
             let refused = ["does not exist", "must be below"];

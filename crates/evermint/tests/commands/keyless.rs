@@ -10,7 +10,8 @@ const SESSION: &str = "<AssumeRoleResponse><AssumeRoleResult><Credentials><Acces
     <SecretAccessKey>secret-NAME</SecretAccessKey><SessionToken>token-NAME</SessionToken>\
     <Expiration>2099-01-01T00:00:00Z</Expiration></Credentials></AssumeRoleResult></AssumeRoleResponse>";
 
-/// A replica with both identities. The endpoints of the clouds lead to a mock that only knows AWS's `AssumeRole`.
+/// A replica with both identities. The endpoints of the clouds lead to a mock that only knows AWS's
+/// `AssumeRole`.
 async fn start() -> TestEnv {
     let cloud = Cloud::start(|request| {
         let name = if request.contains("Policy=") {

@@ -1,7 +1,10 @@
-//! Strict mocks of model APIs under their real host names, behind an HTTP proxy on loopback. Each rule names its source.
+//! Strict mocks of model APIs under their real host names, behind an HTTP proxy on loopback. Each
+//! rule names its source.
 //!
-//! * [sdk]: `_cloud_clients/vertex/_client.py` and `types/message_create_params.py` of Anthropic's Python SDK 2.25.0.
-//! * [litellm]: LiteLLM 1.114.2: its model table, `anthropic_beta_headers_config.json`, and `llms/watsonx`.
+//! * [sdk]: `_cloud_clients/vertex/_client.py` and `types/message_create_params.py` of Anthropic's
+//!   Python SDK 2.25.0.
+//! * [litellm]: LiteLLM 1.114.2: its model table, `anthropic_beta_headers_config.json`, and
+//!   `llms/watsonx`.
 //! * [genai]: `models.py` and `_transformers.py` of google-genai 3.12.0.
 
 use std::collections::BTreeMap;
@@ -32,7 +35,8 @@ const HOSTS: [&str; 10] = [
 /// The static credential of the APIs other than Vertex AI.
 pub(crate) const KEY: &str = "the-static-key";
 
-/// Models and their limits of output tokens. Those with the lower one have neither adaptive thinking nor effort. [litellm]
+/// Models and their limits of output tokens. Those with the lower one have neither adaptive
+/// thinking nor effort. [litellm]
 const CLAUDE: [(&str, u64); 3] = [
     ("claude-sonnet-5-5", 128_000),
     ("claude-haiku-5-5", 128_000),
@@ -48,8 +52,8 @@ const BETAS: [&str; 5] = [
     "interleaved-thinking-2025-05-14",
     "tool-search-tool-2025-10-19",
 ];
-/// The members of [sdk] that Vertex AI takes; `model` is in the path. It has refused `context_management`
-/// (github.com/anthropics/claude-code/issues/21612).
+/// The members of [sdk] that Vertex AI takes; `model` is in the path. It has refused
+/// `context_management` (github.com/anthropics/claude-code/issues/21612).
 const MEMBERS: &str = "anthropic_version max_tokens messages metadata output_config stop_sequences stream system thinking tool_choice tools";
 
 /// A request, and the status of its answer.
@@ -230,8 +234,9 @@ fn answer(call: &Call, issuer: &Handle, needs_quota_project: bool) -> Answer {
     }
 }
 
-/// Both forms of Azure's API, as `lib/azure.py` of OpenAI's SDK builds them. Responses needs a version from 2025-03 on
-/// (github.com/Aider-AI/aider/issues/4029), and transcriptions need a deployment (github.com/vercel/ai/pull/7985).
+/// Both forms of Azure's API, as `lib/azure.py` of OpenAI's SDK builds them. Responses needs a
+/// version from 2025-03 on (github.com/Aider-AI/aider/issues/4029), and transcriptions need a
+/// deployment (github.com/vercel/ai/pull/7985).
 fn azure(call: &Call) -> Option<Answer> {
     let model = call.body["model"].as_str().unwrap_or("");
     let (model, rest) = match call.path.split_once("?api-version=") {
@@ -268,7 +273,8 @@ fn openai(call: &Call, rest: &str, model: &str) -> Answer {
     }
 }
 
-/// The chat API needs a version, `model_id` and a project; the gateway has only registered models. [litellm]
+/// The chat API needs a version, `model_id` and a project; the gateway has only registered models.
+/// [litellm]
 fn watsonx(call: &Call) -> Answer {
     let model = call.body["model_id"].as_str().unwrap_or("");
     let (path, query) = call.path.split_once('?').unwrap_or((&call.path, ""));

@@ -1,4 +1,5 @@
-//! Profiles in the forms that OpenShell publishes: each one can be imported, and mints if its strategy exists here.
+//! Profiles in the forms that OpenShell publishes: each one can be imported, and mints if its
+//! strategy exists here.
 
 use crate::registration::Cloud;
 use crate::test_env::TestEnv;

@@ -228,7 +228,8 @@ fn a_cluster_that_starts_empty_keeps_and_reports_the_backups_of_the_lost_one() {
         "{told}"
     );
 
-    // A replica reports only its own files, so `doctor` has to ask each gateway, also after one that is down.
+    // A replica reports only its own files, so `doctor` has to ask each gateway, also after one
+    // that is down.
     let other = Host::new();
     other.run("evermint cluster init --data-dir other --kek-out kek");
     let _other = other.serve("--data-dir other");

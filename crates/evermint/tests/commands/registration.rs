@@ -296,8 +296,8 @@ async fn a_long_lived_secret_is_served_only_if_that_is_asked_for() {
     env.stop().await;
 }
 
-/// The Azure CLI writes a certificate and its private key into one file, and users give that file for the
-/// certificate.
+/// The Azure CLI writes a certificate and its private key into one file, and users give that file
+/// for the certificate.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_private_key_beside_a_certificate_is_never_stored_in_clear_text() {
     let env = Cloud::test_env().await;

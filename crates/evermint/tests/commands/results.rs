@@ -1,4 +1,5 @@
-//! The output and the exit status of a command are true for each object, also when a script repeats the command.
+//! The output and the exit status of a command are true for each object, also when a script repeats
+//! the command.
 
 use evermint_issuer::{Client, Fault, Mode};
 use serde_json::Value;

@@ -1,4 +1,5 @@
-//! Routes from `inference set` to the answer of a model, with the built-in profiles and [strict mocks](crate::model_apis).
+//! Routes from `inference set` to the answer of a model, with the built-in profiles and
+//! [strict mocks](crate::model_apis).
 
 use std::net::Ipv4Addr;
 
@@ -23,7 +24,8 @@ const PROJECT: &str = "00000000-0000-4000-8000-000000000001";
 const MESSAGES: &str = "/v1/messages";
 const CHAT: &str = "/v1/chat/completions";
 
-/// Sends what `Anthropic().messages.create(…)` of Anthropic's SDK 2.25.0 sends, with the standard library alone.
+/// Sends what `Anthropic().messages.create(…)` of Anthropic's SDK 2.25.0 sends, with the standard
+/// library alone.
 const AGENT_PY: &str = r#"
 import json, os, urllib.request
 body = {"model": "any", "max_tokens": 100, "messages": [{"role": "user", "content": "Say hello."}]}
@@ -71,8 +73,8 @@ impl Operator {
         done
     }
 
-    /// Creates a workspace with these providers, each with routes to its models, and starts an agent that has them all.
-    /// The first route is the default one.
+    /// Creates a workspace with these providers, each with routes to its models, and starts an
+    /// agent that has them all. The first route is the default one.
     async fn agent(&self, workspace: &str, providers: &[(&str, &[&str])]) -> Program {
         let mut script = format!("export EVERMINT_WORKSPACE={workspace}\n");
         let (mut sandbox, mut name) = ("evermint sandbox create s".to_owned(), String::new());
@@ -156,7 +158,8 @@ impl Program {
 async fn the_commands_of_the_readme_end_with_the_answer_of_claude() {
     let operator = Operator::start().await;
     operator.env.write("agent.py", AGENT_PY);
-    // The test environment has its own replica, and `cargo test` needs no bubblewrap. `.ci/run` also runs the example unchanged.
+    // The test environment has its own replica, and `cargo test` needs no bubblewrap. `.ci/run`
+    // also runs the example unchanged.
     let commands = blocks(README, "Example: Vertex AI")
         .concat()
         .replace("evermint up\n", "")

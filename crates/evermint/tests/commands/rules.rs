@@ -1,4 +1,5 @@
-//! Rules and the record of calls, from the operator's command to the API; and `agent run` with a sandbox of its own.
+//! Rules and the record of calls, from the operator's command to the API; and `agent run` with a
+//! sandbox of its own.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader};
@@ -9,7 +10,8 @@ use serde_json::{Value, json};
 
 use crate::test_env::TestEnv;
 
-/// A test environment with a provider `crm`, whose API answers everything. Returns the URL of the API.
+/// A test environment with a provider `crm`, whose API answers everything. Returns the URL of the
+/// API.
 async fn test_env(endpoint: &str) -> (TestEnv, String) {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();

@@ -44,7 +44,8 @@ fn status(env: &TestEnv, name: &str) -> Value {
     env.json(&["provider", "refresh", "status", name])["refreshes"][0].clone()
 }
 
-/// Creates a client of a provider, and returns the remaining seconds that the token endpoint tells it.
+/// Creates a client of a provider, and returns the remaining seconds that the token endpoint tells
+/// it.
 async fn expires_in(env: &TestEnv, provider: &str, more: &[&str]) -> u64 {
     let option = format!("--provider={provider}");
     let created = env.json(&[&["client", "create", provider, &option], more].concat());
@@ -62,7 +63,8 @@ async fn expires_in(env: &TestEnv, provider: &str, more: &[&str]) -> u64 {
     answer["expires_in"].as_u64().expect(&body)
 }
 
-/// GitLab revokes the access token with each refresh (its page "OAuth 2.0 identity provider API"); Linear does not.
+/// GitLab revokes the access token with each refresh (its page "OAuth 2.0 identity provider API");
+/// Linear does not.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_token_that_the_next_mint_revokes_is_told_to_end_at_that_mint() {
     let env = playing(&[

@@ -1,5 +1,5 @@
-//! The settings of a replica: the documented file contains the defaults, and the priority of sources is
-//! right.
+//! The settings of a replica: the documented file contains the defaults, and the priority of
+//! sources is right.
 
 use std::collections::BTreeSet;
 use std::path::Path;

@@ -37,12 +37,14 @@ pub(crate) struct CommandResult {
 }
 
 impl TestEnv {
-    /// Starts a test environment whose issuer has a client `crm` with the secret `crm-secret` and the scopes `a` and `b`. Its replica requires the admin token.
+    /// Starts a test environment whose issuer has a client `crm` with the secret `crm-secret` and
+    /// the scopes `a` and `b`. Its replica requires the admin token.
     pub(crate) async fn start() -> Self {
         Self::start_with(Some(ADMIN_TOKEN), |_, _| ()).await
     }
 
-    /// Starts a test environment with changed settings of the replica; one with TLS need not serve yet.
+    /// Starts a test environment with changed settings of the replica; one with TLS need not serve
+    /// yet.
     pub(crate) async fn start_without_auth(change: impl FnOnce(&Path, &mut Settings)) -> Self {
         Self::start_with(None, change).await
     }
@@ -192,7 +194,8 @@ impl TestEnv {
     }
 }
 
-/// Starts a replica in this process, with the same metadata overrides as the harness gives to a child process.
+/// Starts a replica in this process, with the same metadata overrides as the harness gives to a
+/// child process.
 pub(crate) async fn start_replica(settings: Settings) -> anyhow::Result<RunningReplica> {
     let host = launch::METADATA_OVERRIDES.map(|(name, value)| (name.to_owned(), value.to_owned()));
     let starting = Box::pin(RunningReplica::start_on(

@@ -1,6 +1,7 @@
 //! The API for other parts of this process, such as the console, without a network in between.
 //!
-//! These calls pass the same middleware as all others, so authentication, roles, limits and the audit trail apply.
+//! These calls pass the same middleware as all others, so authentication, roles, limits and the
+//! audit trail apply.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -123,11 +124,12 @@ impl LocalApi {
             .await?)
     }
 
-    /// Logs in the user of an ID token, which the OpenID provider issued to the client `client_id` for the login with
-    /// this `nonce`. The login ends with the token.
+    /// Logs in the user of an ID token, which the OpenID provider issued to the client `client_id`
+    /// for the login with this `nonce`. The login ends with the token.
     ///
     /// # Errors
-    /// `UNAVAILABLE` before the server runs, or without the keys of the provider; `UNAUTHENTICATED`.
+    /// `UNAVAILABLE` before the server runs, or without the keys of the provider;
+    /// `UNAUTHENTICATED`.
     pub async fn log_in(
         &self,
         id_token: &Secret,

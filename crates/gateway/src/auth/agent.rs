@@ -1,7 +1,7 @@
 //! Identifies a shared agent that calls on behalf of a sandbox.
 //!
-//! The bearer token is the sandbox's secret, and the agent's own credentials are in two more headers. Neither is enough
-//! without the other.
+//! The bearer token is the sandbox's secret, and the agent's own credentials are in two more
+//! headers. Neither is enough without the other.
 
 use axum::http::HeaderMap;
 use evermint_core::provider::SANDBOX_SECRET_PREFIX;
@@ -32,12 +32,12 @@ impl Credentials {
 }
 
 impl Authenticator {
-    /// Identifies the sandbox for which an agent calls. A wrong secret is not the agent's fault, so it does not count as a
-    /// failed login of its address.
+    /// Identifies the sandbox for which an agent calls. A wrong secret is not the agent's fault, so
+    /// it does not count as a failed login of its address.
     ///
     /// # Errors
-    /// `PERMISSION_DENIED` for the agent's login; `UNAUTHENTICATED` for the secret; `INVALID_ARGUMENT` for the prefix
-    /// of a secret alone, by which an agent tests its login.
+    /// `PERMISSION_DENIED` for the agent's login; `UNAUTHENTICATED` for the secret;
+    /// `INVALID_ARGUMENT` for the prefix of a secret alone, by which an agent tests its login.
     pub(crate) async fn identify_through_agent(
         &self,
         connection: &Credentials,
@@ -71,7 +71,8 @@ impl Authenticator {
         Ok(caller)
     }
 
-    /// Identifies an agent that calls on its own behalf. Any other caller is identified as usual, and the policy refuses it.
+    /// Identifies an agent that calls on its own behalf. Any other caller is identified as usual,
+    /// and the policy refuses it.
     pub(crate) async fn identify_agent(
         &self,
         connection: &Credentials,
@@ -100,7 +101,8 @@ impl Authenticator {
         Ok(verified.map(|(id, epoch)| SandboxClaims::from_secret(id, epoch, salt, agent)))
     }
 
-    /// Checks the agent's own credentials. `None` if it sent none and the replica has no authentication.
+    /// Checks the agent's own credentials. `None` if it sent none and the replica has no
+    /// authentication.
     async fn authenticate_agent(
         &self,
         connection: &Credentials,

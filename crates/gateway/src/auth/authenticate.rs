@@ -38,7 +38,8 @@ pub(crate) struct Credentials {
     pub(crate) certificates: Option<Arc<Vec<CertificateDer<'static>>>>,
     /// The client's address.
     pub(crate) address: Option<IpAddr>,
-    /// The host name in a request without TLS, unless it is an IP address or `localhost`. It is checked against DNS rebinding.
+    /// The host name in a request without TLS, unless it is an IP address or `localhost`. It is
+    /// checked against DNS rebinding.
     pub(crate) dns_name: Option<String>,
 }
 
@@ -49,7 +50,8 @@ impl Credentials {
         header.as_bytes().strip_prefix(b"Bearer ")
     }
 
-    /// The bearer token, if it claims to come from an OpenID provider or a platform, and not from this cluster.
+    /// The bearer token, if it claims to come from an OpenID provider or a platform, and not from
+    /// this cluster.
     pub(crate) fn external_token(&self) -> Option<&[u8]> {
         let token = self.bearer()?;
         (issuer_of(token)? != sandbox_token::ISSUER_AND_AUDIENCE).then_some(token)
@@ -142,8 +144,8 @@ impl Authenticator {
         identified
     }
 
-    /// Identifies the caller without throttling. A token takes precedence over the connection's certificate, so an invalid
-    /// token is refused even if the certificate is valid.
+    /// Identifies the caller without throttling. A token takes precedence over the connection's
+    /// certificate, so an invalid token is refused even if the certificate is valid.
     async fn check(&self, credentials: &Credentials, wanted: &Wanted) -> Result<Caller, Error> {
         if let Some(operator) = &credentials.operator {
             let caller = Caller::Operator(Arc::clone(operator));
@@ -196,9 +198,11 @@ impl Authenticator {
             .await
     }
 
-    /// Identifies an operator or a workload by the token of an external issuer, which may issue tokens to both.
+    /// Identifies an operator or a workload by the token of an external issuer, which may issue
+    /// tokens to both.
     ///
-    /// The replica's OIDC settings are tried first, so that no identity rule can take access away from an operator.
+    /// The replica's OIDC settings are tried first, so that no identity rule can take access away
+    /// from an operator.
     async fn check_external(
         &self,
         token: &[u8],
@@ -240,7 +244,8 @@ impl Authenticator {
             .unwrap_or(Caller::Operator(operator)))
     }
 
-    /// Identifies a workload. Before a client is refused, the replica catches up with the leader: it may be new.
+    /// Identifies a workload. Before a client is refused, the replica catches up with the leader:
+    /// it may be new.
     async fn check_workload(
         &self,
         token: &[u8],
@@ -259,15 +264,17 @@ impl Authenticator {
             self.replica.catch_up_if_possible().await?;
             found = identify().await;
         } else if is_refused && wanted.purpose == Purpose::Bundle {
-            // A refusal ends the access of a running program, so only a replica that has caught up may refuse.
+            // A refusal ends the access of a running program, so only a replica that has caught up
+            // may refuse.
             self.replica.catch_up().await?;
             found = identify().await;
         }
         found
     }
 
-    /// Admits a caller of a replica without authentication. A web page can let its own host name lead to this machine
-    /// (DNS rebinding), so the only DNS names allowed are those that the replicas advertise.
+    /// Admits a caller of a replica without authentication. A web page can let its own host name
+    /// lead to this machine (DNS rebinding), so the only DNS names allowed are those that the
+    /// replicas advertise.
     pub(super) fn anyone(&self, credentials: &Credentials) -> Result<Caller, Error> {
         let is_advertised = |name: &str| {
             let state = self.replica.latest();
@@ -320,10 +327,11 @@ impl Authenticator {
     }
 }
 
-/// Decides which identity rules apply to a token that also identifies an operator. `None` if none do.
+/// Decides which identity rules apply to a token that also identifies an operator. `None` if none
+/// do.
 ///
-/// An operator with a role is matched only against the rules of the workspace whose tokens it asks for, and only if its
-/// role does not already allow reading them.
+/// An operator with a role is matched only against the rules of the workspace whose tokens it asks
+/// for, and only if its role does not already allow reading them.
 fn as_workload(operator: &Operator, wanted: &Wanted) -> Option<Wanted> {
     if wanted.purpose == Purpose::Other {
         return None;

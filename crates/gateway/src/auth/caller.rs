@@ -21,7 +21,8 @@ use crate::auth::sandbox_token::{SandboxClaims, TokenError};
 use crate::error::{self, Error};
 use crate::reason::Reason;
 
-/// How often a stream or a wait checks that its login was not revoked. Thousands of watches wake at this interval.
+/// How often a stream or a wait checks that its login was not revoked. Thousands of watches wake at
+/// this interval.
 const LOGIN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// An authenticated caller.
@@ -54,7 +55,8 @@ impl fmt::Display for Caller {
 pub struct Operator {
     /// The name, unique for each authentication method.
     pub subject: String,
-    /// A name that people recognize, for the audit trail. Empty if there is none, or the subject is that name.
+    /// A name that people recognize, for the audit trail. Empty if there is none, or the subject is
+    /// that name.
     pub display_name: String,
     /// How it authenticated.
     pub method: AuthMethod,
@@ -105,12 +107,12 @@ impl Operator {
 }
 
 impl Caller {
-    /// Checks that the caller's token or certificate is still valid, and returns for how long; `None`
-    /// means without end. Streams repeat this check, so that none outlives the credentials that
-    /// opened it.
+    /// Checks that the caller's token or certificate is still valid, and returns for how long;
+    /// `None` means without end. Streams repeat this check, so that none outlives the credentials
+    /// that opened it.
     ///
-    /// Sandbox tokens expire by the corrected cluster clock, credentials of operators by the wall clocks of
-    /// a majority.
+    /// Sandbox tokens expire by the corrected cluster clock, credentials of operators by the wall
+    /// clocks of a majority.
     ///
     /// # Errors
     /// `UNAUTHENTICATED`.
@@ -122,8 +124,9 @@ impl Caller {
                 claims.check(&state, now)?;
                 match claims.agent {
                     Some((client, proof)) => match proof.remaining(client, view) {
-                        // Only one secret of the agent was retired. A revocation would end the sandbox's access, whereas an
-                        // expiry makes the agent reconnect with its current secret.
+                        // Only one secret of the agent was retired. A revocation would end the
+                        // sandbox's access, whereas an expiry makes the agent reconnect with its
+                        // current secret.
                         Err(TokenError::Revoked) if state.clients.contains_key(&client) => {
                             Some(Duration::ZERO)
                         }
@@ -224,8 +227,8 @@ impl Call {
         }
     }
 
-    /// Returns a permit for a client or a sandbox, which needs no role. The calling operation has to restrict it to its own
-    /// objects.
+    /// Returns a permit for a client or a sandbox, which needs no role. The calling operation has
+    /// to restrict it to its own objects.
     pub(crate) fn permit_own(&self) -> Result<Permit, Error> {
         match &self.caller {
             Caller::Client(_) | Caller::Sandbox(_) => Ok(self.permit()),
@@ -240,7 +243,8 @@ impl Call {
     }
 }
 
-/// The error for an OAuth client that calls a method of the gRPC API other than those about its connector.
+/// The error for an OAuth client that calls a method of the gRPC API other than those about its
+/// connector.
 pub(crate) fn client_denied() -> Error {
     error::denied("an OAuth client may read its tokens, and nothing else")
 }

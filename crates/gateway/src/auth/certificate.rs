@@ -27,8 +27,8 @@ impl Thumbprint {
     }
 }
 
-/// The names in a certificate, and its expiry. Each name has its kind as a prefix: `uri:`, `dns:` and
-/// `email:` from the subject alternative name, `cn:`, `ou:` and `o:` from the subject.
+/// The names in a certificate, and its expiry. Each name has its kind as a prefix: `uri:`, `dns:`
+/// and `email:` from the subject alternative name, `cn:`, `ou:` and `o:` from the subject.
 pub(crate) fn read(der: &[u8]) -> Option<(Vec<String>, CalendarMs)> {
     let (rest, certificate) = X509Certificate::from_der(der).ok()?;
     if !rest.is_empty() {

@@ -1,5 +1,5 @@
-//! Identifies OAuth clients: by a secret, a signed token, a certificate, or the identity token of their
-//! platform.
+//! Identifies OAuth clients: by a secret, a signed token, a certificate, or the identity token of
+//! their platform.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -69,7 +69,8 @@ impl Authenticator {
         }
     }
 
-    /// Before a client is refused, the replica catches up with the leader: the client or its secret may be new.
+    /// Before a client is refused, the replica catches up with the leader: the client or its secret
+    /// may be new.
     async fn check_client(
         &self,
         login: &ClientLogin,
@@ -106,7 +107,8 @@ impl Authenticator {
                 (client, self.certificate_proof(client, connection))
             }
             ClientLogin::Assertion { id, token } => {
-                // The token is either signed by the named client, or an identity token of its platform.
+                // The token is either signed by the named client, or an identity token of its
+                // platform.
                 let named = id.clone();
                 let named = named.or_else(|| identity_token::unverified(token.expose(), "sub"));
                 let client = named.and_then(|id| find(&state, &id));
@@ -178,9 +180,9 @@ fn find<'a>(state: &'a State, id: &str) -> Option<&'a Arc<OAuthClient>> {
     state.clients.get(&id.parse::<ClientId>().ok()?)
 }
 
-/// The audiences of tokens for this cluster: the address of each replica, and its token endpoint. The
-/// `host` header of a request is not one of them, because the client of another server could choose
-/// it.
+/// The audiences of tokens for this cluster: the address of each replica, and its token endpoint.
+/// The `host` header of a request is not one of them, because the client of another server could
+/// choose it.
 fn own_addresses(state: &State) -> Vec<String> {
     let addresses = state.replicas.values().map(|replica| &replica.api_address);
     let addresses = addresses.map(|address| address.trim_end_matches('/'));

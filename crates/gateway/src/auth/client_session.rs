@@ -30,8 +30,8 @@ pub(crate) enum Proof {
     Secret(AuditDigest),
     /// A certificate or an identity token that expires at this date.
     Until(CalendarMs),
-    /// A JWT that the client signed (`private_key_jwt`). It is valid once, so the operation that serves the request has to
-    /// record its use.
+    /// A JWT that the client signed (`private_key_jwt`). It is valid once, so the operation that
+    /// serves the request has to record its use.
     Assertion(Assertion),
 }
 

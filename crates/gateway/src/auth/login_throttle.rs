@@ -1,8 +1,9 @@
 //! Counts failed logins for each address, and delays refusals, so that guessing tokens is slow.
 //!
-//! A token is always checked at once, so valid clients behind an address with many failures (a load balancer,
-//! a NAT) are not affected. The refusal of an invalid token waits, one at a time for all such addresses. If
-//! too many refusals wait, further ones are `RESOURCE_EXHAUSTED` with a time to retry.
+//! A token is always checked at once, so valid clients behind an address with many failures (a load
+//! balancer, a NAT) are not affected. The refusal of an invalid token waits, one at a time for all
+//! such addresses. If too many refusals wait, further ones are `RESOURCE_EXHAUSTED` with a time to
+//! retry.
 
 use std::net::IpAddr;
 use std::num::NonZeroU32;

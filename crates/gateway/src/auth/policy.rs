@@ -77,8 +77,8 @@ impl MethodPolicy {
         self.path.starts_with("/grpc.reflection.")
     }
 
-    /// Whether the response is a stream that the middleware has to end when the caller's login does. A watch of a bundle
-    /// checks that itself.
+    /// Whether the response is a stream that the middleware has to end when the caller's login
+    /// does. A watch of a bundle checks that itself.
     pub(crate) fn is_plain_stream(&self) -> bool {
         self.is_interactive() || self.path == "/evermint.v1.Cluster/Backup"
     }
@@ -140,7 +140,8 @@ pub(crate) fn check(method: &MethodPolicy, caller: &Caller) -> Result<(), Error>
 }
 
 impl Caller {
-    /// Whether the caller may call the method at `path` about a workspace; `None` stands for all of them.
+    /// Whether the caller may call the method at `path` about a workspace; `None` stands for all of
+    /// them.
     pub fn may(&self, path: &str, workspace: Option<&Workspace>) -> bool {
         let Some(method) = method(path) else {
             return false;

@@ -18,7 +18,8 @@ pub enum Role {
     Known,
     /// Reads everything except secrets.
     Reader,
-    /// Changes providers and their refreshes. Never reads live tokens, and does not decide where they are sent.
+    /// Changes providers and their refreshes. Never reads live tokens, and does not decide where
+    /// they are sent.
     Maintainer,
     /// Changes the objects of a workspace, and reads live tokens through its sandboxes.
     Editor,

@@ -1,7 +1,8 @@
 //! Adds the access rules of profiles, attachments and routes to a bundle.
 //!
-//! The agent enforces these rules, and an older agent would ignore them. A token that rules apply to is therefore moved to
-//! a field that such an agent does not know (`restricted_token` or `confined_token`), and it sees the token as unavailable.
+//! The agent enforces these rules, and an older agent would ignore them. A token that rules apply
+//! to is therefore moved to a field that such an agent does not know (`restricted_token` or
+//! `confined_token`), and it sees the token as unavailable.
 
 use evermint_core::access::{AccessRules, RequestPattern};
 use evermint_core::bundle::{AttachedInput, Inputs};
@@ -18,8 +19,8 @@ pub(crate) const RESTRICTED: &str = "the provider has rules, or the sandbox has 
 
 const LIMITS_HOSTS: &str = "the sandbox has a list of allowed hosts";
 
-/// Whether only a reader that enforces rules may use the tokens of a provider. Rules of profiles do not count: readers
-/// of release 0.1.1 use providers with such profiles.
+/// Whether only a reader that enforces rules may use the tokens of a provider. Rules of profiles do
+/// not count: readers of release 0.1.1 use providers with such profiles.
 pub(crate) fn is_restricted(state: &State, sandbox: SandboxId, provider: ProviderId) -> bool {
     let Some(sandbox) = state.sandboxes.get(&sandbox) else {
         return false;
@@ -90,7 +91,8 @@ pub(super) fn add(bundle: &mut v1::Bundle, inputs: &Inputs, catalog: &Catalog) {
     }
 }
 
-/// Withholds tokens from readers that would ignore the sandbox's allowed hosts, or the way to a route's gateway.
+/// Withholds tokens from readers that would ignore the sandbox's allowed hosts, or the way to a
+/// route's gateway.
 pub(super) fn withhold_from_older_agents(bundle: &mut v1::Bundle, inputs: &Inputs) {
     let hosts = inputs.sandbox.allowed_hosts.iter();
     bundle.allowed_hosts = hosts.map(ToString::to_string).collect();
@@ -132,8 +134,8 @@ pub(super) fn withhold_from_older_agents(bundle: &mut v1::Bundle, inputs: &Input
     }
 }
 
-/// The rules of a profile's endpoints: one set per host and port, including those without rules. Empty if no endpoint has
-/// any.
+/// The rules of a profile's endpoints: one set per host and port, including those without rules.
+/// Empty if no endpoint has any.
 fn endpoints(profile: &Profile, provider: &Provider) -> Vec<v1::RuleSet> {
     let mut sets = Vec::new();
     if profile.endpoints.iter().all(|e| e.policy.is_empty()) {

@@ -1,7 +1,8 @@
-//! Builds the bundle of a sandbox: decrypts the values and encodes the message once for all readers.
+//! Builds the bundle of a sandbox: decrypts the values and encodes the message once for all
+//! readers.
 //!
-//! A credential that has expired, has no value yet or cannot be decrypted is replaced by a reason. The
-//! others are served anyway.
+//! A credential that has expired, has no value yet or cannot be decrypted is replaced by a reason.
+//! The others are served anyway.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -90,7 +91,8 @@ const NOT_CONNECTED: &str = "the user has not connected; `evermint connector lin
 const GRANT_ENDED: &str =
     "the user's grant has expired or was revoked; `evermint connector link` creates a link";
 
-/// The credentials of a bundle. Each one that is not served comes with the reason, and with what to do about it.
+/// The credentials of a bundle. Each one that is not served comes with the reason, and with what to
+/// do about it.
 fn with_reasons(
     inputs: &Inputs,
     now: UnixMs,
@@ -179,7 +181,8 @@ pub(crate) fn build(
     bundle.generation = inputs.generation.0;
     bundle.revision.clone_from(&revision);
     bundle.environment_revision = environment_revision;
-    // The user never changes, so it is left out of the revision, which has to be the same in every release.
+    // The user never changes, so it is left out of the revision, which has to be the same in every
+    // release.
     if let Some(user) = &inputs.sandbox.user {
         bundle.user = user.to_string();
     }

@@ -1,9 +1,9 @@
 //! Caches encoded bundles: each one is built once for every change, and shared by all readers.
 //!
 //! Every read compares the cached bundle with the newest state and the cluster clock, which takes
-//! microseconds, and builds it again if they differ. So a reader never gets an expired value, nor less
-//! than this replica has applied. [`follow`](BundleCache::follow) pushes new bundles to watchers, after
-//! changes and at expiry, and removes outdated bundles that nobody watches.
+//! microseconds, and builds it again if they differ. So a reader never gets an expired value, nor
+//! less than this replica has applied. [`follow`](BundleCache::follow) pushes new bundles to
+//! watchers, after changes and at expiry, and removes outdated bundles that nobody watches.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
@@ -31,8 +31,8 @@ const CHANGES_MAX: usize = 1024;
 /// Number of bundles after which the task yields.
 const YIELD_EVERY: usize = 64;
 
-/// How far the clock may seem to go back before that counts as a clock change. Threads read it at slightly different
-/// moments.
+/// How far the clock may seem to go back before that counts as a clock change. Threads read it at
+/// slightly different moments.
 const CLOCK_TOLERANCE: Duration = Duration::from_secs(1);
 
 /// The bundles of one replica.
@@ -69,7 +69,8 @@ struct BuiltBundle {
 }
 
 impl BuiltBundle {
-    /// Whether a value has expired, or may be valid again because this replica's clock was set back.
+    /// Whether a value has expired, or may be valid again because this replica's clock was set
+    /// back.
     fn is_outdated(&self, now: UnixMs) -> bool {
         let end = self
             .encoded
@@ -255,7 +256,8 @@ impl BundleCache {
         watched
     }
 
-    /// Builds the bundle again if the state or the clock requires it. `None` if the sandbox is deleted.
+    /// Builds the bundle again if the state or the clock requires it. `None` if the sandbox is
+    /// deleted.
     fn refresh(&self, entry: &Arc<CacheEntry>) -> Option<Arc<EncodedBundle>> {
         let state = self.view.state();
         let now = self.view.now();

@@ -22,7 +22,8 @@ pub(crate) fn verdict(verdict: Verdict) -> v1::Verdict {
     }
 }
 
-/// Encodes where a request carries the token. It is a bearer token unless the profile says otherwise.
+/// Encodes where a request carries the token. It is a bearer token unless the profile says
+/// otherwise.
 pub(crate) fn auth(auth: &Auth) -> v1::Auth {
     let header = |name: &str, prefix: &str| {
         Place::Header(v1::HeaderAuth {

@@ -1,8 +1,8 @@
 //! Consistent reads: a read that waits for the leader's commit position sees everything that was
 //! committed before the read began.
 //!
-//! One request to the leader serves every read that began before it was sent. So a replica has at most one
-//! open request, however many clients read.
+//! One request to the leader serves every read that began before it was sent. So a replica has at
+//! most one open request, however many clients read.
 
 use std::sync::{Arc, Mutex, PoisonError};
 

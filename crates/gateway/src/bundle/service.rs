@@ -1,5 +1,5 @@
-//! The fields of a bundle's credential that describe its service: other names for its variable, and the time from which
-//! the service accepts a new token.
+//! The fields of a bundle's credential that describe its service: other names for its variable, and
+//! the time from which the service accepts a new token.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,13 +11,15 @@ use evermint_core::profile::catalog::Catalog;
 use evermint_core::strategy::Strategy;
 use evermint_proto::v1;
 
-/// GitHub may refuse a new installation token until it has replicated it. Octokit allows 5 seconds for that.
+/// GitHub may refuse a new installation token until it has replicated it. Octokit allows 5 seconds
+/// for that.
 const GITHUB_REPLICATION: Duration = Duration::from_secs(5);
 
 /// The id of the profile whose variables belong to no particular service.
 const GENERIC_PROFILE: &str = "generic-oauth2";
 
-/// Returns a credential with only the fields that describe its service. The caller fills in the others.
+/// Returns a credential with only the fields that describe its service. The caller fills in the
+/// others.
 pub(super) fn service_fields(
     part: &SecretPart,
     inputs: &Inputs,
@@ -34,8 +36,8 @@ pub(super) fn service_fields(
     );
     let profile = profile.filter(|profile| profile.id.as_str() != GENERIC_PROFILE);
 
-    // Aliases are other names of this credential. Rivals are the profile's other secrets, which a program might use
-    // instead of this one.
+    // Aliases are other names of this credential. Rivals are the profile's other secrets, which a
+    // program might use instead of this one.
     let spec = profile.and_then(|profile| profile.credential_for(&credential.id.key.base()));
     let is_unused = |name: &String| part.variables.iter().all(|variable| variable.key != *name);
     let aliases = spec

@@ -1,4 +1,5 @@
-//! Limits for callers of a replica. Each one has a test that reaches it, and checks that other callers are still served.
+//! Limits for callers of a replica. Each one has a test that reaches it, and checks that other
+//! callers are still served.
 
 use std::time::Duration;
 
@@ -43,7 +44,8 @@ pub struct Bounds {
     pub providers: usize,
     /// Maximum number of credentials in a workspace.
     pub credentials: usize,
-    /// Maximum number of connections of users in a workspace. They count as neither providers nor credentials.
+    /// Maximum number of connections of users in a workspace. They count as neither providers nor
+    /// credentials.
     pub users: usize,
     /// Maximum number of routes in a workspace.
     pub routes: usize,
@@ -54,8 +56,8 @@ pub struct Bounds {
 }
 
 impl Bounds {
-    /// The limits that apply to connections before their first call. A quarter of the connections may be pending, but at
-    /// least 64.
+    /// The limits that apply to connections before their first call. A quarter of the connections
+    /// may be pending, but at least 64.
     pub(crate) fn connection_limits(&self) -> ConnectionLimits {
         let quarter = |all: usize| all.div_ceil(4).max(all.min(64));
         ConnectionLimits {

@@ -1,5 +1,5 @@
-//! Quotas of workspaces. They are checked against this replica's state before a command is proposed,
-//! so concurrent creations can exceed a quota by their number.
+//! Quotas of workspaces. They are checked against this replica's state before a command is
+//! proposed, so concurrent creations can exceed a quota by their number.
 
 use std::sync::Arc;
 
@@ -131,8 +131,8 @@ fn providers_in<'a>(
 
 /// Checks that `new` more objects fit into a workspace's quota of `max`.
 ///
-/// `all` is the number of such objects in all workspaces, which is cheap to get. Only if that exceeds the quota does
-/// `count` scan for those of the workspace.
+/// `all` is the number of such objects in all workspaces, which is cheap to get. Only if that
+/// exceeds the quota does `count` scan for those of the workspace.
 fn check_quota(
     what: &'static str,
     new: usize,

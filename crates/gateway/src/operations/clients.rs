@@ -75,7 +75,8 @@ pub(crate) struct ClientWithSecret {
 }
 
 impl Operations {
-    /// Creates a client. It can read live tokens, so the caller needs the role that reading them needs.
+    /// Creates a client. It can read live tokens, so the caller needs the role that reading them
+    /// needs.
     pub(crate) async fn create_client(
         &self,
         call: &Call,
@@ -221,8 +222,8 @@ impl Operations {
         identity_rules::check_new(&state, workspace, rule, can_edit)
     }
 
-    /// Checks an identity rule again after it was stored, and rolls it back with `undo` if another workspace has stored a
-    /// conflicting one since the first check.
+    /// Checks an identity rule again after it was stored, and rolls it back with `undo` if another
+    /// workspace has stored a conflicting one since the first check.
     pub(super) async fn confirm_identity_rule(
         &self,
         call: &Call,

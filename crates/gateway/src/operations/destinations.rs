@@ -1,5 +1,5 @@
-//! Guards the [destinations](evermint_core::destinations) of credentials when routes or profiles change. The
-//! [planner](super::plan) does the same for the settings of providers.
+//! Guards the [destinations](evermint_core::destinations) of credentials when routes or profiles
+//! change. The [planner](super::plan) does the same for the settings of providers.
 
 use std::collections::BTreeMap;
 
@@ -18,8 +18,8 @@ use crate::reason::Reason;
 use crate::suggestion::provider_arguments;
 
 impl Call {
-    /// Whoever chooses a destination can receive live tokens there, and therefore needs the permission to read them.
-    /// `change` names the change in the error.
+    /// Whoever chooses a destination can receive live tokens there, and therefore needs the
+    /// permission to read them. `change` names the change in the error.
     pub(super) fn require_new_destination(
         &self,
         workspace: &Workspace,
@@ -39,8 +39,8 @@ impl Call {
 }
 
 impl Operations {
-    /// Prepares for replacing the route `name` with `new`, or for deleting it, so that the vendor does not get the key
-    /// of a gateway as a side effect.
+    /// Prepares for replacing the route `name` with `new`, or for deleting it, so that the vendor
+    /// does not get the key of a gateway as a side effect.
     ///
     /// # Errors
     /// If `new` would lead to the vendor only because it has no URL.
@@ -83,14 +83,16 @@ impl Operations {
                 }
             }
 
-            // The other routes to the gateway do not count, because another call may be deleting them right now.
+            // The other routes to the gateway do not count, because another call may be deleting
+            // them right now.
             let loses_gateway = before.relies_on(name) && after.leads_to_gateway(name).is_none();
             if loses_gateway || !released.iter().copied().all(is_sent) {
                 exposed.push(provider);
             }
         }
 
-        // The routes will no longer show that these credentials belong to a gateway, so a setting has to.
+        // The routes will no longer show that these credentials belong to a gateway, so a setting
+        // has to.
         for provider in exposed {
             let withhold = UpdateProvider {
                 id: provider.id,
@@ -105,7 +107,8 @@ impl Operations {
         Ok(())
     }
 
-    /// The destinations that existing providers gain if `new` becomes the profile of its id in `scope`.
+    /// The destinations that existing providers gain if `new` becomes the profile of its id in
+    /// `scope`.
     ///
     /// # Errors
     /// If the caller may not add them.

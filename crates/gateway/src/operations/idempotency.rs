@@ -1,7 +1,7 @@
 //! Runs a write at most once per idempotency key, whichever replicas its retries reach.
 //!
-//! A call first claims its key in the log, then runs, and finally settles the key: it stores its response, or frees the
-//! key if it has changed nothing.
+//! A call first claims its key in the log, then runs, and finally settles the key: it stores its
+//! response, or frees the key if it has changed nothing.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,10 +18,12 @@ use crate::auth::caller::Call;
 use crate::error::{self, Error};
 use crate::reason::Reason;
 
-/// Maximum duration of a call. If its key is still unsettled after this time, its replica has failed.
+/// Maximum duration of a call. If its key is still unsettled after this time, its replica has
+/// failed.
 const CALL_MAX: Duration = Duration::from_secs(90);
 
-/// How long a response is held back until its key is settled. After that, the settling continues in the background.
+/// How long a response is held back until its key is settled. After that, the settling continues in
+/// the background.
 const SETTLE_WAIT: Duration = Duration::from_secs(3);
 
 /// Delay before the next attempt to claim or to settle a key.
@@ -52,11 +54,12 @@ pub(crate) enum Ending<'a> {
 }
 
 impl Operations {
-    /// Claims `key` for `request`, which is the method and its message in a canonical form. The caller has been
-    /// authorized for it.
+    /// Claims `key` for `request`, which is the method and its message in a canonical form. The
+    /// caller has been authorized for it.
     ///
     /// # Errors
-    /// If the key was used for another request, or its first call has no stored answer; `UNAVAILABLE`.
+    /// If the key was used for another request, or its first call has no stored answer;
+    /// `UNAVAILABLE`.
     pub(crate) async fn claim_key(
         self: &Arc<Self>,
         call: &Call,

@@ -1,7 +1,8 @@
 //! Everything that callers can do, independent of the protocol that they use.
 //!
-//! An operation takes the [`Call`](crate::auth::caller::Call) and core types. It checks the caller's role, builds and
-//! proposes the command, and returns the result. No other module builds commands.
+//! An operation takes the [`Call`](crate::auth::caller::Call) and core types. It checks the
+//! caller's role, builds and proposes the command, and returns the result. No other module builds
+//! commands.
 
 pub(crate) mod clients;
 pub(crate) mod cluster;
@@ -67,7 +68,8 @@ pub(crate) struct Operations {
     calls: CallRecords,
     quotas: Bounds,
     dry_runs: Arc<Semaphore>,
-    /// Set if these operations change a copy of the state instead of the cluster, as in a dry run of `evermint apply`.
+    /// Set if these operations change a copy of the state instead of the cluster, as in a dry run
+    /// of `evermint apply`.
     copy: Option<Arc<resources::StateCopy>>,
     assertions: assertions::LocalAssertions,
     client_reads: client_reads::ReadGroups,
@@ -180,7 +182,8 @@ impl Operations {
         })
     }
 
-    /// Calls `find` on every new state until it returns something. `None` if `until` passes or the replica stops first.
+    /// Calls `find` on every new state until it returns something. `None` if `until` passes or the
+    /// replica stops first.
     async fn wait_for<T>(&self, until: Instant, find: impl Fn(&State) -> Option<T>) -> Option<T> {
         loop {
             let state = self.state();

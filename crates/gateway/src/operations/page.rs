@@ -9,7 +9,8 @@ const DEFAULT_PAGE_SIZE: usize = 100;
 /// Maximum number of entries in a page.
 const PAGE_SIZE_MAX: usize = 1000;
 
-/// The place of an object in a list that is ordered by age: its creation time in milliseconds, and its id.
+/// The place of an object in a list that is ordered by age: its creation time in milliseconds, and
+/// its id.
 ///
 /// The time is only a sort key. It is cluster time for clients, and a date for other objects.
 pub(crate) type Age = (u64, u128);

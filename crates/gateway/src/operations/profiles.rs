@@ -187,8 +187,8 @@ impl Operations {
         Ok(self.review(call, &scope, texts, false))
     }
 
-    /// Checks the material of each strategy: its names and defaults. An unknown name is only a warning, because profiles of
-    /// other products can have more material.
+    /// Checks the material of each strategy: its names and defaults. An unknown name is only a
+    /// warning, because profiles of other products can have more material.
     fn check_material(&self, profile: &Profile) -> Vec<Finding> {
         let policy = &self.ports.policy;
         let mut findings = Vec::new();
@@ -229,7 +229,8 @@ impl Operations {
         findings
     }
 
-    /// What stops working if `new` becomes the profile of its id in `scope`. A broken route is an error.
+    /// What stops working if `new` becomes the profile of its id in `scope`. A broken route is an
+    /// error.
     fn effects(&self, scope: &Scope, new: &Profile) -> Vec<(Severity, String)> {
         let state = self.state();
         let mut effects = Vec::new();
@@ -279,8 +280,8 @@ impl Operations {
         effects
     }
 
-    /// Parses and lints `texts`, and checks each profile against the stored profiles and providers of `scope`. With
-    /// `is_import`, a profile that exists already is an error.
+    /// Parses and lints `texts`, and checks each profile against the stored profiles and providers
+    /// of `scope`. With `is_import`, a profile that exists already is an error.
     pub(super) fn review(
         &self,
         call: &Call,

@@ -1,5 +1,5 @@
-//! Sets, reads, resolves and deletes inference routes. A route tells agents which provider and model serve a sandbox's calls
-//! to a host such as `inference.local`.
+//! Sets, reads, resolves and deletes inference routes. A route tells agents which provider and
+//! model serve a sandbox's calls to a host such as `inference.local`.
 
 use std::sync::Arc;
 
@@ -61,7 +61,8 @@ impl NewRoute {
             return Ok(self.credential.clone());
         }
 
-        // A credential that goes into a header of its own is the route's token only if there is no other.
+        // A credential that goes into a header of its own is the route's token only if there is no
+        // other.
         let is_in_header = |key: &CredentialKey| {
             self.upstream
                 .headers
@@ -93,7 +94,8 @@ impl NewRoute {
                 .cloned());
         }
 
-        // The provider of a gateway often gets further keys, which must not take the place of the token.
+        // The provider of a gateway often gets further keys, which must not take the place of the
+        // token.
         let is_minted = |key: &&CredentialKey| {
             let id = CredentialId {
                 provider: provider.id,
@@ -193,7 +195,8 @@ impl Operations {
         }))
     }
 
-    /// Checks what depends on the provider and on the replica's settings. `auth` is the place of the route's token.
+    /// Checks what depends on the provider and on the replica's settings. `auth` is the place of
+    /// the route's token.
     fn check_upstream(
         &self,
         upstream: &RouteUpstream,
@@ -253,7 +256,8 @@ impl Operations {
         Ok((state, route))
     }
 
-    /// Returns a route as sandboxes get it, with its live token. Without an upstream, its base URL is empty.
+    /// Returns a route as sandboxes get it, with its live token. Without an upstream, its base URL
+    /// is empty.
     pub(crate) async fn resolve_route(
         self: &Arc<Self>,
         call: &Call,

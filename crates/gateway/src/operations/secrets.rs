@@ -67,7 +67,8 @@ impl Sealer<'_> {
             .transpose()
     }
 
-    /// All fingerprints under which the cluster may know a refresh token. The first is the one to store.
+    /// All fingerprints under which the cluster may know a refresh token. The first is the one to
+    /// store.
     pub(crate) fn fingerprints(
         self,
         state: &State,

@@ -30,7 +30,8 @@ pub(crate) struct WebhookChanges {
 pub(crate) type WebhookWithSecret = (Option<Arc<Webhook>>, Option<Secret>);
 
 impl Operations {
-    /// Creates a webhook. It needs the editor role, because it decides where the replicas send requests.
+    /// Creates a webhook. It needs the editor role, because it decides where the replicas send
+    /// requests.
     pub(crate) async fn create_webhook(
         &self,
         call: &Call,
@@ -125,7 +126,8 @@ impl Operations {
         checked.map_err(|problem| error::invalid_field("url", &problem))
     }
 
-    /// Generates a signing key of 256 bits. Returns its text for the receiver (`whsec_…`) and its encrypted form.
+    /// Generates a signing key of 256 bits. Returns its text for the receiver (`whsec_…`) and its
+    /// encrypted form.
     fn new_webhook_key(&self, id: WebhookId) -> Result<(Secret, Sealed), Error> {
         let mut random = vec![0; 32];
         aws_lc_rs::rand::fill(&mut random)

@@ -1,5 +1,5 @@
-//! Requests of unauthenticated callers. They share one memory budget, so that unfinished requests cannot fill
-//! a replica's memory.
+//! Requests of unauthenticated callers. They share one memory budget, so that unfinished requests
+//! cannot fill a replica's memory.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -18,11 +18,12 @@ pub(crate) const REQUEST_MAX: usize = 4 * 1024;
 /// Maximum total size of all unfinished requests, in bytes.
 const BUDGET_BYTES: usize = 4 * 1024 * 1024;
 
-/// Bytes of each request that do not count, so that health checks are answered when the budget is used up.
+/// Bytes of each request that do not count, so that health checks are answered when the budget is
+/// used up.
 const FREE_BYTES: usize = 64;
 
-/// A request has to arrive before this number of later ones begins. Each unfinished request holds some memory
-/// for its headers and its connection.
+/// A request has to arrive before this number of later ones begins. Each unfinished request holds
+/// some memory for its headers and its connection.
 const UNFINISHED_MAX: usize = 4_096;
 
 /// Reads requests within the budget.
@@ -44,8 +45,8 @@ impl AnonymousRequests {
     /// Reads the whole body, at most `max` bytes, which have to arrive within `time`.
     ///
     /// # Errors
-    /// `OUT_OF_RANGE` if it is too long, `RESOURCE_EXHAUSTED` if the budget is used up or too many later
-    /// requests began, `DEADLINE_EXCEEDED` if it takes too long.
+    /// `OUT_OF_RANGE` if it is too long, `RESOURCE_EXHAUSTED` if the budget is used up or too many
+    /// later requests began, `DEADLINE_EXCEEDED` if it takes too long.
     pub(crate) async fn read(
         &self,
         body: Body,

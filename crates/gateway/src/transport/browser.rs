@@ -1,6 +1,7 @@
 //! Protects the API from requests that web pages cause (CSRF and DNS rebinding).
 //!
-//! No page needs the API, and a browser lends every page its access to loopback and its client certificates.
+//! No page needs the API, and a browser lends every page its access to loopback and its client
+//! certificates.
 
 use std::net::IpAddr;
 
@@ -11,8 +12,8 @@ use axum::http::uri::Authority;
 use crate::error::{self, Error};
 use crate::reason::Reason;
 
-/// Refuses what a page of another origin has caused. Browsers send `Origin` with each `POST` and each request whose
-/// answer a script can read, and `Sec-Fetch-Site` with the others
+/// Refuses what a page of another origin has caused. Browsers send `Origin` with each `POST` and
+/// each request whose answer a script can read, and `Sec-Fetch-Site` with the others
 /// ([Fetch Metadata](https://www.w3.org/TR/fetch-metadata/#sec-fetch-site-header)).
 ///
 /// # Errors
@@ -35,8 +36,8 @@ pub(super) fn check_origin(request: &Request) -> Result<(), Error> {
     }
 }
 
-/// The host of a request in lower case, unless it is an IP address or a name that always means loopback
-/// ([RFC 6761 §6.3](https://www.rfc-editor.org/rfc/rfc6761#section-6.3)).
+/// The host of a request in lower case, unless it is an IP address or a name that always means
+/// loopback ([RFC 6761 §6.3](https://www.rfc-editor.org/rfc/rfc6761#section-6.3)).
 pub(super) fn dns_name(request: &Request) -> Option<String> {
     let given = authority(request)?;
     let is_address = |host: &str| host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();

@@ -1,7 +1,7 @@
 //! Serves HTTP/1 and HTTP/2 on all connections of the API.
 //!
-//! This uses hyper directly. tonic's own server would put five more layers around each request, which take an eighth of
-//! the time of a token request.
+//! This uses hyper directly. tonic's own server would put five more layers around each request,
+//! which take an eighth of the time of a token request.
 
 use std::convert::Infallible;
 use std::io;
@@ -25,7 +25,8 @@ use crate::limits::bounds::Bounds;
 use crate::transport::freshness;
 use crate::transport::routes::Routes;
 
-/// Bytes that a connection of HTTP/1.1 buffers, and so the limit of its headers. The longest token has half of it.
+/// Bytes that a connection of HTTP/1.1 buffers, and so the limit of its headers. The longest token
+/// has half of it.
 const HTTP1_BUFFER_MAX: usize = 32 * 1024;
 
 /// Answers the requests of all connections until `shutdown`, and then those that are running.

@@ -1,7 +1,8 @@
 //! Collects denied calls for the audit trail.
 //!
-//! After a burst, a replica writes one record each minute on average; the others keep counting. Half of the burst is
-//! reserved for calls that have no recent record, so that a caller who keeps failing cannot hide other callers.
+//! After a burst, a replica writes one record each minute on average; the others keep counting.
+//! Half of the burst is reserved for calls that have no recent record, so that a caller who keeps
+//! failing cannot hide other callers.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -64,7 +65,8 @@ impl DeniedCalls {
     pub(crate) fn count(&self, by: Origin, method: &str, reason: &str, now: UnixMs) {
         self.total.with_label_values(&[reason]).inc();
 
-        // This is how an agent learns that a task has ended. Its token was genuine, and the deletion has its own record.
+        // This is how an agent learns that a task has ended. Its token was genuine, and the
+        // deletion has its own record.
         if method.starts_with(BUNDLE_METHODS) && reason == Reason::TokenUnknown.as_str() {
             return;
         }

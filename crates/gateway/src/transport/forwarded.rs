@@ -14,10 +14,11 @@ pub(super) struct Forwarded {
 }
 
 impl Forwarded {
-    /// Reads `X-Forwarded-For` and `X-Forwarded-Proto`. `None` unless `peer` is one of the `proxies` and names a client.
+    /// Reads `X-Forwarded-For` and `X-Forwarded-Proto`. `None` unless `peer` is one of the
+    /// `proxies` and names a client.
     ///
-    /// Each proxy appends its own peer to `X-Forwarded-For`, so the client is the last address that is not a trusted proxy.
-    /// The client can forge everything before that.
+    /// Each proxy appends its own peer to `X-Forwarded-For`, so the client is the last address that
+    /// is not a trusted proxy. The client can forge everything before that.
     pub(super) fn from_headers(
         peer: IpAddr,
         headers: &HeaderMap,

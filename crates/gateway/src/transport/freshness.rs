@@ -10,7 +10,8 @@ use crate::auth::policy::{AllowedCallers, MethodPolicy};
 use crate::error::{self, Error};
 use crate::replica_state::ReplicaState;
 
-/// Whether an operator makes the call. On a replica without logins, each caller but a sandbox is one.
+/// Whether an operator makes the call. On a replica without logins, each caller but a sandbox is
+/// one.
 pub(super) fn applies(method: &MethodPolicy, caller: &Caller) -> bool {
     method.callers != AllowedCallers::Anyone && !matches!(caller, Caller::Sandbox(_))
 }

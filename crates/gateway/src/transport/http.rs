@@ -1,5 +1,5 @@
-//! The checks around requests of the HTTP API. These share the port of gRPC, and have the same size limits,
-//! authentication, rate limits and audit trail.
+//! The checks around requests of the HTTP API. These share the port of gRPC, and have the same size
+//! limits, authentication, rate limits and audit trail.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -66,8 +66,8 @@ impl<'a> Exchange<'a> {
         &self.middleware.authenticator
     }
 
-    /// Reads the whole body, at most `max` bytes. It shares the memory for requests of callers that did
-    /// not authenticate yet.
+    /// Reads the whole body, at most `max` bytes. It shares the memory for requests of callers that
+    /// did not authenticate yet.
     ///
     /// # Errors
     /// See [`AnonymousRequests::read`](crate::transport::anonymous::AnonymousRequests::read).

@@ -14,8 +14,8 @@ use crate::error::{self, Error};
 /// ([gRPC over HTTP/2](https://github.com/grpc/grpc/blob/master/doc/PROTOCOL-HTTP2.md#requests)).
 pub(crate) const PREFIX_LENGTH: usize = 5;
 
-/// Maximum number of strings and nested messages in one request. An empty one has 2 bytes on the wire, but takes a hundred
-/// times as much memory once it is decoded and its problem is described.
+/// Maximum number of strings and nested messages in one request. An empty one has 2 bytes on the
+/// wire, but takes a hundred times as much memory once it is decoded and its problem is described.
 pub(crate) const ENTRIES_MAX: usize = 16_384;
 
 /// No request has lists or maps at a deeper level.
@@ -23,8 +23,8 @@ const DEPTH_MAX: usize = 3;
 
 type Transcode = dyn Fn(&[u8]) -> Result<Bytes, Error> + Send + Sync;
 
-/// The extension of a request whose body is not gRPC yet. The middleware converts the body when it has read it, so that
-/// the same limits apply.
+/// The extension of a request whose body is not gRPC yet. The middleware converts the body when it
+/// has read it, so that the same limits apply.
 #[derive(Clone)]
 pub(crate) struct Transcoder(pub(crate) Arc<Transcode>);
 
@@ -59,8 +59,8 @@ pub(super) fn check_entries(body: &[u8]) -> Result<(), Error> {
     Ok(())
 }
 
-/// Counts the length-delimited fields, up to the first malformed one. The wire format does not tell a text from a
-/// message; read as a message, a text has few such fields.
+/// Counts the length-delimited fields, up to the first malformed one. The wire format does not tell
+/// a text from a message; read as a message, a text has few such fields.
 fn count_entries(mut message: &[u8], depth: usize, entries: &mut usize) -> Option<()> {
     while *entries <= ENTRIES_MAX && !message.is_empty() {
         let (_, kind) = decode_key(&mut message).ok()?;
@@ -104,6 +104,7 @@ pub(super) fn workspace_of_sandbox(body: &[u8], state: &State) -> Option<Workspa
         .workspace
         .parse()
         .unwrap_or_else(|_| default.clone());
-    // A sandbox that asks for its own bundle without a name may send the default without meaning it.
+    // A sandbox that asks for its own bundle without a name may send the default without meaning
+    // it.
     (!request.sandbox.is_empty() || workspace != default).then_some(workspace)
 }

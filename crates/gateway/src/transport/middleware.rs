@@ -167,8 +167,8 @@ impl Middleware {
         Ok((method, caller))
     }
 
-    /// Checks policy and limits, and reads the whole request, so that a slow client occupies nothing
-    /// else.
+    /// Checks policy and limits, and reads the whole request, so that a slow client occupies
+    /// nothing else.
     async fn admit(
         &self,
         method: &MethodPolicy,

@@ -1,7 +1,7 @@
 //! Passes each request to its gRPC service or HTTP handler.
 //!
-//! gRPC calls, OAuth token requests and reads of tokens are the frequent ones. They bypass axum's router, which allocates
-//! several times per request.
+//! gRPC calls, OAuth token requests and reads of tokens are the frequent ones. They bypass axum's
+//! router, which allocates several times per request.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -63,7 +63,8 @@ impl Routes {
         self
     }
 
-    /// Dispatches a request. Each kind of request has its own boxed future, so that none is as large as the largest.
+    /// Dispatches a request. Each kind of request has its own boxed future, so that none is as
+    /// large as the largest.
     pub(crate) fn answer(self: Arc<Self>, mut request: Request) -> BoxFuture<'static, Response> {
         let proxies = &self.server.middleware.bounds.trusted_proxies;
         if !proxies.is_empty()
@@ -114,7 +115,8 @@ impl Routes {
         })
     }
 
-    /// The answer to a request of another origin, and to a gRPC call in a form that a page can send without CORS.
+    /// The answer to a request of another origin, and to a gRPC call in a form that a page can send
+    /// without CORS.
     fn refuse_web_page(&self, request: &Request) -> Option<Response> {
         let is_call = is_grpc(request) && request.method() == Method::POST;
         let (status, error) = match browser::check_origin(request) {
@@ -152,7 +154,8 @@ impl Routes {
         response.map(Body::new)
     }
 
-    /// Lets a client recognize the cluster before it sends a token. The ids are digests, because anyone can read them.
+    /// Lets a client recognize the cluster before it sends a token. The ids are digests, because
+    /// anyone can read them.
     fn member_ids(&self) -> String {
         let state = self.server.operations.replica.latest();
         let ids = state.replicas.values().map(|replica| {

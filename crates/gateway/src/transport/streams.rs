@@ -12,7 +12,8 @@ use tonic::Status;
 
 use crate::auth::caller::Caller;
 
-/// Forwards the messages of `response` while the caller's login is valid, and then ends it with the error as its status.
+/// Forwards the messages of `response` while the caller's login is valid, and then ends it with the
+/// error as its status.
 pub(super) fn until_logout(
     response: Response,
     caller: Caller,

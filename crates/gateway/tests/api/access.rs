@@ -1,5 +1,5 @@
-//! Calls every method through the real server, with every kind of caller and workspace. The expected results
-//! follow from the table that the server uses.
+//! Calls every method through the real server, with every kind of caller and workspace. The
+//! expected results follow from the table that the server uses.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};

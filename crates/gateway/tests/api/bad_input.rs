@@ -1,5 +1,5 @@
-//! Invalid input: the error has the right code and field, and nothing is changed. One row for each kind of
-//! error.
+//! Invalid input: the error has the right code and field, and nothing is changed. One row for each
+//! kind of error.
 
 use std::collections::BTreeMap;
 
@@ -40,7 +40,8 @@ impl Bench {
         Self { harness }
     }
 
-    /// Makes a call that has to be refused with `code` and a message that contains every text in `told`.
+    /// Makes a call that has to be refused with `code` and a message that contains every text in
+    /// `told`.
     async fn check<T>(
         &self,
         what: &str,

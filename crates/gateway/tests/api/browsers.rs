@@ -53,7 +53,8 @@ async fn without_a_login_a_replica_answers_to_its_own_names_only() {
     assert_eq!(refused.unwrap_err().code(), Code::PermissionDenied);
 }
 
-/// The three content types are those that a page sends without CORS (Fetch Standard, "CORS-safelisted request-header").
+/// The three content types are those that a page sends without CORS (Fetch Standard,
+/// "CORS-safelisted request-header").
 #[tokio::test]
 async fn a_page_of_another_origin_reads_and_changes_nothing() {
     let (harness, _) = start().await;

@@ -14,7 +14,8 @@ use serde_json::json;
 use crate::clients::{ASSERTION, GRANT, HOUR, create, post, request, start};
 use crate::harness::Harness;
 
-/// Creates a client with a key, and returns a function that signs assertions with a lifetime and a `jti`.
+/// Creates a client with a key, and returns a function that signs assertions with a lifetime and a
+/// `jti`.
 async fn signer(harness: &Harness) -> impl Fn(u64, Option<&str>) -> String + use<> {
     let pair = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let login = Some(Login::PublicKey(v1::PublicKeyLogin {
@@ -62,7 +63,8 @@ async fn an_assertion_is_short_lived_and_works_once_in_the_whole_cluster() {
     let (second, sign) = (first.beside().await, signer(&first).await);
     assert!(!works(&first, &sign(10 * 365 * 86_400, Some("decade"))).await);
     assert!(!works(&first, &sign(2 * 3_600, Some("two hours"))).await);
-    // An hour is the default of Authlib's `sign_jwt_bearer_assertion`. RFC 7523 does not require a `jti`.
+    // An hour is the default of Authlib's `sign_jwt_bearer_assertion`. RFC 7523 does not require a
+    // `jti`.
     for (seconds, jti) in [
         (3_600, Some("a")),
         (60, Some("b")),

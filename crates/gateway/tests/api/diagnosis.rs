@@ -63,7 +63,8 @@ async fn pages_contain_each_refresh_of_the_workspace_once() {
     }
 }
 
-/// Creates a sandbox as another replica would. This replica does not hear of it until it is released.
+/// Creates a sandbox as another replica would. This replica does not hear of it until it is
+/// released.
 fn write_elsewhere(harness: &Harness) -> u64 {
     harness.cluster.hold();
     harness.cluster.apply(Command::CreateSandbox(CreateSandbox {

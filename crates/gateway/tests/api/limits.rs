@@ -60,7 +60,8 @@ fn channel(from: Ipv4Addr, to: SocketAddr) -> Channel {
     endpoint.connect_lazy()
 }
 
-/// Starts a load balancer, which names its clients by the PROXY protocol. Returns its address for clients.
+/// Starts a load balancer, which names its clients by the PROXY protocol. Returns its address for
+/// clients.
 async fn balancer(harness: &Harness) -> SocketAddr {
     let to = harness.address;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -455,8 +456,8 @@ async fn failed_logins_of_an_address_are_slowed_down_and_good_ones_are_not() {
     for _ in 0..=BURST {
         assert_eq!(guess().await.code(), Code::Unauthenticated);
     }
-    // More concurrent refusals than may wait: the rest is refused at once. Valid clients at that address are
-    // served.
+    // More concurrent refusals than may wait: the rest is refused at once. Valid clients at that
+    // address are served.
     let flood = futures::future::join_all((0..1_000).map(|_| guess()));
     let clients = futures::future::join_all((0..20).map(async |_| {
         let channel = other(&harness);
@@ -498,7 +499,8 @@ async fn failed_logins_behind_a_balancer_count_for_the_client_alone() {
     .await;
     let server = balancer(&harness).await;
     let bad = bearer("a-guess");
-    // Guesses so often that more refusals would have to wait than may wait. Returns whether that happened.
+    // Guesses so often that more refusals would have to wait than may wait. Returns whether that
+    // happened.
     let is_slowed_down = async |client: Ipv4Addr| {
         let channel = channel(client, server);
         let guesses = (0..=BURST).map(|_| call_with(&channel, READ, Some(&bad), Vec::new()));

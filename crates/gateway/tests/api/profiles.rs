@@ -311,8 +311,8 @@ async fn a_refresh_takes_from_the_profile_what_nobody_said() {
         refresh_before_ms: Some(5_000),
         ..configure("sales", "CRM_TOKEN")
     };
-    // Material has priority over config, and values that only fill the template are not stored in the
-    // refresh.
+    // Material has priority over config, and values that only fill the template are not stored in
+    // the refresh.
     request
         .material
         .insert("tenant".to_owned(), "emca".to_owned());

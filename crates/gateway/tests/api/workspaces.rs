@@ -1,4 +1,5 @@
-//! Identity rules of two workspaces, for an issuer that is also the OpenID provider of the operators.
+//! Identity rules of two workspaces, for an issuer that is also the OpenID provider of the
+//! operators.
 
 use std::time::Duration;
 
@@ -317,7 +318,8 @@ async fn with_overlapping_rules_of_the_last_release_a_request_has_to_name_its_wo
     assert_eq!(teams.served(&other, Way::Get(None)).await, Some(A));
 }
 
-/// The form of `perform_token_grant` in OpenShell 0.0.111: no `client_id`, and the API as `audience`.
+/// The form of `perform_token_grant` in OpenShell 0.0.111: no `client_id`, and the API as
+/// `audience`.
 #[tokio::test]
 async fn a_spiffe_token_logs_in_and_the_scope_chooses_when_the_audience_names_an_api() {
     const SPIFFE: &str = "urn:ietf:params:oauth:client-assertion-type:jwt-spiffe";
@@ -402,7 +404,8 @@ async fn a_rule_for_the_provider_of_operators_leaves_operators_as_they_are() {
                 assert_eq!(teams.served(&operator, way(None)).await, None);
             }
         }
-        // Workloads of that provider log in by the rule, also those with a role that reads no tokens.
+        // Workloads of that provider log in by the rule, also those with a role that reads no
+        // tokens.
         assert_eq!(
             teams
                 .served(&teams.pod(AUDIENCE, "b"), Way::Get(None))

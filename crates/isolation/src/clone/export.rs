@@ -125,8 +125,8 @@ fn write_bundle(mut sandbox: Command, known: File, bundle: &Path, warn: Warn) ->
 
 /// Fetches the branches in the bundle as `isolated/NAME/…`, and returns that prefix.
 ///
-/// git refuses to drop commits from a branch, or to move one that is checked out. The work then goes
-/// to `isolated/NAME.2/…`, and so on.
+/// git refuses to drop commits from a branch, or to move one that is checked out. The work then
+/// goes to `isolated/NAME.2/…`, and so on.
 fn fetch(name: &CloneName, bundle: &Path, origin: &Origin) -> io::Result<String> {
     let mut prefix = format!("isolated/{name}");
     let mut attempt = 1;

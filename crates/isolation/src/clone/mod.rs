@@ -96,7 +96,8 @@ impl PrivateClone {
         })?;
         mounts.replace_project(root, &dir, &project.read);
 
-        // The export does not see the paths of `--read` in the project, which are not the command's work.
+        // The export does not see the paths of `--read` in the project, which are not the command's
+        // work.
         let mut export_mounts = mounts.read_only_except(root);
         export_mounts.replace_project(root, &dir, &[]);
         let mut export_variables = variables.clone();

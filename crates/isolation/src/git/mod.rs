@@ -1,8 +1,10 @@
-//! Reads git's [repository layout](https://git-scm.com/docs/gitrepository-layout) and configuration, so that the rest of the crate
-//! can decide what an isolated command may see, and what it has changed.
+//! Reads git's [repository layout](https://git-scm.com/docs/gitrepository-layout) and
+//! configuration, so that the rest of the crate can decide what an isolated command may see, and
+//! what it has changed.
 //!
-//! A *checkout* is a working tree. Its *git directory* is its `.git`, or the directory that a `.git` file points to. An untrusted
-//! command may have written any of these files, in this run or in an earlier one.
+//! A *checkout* is a working tree. Its *git directory* is its `.git`, or the directory that a
+//! `.git` file points to. An untrusted command may have written any of these files, in this run or
+//! in an earlier one.
 
 pub(crate) mod settings;
 pub(crate) mod user;
@@ -23,8 +25,8 @@ use crate::paths::{read_regular, resolve};
 const MESSAGE_LINES_MAX: usize = 10;
 const MESSAGE_LENGTH_MAX: usize = 400;
 
-/// The installed git, if there is one. It parses all configuration, so that a file cannot mean one thing to Evermint and
-/// another to git.
+/// The installed git, if there is one. It parses all configuration, so that a file cannot mean one
+/// thing to Evermint and another to git.
 #[derive(Clone, Deserialize, Serialize)]
 pub(crate) struct Git {
     pub(crate) program: Option<PathBuf>,
@@ -71,7 +73,8 @@ impl Git {
         Ok(command)
     }
 
-    /// Lists the settings from all files, with conditional includes evaluated for the checkout at `root`.
+    /// Lists the settings from all files, with conditional includes evaluated for the checkout at
+    /// `root`.
     pub(crate) fn active_settings(&self, root: &Path) -> io::Result<Vec<ActiveSetting>> {
         let listing =
             output(
@@ -105,7 +108,8 @@ impl Git {
             .collect())
     }
 
-    /// Gives `keys` the values that they have in `wanted`, and keeps the rest of `text`, including its comments.
+    /// Gives `keys` the values that they have in `wanted`, and keeps the rest of `text`, including
+    /// its comments.
     pub(crate) fn update(
         &self,
         text: &[u8],
@@ -213,7 +217,8 @@ pub(crate) fn directory_of(checkout: &Path) -> Option<PathBuf> {
     is_git_directory(&dir).then_some(dir)
 }
 
-/// The directory that all worktrees share. It is derived from the location, because a `commondir` file can be forged.
+/// The directory that all worktrees share. It is derived from the location, because a `commondir`
+/// file can be forged.
 pub(crate) fn common_directory(git_dir: &Path) -> &Path {
     let worktrees = git_dir.parent().filter(|dir| dir.ends_with("worktrees"));
     worktrees

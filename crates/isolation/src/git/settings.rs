@@ -1,13 +1,15 @@
-//! Classifies git settings by whether they can make git run a program. An isolated command could use such a setting in a repository
-//! to escape from its sandbox, the next time that the user runs git.
+//! Classifies git settings by whether they can make git run a program. An isolated command could
+//! use such a setting in a repository to escape from its sandbox, the next time that the user runs
+//! git.
 //!
-//! git and its extensions keep adding such settings. So the command's own changes are kept only if they are on an allowlist
-//! (`is_harmless`). A change that may be the user's is reverted only if it is known to run a program (`can_run_command`).
+//! git and its extensions keep adding such settings. So the command's own changes are kept only if
+//! they are on an allowlist (`is_harmless`). A change that may be the user's is reverted only if it
+//! is known to run a program (`can_run_command`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Settings that neither run a command nor hold a secret. `section.*` covers a whole section, and `section.*.name` covers a
-/// name in any subsection.
+/// Settings that neither run a command nor hold a secret. `section.*` covers a whole section, and
+/// `section.*.name` covers a name in any subsection.
 #[rustfmt::skip]
 const PREFERENCES: &[&str] = &[
     "advice.*", "am.*", "apply.*", "author.*", "branch.autosetupmerge", "branch.autosetuprebase", "branch.sort", "checkout.*",
@@ -41,7 +43,8 @@ const REMOTES: &[&str] = &[
     "branch.*.pushremote", "branch.*.remote", "remote.*.pushurl", "remote.*.url", "remote.pushdefault", "submodule.*.url",
 ];
 
-/// The settings of git-config(1) and Git LFS that name a program, or a place with more settings or hooks.
+/// The settings of git-config(1) and Git LFS that name a program, or a place with more settings or
+/// hooks.
 #[rustfmt::skip]
 const COMMANDS: &[&str] = &[
     "alias.*", "branch.*.mergeoptions", "browser.*.cmd", "browser.*.path", "core.alternaterefscommand", "core.askpass",
@@ -66,7 +69,8 @@ const LFS_FILTER: [&str; 4] = [
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Setting {
-    /// `section.name` or `section.subsection.name`. git lists the section and the name in lower case.
+    /// `section.name` or `section.subsection.name`. git lists the section and the name in lower
+    /// case.
     pub(crate) key: String,
     pub(crate) value: String,
 }
@@ -98,8 +102,8 @@ impl Setting {
             })
     }
 
-    /// Whether the setting is one of `PREFERENCES`, an alias for a single git command without arguments, or the standard filter of
-    /// Git LFS.
+    /// Whether the setting is one of `PREFERENCES`, an alias for a single git command without
+    /// arguments, or the standard filter of Git LFS.
     pub(super) fn is_preference(&self) -> bool {
         let is_plain_word =
             |word: &str| word.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
@@ -125,7 +129,8 @@ impl Setting {
         is_network_url(&self.value) || (is_known_name && !self.key.ends_with("url"))
     }
 
-    /// Whether a setting that is not [harmless](Self::is_harmless) is known to make git run a program.
+    /// Whether a setting that is not [harmless](Self::is_harmless) is known to make git run a
+    /// program.
     pub(crate) fn can_run_command(&self) -> bool {
         // A push to a path runs the hooks there.
         if self.names_remote() {
@@ -140,7 +145,8 @@ impl Setting {
         let is_switch = ["true", "false"].contains(&self.value.as_str());
         let is_switch = is_switch && self.is_any(&["core.fsmonitor", "pager.*"]);
 
-        // Such an alias does nothing until the user calls it by a name that git does not have itself.
+        // Such an alias does nothing until the user calls it by a name that git does not have
+        // itself.
         let is_git_alias = self.is_any(&["alias.*"]) && !self.value.starts_with(['!', '-']);
         self.is_any(COMMANDS) && !is_switch && !is_git_alias
     }
@@ -151,7 +157,8 @@ impl Setting {
     }
 }
 
-/// Accepts `https://…`, `ssh://…` and `host:path`, but no path and no remote helper such as `ext::`.
+/// Accepts `https://…`, `ssh://…` and `host:path`, but no path and no remote helper such as
+/// `ext::`.
 fn is_network_url(url: &str) -> bool {
     let Some((start, rest)) = url.split_once(':') else {
         return false;

@@ -15,7 +15,8 @@ const FILES: [(&str, Option<&str>); 3] = [
     ("commit.template", None),
 ];
 
-/// Returns a configuration file with the user's global preferences, and mounts the files that it names.
+/// Returns a configuration file with the user's global preferences, and mounts the files that it
+/// names.
 pub(crate) fn preferences(active: &[ActiveSetting], mounts: &mut Mounts) -> String {
     let global: Vec<_> = active.iter().filter(|active| active.is_global).collect();
     let settings = global.iter().map(|active| &active.setting);
@@ -28,7 +29,8 @@ pub(crate) fn preferences(active: &[ActiveSetting], mounts: &mut Mounts) -> Stri
         path_variable("XDG_CONFIG_HOME").unwrap_or_else(|| mounts.home.join(".config"));
     for (key, default) in FILES {
         let path = match global.iter().rfind(|active| active.setting.key == key) {
-            // The project may be the user's dotfiles, and then the command could name any file here.
+            // The project may be the user's dotfiles, and then the command could name any file
+            // here.
             Some(active) if mounts.can_change(&resolve(&active.file)) => None,
             Some(active) => Some(expand_home(&active.setting.value, &mounts.home)),
             None => default.map(|name| config_home.join("git").join(name)),
@@ -55,7 +57,8 @@ fn is_shared(setting: &Setting) -> bool {
     setting.is_preference() || is_plain_alias || setting.is_any(&["safe.*", "protocol.*"])
 }
 
-/// Returns the system's configuration, extended so that SSH remotes at `hosts` use HTTPS, where the agent adds the token.
+/// Returns the system's configuration, extended so that SSH remotes at `hosts` use HTTPS, where the
+/// agent adds the token.
 pub(crate) fn system_with_https(hosts: &[String]) -> String {
     let mut settings = vec![Setting::new("include.path", "/etc/gitconfig")];
 

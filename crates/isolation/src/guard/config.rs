@@ -1,11 +1,13 @@
-//! Lets an isolated command change a git repository's configuration, but keeps only the harmless changes. A setting such as
-//! `core.fsmonitor` would make the user's git run a program outside the sandbox.
+//! Lets an isolated command change a git repository's configuration, but keeps only the harmless
+//! changes. A setting such as `core.fsmonitor` would make the user's git run a program outside the
+//! sandbox.
 //!
-//! Everyday commands such as `git push -u` and `git branch -m` write to `.git/config`, and fail if it is read-only. So the command
-//! works on a private copy, which is compared with the original when it exits. In the sandbox, a symbolic link to that copy is
-//! mounted over the original.
+//! Everyday commands such as `git push -u` and `git branch -m` write to `.git/config`, and fail if
+//! it is read-only. So the command works on a private copy, which is compared with the original
+//! when it exits. In the sandbox, a symbolic link to that copy is mounted over the original.
 //!
-//! A repository that is nested or new has no such copy. Its configuration is *reviewed* in place instead.
+//! A repository that is nested or new has no such copy. Its configuration is *reviewed* in place
+//! instead.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -25,9 +27,9 @@ use crate::paths::{Entry, read_regular};
 /// The configuration files in a git directory.
 pub(super) const CONFIG_FILES: [&str; 2] = ["config", "config.worktree"];
 
-/// The subdirectory of a git directory at which the private copies are mounted. Links to it are relative, so that a copy of the
-/// whole repository gets its own configuration. The empty directory stays after the run, because removing it would detach the
-/// mounts of other runs.
+/// The subdirectory of a git directory at which the private copies are mounted. Links to it are
+/// relative, so that a copy of the whole repository gets its own configuration. The empty directory
+/// stays after the run, because removing it would detach the mounts of other runs.
 const COPIES: &str = "evermint-config";
 
 /// Where the sandbox's first process finds the links that it mounts over the originals.
@@ -68,7 +70,8 @@ impl Configs {
         }
     }
 
-    /// Creates the private copy of a recorded file, and the link to it. If that is not possible, the file stays read-only.
+    /// Creates the private copy of a recorded file, and the link to it. If that is not possible,
+    /// the file stays read-only.
     pub(super) fn copy_for_command(
         &mut self,
         original: &Path,
@@ -160,7 +163,8 @@ impl Configs {
             return Ok(());
         }
 
-        // This is the lock that git takes. It also holds a backup until the file is completely written.
+        // This is the lock that git takes. It also holds a backup until the file is completely
+        // written.
         let original = Entry::at(&copy.original)?;
         let lock = Entry::at(&copy.original.with_added_extension("lock"))?;
         lock.create(b"")?;
@@ -173,8 +177,9 @@ impl Configs {
 
     /// Checks a file that both the command and the user could write directly.
     ///
-    /// That is the case in a nested or new repository, and after git has replaced the file from outside the sandbox. New
-    /// commands are reverted. Other changes stay, and are reported unless they are known to be harmless.
+    /// That is the case in a nested or new repository, and after git has replaced the file from
+    /// outside the sandbox. New commands are reverted. Other changes stay, and are reported unless
+    /// they are known to be harmless.
     pub(super) fn review(&mut self, path: &Path, scope: &mut Scope) {
         let Ok(entry) = Entry::at(path) else { return };
         let accepted = self.accepted.get(path).cloned().unwrap_or_default();
@@ -218,7 +223,8 @@ impl Configs {
         self.accepted.insert(path.to_owned(), review.content);
     }
 
-    /// Compares a file with its `accepted` content, and computes a version without the new settings that run programs.
+    /// Compares a file with its `accepted` content, and computes a version without the new settings
+    /// that run programs.
     fn compare(
         &self,
         entry: &Entry,
@@ -286,9 +292,9 @@ struct Review {
     required: Option<String>,
 }
 
-/// The key `filter.NAME.required` of each filter that is gone once the keys in `reverted` have their
-/// values from `before`. git silently skips a missing filter unless it is required, and would commit
-/// in plain text what the user's git-crypt should encrypt.
+/// The key `filter.NAME.required` of each filter that is gone once the keys in `reverted` have
+/// their values from `before`. git silently skips a missing filter unless it is required, and would
+/// commit in plain text what the user's git-crypt should encrypt.
 fn required_filters(reverted: &[&str], before: &[Setting]) -> BTreeSet<String> {
     let mut required = BTreeSet::new();
     for key in reverted {
@@ -305,7 +311,8 @@ fn required_filters(reverted: &[&str], before: &[Setting]) -> BTreeSet<String> {
     required
 }
 
-/// If the command has copied a repository, the copy has the link too. This turns it back into an ordinary file.
+/// If the command has copied a repository, the copy has the link too. This turns it back into an
+/// ordinary file.
 fn replace_copied_link(entry: &Entry, path: &Path) -> io::Result<()> {
     let target = Path::new(COPIES).join(path.file_name().unwrap_or_default());
     if path.read_link().is_ok_and(|found| found == target) {

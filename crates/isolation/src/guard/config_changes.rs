@@ -1,5 +1,6 @@
-//! Sorts the changes that an isolated command may have made to a git configuration file by what they can cause when the user next
-//! runs git outside the sandbox. `config.rs` keeps, reports or reverts them accordingly.
+//! Sorts the changes that an isolated command may have made to a git configuration file by what
+//! they can cause when the user next runs git outside the sandbox. `config.rs` keeps, reports or
+//! reverts them accordingly.
 
 use std::path::Path;
 
@@ -42,7 +43,8 @@ impl<'a> Changes<'a> {
             let new = Vec::from_iter(after.iter().filter(|setting| setting.key == key));
             let doubtful = Vec::from_iter(new.iter().filter(|new| !is_safe(new, &usable)));
 
-            // Removing a setting can be unsafe too, such as a `core.hooksPath` that turns hooks off.
+            // Removing a setting can be unsafe too, such as a `core.hooksPath` that turns hooks
+            // off.
             let is_replaceable = old.all(|old| {
                 old.names_remote() || old.key == "core.worktree" || is_safe(old, before)
             });
@@ -65,7 +67,8 @@ impl<'a> Changes<'a> {
     }
 }
 
-/// Whether a setting in the file at `path` is known to run nothing. `all` are the settings that it may refer to.
+/// Whether a setting in the file at `path` is known to run nothing. `all` are the settings that it
+/// may refer to.
 fn is_safe_in_file(setting: &Setting, all: &[Setting], path: &Path, scope: &Scope) -> bool {
     let target = || {
         resolve(
@@ -93,7 +96,8 @@ fn is_safe_in_file(setting: &Setting, all: &[Setting], path: &Path, scope: &Scop
     is_local_remote || setting.is_harmless(all)
 }
 
-/// Whether setting `key` changes the address of an existing remote, or the default remote for pushes.
+/// Whether setting `key` changes the address of an existing remote, or the default remote for
+/// pushes.
 fn redirects_push(key: &str, before: &[Setting]) -> bool {
     let remote = key
         .strip_suffix(".pushurl")
@@ -103,7 +107,8 @@ fn redirects_push(key: &str, before: &[Setting]) -> bool {
     existed || key == "remote.pushdefault"
 }
 
-/// Lists keys for a message. A subsection can be a URL with a password, so only a plain name is shown.
+/// Lists keys for a message. A subsection can be a URL with a password, so only a plain name is
+/// shown.
 pub(super) fn list(keys: &[&str]) -> String {
     let is_plain = |name: &str| {
         name.bytes()

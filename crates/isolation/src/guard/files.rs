@@ -1,8 +1,9 @@
-//! Protects the project files that editors, shells, hook managers and coding agents execute automatically. An isolated command that
-//! wrote one could run code outside its sandbox.
+//! Protects the project files that editors, shells, hook managers and coding agents execute
+//! automatically. An isolated command that wrote one could run code outside its sandbox.
 //!
-//! Existing files are mounted read-only. Missing ones are remembered, so that they can be reported if they appear during the run.
-//! The user can *lift* the protection of a path by naming it with `--write`.
+//! Existing files are mounted read-only. Missing ones are remembered, so that they can be reported
+//! if they appear during the run. The user can *lift* the protection of a path by naming it with
+//! `--write`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
@@ -19,8 +20,9 @@ use crate::git::user::expand_home;
 use crate::mounts::{Mount, Mounts};
 use crate::paths::{FileId, entries, file_id, read_regular, resolve};
 
-/// The protected names, each of which is read-only if it exists. The list beside a directory has the entries in it that are
-/// executed: if the directory is missing, only those are reported when they appear, and not the directory itself.
+/// The protected names, each of which is read-only if it exists. The list beside a directory has
+/// the entries in it that are executed: if the directory is missing, only those are reported when
+/// they appear, and not the directory itself.
 #[rustfmt::skip]
 const PROTECTED: &[(&str, &[&str])] = &[
     // Coding agents
@@ -53,7 +55,8 @@ pub(super) fn is_listed(name: &OsStr) -> bool {
     PROTECTED.iter().any(|(listed, _)| name == *listed)
 }
 
-/// Whether a path is a protected file or directory, an entry of such a directory, or part of `.git`.
+/// Whether a path is a protected file or directory, an entry of such a directory, or part of
+/// `.git`.
 pub(crate) fn is_protected_name(path: &Path) -> bool {
     path.iter().rev().take(2).any(is_listed) || path.iter().any(|name| name == ".git")
 }
@@ -90,7 +93,8 @@ impl ProtectedFiles {
             }
         }
 
-        // The command cannot create this inside a read-only directory. git does not show an empty directory.
+        // The command cannot create this inside a read-only directory. git does not show an empty
+        // directory.
         let worktrees = dir.join(WORKTREES);
         if resolve(&worktrees).links.is_empty()
             && mounts.shows_writable(dir)
@@ -131,8 +135,9 @@ impl ProtectedFiles {
         }
     }
 
-    /// Protects a path and the links that lead to it, as far as the command could change them. For a directory, also protects the
-    /// targets of the links in it, and leaves writable what the user has named inside it.
+    /// Protects a path and the links that lead to it, as far as the command could change them. For
+    /// a directory, also protects the targets of the links in it, and leaves writable what the user
+    /// has named inside it.
     pub(super) fn protect(&mut self, path: &Path, scope: &Scope, mounts: &mut Mounts) {
         let resolved = resolve(path);
         if scope.is_lifted(path) || scope.working_dir.starts_with(&resolved.real) {
@@ -179,8 +184,8 @@ impl ProtectedFiles {
 
     /// The protected paths that were created or replaced since the start.
     ///
-    /// Only a process outside the sandbox can replace a mount point. The kernel then drops the mount, so that the command can
-    /// write the new file too.
+    /// Only a process outside the sandbox can replace a mount point. The kernel then drops the
+    /// mount, so that the command can write the new file too.
     pub(super) fn changed(&self) -> BTreeSet<PathBuf> {
         let mut changed = BTreeSet::new();
         for (path, expected) in &self.0 {
@@ -210,14 +215,16 @@ impl ProtectedFiles {
     }
 }
 
-/// Identifies a file. File systems reuse the inode of a deleted file at once, so the time of creation is needed too.
+/// Identifies a file. File systems reuse the inode of a deleted file at once, so the time of
+/// creation is needed too.
 type Identity = (FileId, Option<SystemTime>);
 
 fn identity(path: &Path) -> Option<Identity> {
     Some((file_id(path)?, path.symlink_metadata().ok()?.created().ok()))
 }
 
-/// Husky regenerates `.husky/_` during every `npm install`, and fails if it cannot. So the command gets a disposable copy.
+/// Husky regenerates `.husky/_` during every `npm install`, and fails if it cannot. So the command
+/// gets a disposable copy.
 pub(super) fn copy_husky_scripts(
     root: &Path,
     scratch: &Path,

@@ -1,8 +1,9 @@
-//! Gives an isolated command git hooks that refuse a rebase or a merge which would change one of the files that are mounted
-//! read-only for the user's protection, such as `.envrc`.
+//! Gives an isolated command git hooks that refuse a rebase or a merge which would change one of
+//! the files that are mounted read-only for the user's protection, such as `.envrc`.
 //!
-//! git does not check whether it can write a file. It would update the other files, fail at the protected one, and leave the
-//! checkout halfway between two commits. The hooks exist only in the sandbox, in a copy of the repository's hooks directory.
+//! git does not check whether it can write a file. It would update the other files, fail at the
+//! protected one, and leave the checkout halfway between two commits. The hooks exist only in the
+//! sandbox, in a copy of the repository's hooks directory.
 
 use std::ffi::OsStr;
 use std::fs::{self, Permissions};
@@ -20,11 +21,12 @@ use crate::project::Project;
 const HOOKS: [&str; 2] = ["pre-rebase", "reference-transaction"];
 const SCRIPT: &str = include_str!("refuse-protected.sh");
 
-/// The script reads the top of the checkout from the first line of this file, and a protected path from each further one.
+/// The script reads the top of the checkout from the first line of this file, and a protected path
+/// from each further one.
 const PATHS_FILE: &str = "evermint-protected";
 
-/// Mounts a copy of the repository's hooks, with the checks added. Does nothing if the checkout has no read-only file, or if its
-/// hooks are not protected.
+/// Mounts a copy of the repository's hooks, with the checks added. Does nothing if the checkout has
+/// no read-only file, or if its hooks are not protected.
 pub(super) fn add_checks(
     project: &Project,
     files: &ProtectedFiles,

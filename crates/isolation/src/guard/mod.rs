@@ -1,10 +1,11 @@
-//! Keeps an isolated command from leaving behind something that git, an editor or a coding agent would later run outside the
-//! sandbox, such as a hook or `.envrc`.
+//! Keeps an isolated command from leaving behind something that git, an editor or a coding agent
+//! would later run outside the sandbox, such as a hook or `.envrc`.
 //!
-//! The `Guard` mounts such files read-only if they exist. A mount cannot stop a file from being created, so the guard also checks
-//! the project once, after the command has exited. It cannot tell the command's changes from the user's. It therefore only reports
-//! files in the working tree (`files`), and disables only hooks and commands inside git directories (`repositories`, `config`). The
-//! user can *lift* the protection of a path by naming it with `--write`.
+//! The `Guard` mounts such files read-only if they exist. A mount cannot stop a file from being
+//! created, so the guard also checks the project once, after the command has exited. It cannot tell
+//! the command's changes from the user's. It therefore only reports files in the working tree
+//! (`files`), and disables only hooks and commands inside git directories (`repositories`,
+//! `config`). The user can *lift* the protection of a path by naming it with `--write`.
 
 mod config;
 mod config_changes;
@@ -27,13 +28,15 @@ use crate::mounts::Mounts;
 use crate::paths::{ChangeTime, Entry, change_time};
 use crate::project::Project;
 
-/// How deep repositories are searched in a directory other than the project, which may be a large cache.
+/// How deep repositories are searched in a directory other than the project, which may be a large
+/// cache.
 const OTHER_DIRECTORY_DEPTH: usize = 2;
 
 /// Most warnings that are kept for the end of a run.
 const WARNINGS_MAX: usize = 50;
 
-/// What the project looked like before the run. It is serializable so that `standby` can run the check if the agent is killed.
+/// What the project looked like before the run. It is serializable so that `standby` can run the
+/// check if the agent is killed.
 #[derive(Deserialize, Serialize)]
 pub(crate) struct Guard {
     scope: Scope,
@@ -93,7 +96,8 @@ impl Guard {
         };
         guard.protect_tree(&project.root, depth, mounts, warn)?;
 
-        // Also protect the other writable directories, including the user's real home if the command gets that.
+        // Also protect the other writable directories, including the user's real home if the
+        // command gets that.
         let real_home = project
             .kept_home
             .as_ref()
@@ -118,8 +122,9 @@ impl Guard {
         Ok(guard)
     }
 
-    /// Protects the repositories and the well-known files in a writable tree, and schedules the tree for the check at the end. Also
-    /// keeps tools from deleting virtual environments whose Python is not visible.
+    /// Protects the repositories and the well-known files in a writable tree, and schedules the
+    /// tree for the check at the end. Also keeps tools from deleting virtual environments whose
+    /// Python is not visible.
     fn protect_tree(
         &mut self,
         root: &Path,
@@ -132,7 +137,8 @@ impl Guard {
             .search_later(root, depth, survey.complete_depth);
         self.files.protect_directory(root, &self.scope, mounts);
 
-        // Mount points cannot be deleted. Clones inside a checkout are usually build products, so they are only checked at the end.
+        // Mount points cannot be deleted. Clones inside a checkout are usually build products, so
+        // they are only checked at the end.
         let is_checkout = git::directory_of(root).is_some();
         for checkout in &survey.checkouts {
             let Some(git_dir) = git::directory_of(checkout) else {
@@ -179,12 +185,14 @@ impl Guard {
         Ok(())
     }
 
-    /// Each git configuration file, and the symbolic link to the command's private copy that is to be mounted over it.
+    /// Each git configuration file, and the symbolic link to the command's private copy that is to
+    /// be mounted over it.
     pub(crate) fn redirects(&self) -> Vec<(PathBuf, PathBuf)> {
         self.repositories.configs.redirects()
     }
 
-    /// Keeps the command's `git worktree prune` from deleting a worktree that the user has added since the start.
+    /// Keeps the command's `git worktree prune` from deleting a worktree that the user has added
+    /// since the start.
     pub(crate) fn lock_new_worktrees(&self) {
         self.repositories.lock_new_worktrees(&self.scope);
     }
@@ -217,7 +225,8 @@ impl Scope {
         self.writable.iter().any(|dir| path.starts_with(dir))
     }
 
-    /// Whether `--write` names the path, or a protected directory around it. Naming a whole project lifts nothing.
+    /// Whether `--write` names the path, or a protected directory around it. Naming a whole project
+    /// lifts nothing.
     fn is_lifted(&self, path: &Path) -> bool {
         self.named.iter().any(|named| {
             let is_repository =
@@ -227,7 +236,8 @@ impl Scope {
         })
     }
 
-    /// Whether the guard is responsible for a path: the command can write it, and the user has not lifted its protection.
+    /// Whether the guard is responsible for a path: the command can write it, and the user has not
+    /// lifted its protection.
     fn covers(&self, path: &Path) -> bool {
         self.is_writable(path) && !self.is_lifted(path)
     }
@@ -250,7 +260,8 @@ impl Scope {
         }
     }
 
-    /// Renames one of git's own files, so that git ignores it, and tells the user. Does nothing outside the guard's responsibility.
+    /// Renames one of git's own files, so that git ignores it, and tells the user. Does nothing
+    /// outside the guard's responsibility.
     fn quarantine(&mut self, path: &Path) {
         if !self.covers(path) {
             return;

@@ -1,14 +1,18 @@
-//! Protects the git repositories that an isolated command can write. Their hooks and configuration can make git run programs, which
-//! would then run outside the sandbox when the user next calls git.
+//! Protects the git repositories that an isolated command can write. Their hooks and configuration
+//! can make git run programs, which would then run outside the sandbox when the user next calls
+//! git.
 //!
-//! Before the run, `record` notes the state of each repository that was found, and `seal` mounts the hooks and the configuration of
-//! the most important ones read-only. Afterwards, `finish` searches for all repositories, including new ones, and *reviews* them.
-//! It reverts dangerous settings, and *quarantines* new hooks and links: it renames them so that git ignores them.
+//! Before the run, `record` notes the state of each repository that was found, and `seal` mounts
+//! the hooks and the configuration of the most important ones read-only. Afterwards, `finish`
+//! searches for all repositories, including new ones, and *reviews* them. It reverts dangerous
+//! settings, and *quarantines* new hooks and links: it renames them so that git ignores them.
 //!
-//! This file also keeps the command's `git worktree prune` from deleting the user's other worktrees, which the sandbox hides.
+//! This file also keeps the command's `git worktree prune` from deleting the user's other
+//! worktrees, which the sandbox hides.
 //!
-//! The run's `Scope` says which paths concern the guard. A path is *writable* if it is in a directory that the command can write. The
-//! user *lifts* its protection by *naming* it with `--write`. The guard *covers* the paths that are writable and not lifted.
+//! The run's `Scope` says which paths concern the guard. A path is *writable* if it is in a
+//! directory that the command can write. The user *lifts* its protection by *naming* it with
+//! `--write`. The guard *covers* the paths that are writable and not lifted.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -28,7 +32,8 @@ use crate::paths::{
 };
 use crate::project::worktrees;
 
-/// Most repositories and submodules that get mounts, each of which delays the start. Any others are only checked at the end.
+/// Most repositories and submodules that get mounts, each of which delays the start. Any others are
+/// only checked at the end.
 const SEALED_MAX: usize = 16;
 
 /// The content of `commondir` in every linked worktree.
@@ -65,7 +70,8 @@ struct Tree {
     root: PathBuf,
     /// How many levels below `root` are searched at the end.
     depth: usize,
-    /// The search before the run was complete down to this depth, so a repository there is either known or new.
+    /// The search before the run was complete down to this depth, so a repository there is either
+    /// known or new.
     surveyed_depth: usize,
 }
 
@@ -94,8 +100,8 @@ impl Repositories {
         });
     }
 
-    /// Accepts the current state of a git directory, and of its worktrees and submodules. Also gives each hidden worktree an empty
-    /// stand-in for its `.git` in the sandbox.
+    /// Accepts the current state of a git directory, and of its worktrees and submodules. Also
+    /// gives each hidden worktree an empty stand-in for its `.git` in the sandbox.
     pub(super) fn record(&mut self, dir: &Path, scope: &Scope, mounts: &mut Mounts) {
         if !scope.is_writable(dir) || self.known.contains(dir) {
             return;
@@ -111,8 +117,8 @@ impl Repositories {
         self.trusted
             .extend(hooks.chain(others).filter_map(|path| version(&path)));
 
-        // `git worktree prune` deletes the index and HEAD of a worktree whose `.git` it cannot find. It only checks that the path exists,
-        // so an empty directory is enough.
+        // `git worktree prune` deletes the index and HEAD of a worktree whose `.git` it cannot
+        // find. It only checks that the path exists, so an empty directory is enough.
         for (_, checkout) in worktrees(dir) {
             if !mounts.shows(&checkout) {
                 mounts.insert(checkout.join(".git"), Mount::Directory);
@@ -137,8 +143,9 @@ impl Repositories {
         self.sealed.len() < SEALED_MAX
     }
 
-    /// Mounts the hooks and the configuration of a recorded repository read-only. Returns those that are symbolic links, whose
-    /// targets need protection instead. The command gets a private copy of the configuration.
+    /// Mounts the hooks and the configuration of a recorded repository read-only. Returns those
+    /// that are symbolic links, whose targets need protection instead. The command gets a private
+    /// copy of the configuration.
     pub(super) fn seal(
         &mut self,
         repository: &Path,
@@ -147,7 +154,8 @@ impl Repositories {
     ) -> io::Result<Vec<PathBuf>> {
         let mut links = Vec::new();
 
-        // A repository that the sandbox hides, or shows read-only, must not get the writable mount below.
+        // A repository that the sandbox hides, or shows read-only, must not get the writable mount
+        // below.
         if !mounts.shows_writable(repository) || scope.is_lifted(repository) {
             return Ok(links);
         }
@@ -199,8 +207,9 @@ impl Repositories {
         Ok(links)
     }
 
-    /// The check after the run: reviews all repositories, saves the harmless changes from the private copies of their
-    /// configuration, disables unfinished rebases that run commands, and removes this run's worktree locks.
+    /// The check after the run: reviews all repositories, saves the harmless changes from the
+    /// private copies of their configuration, disables unfinished rebases that run commands, and
+    /// removes this run's worktree locks.
     pub(super) fn finish(&mut self, scope: &mut Scope) {
         self.search(scope);
         self.review_known(scope);
@@ -243,7 +252,8 @@ impl Repositories {
         }
     }
 
-    /// A worktree that the user adds during the run has no stand-in in the sandbox, so a lock keeps it from being pruned.
+    /// A worktree that the user adds during the run has no stand-in in the sandbox, so a lock keeps
+    /// it from being pruned.
     pub(super) fn lock_new_worktrees(&self, scope: &Scope) {
         for (dir, checkout) in self.known.iter().flat_map(|dir| worktrees(dir)) {
             if !self.known.contains(&dir) && !scope.is_writable(&checkout) {
@@ -254,7 +264,8 @@ impl Repositories {
         }
     }
 
-    /// Reviews the recorded git directories and those at the top of each tree, whether or not the search has found them.
+    /// Reviews the recorded git directories and those at the top of each tree, whether or not the
+    /// search has found them.
     fn review_known(&mut self, scope: &mut Scope) {
         let roots = self
             .trees
@@ -285,7 +296,8 @@ impl Repositories {
             match found {
                 Found::GitDirectory(dir) => self.review(&dir, scope),
                 Found::NewPointer(path) => self.review_pointer(&path, scope),
-                // git writes through links, for example from `COMMIT_EDITMSG` to the user's shell profile.
+                // git writes through links, for example from `COMMIT_EDITMSG` to the user's shell
+                // profile.
                 Found::NewLink(path) => {
                     if path.is_symlink()
                         && !is_inert(&path)
@@ -298,7 +310,8 @@ impl Repositories {
         }
     }
 
-    /// Quarantines a new `.git` file, unless it points to a git directory that is reviewed now and in later runs.
+    /// Quarantines a new `.git` file, unless it points to a git directory that is reviewed now and
+    /// in later runs.
     fn review_pointer(&self, path: &Path, scope: &mut Scope) {
         // Some tools mark their caches with an empty `.git` file.
         if read_regular(path).is_ok_and(|content| content.is_empty()) {
@@ -325,9 +338,11 @@ impl Repositories {
         file_id(hooks).is_some_and(|id| self.read_only_hooks.contains(&id))
     }
 
-    /// Disables what was added to a git directory during the run and could run a program: a `commondir` file, hooks and settings.
+    /// Disables what was added to a git directory during the run and could run a program: a
+    /// `commondir` file, hooks and settings.
     fn review(&mut self, dir: &Path, scope: &mut Scope) {
-        // The command may have planted a link to make the guard change a repository that the command itself cannot write.
+        // The command may have planted a link to make the guard change a repository that the
+        // command itself cannot write.
         if !scope.covers(dir) || !resolve(dir).links.is_empty() {
             return;
         }
@@ -347,8 +362,9 @@ impl Repositories {
             })
         };
 
-        // `commondir` makes git read the hooks and the configuration of another directory. A new worktree may have git's usual one.
-        // An empty one leads nowhere: git refuses to use that worktree.
+        // `commondir` makes git read the hooks and the configuration of another directory. A new
+        // worktree may have git's usual one. An empty one leads nowhere: git refuses to use that
+        // worktree.
         let pointer = dir.join("commondir");
         if is_new(&pointer) {
             if git::common_directory(dir) == dir {
@@ -398,7 +414,8 @@ fn is_inert(path: &Path) -> bool {
     name.ends_with(".sample") || name.contains(QUARANTINED)
 }
 
-/// `git rebase --continue` would run the `exec` lines of a rebase that the command has left unfinished.
+/// `git rebase --continue` would run the `exec` lines of a rebase that the command has left
+/// unfinished.
 fn check_pending_rebase(git_dir: &Path, scope: &mut Scope) {
     let todo = git_dir.join("rebase-merge/git-rebase-todo");
     let is_new = |path: &Path| version(path).is_some_and(|(_, changed)| changed >= scope.started);

@@ -1,8 +1,9 @@
-//! Searches a directory tree that an isolated command can write for git repositories, and for files that tools execute
-//! automatically.
+//! Searches a directory tree that an isolated command can write for git repositories, and for files
+//! that tools execute automatically.
 //!
-//! `survey` runs before the command, to find what has to be mounted read-only. It is bounded, because it delays the start. `search`
-//! runs afterwards, to find what the command may have planted, and has no bound on the number of entries.
+//! `survey` runs before the command, to find what has to be mounted read-only. It is bounded,
+//! because it delays the start. `search` runs afterwards, to find what the command may have
+//! planted, and has no bound on the number of entries.
 
 use std::collections::VecDeque;
 use std::os::unix::fs::MetadataExt as _;
@@ -101,8 +102,9 @@ pub(super) enum Found {
     NewLink(PathBuf),
 }
 
-/// Searches a tree down to `depth_max`, without following links. Whatever has a ctime from `started` on counts as new. Restores the
-/// owner's access to directories from which the command has removed it.
+/// Searches a tree down to `depth_max`, without following links. Whatever has a ctime from
+/// `started` on counts as new. Restores the owner's access to directories from which the command
+/// has removed it.
 pub(super) fn search(root: &Path, depth_max: usize, started: ChangeTime) -> Vec<Found> {
     let mut found = Vec::new();
     let mut stack = vec![(root.to_owned(), 0, root.iter().any(|name| name == ".git"))];
@@ -113,13 +115,14 @@ pub(super) fn search(root: &Path, depth_max: usize, started: ChangeTime) -> Vec<
         };
         let is_changed = change_time(&metadata) >= started;
 
-        // git can use a directory that cannot be listed. If this fails, the directory is not the user's.
+        // git can use a directory that cannot be listed. If this fails, the directory is not the
+        // user's.
         if is_changed && metadata.mode() & 0o500 != 0o500 {
             let _ = make_accessible(&dir);
         }
 
-        // Skip an unchanged directory without subdirectories, whose link count is 2 on common file systems. Most files are in
-        // those.
+        // Skip an unchanged directory without subdirectories, whose link count is 2 on common file
+        // systems. Most files are in those.
         if !is_changed
             && metadata.nlink() == 2
             && !dir.parent().is_some_and(|dir| dir.ends_with("worktrees"))
@@ -143,7 +146,8 @@ pub(super) fn search(root: &Path, depth_max: usize, started: ChangeTime) -> Vec<
                 if is_in_git || is_dot_git || depth < depth_max {
                     stack.push((entry.path(), depth + 1, is_in_git || is_dot_git));
                 }
-                // An incomplete `.git` counts too: `git init` would complete it, and keep its hooks.
+                // An incomplete `.git` counts too: `git init` would complete it, and keep its
+                // hooks.
                 if is_dot_git {
                     found.push(Found::GitDirectory(entry.path()));
                 }

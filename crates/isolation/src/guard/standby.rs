@@ -1,13 +1,17 @@
-//! Makes sure that a project is checked after an isolated command, even if the Evermint agent is killed first.
+//! Makes sure that a project is checked after an isolated command, even if the Evermint agent is
+//! killed first.
 //!
-//! `evermint agent run --isolate` runs an untrusted *command* in a bubblewrap sandbox, from which it can write to the user's
-//! project. It could leave something there that later runs outside the sandbox, such as a git hook. So when the command has exited,
-//! the agent runs the *final check*, `Guard::finish`, which disables or reports such files.
+//! `evermint agent run --isolate` runs an untrusted *command* in a bubblewrap sandbox, from which
+//! it can write to the user's project. It could leave something there that later runs outside the
+//! sandbox, such as a git hook. So when the command has exited, the agent runs the *final check*,
+//! `Guard::finish`, which disables or reports such files.
 //!
-//! The command shares the agent's process group, so it could kill the agent to skip that check. The *standby* prevents this. It is
-//! a shell in a process group of its own, which waits on a pipe from the agent:
+//! The command shares the agent's process group, so it could kill the agent to skip that check. The
+//! *standby* prevents this. It is a shell in a process group of its own, which waits on a pipe from
+//! the agent:
 //! - Normally the agent runs the check itself and then writes a line to the pipe. The shell exits.
-//! - If the agent is killed, the pipe closes without a line. The shell then executes the `evermint` binary, which calls `clean_up`.
+//! - If the agent is killed, the pipe closes without a line. The shell then executes the `evermint`
+//!   binary, which calls `clean_up`.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -21,29 +25,33 @@ use rustix::process::{Pid, Signal, kill_process};
 use super::Guard;
 use crate::Warn;
 
-/// The file in the run's temporary directory from which `clean_up` reads what it needs: the `Guard`, the directions to the clone,
-/// and the id of the sandbox's init process.
+/// The file in the run's temporary directory from which `clean_up` reads what it needs: the
+/// `Guard`, the directions to the clone, and the id of the sandbox's init process.
 const STATE: &str = "guard.json";
 
-/// The script of the standby shell. `$0` is the `evermint` binary, and `$@` are the arguments that make it call `clean_up`.
+/// The script of the standby shell. `$0` is the `evermint` binary, and `$@` are the arguments that
+/// make it call `clean_up`.
 ///
-/// It ignores the signals of a terminal and SIGTERM. It opens the binary before it waits, and later executes that open file,
-/// because the command may be able to replace the file at the binary's path.
+/// It ignores the signals of a terminal and SIGTERM. It opens the binary before it waits, and later
+/// executes that open file, because the command may be able to replace the file at the binary's
+/// path.
 const SCRIPT: &str =
     r#"trap '' HUP INT TERM TTOU; exec 3<"$0"; read -r done || exec /proc/self/fd/3 "$@""#;
 
 /// How long to wait for the last process in the sandbox to exit. After that, the check runs anyway.
 const TEARDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long the sandbox's init process gets to exit by itself before it is killed. It normally exits together with bubblewrap, but
-/// the command may have prevented that.
+/// How long the sandbox's init process gets to exit by itself before it is killed. It normally
+/// exits together with bubblewrap, but the command may have prevented that.
 const TEARDOWN_GRACE: Duration = Duration::from_millis(200);
 
-/// The waiting shell. Dropping this without `finish` closes the pipe, so that the shell runs the check.
+/// The waiting shell. Dropping this without `finish` closes the pipe, so that the shell runs the
+/// check.
 pub(crate) struct Standby {
     /// Its standard input is the pipe from the agent.
     shell: Child,
-    /// The id, as seen from the host, of process 1 in the sandbox's PID namespace. It is text, because it is used in `/proc` paths.
+    /// The id, as seen from the host, of process 1 in the sandbox's PID namespace. It is text,
+    /// because it is used in `/proc` paths.
     init: String,
 }
 
@@ -51,10 +59,13 @@ impl Standby {
     /// Saves the state for `clean_up`, and starts the shell.
     /// - `guard` knows what the project looked like before the run.
     /// - `clone` tells the user where the private clone is, under `--clone`.
-    /// - `clone_lock` stays open in the shell, so that no other run starts before the sandbox is empty.
-    /// - `program` is the process in the sandbox that will execute the command. It must still be waiting for permission to do so.
+    /// - `clone_lock` stays open in the shell, so that no other run starts before the sandbox is
+    ///   empty.
+    /// - `program` is the process in the sandbox that will execute the command. It must still be
+    ///   waiting for permission to do so.
     /// - `dir` is the run's temporary directory. The command cannot write the saved state in it.
-    /// - `entry` are the arguments that select the hidden subcommand for isolation in the `evermint` binary.
+    /// - `entry` are the arguments that select the hidden subcommand for isolation in the
+    ///   `evermint` binary.
     pub(crate) fn start(
         guard: &Guard,
         clone: Option<&str>,
@@ -68,7 +79,8 @@ impl Standby {
         let init = process_status(&program.as_raw_nonzero().to_string(), "PPid:")
             .ok_or(io::ErrorKind::NotFound)?;
 
-        // JSON cannot hold a path that is not UTF-8. The run then continues, and only the agent itself can check the project.
+        // JSON cannot hold a path that is not UTF-8. The run then continues, and only the agent
+        // itself can check the project.
         match serde_json::to_vec(&(guard, clone, &init)) {
             Ok(state) => fs::write(dir.join(STATE), state)?,
             Err(error) => warn(&format!(
@@ -95,7 +107,8 @@ impl Standby {
         Ok(Self { shell, init })
     }
 
-    /// Waits until the sandbox is empty, runs the final check in this process, and then tells the shell to exit.
+    /// Waits until the sandbox is empty, runs the final check in this process, and then tells the
+    /// shell to exit.
     pub(crate) fn finish(mut self, guard: Guard, warn: Warn) {
         wait_for_teardown(&self.init);
         guard.finish(warn);
@@ -108,8 +121,9 @@ impl Standby {
     }
 }
 
-/// Takes over from an agent that was killed: waits until the sandbox is empty, runs the final check, and removes the run's
-/// temporary directory `dir`. The commits in a private clone are not fetched, so the user is told where the clone is.
+/// Takes over from an agent that was killed: waits until the sandbox is empty, runs the final
+/// check, and removes the run's temporary directory `dir`. The commits in a private clone are not
+/// fetched, so the user is told where the clone is.
 ///
 /// # Errors
 /// If `dir` does not hold the state of a run.
@@ -126,11 +140,11 @@ pub fn clean_up(dir: &Path, warn: Warn) -> io::Result<()> {
     fs::remove_dir_all(dir)
 }
 
-/// Waits until no process is left in the sandbox, so that nothing can change the project after the check. Kills the init process if
-/// that takes too long, which makes the kernel kill all others.
+/// Waits until no process is left in the sandbox, so that nothing can change the project after the
+/// check. Kills the init process if that takes too long, which makes the kernel kill all others.
 ///
-/// Waiting for bubblewrap is not enough, because it exits before the command's background processes do. The init process of a PID
-/// namespace exits last.
+/// Waiting for bubblewrap is not enough, because it exits before the command's background processes
+/// do. The init process of a PID namespace exits last.
 fn wait_for_teardown(init: &str) {
     let began = Instant::now();
 

@@ -7,8 +7,9 @@ use std::time::Duration;
 use clap::{Parser, ValueEnum};
 use evermint_issuer::{Client, Config, ExpiresIn, Issuer, Policy, Rotation};
 
-/// A strict OAuth 2.0 issuer on loopback: rotating refresh tokens with reuse detection, scripted faults, a
-/// history of every token request. It is controlled over /admin, which has no authentication.
+/// A strict OAuth 2.0 issuer on loopback: rotating refresh tokens with reuse detection, scripted
+/// faults, a history of every token request. It is controlled over /admin, which has no
+/// authentication.
 #[derive(Parser)]
 #[command(name = "evermint-issuer", version)]
 struct Options {

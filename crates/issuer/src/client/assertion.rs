@@ -44,8 +44,8 @@ impl Accounts {
         self.0.insert(email, key);
     }
 
-    /// Verifies an assertion for the issuer at `url`, at `now` in Unix seconds without leeway. Returns the
-    /// account and the requested scope, if there is one.
+    /// Verifies an assertion for the issuer at `url`, at `now` in Unix seconds without leeway.
+    /// Returns the account and the requested scope, if there is one.
     pub(crate) fn verify(
         &self,
         assertion: &str,

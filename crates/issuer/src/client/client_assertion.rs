@@ -1,5 +1,5 @@
-//! `private_key_jwt`: a client authenticates with an assertion that is signed with its registered key ([RFC
-//! 7523 §3]). Each assertion works once.
+//! `private_key_jwt`: a client authenticates with an assertion that is signed with its registered
+//! key ([RFC 7523 §3]). Each assertion works once.
 //!
 //! [RFC 7523 §3]: https://www.rfc-editor.org/rfc/rfc7523#section-3
 
@@ -15,7 +15,8 @@ pub(crate) const TYPE: &str = "urn:ietf:params:oauth:client-assertion-type:jwt-b
 /// Maximum lifetime of an assertion, in seconds.
 const LIFETIME_SECONDS_MAX: u64 = 600;
 
-/// The client and `jti` of each accepted assertion, with its expiry in Unix seconds. Kept until then to detect a second use.
+/// The client and `jti` of each accepted assertion, with its expiry in Unix seconds. Kept until
+/// then to detect a second use.
 #[derive(Default)]
 pub(crate) struct Accepted(BTreeMap<(String, String), u64>);
 
@@ -28,8 +29,8 @@ struct Claims {
 }
 
 impl Accepted {
-    /// Verifies an assertion of `client` with its public key, for the issuer at `url`, at `now` in Unix seconds without leeway.
-    /// Remembers it, and refuses one that was used before.
+    /// Verifies an assertion of `client` with its public key, for the issuer at `url`, at `now` in
+    /// Unix seconds without leeway. Remembers it, and refuses one that was used before.
     pub(crate) fn verify(
         &mut self,
         assertion: &str,

@@ -1,5 +1,5 @@
-//! The OAuth clients that are registered at the test issuer. Their settings (authentication, rotation, lifetimes, response format)
-//! let a test imitate the behavior of different real issuers.
+//! The OAuth clients that are registered at the test issuer. Their settings (authentication,
+//! rotation, lifetimes, response format) let a test imitate the behavior of different real issuers.
 //!
 //! A *family* is one refresh token with all the tokens that descend from it.
 
@@ -44,8 +44,8 @@ pub struct Client {
     /// Rule for used refresh tokens.
     #[serde(default)]
     pub rotation: Option<Rotation>,
-    /// How long the most recently used refresh token may be used again. RFC 9700 §4.14 leaves this open;
-    /// Okta, Auth0 and Cognito offer it. Zero means strict single use.
+    /// How long the most recently used refresh token may be used again. RFC 9700 §4.14 leaves this
+    /// open; Okta, Auth0 and Cognito offer it. Zero means strict single use.
     #[serde(default, with = "seconds")]
     pub grace: Option<Duration>,
     /// Format of `expires_in`.

@@ -1,9 +1,10 @@
-//! `/admin`: the functions of [`Handle`] over HTTP, for tests that run the test issuer as a separate process. There is no
-//! authentication. Times are seconds in the configuration of clients, and milliseconds elsewhere.
+//! `/admin`: the functions of [`Handle`] over HTTP, for tests that run the test issuer as a
+//! separate process. There is no authentication. Times are seconds in the configuration of clients,
+//! and milliseconds elsewhere.
 //!
-//! The tests' other issuer, which is built on the `oidc-provider` library, has the same API, so that one test client controls both.
-//! A *family* is one refresh token with all the tokens that descend from it. A *held* request is one that a scripted fault has
-//! paused until it is released.
+//! The tests' other issuer, which is built on the `oidc-provider` library, has the same API, so
+//! that one test client controls both. A *family* is one refresh token with all the tokens that
+//! descend from it. A *held* request is one that a scripted fault has paused until it is released.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -85,7 +86,8 @@ fn one() -> u32 {
     1
 }
 
-/// Creates families and returns their first refresh tokens. Registers an unknown client with the secret `<client_id>-secret`.
+/// Creates families and returns their first refresh tokens. Registers an unknown client with the
+/// secret `<client_id>-secret`.
 async fn seed(desk: Desks, Json(seed): Json<Seed>) -> Response {
     let handle = handle(desk);
     if seed.n > SEED_MAX {
@@ -215,7 +217,8 @@ struct Waiting {
     wait_ms: u64,
 }
 
-/// Lists the held requests. With `client`, lists only those of that client, and first waits for one.
+/// Lists the held requests. With `client`, lists only those of that client, and first waits for
+/// one.
 async fn held(desk: Desks, Query(waiting): Query<Waiting>) -> Json<Value> {
     let handle = handle(desk);
     let Some(client) = waiting.client else {
@@ -286,7 +289,8 @@ struct Grouping {
     by: By,
 }
 
-/// Lists the pairs of token requests of one client, or of one family, that were open at the same time.
+/// Lists the pairs of token requests of one client, or of one family, that were open at the same
+/// time.
 async fn overlaps(desk: Desks, Query(grouping): Query<Grouping>) -> Json<Value> {
     let history = handle(desk).history();
     Json(json!(match grouping.by {

@@ -1,5 +1,5 @@
-//! Responses of the test issuer's token endpoint: correct ones, and those that a fault (`Mode`) scripted by a test has replaced,
-//! slowed down or damaged.
+//! Responses of the test issuer's token endpoint: correct ones, and those that a fault (`Mode`)
+//! scripted by a test has replaced, slowed down or damaged.
 
 use std::collections::VecDeque;
 use std::io;
@@ -71,8 +71,9 @@ impl Answer {
         self.headers.push((name, value));
     }
 
-    /// Returns a successful response ([RFC 6749 §5.1](https://www.rfc-editor.org/rfc/rfc6749#section-5.1);
-    /// for a token exchange, [RFC 8693 §2.2.1](https://www.rfc-editor.org/rfc/rfc8693#section-2.2.1)).
+    /// Returns a successful response
+    /// ([RFC 6749 §5.1](https://www.rfc-editor.org/rfc/rfc6749#section-5.1); for a token exchange,
+    /// [RFC 8693 §2.2.1](https://www.rfc-editor.org/rfc/rfc8693#section-2.2.1)).
     pub(crate) fn minted(minted: &Minted, scope: Option<String>, grant_type: Option<&str>) -> Self {
         let seconds = minted.policy.access_ttl.as_secs();
         let mut body = json!({ "access_token": minted.access.expose(), "token_type": "Bearer" });
@@ -97,7 +98,8 @@ impl Answer {
         Self::json(200, &body)
     }
 
-    /// Returns an error response ([RFC 6749 §5.2](https://www.rfc-editor.org/rfc/rfc6749#section-5.2)).
+    /// Returns an error response
+    /// ([RFC 6749 §5.2](https://www.rfc-editor.org/rfc/rfc6749#section-5.2)).
     pub(crate) fn refused(refusal: &Refusal) -> Self {
         let body =
             json!({ "error": refusal.code.name(), "error_description": refusal.description });
@@ -111,8 +113,8 @@ impl Answer {
         answer
     }
 
-    /// Returns the response of a fault that replaces the processing of the request; `None` for other faults. `url` is the issuer's
-    /// own.
+    /// Returns the response of a fault that replaces the processing of the request; `None` for
+    /// other faults. `url` is the issuer's own.
     pub(crate) fn unserved(mode: &Mode, url: &str) -> Option<Self> {
         match mode {
             Mode::Status {
@@ -181,8 +183,8 @@ impl Answer {
         self.status.as_u16()
     }
 
-    /// Converts to an HTTP response. `exchange`, the request's open record in the history, ends when the last byte is passed to the
-    /// connection.
+    /// Converts to an HTTP response. `exchange`, the request's open record in the history, ends
+    /// when the last byte is passed to the connection.
     pub(crate) fn into_response(self, exchange: Exchange) -> Response<Body> {
         let mut response = Response::new(Body::empty());
         *response.status_mut() = self.status;
@@ -234,7 +236,8 @@ impl Pouring {
                 Some(Err(io::ErrorKind::ConnectionAborted.into()))
             }
             _ => {
-                // The server reads no more chunks after `Content-Length` bytes, so the last chunk is the end.
+                // The server reads no more chunks after `Content-Length` bytes, so the last chunk
+                // is the end.
                 if self.chunks.is_empty() && !self.torn {
                     self.exchange.end(End::Answered);
                 }

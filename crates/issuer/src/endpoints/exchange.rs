@@ -1,5 +1,5 @@
-//! Makes sure that the test issuer's history records the end of every token request, even if the client disconnects. Tests need
-//! these times to find requests that overlapped.
+//! Makes sure that the test issuer's history records the end of every token request, even if the
+//! client disconnects. Tests need these times to find requests that overlapped.
 //!
 //! An *exchange* here is one HTTP request with its response, not an OAuth token exchange.
 
@@ -8,8 +8,8 @@ use std::sync::Arc;
 use crate::desk::Desk;
 use crate::history::End;
 
-/// Ends its record exactly once. If it is dropped while open, the server dropped the request before the
-/// response was complete, which happens when the client closes the connection.
+/// Ends its record exactly once. If it is dropped while open, the server dropped the request before
+/// the response was complete, which happens when the client closes the connection.
 pub(crate) struct Exchange {
     desk: Arc<Desk>,
     /// The number of the request's record in the history.

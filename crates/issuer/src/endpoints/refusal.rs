@@ -16,7 +16,8 @@ pub(crate) struct Refusal {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Code {
     InvalidRequest,
-    /// `challenge`: the client used the `Authorization` header, so the response needs `WWW-Authenticate`.
+    /// `challenge`: the client used the `Authorization` header, so the response needs
+    /// `WWW-Authenticate`.
     InvalidClient {
         challenge: bool,
     },

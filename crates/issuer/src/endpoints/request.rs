@@ -1,5 +1,6 @@
-//! Parses a request to the test issuer's token or revocation endpoint, and checks its client authentication. It is strict, so that
-//! tests notice a sloppy request: form encoding, no repeated parameter, one client authentication.
+//! Parses a request to the test issuer's token or revocation endpoint, and checks its client
+//! authentication. It is strict, so that tests notice a sloppy request: form encoding, no repeated
+//! parameter, one client authentication.
 
 use std::collections::BTreeMap;
 
@@ -22,8 +23,8 @@ pub(crate) const REFRESH_TOKEN: &str = "refresh_token";
 /// The grant of [RFC 6749 §4.4](https://www.rfc-editor.org/rfc/rfc6749#section-4.4).
 pub(crate) const CLIENT_CREDENTIALS: &str = "client_credentials";
 
-/// The parameters of a request to `/token`. Invalid requests are parsed as far as possible, because the
-/// history records their client.
+/// The parameters of a request to `/token`. Invalid requests are parsed as far as possible, because
+/// the history records their client.
 #[derive(Default)]
 pub(crate) struct TokenRequest {
     fields: BTreeMap<String, String>,
@@ -73,7 +74,8 @@ impl TokenRequest {
         self.field("grant_type")
     }
 
-    /// Returns the unverified client id: from the header, from `client_id`, or else the `iss` of a JWT in the request.
+    /// Returns the unverified client id: from the header, from `client_id`, or else the `iss` of a
+    /// JWT in the request.
     pub(crate) fn claimed_client(&self) -> Option<String> {
         self.basic
             .as_ref()
@@ -106,8 +108,9 @@ impl TokenRequest {
             .ok_or(Code::InvalidRequest.because("grant_type is missing"))
     }
 
-    /// Checks the request's client authentication against `client` (RFC 6749 §2.3.1). The caller has to verify the assertion of a
-    /// client with a key. `client` is `None` if the claimed id is not registered.
+    /// Checks the request's client authentication against `client` (RFC 6749 §2.3.1). The caller
+    /// has to verify the assertion of a client with a key. `client` is `None` if the claimed id is
+    /// not registered.
     pub(crate) fn authenticate(&self, client: Option<&Client>) -> Result<(), Refusal> {
         let refused = Code::InvalidClient {
             challenge: self.basic.is_some(),
@@ -170,8 +173,8 @@ fn is_form(media_type: &str) -> bool {
         .eq_ignore_ascii_case("application/x-www-form-urlencoded")
 }
 
-/// Decodes the id and secret, which are form-encoded before they are joined and base64-encoded (RFC 6749
-/// §2.3.1).
+/// Decodes the id and secret, which are form-encoded before they are joined and base64-encoded (RFC
+/// 6749 §2.3.1).
 fn basic(header: &str) -> Option<(String, String)> {
     let (scheme, encoded) = header.split_once(' ')?;
     if !scheme.eq_ignore_ascii_case("basic") {

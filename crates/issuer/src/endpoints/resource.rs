@@ -1,7 +1,8 @@
-//! Endpoints of the test issuer that show whether an access token works: two resources that require one, and introspection.
+//! Endpoints of the test issuer that show whether an access token works: two resources that require
+//! one, and introspection.
 //!
-//! Each reports the token's *generation*, which grows by one with each new token of a grant. So a test can see which token a caller
-//! used.
+//! Each reports the token's *generation*, which grows by one with each new token of a grant. So a
+//! test can see which token a caller used.
 
 use std::sync::Arc;
 
@@ -23,8 +24,8 @@ pub(crate) async fn resource(
     bearer(&desk, &headers).map(Json)
 }
 
-/// `POST /v1/chat/completions`: returns the generation of the caller's token as the text of a model, in the
-/// format of OpenAI's API.
+/// `POST /v1/chat/completions`: returns the generation of the caller's token as the text of a
+/// model, in the format of OpenAI's API.
 pub(crate) async fn model(
     State(desk): State<Arc<Desk>>,
     headers: HeaderMap,

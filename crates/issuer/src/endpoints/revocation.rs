@@ -1,5 +1,5 @@
-//! The revocation endpoint ([RFC 7009](https://www.rfc-editor.org/rfc/rfc7009)). It has the same client
-//! authentication as the token endpoint, and accepts unknown tokens.
+//! The revocation endpoint ([RFC 7009](https://www.rfc-editor.org/rfc/rfc7009)). It has the same
+//! client authentication as the token endpoint, and accepts unknown tokens.
 
 use std::sync::Arc;
 
@@ -14,7 +14,8 @@ use crate::desk::Desk;
 use crate::endpoints::refusal::{Code, Refusal};
 use crate::endpoints::request::TokenRequest;
 
-/// `POST /revoke`: revokes a refresh token with all other tokens of its grant, or a single access token.
+/// `POST /revoke`: revokes a refresh token with all other tokens of its grant, or a single access
+/// token.
 pub(crate) async fn revoke(
     State(desk): State<Arc<Desk>>,
     headers: HeaderMap,

@@ -1,9 +1,9 @@
-//! `POST /token` of the test issuer: handles a request, and applies the fault that a test has scripted for it, such as a delay or a
-//! lost response.
+//! `POST /token` of the test issuer: handles a request, and applies the fault that a test has
+//! scripted for it, such as a delay or a lost response.
 //!
-//! The request is processed in a separate task, because a real server also spends the refresh token if the
-//! client has disconnected. The handler only waits for the outcome. If the connection closes first, the
-//! server drops the handler and with it the [`Exchange`].
+//! The request is processed in a separate task, because a real server also spends the refresh token
+//! if the client has disconnected. The handler only waits for the outcome. If the connection closes
+//! first, the server drops the handler and with it the [`Exchange`].
 
 use std::future::pending;
 use std::sync::Arc;
@@ -64,15 +64,16 @@ pub(crate) async fn token(
         Ok(Outcome::Drop) | Err(_) => {
             exchange.end(End::Dropped);
 
-            // A handler can only return a response, so this one closes the connection and then waits to be dropped.
+            // A handler can only return a response, so this one closes the connection and then
+            // waits to be dropped.
             wire.cut();
             pending().await
         }
     }
 }
 
-/// Applies a fault that strikes before the processing, processes the request unless that fault prevents it, and applies a fault
-/// that strikes afterwards.
+/// Applies a fault that strikes before the processing, processes the request unless that fault
+/// prevents it, and applies a fault that strikes afterwards.
 async fn serve(desk: &Arc<Desk>, seq: u64, request: TokenRequest, fault: Option<Mode>) -> Outcome {
     let latency = desk.lock().latency;
     if !latency.is_zero() {

@@ -1,7 +1,7 @@
 //! Connections that a handler can close without a complete response.
 //!
-//! HTTP servers have no function for this, but a lost response is the most important fault here. So the
-//! listener wraps each connection in one that fails on request.
+//! HTTP servers have no function for this, but a lost response is the most important fault here. So
+//! the listener wraps each connection in one that fails on request.
 
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;

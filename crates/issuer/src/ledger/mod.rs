@@ -1,9 +1,9 @@
-//! The test issuer's *ledger* of clients and tokens, with its rules: which tokens are valid, which are spent, and the effect of
-//! presenting a spent one. A *mint* is one successful token request.
+//! The test issuer's *ledger* of clients and tokens, with its rules: which tokens are valid, which
+//! are spent, and the effect of presenting a spent one. A *mint* is one successful token request.
 //!
-//! The ledger reads no clock, and stores tokens only as digests. A *family* is everything that one grant
-//! leads to: the first refresh token, its successors, and their access tokens ([RFC 9700 §4.14.2]). Its
-//! *generation* counts its mints.
+//! The ledger reads no clock, and stores tokens only as digests. A *family* is everything that one
+//! grant leads to: the first refresh token, its successors, and their access tokens ([RFC 9700
+//! §4.14.2]). Its *generation* counts its mints.
 //!
 //! [RFC 9700 §4.14.2]: https://www.rfc-editor.org/rfc/rfc9700#section-4.14.2
 
@@ -28,9 +28,11 @@ pub struct Family {
     pub client: String,
     /// Number of mints; the first refresh token is generation 0.
     pub generation: u64,
-    /// How often each generation was minted. The tests' other issuer, which is built on `oidc-provider`, reports the same field.
+    /// How often each generation was minted. The tests' other issuer, which is built on
+    /// `oidc-provider`, reports the same field.
     pub mints: BTreeMap<u64, u64>,
-    /// Mints from a refresh token that was already spent, which a grace period or the rotation rule allowed.
+    /// Mints from a refresh token that was already spent, which a grace period or the rotation rule
+    /// allowed.
     pub forks: u64,
     /// How often a spent refresh token was presented where that is not allowed.
     pub reuse_detected: u64,
@@ -101,7 +103,8 @@ pub(crate) struct Ledger {
     access: HashMap<Digest, AccessToken>,
     /// The number of access tokens at which expired ones are removed next.
     access_sweep_at: usize,
-    /// For grant types without refresh tokens: the `grant_id` of the family that all tokens of one client and grant type join.
+    /// For grant types without refresh tokens: the `grant_id` of the family that all tokens of one
+    /// client and grant type join.
     standing: BTreeMap<(String, String), String>,
 }
 
@@ -167,8 +170,9 @@ impl Ledger {
         (grant_id, token)
     }
 
-    /// Spends a refresh token ([RFC 6749 §6](https://www.rfc-editor.org/rfc/rfc6749#section-6)) and mints new tokens. A forbidden
-    /// reuse is refused and counted, and under `Rotation::SingleUse` it revokes the family.
+    /// Spends a refresh token ([RFC 6749 §6](https://www.rfc-editor.org/rfc/rfc6749#section-6)) and
+    /// mints new tokens. A forbidden reuse is refused and counted, and under `Rotation::SingleUse`
+    /// it revokes the family.
     ///
     /// `unix_ms` dates a revocation; `now` is the ledger's clock.
     pub(crate) fn refresh(
@@ -222,8 +226,8 @@ impl Ledger {
             Rotation::SingleUse | Rotation::SingleUseNoDetection => {
                 let next = Secret::random("rt");
                 if !spent {
-                    // The first presentation ends this token and all others that were issued in its grace
-                    // period.
+                    // The first presentation ends this token and all others that were issued in its
+                    // grace period.
                     for sibling in std::mem::take(&mut chain.live) {
                         if let Some(token) = self.refresh.get_mut(&sibling) {
                             token.state = State::Spent;
@@ -235,7 +239,8 @@ impl Ledger {
                 Some(next)
             }
         };
-        // With this rotation rule, the old token stays valid, but a second use is counted as a fork.
+        // With this rotation rule, the old token stays valid, but a second use is counted as a
+        // fork.
         if policy.rotation == Rotation::Replayable
             && let Some(token) = self.refresh.get_mut(&presented)
         {
@@ -244,7 +249,8 @@ impl Ledger {
         Ok(self.mint(now, grant_id, refresh, policy))
     }
 
-    /// Mints without a refresh token, in the client's family for `grant_type`. Starts a new family if that one was revoked.
+    /// Mints without a refresh token, in the client's family for `grant_type`. Starts a new family
+    /// if that one was revoked.
     pub(crate) fn direct(&mut self, now: Duration, client: &str, grant_type: &str) -> Minted {
         let key = (client.to_owned(), grant_type.to_owned());
         let standing = self

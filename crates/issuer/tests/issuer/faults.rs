@@ -8,7 +8,8 @@ use serde_json::json;
 
 use crate::support::*;
 
-/// Refreshes once with `mode`. Returns the response, the record, and whether the old token is still unspent.
+/// Refreshes once with `mode`. Returns the response, the record, and whether the old token is still
+/// unspent.
 async fn under(mode: Mode) -> (reqwest::Result<Reply>, Record, bool) {
     let (issuer, seed) = issuer().await;
     issuer.handle().fault(Fault::once("c", mode));

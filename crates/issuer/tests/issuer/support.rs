@@ -16,8 +16,8 @@ pub(crate) async fn within<T>(future: impl Future<Output = T>) -> T {
         .expect("it happens within the bound")
 }
 
-/// Returns one client for all tests, without connection reuse, because a kept connection belongs to the
-/// runtime of one test.
+/// Returns one client for all tests, without connection reuse, because a kept connection belongs to
+/// the runtime of one test.
 pub(crate) fn http() -> &'static reqwest::Client {
     static CLIENT: LazyLock<reqwest::Client> = LazyLock::new(|| {
         reqwest::Client::builder()

@@ -1,8 +1,8 @@
 //! Removes secrets from error texts of issuers, so that they can be stored and shown.
 //!
-//! Issuers repeat what they received: forms, tokens, the `Authorization` header. The secrets of the request
-//! are removed in plain, percent-encoded and base64 form. For long secrets, every part of [`WINDOW`] bytes
-//! is removed, so a truncated quotation reveals nothing either.
+//! Issuers repeat what they received: forms, tokens, the `Authorization` header. The secrets of the
+//! request are removed in plain, percent-encoded and base64 form. For long secrets, every part of
+//! [`WINDOW`] bytes is removed, so a truncated quotation reveals nothing either.
 
 use std::collections::HashSet;
 
@@ -103,8 +103,8 @@ impl std::fmt::Debug for Redactor {
     }
 }
 
-/// Whether a character is invisible or changes the text direction. In a terminal, such characters can
-/// forge other lines.
+/// Whether a character is invisible or changes the text direction. In a terminal, such characters
+/// can forge other lines.
 fn is_unprintable(c: char) -> bool {
     c.is_control()
         || matches!(c, '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{206f}' | '\u{feff}')

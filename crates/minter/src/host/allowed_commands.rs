@@ -30,7 +30,8 @@ impl AllowedCommands {
 
     /// All commands by name. A command in the settings hides a file of the same name.
     ///
-    /// Names come from a listing of the directory, so a name that an editor chooses never becomes part of a path.
+    /// Names come from a listing of the directory, so a name that an editor chooses never becomes
+    /// part of a path.
     pub(crate) fn all(&self) -> BTreeMap<String, CommandLine> {
         let listing = self.directory.iter().flat_map(fs::read_dir).flatten();
         let mut all: BTreeMap<_, _> = listing
@@ -43,7 +44,8 @@ impl AllowedCommands {
     }
 }
 
-/// Reads the file `NAME.json`. A file that cannot be used is logged, and does not affect the others.
+/// Reads the file `NAME.json`. A file that cannot be used is logged, and does not affect the
+/// others.
 fn read_command(path: &Path) -> Option<(String, CommandLine)> {
     let name = path.file_name()?.to_str()?.strip_suffix(".json")?;
 
@@ -66,7 +68,8 @@ fn read_command(path: &Path) -> Option<(String, CommandLine)> {
 enum CommandFileError {
     #[error(transparent)]
     Unreadable(#[from] std::io::Error),
-    /// Keeps only the position, because the parser's message could quote a secret in the environment.
+    /// Keeps only the position, because the parser's message could quote a secret in the
+    /// environment.
     #[error("it does not describe a command (line {line}, column {column})")]
     InvalidJson { line: usize, column: usize },
     #[error("it {0}")]

@@ -60,8 +60,8 @@ impl FromStr for AllowedWorkspace {
 
 evermint_core::string_conversions!(AllowedWorkspace);
 
-/// A directory with token files: `DIR` for the workspace `default`, `DIR=WORKSPACE` for another one, and
-/// `DIR=*` for all.
+/// A directory with token files: `DIR` for the workspace `default`, `DIR=WORKSPACE` for another
+/// one, and `DIR=*` for all.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
 #[display("{}={workspace}", path.display())]
 #[serde(try_from = "String", into = "String")]

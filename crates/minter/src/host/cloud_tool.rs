@@ -1,4 +1,5 @@
-//! Recognizes the command-line tools of the clouds, in order to tell their users how to log in again.
+//! Recognizes the command-line tools of the clouds, in order to tell their users how to log in
+//! again.
 
 use std::path::Path;
 
@@ -16,7 +17,8 @@ pub enum CloudTool {
 }
 
 impl CloudTool {
-    /// Records the tenant of an `az` command, which cannot have both `--subscription` and `--tenant`.
+    /// Records the tenant of an `az` command, which cannot have both `--subscription` and
+    /// `--tenant`.
     pub const TENANT_VARIABLE: &str = "EVERMINT_LOGIN_TENANT";
 
     /// The name of its program.
@@ -36,7 +38,8 @@ impl CloudTool {
             .find(|tool| program == tool.program())
     }
 
-    /// Whether the tool's error output asks for a new login. This only selects the verdict: every failure is retried.
+    /// Whether the tool's error output asks for a new login. This only selects the verdict: every
+    /// failure is retried.
     pub(crate) fn asks_for_login(self, errors: &str) -> bool {
         let phrases: &[&str] = match self {
             // gcloud advises a new login after any failed refresh, so only the cause counts.

@@ -1,8 +1,8 @@
-//! Runs commands on the replica that print a token. The replica's configuration defines the commands;
-//! material only selects one by name.
+//! Runs commands on the replica that print a token. The replica's configuration defines the
+//! commands; material only selects one by name.
 //!
-//! A command runs in its own process group with only the configured environment. At the mint's deadline,
-//! the whole group is killed. Its output is limited.
+//! A command runs in its own process group with only the configured environment. At the mint's
+//! deadline, the whole group is killed. Its output is limited.
 
 use std::collections::BTreeMap;
 use std::process::{ExitStatus, Stdio};

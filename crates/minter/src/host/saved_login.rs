@@ -1,8 +1,8 @@
 //! Restricts the commands that `--from-existing` saves for the login of a cloud's tool.
 //!
-//! The replica runs them outside any sandbox, and a shell's `PATH` often has directories of a project
-//! that isolated programs can write. What such a command has to remember is in its environment,
-//! because replicas of 0.1.5 ignore a file with an unknown field.
+//! The replica runs them outside any sandbox, and a shell's `PATH` often has directories of a
+//! project that isolated programs can write. What such a command has to remember is in its
+//! environment, because replicas of 0.1.5 ignore a file with an unknown field.
 
 use std::path::Path;
 

@@ -1,6 +1,6 @@
-//! Reads token files that another process keeps up to date, such as Kubernetes service account tokens. The
-//! file is read for each mint, on the replica that runs it. Only the directories in the configuration are
-//! allowed, so that material cannot make a replica read other files.
+//! Reads token files that another process keeps up to date, such as Kubernetes service account
+//! tokens. The file is read for each mint, on the replica that runs it. Only the directories in the
+//! configuration are allowed, so that material cannot make a replica read other files.
 
 use std::path::{Path, PathBuf};
 
@@ -19,7 +19,8 @@ pub struct TokenFiles {
     directories: Vec<TokenDirectory>,
 }
 
-/// Why a path may not be used as a token file. The text completes a sentence that begins with the material's name.
+/// Why a path may not be used as a token file. The text completes a sentence that begins with the
+/// material's name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PathRefused {
     /// The workspace may not use any token files.
@@ -47,8 +48,8 @@ impl TokenFiles {
         Self { directories }
     }
 
-    /// Checks whether editors of `workspace` may name this path; `None` is an editor of all workspaces.
-    /// Does not read the file, which may exist only on other replicas or later.
+    /// Checks whether editors of `workspace` may name this path; `None` is an editor of all
+    /// workspaces. Does not read the file, which may exist only on other replicas or later.
     ///
     /// # Errors
     /// If the path is not in a directory that the workspace may use.
@@ -74,8 +75,8 @@ impl TokenFiles {
     /// directories.
     ///
     /// # Errors
-    /// [`FailureClass::ConfigRefused`] for a path that is not allowed, and [`FailureClass::Unsent`] for
-    /// a file that cannot be read now. Both name the material `field`.
+    /// [`FailureClass::ConfigRefused`] for a path that is not allowed, and [`FailureClass::Unsent`]
+    /// for a file that cannot be read now. Both name the material `field`.
     pub async fn read(
         &self,
         deadline: &dyn MintDeadline,

@@ -1,5 +1,5 @@
-//! Decides which IP addresses an issuer may have. Protects against token endpoints inside the network
-//! (server-side request forgery).
+//! Decides which IP addresses an issuer may have. Protects against token endpoints inside the
+//! network (server-side request forgery).
 
 use std::net::IpAddr;
 

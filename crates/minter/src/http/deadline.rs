@@ -1,13 +1,14 @@
 //! Enforces the deadline of a mint until directly before the request is written (guarantee G2).
 //!
 //! [`within_deadline`] checks the deadline in every poll and drops the work once it has passed.
-//! [`DeadlineBody`] checks it again directly before the bytes are written: the HTTP connection requests
-//! the body in the same poll that writes it. So a process that is stopped after connecting, and continues
-//! after the deadline, sends nothing. Before that, it lets the leader confirm the ticket, if the mint uses up its
-//! material.
+//! [`DeadlineBody`] checks it again directly before the bytes are written: the HTTP connection
+//! requests the body in the same poll that writes it. So a process that is stopped after
+//! connecting, and continues after the deadline, sends nothing. Before that, it lets the leader
+//! confirm the ticket, if the mint uses up its material.
 //!
-//! [`SendRight`] coordinates both: the body takes it before it returns its bytes, and a cancelled request
-//! revokes it. Only one of them succeeds, so a request that is reported as unsent is never sent.
+//! [`SendRight`] coordinates both: the body takes it before it returns its bytes, and a cancelled
+//! request revokes it. Only one of them succeeds, so a request that is reported as unsent is never
+//! sent.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -22,8 +23,8 @@ use futures::future::BoxFuture;
 use http_body::{Frame, SizeHint};
 use tokio::time::{Instant, sleep};
 
-/// Interval between checks of the deadline. Clocks that include suspended time cannot wake a task, so it
-/// must poll.
+/// Interval between checks of the deadline. Clocks that include suspended time cannot wake a task,
+/// so it must poll.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Runs `work` until the deadline. Returns `None` after the deadline, with `work` dropped.
@@ -122,7 +123,8 @@ pub(crate) enum NotWritten {
     NotConfirmed(TicketNotConfirmed),
 }
 
-/// A request body that has the ticket confirmed and checks the deadline before it returns its content.
+/// A request body that has the ticket confirmed and checks the deadline before it returns its
+/// content.
 pub(crate) struct DeadlineBody {
     content: Option<Bytes>,
     deadline: Arc<dyn MintDeadline>,

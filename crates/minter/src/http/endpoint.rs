@@ -20,8 +20,9 @@ pub(crate) const URL_MAX: usize = 2048;
 #[error("token endpoint {0}")]
 pub struct EndpointRefused(pub EndpointProblem);
 
-/// What is wrong with a URL. The text completes a sentence that begins with the URL's purpose, such as "token endpoint".
-/// It quotes at most the host, because the rest of a URL can contain a password.
+/// What is wrong with a URL. The text completes a sentence that begins with the URL's purpose, such
+/// as "token endpoint". It quotes at most the host, because the rest of a URL can contain a
+/// password.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum EndpointProblem {
@@ -89,8 +90,8 @@ impl EndpointRules {
             .is_ok_and(|endpoint| self.patterns.iter().any(|p| p.matches(&endpoint.url)))
     }
 
-    /// Checks the endpoint of a refresh. It must be in `fixed`, the URLs that a trusted profile has set, or in
-    /// `issuers.allow_endpoints`, or on loopback where that is allowed.
+    /// Checks the endpoint of a refresh. It must be in `fixed`, the URLs that a trusted profile has
+    /// set, or in `issuers.allow_endpoints`, or on loopback where that is allowed.
     pub(crate) fn admit(
         &self,
         text: &str,
@@ -177,8 +178,8 @@ impl EndpointRules {
     }
 }
 
-/// A pattern of allowed token endpoints: a host (`login.example.com`), subdomains (`*.example.com`),
-/// either with a port (`idp.example.com:8443`), or a URL prefix
+/// A pattern of allowed token endpoints: a host (`login.example.com`), subdomains
+/// (`*.example.com`), either with a port (`idp.example.com:8443`), or a URL prefix
 /// (`https://idp.example.com/realms/prod/`) that ends at a path segment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]

@@ -1,4 +1,5 @@
-//! Redirects requests for an issuer to an endpoint on loopback, so that tests use the real configuration.
+//! Redirects requests for an issuer to an endpoint on loopback, so that tests use the real
+//! configuration.
 
 use std::str::FromStr;
 

@@ -55,7 +55,8 @@ impl EncodedForm {
 
     /// Converts the form to a JSON object with a string for each field.
     ///
-    /// The object is assembled here, because a `serde_json::Value` would leave copies of secrets in freed memory.
+    /// The object is assembled here, because a `serde_json::Value` would leave copies of secrets in
+    /// freed memory.
     pub(crate) fn into_json(self) -> Bytes {
         let mut json = Self::default();
         for (name, value) in url::form_urlencoded::parse(&self.0) {
@@ -63,7 +64,8 @@ impl EncodedForm {
             let separator = if json.0.is_empty() { b"{" } else { b"," };
             append(&mut json.0, separator);
 
-            // `expires_in` is a number in OAuth's responses, and Zendesk also expects one in its requests.
+            // `expires_in` is a number in OAuth's responses, and Zendesk also expects one in its
+            // requests.
             if name == "expires_in"
                 && let Ok(seconds) = value.parse::<u64>()
             {

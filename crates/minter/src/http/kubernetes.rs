@@ -1,7 +1,7 @@
 //! Downloads the keys with which the replica's own Kubernetes cluster signs service account tokens.
 //!
-//! The replica's token goes to one URL, which only its settings decide. The request trusts only the cluster's CA, uses
-//! no proxy and follows no redirect.
+//! The replica's token goes to one URL, which only its settings decide. The request trusts only the
+//! cluster's CA, uses no proxy and follows no redirect.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -23,7 +23,8 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub struct KubernetesApi {
     keys_url: Url,
-    /// The directory with `token` and `ca.crt`. The kubelet replaces them, so each download reads them again.
+    /// The directory with `token` and `ca.crt`. The kubelet replaces them, so each download reads
+    /// them again.
     account: PathBuf,
 }
 

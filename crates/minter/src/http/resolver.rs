@@ -1,5 +1,6 @@
-//! Resolves host names and rejects addresses that are not allowed. The check is done here because a second
-//! lookup could return other addresses: the client connects to the addresses that were checked.
+//! Resolves host names and rejects addresses that are not allowed. The check is done here because a
+//! second lookup could return other addresses: the client connects to the addresses that were
+//! checked.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -44,7 +45,8 @@ impl CheckedResolver {
         Self { rules, lookup }
     }
 
-    /// Why the name may not be used. `None` if it has an allowed address, or none that is known here.
+    /// Why the name may not be used. `None` if it has an allowed address, or none that is known
+    /// here.
     pub(crate) async fn refusal(&self, name: &str) -> Option<AddressRefused> {
         let name = name.trim_matches(['[', ']']);
         let addresses = (self.lookup)(name.to_owned()).await.ok()?;

@@ -1,4 +1,5 @@
-//! HTTP requests outside of mints, such as for the keys of OpenID providers. They have the SSRF protection of mints.
+//! HTTP requests outside of mints, such as for the keys of OpenID providers. They have the SSRF
+//! protection of mints.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -56,7 +57,8 @@ impl MintDeadline for FixedDeadline {
 }
 
 impl WebClient {
-    /// Uses the rules for issuers, but not `allow_endpoints`, because the configuration of the replica names the documents.
+    /// Uses the rules for issuers, but not `allow_endpoints`, because the configuration of the
+    /// replica names the documents.
     ///
     /// # Errors
     /// [`Error`] names the wrong setting.

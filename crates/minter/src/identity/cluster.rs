@@ -1,4 +1,5 @@
-//! The cluster as an OpenID provider: signs a new JWT for each request to an issuer that trusts the cluster's keys.
+//! The cluster as an OpenID provider: signs a new JWT for each request to an issuer that trusts the
+//! cluster's keys.
 
 use std::time::Duration;
 
@@ -54,7 +55,8 @@ pub trait ClusterKeys: Send + Sync + std::fmt::Debug {
 }
 
 impl Attempt<'_> {
-    /// An assertion for the subject of the refresh, to be sent to `url`. `target` decides its default audience.
+    /// An assertion for the subject of the refresh, to be sent to `url`. `target` decides its
+    /// default audience.
     pub(crate) fn cluster_assertion(&self, url: &str, target: &str) -> Result<Secret, Failure> {
         if self.context.transport.explanation.is_some() {
             return Ok(Secret::from("ASSERTION"));
@@ -128,8 +130,9 @@ impl Attempt<'_> {
 
 /// The validity of an assertion.
 ///
-/// Google, OpenAI and Anthropic derive a token's expiry from the assertion's. A short assertion would leave only minutes
-/// between a token's refresh and its expiry, which is too little to ride out an outage.
+/// Google, OpenAI and Anthropic derive a token's expiry from the assertion's. A short assertion
+/// would leave only minutes between a token's refresh and its expiry, which is too little to ride
+/// out an outage.
 fn lifetime(strategy: Strategy, url: &str) -> Duration {
     let host = url.split('/').nth(2);
     match (strategy, host) {

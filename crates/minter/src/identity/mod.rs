@@ -1,5 +1,6 @@
-//! Authentication without a stored key. A refresh can use the identity that a cloud gives to the replica's [`host`], or
-//! an assertion that the [`cluster`] signs. This file has the material and the checks that all strategies share.
+//! Authentication without a stored key. A refresh can use the identity that a cloud gives to the
+//! replica's [`host`], or an assertion that the [`cluster`] signs. This file has the material and
+//! the checks that all strategies share.
 
 pub(crate) mod cluster;
 pub(crate) mod host;
@@ -66,7 +67,8 @@ pub(crate) fn check(setup: &Setup<'_>) -> Vec<FieldError> {
     }
 
     if setup.config.identity().is_some() {
-        // Where the identity is the grant, the client may still authenticate with its own secret or key.
+        // Where the identity is the grant, the client may still authenticate with its own secret or
+        // key.
         let is_client = setup.config.strategy == Strategy::OAuth2ClientCredentials;
         let replaced = Vec::from_iter(
             REPLACED
@@ -109,8 +111,8 @@ pub(crate) fn serves_host_token(material: &Material<'_>) -> bool {
 
 /// Adds a remedy when an issuer refuses an identity, and makes the refusal retryable.
 ///
-/// Operators repair the trust policy at the issuer, so nothing changes here that could restart the refresh. A new policy
-/// can also take minutes to become effective.
+/// Operators repair the trust policy at the issuer, so nothing changes here that could restart the
+/// refresh. A new policy can also take minutes to become effective.
 pub(crate) fn with_trust_remedy(setup: &Setup<'_>, mut failure: Failure) -> Failure {
     use FailureClass::{ConfigRefused, GrantRefused, UnknownRefusal};
     let is_refusal = matches!(failure.class, ConfigRefused | GrantRefused | UnknownRefusal);

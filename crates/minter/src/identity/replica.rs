@@ -27,7 +27,8 @@ impl HttpMinter {
         refresher(config.strategy).host_request(&self.setup(config, secrets))
     }
 
-    /// The account, role or profile with which this host answers the request of a refresh; empty if it does not say.
+    /// The account, role or profile with which this host answers the request of a refresh; empty if
+    /// it does not say.
     ///
     /// # Errors
     /// The failure that a mint would have.

@@ -78,7 +78,8 @@ impl Breaker {
         }
     }
 
-    /// Allows the next probe now. If that early probe fails, the backoff starts again without growing.
+    /// Allows the next probe now. If that early probe fails, the backoff starts again without
+    /// growing.
     pub(crate) fn expedite(&mut self, now: Instant) {
         if let BreakerState::Open { until, backoff } = &mut self.state
             && now < *until
@@ -98,8 +99,8 @@ impl Breaker {
         matches!(self.state, BreakerState::Probing { .. })
     }
 
-    /// The issuer did not answer, or answered with a server error. Returns the backoff if the breaker
-    /// opened.
+    /// The issuer did not answer, or answered with a server error. Returns the backoff if the
+    /// breaker opened.
     pub(crate) fn failed(&mut self, now: Instant) -> Option<Duration> {
         let backoff = match &mut self.state {
             BreakerState::Closed { failures } => {

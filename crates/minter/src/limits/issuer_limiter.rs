@@ -79,13 +79,14 @@ const WAIT_MAX: Duration = Duration::from_secs(3600);
 /// How often the first mint in the queue checks whether the circuit breaker has closed.
 const RECOVERY_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long a request waits for the result of another request's probe, and how often it checks. An issuer that has
-/// recovered usually responds well within this time.
+/// How long a request waits for the result of another request's probe, and how often it checks. An
+/// issuer that has recovered usually responds well within this time.
 const PROBE_WAIT: Duration = Duration::from_secs(2);
 const PROBE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// At their rate limits, all issuers admit mints at the same moments, with this interval. Mints that start together share
-/// messages and syncs. A longer interval saves more CPU time, but its larger groups delay reads.
+/// At their rate limits, all issuers admit mints at the same moments, with this interval. Mints
+/// that start together share messages and syncs. A longer interval saves more CPU time, but its
+/// larger groups delay reads.
 const GROUP_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Limits the requests to one issuer.
@@ -95,8 +96,8 @@ pub(crate) struct IssuerLimiter {
     /// Orders the mints that wait. Only its head competes for a slot.
     queue: Arc<UrgencyQueue>,
     slots: Arc<Semaphore>,
-    /// Keep-alives are mints that only prevent an unused grant from expiring. They wait here, and only the head of this
-    /// queue joins `queue`.
+    /// Keep-alives are mints that only prevent an unused grant from expiring. They wait here, and
+    /// only the head of this queue joins `queue`.
     keep_alives: Arc<UrgencyQueue>,
     /// The same for suspect credentials, whose requests may all hang.
     suspects: Arc<UrgencyQueue>,
@@ -139,8 +140,8 @@ impl IssuerLimiter {
         }
     }
 
-    /// Waits until a request is admitted, without a time limit. While the issuer does not answer, only the most urgent
-    /// mint tests it, and the others wait.
+    /// Waits until a request is admitted, without a time limit. While the issuer does not answer,
+    /// only the most urgent mint tests it, and the others wait.
     pub(crate) async fn admit(
         self: Arc<Self>,
         requester: Requester,
@@ -276,8 +277,9 @@ impl IssuerLimiter {
         locked(&self.breakers).any(Some(requester), Breaker::is_open)
     }
 
-    /// Like [`enter`](Self::enter), but first waits briefly for a probe that is in flight. Of two logins directly after
-    /// an outage, one would otherwise fail because the other one is the probe.
+    /// Like [`enter`](Self::enter), but first waits briefly for a probe that is in flight. Of two
+    /// logins directly after an outage, one would otherwise fail because the other one is the
+    /// probe.
     pub(crate) async fn enter_after_probe(
         self: Arc<Self>,
         requester: Option<&Requester>,
@@ -462,8 +464,8 @@ impl RateLimit {
         }
     }
 
-    /// The start of the first group in which a slot is free; `None` if a slot is free now. The group starts earlier if
-    /// a slot would otherwise be lost.
+    /// The start of the first group in which a slot is free; `None` if a slot is free now. The
+    /// group starts earlier if a slot would otherwise be lost.
     fn next_group(&self, now: Instant) -> Option<Instant> {
         let next = self.next.filter(|next| *next > now + self.burst)?;
         let free = next - self.burst - self.first_group;

@@ -11,7 +11,8 @@ use serde_json::Value;
 
 use crate::failure::redact::Redactor;
 
-/// JSON pointers to the account's id, by priority. A bot comes first, because its token is the same whoever installs it.
+/// JSON pointers to the account's id, by priority. A bot comes first, because its token is the same
+/// whoever installs it.
 const IDS: [&str; 11] = [
     "/sub",
     "/bot_user_id",
@@ -70,7 +71,8 @@ pub(crate) fn from_response(body: &[u8], redactor: &Redactor) -> Option<Account>
 
     in_token("id_token")
         .or_else(|| account_in(&answer, &IDS))
-        // `id` identifies the user only at Salesforce, which also sends `instance_url`. Elsewhere it identifies the token.
+        // `id` identifies the user only at Salesforce, which also sends `instance_url`. Elsewhere
+        // it identifies the token.
         .or_else(|| {
             answer
                 .get("instance_url")

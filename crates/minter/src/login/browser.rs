@@ -1,5 +1,5 @@
-//! The authorization code flow with PKCE ([RFC 7636](https://www.rfc-editor.org/rfc/rfc7636)): the address of the login
-//! page, and the checks of the redirect.
+//! The authorization code flow with PKCE ([RFC 7636](https://www.rfc-editor.org/rfc/rfc7636)): the
+//! address of the login page, and the checks of the redirect.
 
 use std::collections::BTreeMap;
 
@@ -53,7 +53,8 @@ impl BrowserLogin {
         }
     }
 
-    /// Accepts only a redirect of this issuer ([RFC 9207 §2.4](https://www.rfc-editor.org/rfc/rfc9207#section-2.4)).
+    /// Accepts only a redirect of this issuer
+    /// ([RFC 9207 §2.4](https://www.rfc-editor.org/rfc/rfc9207#section-2.4)).
     pub fn at(self, issuer: Option<ExpectedIssuer>) -> Self {
         Self { issuer, ..self }
     }
@@ -63,7 +64,8 @@ impl BrowserLogin {
         &self.state
     }
 
-    /// The page where the user logs in. Keeps the query of `endpoint`, which has priority over further parameters.
+    /// The page where the user logs in. Keeps the query of `endpoint`, which has priority over
+    /// further parameters.
     ///
     /// # Errors
     /// If `endpoint` is not the URL of a web page.
@@ -100,8 +102,9 @@ impl BrowserLogin {
     /// The material for `refresh_token` from the URL to which the issuer redirected the browser.
     ///
     /// # Errors
-    /// [`LoginError::Foreign`] if the URL does not belong to this login, [`LoginError::OtherIssuer`] if it comes from
-    /// another issuer, [`LoginError::Denied`] if the issuer refused.
+    /// [`LoginError::Foreign`] if the URL does not belong to this login,
+    /// [`LoginError::OtherIssuer`] if it comes from another issuer, [`LoginError::Denied`] if the
+    /// issuer refused.
     pub fn material(&self, redirected: &Url) -> Result<Secret, LoginError> {
         let query: BTreeMap<_, _> = redirected.query_pairs().collect();
         if query.get("state").map(|state| &**state) != Some(self.state.as_str()) {
@@ -135,8 +138,8 @@ impl BrowserLogin {
 }
 
 impl HttpMinter {
-    /// Exchanges the code that [`BrowserLogin::material`] returned for the ID token of
-    /// the user, and a refresh token if the issuer gives one. `config` has the token endpoint and the client.
+    /// Exchanges the code that [`BrowserLogin::material`] returned for the ID token of the user,
+    /// and a refresh token if the issuer gives one. `config` has the token endpoint and the client.
     pub async fn id_token(
         &self,
         config: &RefreshConfig,

@@ -1,8 +1,9 @@
-//! Exchanges an authorization code ([RFC 6749 §4.1.3](https://www.rfc-editor.org/rfc/rfc6749#section-4.1.3)).
+//! Exchanges an authorization code
+//! ([RFC 6749 §4.1.3](https://www.rfc-editor.org/rfc/rfc6749#section-4.1.3)).
 //!
-//! The code arrives in the material `refresh_token`, encoded as [`LoginMaterial::Code`]. For a login on the operator's
-//! computer, [`finish`] exchanges it before anything is stored. For a login that the cluster hosts, [`mint`] exchanges it
-//! under a ticket.
+//! The code arrives in the material `refresh_token`, encoded as [`LoginMaterial::Code`]. For a
+//! login on the operator's computer, [`finish`] exchanges it before anything is stored. For a login
+//! that the cluster hosts, [`mint`] exchanges it under a ticket.
 
 use std::time::{Duration, SystemTime};
 
@@ -38,8 +39,8 @@ pub(super) fn material(parameters: &[(&str, &str)]) -> Secret {
     LoginMaterial::Code(text.finish().into()).encode()
 }
 
-/// The material for a device login that got no refresh token. It has the form of a code, so a cluster that cannot
-/// serve such a token refuses it before it stores anything.
+/// The material for a device login that got no refresh token. It has the form of a code, so a
+/// cluster that cannot serve such a token refuses it before it stores anything.
 pub(super) fn access_token_material(
     token: Secret,
     began: SystemTime,
@@ -93,7 +94,8 @@ pub(crate) async fn finish(
     Ok(finished)
 }
 
-/// Exchanges the code of a hosted login as a mint: once, under a ticket. `None` if the material has no such code.
+/// Exchanges the code of a hosted login as a mint: once, under a ticket. `None` if the material has
+/// no such code.
 pub(crate) async fn mint(attempt: &Attempt<'_>) -> Option<Result<Minted, Failure>> {
     let values = attempt.material.secret(LOGIN_VALUES)?;
     let values = encoding::decode(values.expose()).ok()?;
@@ -165,7 +167,8 @@ async fn code_request(
     Ok(request)
 }
 
-/// Exchanges a code, and retries after temporary errors. `token_field` selects another token than the access token.
+/// Exchanges a code, and retries after temporary errors. `token_field` selects another token than
+/// the access token.
 pub(super) async fn redeem(
     attempt: &Attempt<'_>,
     parameters: &Parameters,

@@ -1,7 +1,7 @@
 //! Finds the settings that a login reveals about its user, such as a tenant id or an instance URL.
 //!
-//! The profile says where each one is: in the redirect, in the token response, or in the response of an API. It also
-//! validates them later.
+//! The profile says where each one is: in the redirect, in the token response, or in the response
+//! of an API. It also validates them later.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,8 @@ use crate::failure::redact::Redactor;
 use crate::http::transport::{IssuerRequest, IssuerResponse, NoAnswer};
 use crate::oauth::response::UnusableResponse;
 
-/// The candidates for each setting. The value at the profile's path is first, followed by those of other list items.
+/// The candidates for each setting. The value at the profile's path is first, followed by those of
+/// other list items.
 pub(super) type Found = BTreeMap<String, Vec<String>>;
 
 /// The values in the query of a redirect.
@@ -33,7 +34,8 @@ pub(super) fn in_redirect(wanted: &[ConnectionValue], redirected: &Url) -> Found
     found.collect()
 }
 
-/// The values in the response with the access token `token`, and in the answers of APIs that take it.
+/// The values in the response with the access token `token`, and in the answers of APIs that take
+/// it.
 pub(super) async fn after_token(
     attempt: &Attempt<'_>,
     wanted: &[ConnectionValue],

@@ -25,7 +25,8 @@ use crate::oauth::exchange::{DEVICE_CODE, Proof, send_as_client};
 use crate::oauth::{client, response};
 use crate::strategy::google;
 
-/// The time between two polls if the issuer does not set it, and the amount by which `slow_down` extends it.
+/// The time between two polls if the issuer does not set it, and the amount by which `slow_down`
+/// extends it.
 const DEFAULT_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// The validity of a device code if the issuer does not set it.
 const DEFAULT_CODE_LIFETIME: Duration = Duration::from_secs(600);
@@ -87,8 +88,9 @@ struct PollSchedule {
 }
 
 impl PollSchedule {
-    /// Decides after a poll without a token ([RFC 8628 §3.5](https://www.rfc-editor.org/rfc/rfc8628#section-3.5)).
-    /// `code` is the issuer's error code, or empty.
+    /// Decides after a poll without a token
+    /// ([RFC 8628 §3.5](https://www.rfc-editor.org/rfc/rfc8628#section-3.5)). `code` is the
+    /// issuer's error code, or empty.
     fn after(&mut self, code: &str, failure: &Failure) -> Result<(), LoginError> {
         // A proxy's error page says nothing about the login.
         let is_from_proxy = code.is_empty() && failure.class == FailureClass::UnknownRefusal;
@@ -160,7 +162,8 @@ impl HttpMinter {
         })
     }
 
-    /// Waits until the user has logged in. `on_error` gets each error after which the polling goes on.
+    /// Waits until the user has logged in. `on_error` gets each error after which the polling goes
+    /// on.
     pub async fn finish_device_login(
         &self,
         config: &RefreshConfig,

@@ -1,7 +1,8 @@
 //! Finds the issuer of the tokens for a server, as
 //! [MCP](https://modelcontextprotocol.io/specification/2026-07-28/basic/authorization/authorization-server-discovery)
-//! requires it: by the server's challenge and its metadata ([RFC 9728](https://www.rfc-editor.org/rfc/rfc9728)). A server
-//! of revision 2025-03-26 has none, and is the issuer itself.
+//! requires it: by the server's challenge and its metadata
+//! ([RFC 9728](https://www.rfc-editor.org/rfc/rfc9728)). A server of revision 2025-03-26 has none,
+//! and is the issuer itself.
 
 use std::collections::BTreeMap;
 
@@ -29,7 +30,8 @@ const ISSUERS_MAX: usize = 4;
 pub struct Discovered {
     /// The issuer. Its identifier and the schemes of its endpoints are checked.
     pub issuer: IssuerMetadata,
-    /// The server's identifier, for which tokens are requested ([RFC 8707](https://www.rfc-editor.org/rfc/rfc8707)).
+    /// The server's identifier, for which tokens are requested
+    /// ([RFC 8707](https://www.rfc-editor.org/rfc/rfc8707)).
     pub resource: String,
     /// The scopes of the server's challenge, or else those of its metadata.
     pub scopes: Vec<String>,
@@ -37,7 +39,8 @@ pub struct Discovered {
     pub has_resource_metadata: bool,
 }
 
-/// The metadata of a server that needs tokens ([RFC 9728 §2](https://www.rfc-editor.org/rfc/rfc9728#section-2)).
+/// The metadata of a server that needs tokens
+/// ([RFC 9728 §2](https://www.rfc-editor.org/rfc/rfc9728#section-2)).
 #[derive(Deserialize)]
 struct ResourceMetadata {
     #[serde(default, deserialize_with = "or_default")]
@@ -48,7 +51,8 @@ struct ResourceMetadata {
 }
 
 impl Discovered {
-    /// Whether the issuer is known to check PKCE. With an issuer that ignores it, a stolen code can be used.
+    /// Whether the issuer is known to check PKCE. With an issuer that ignores it, a stolen code can
+    /// be used.
     pub fn has_pkce(&self) -> bool {
         let methods = &self.issuer.code_challenge_methods_supported;
         // Revision 2025-03-26 requires PKCE, but not its announcement.
@@ -67,7 +71,8 @@ impl WebClient {
         let challenge = self.challenge(server).await?;
         let parameter = |name: &str| challenge.as_ref()?.get(name);
 
-        // Look for the server's metadata at the URL in its challenge, and then at the well-known URLs.
+        // Look for the server's metadata at the URL in its challenge, and then at the well-known
+        // URLs.
         let mut pages = Vec::new();
         if let Some(named) = parameter("resource_metadata") {
             let named = server.join(named).map_or(named.clone(), String::from);
@@ -157,7 +162,8 @@ impl WebClient {
             .await?
         {
             Some(mut found) => match Url::parse(&found.issuer) {
-                // The server repeats the metadata of another host. Only that host's own copy counts.
+                // The server repeats the metadata of another host. Only that host's own copy
+                // counts.
                 Ok(id) if id.origin() != server.origin() => {
                     self.issuer(&found.issuer, server).await
                 }
@@ -167,7 +173,8 @@ impl WebClient {
                     Ok(found)
                 }
             },
-            // The default endpoints of revision 2025-03-26, whose servers take a client's secret in the body.
+            // The default endpoints of revision 2025-03-26, whose servers take a client's secret in
+            // the body.
             None if wants_token => Ok(IssuerMetadata {
                 authorization_endpoint: format!("{origin}/authorize"),
                 token_endpoint: format!("{origin}/token"),
@@ -182,7 +189,8 @@ impl WebClient {
         }
     }
 
-    /// The parameters with which the server refuses a request without a token; `None` if it does not.
+    /// The parameters with which the server refuses a request without a token; `None` if it does
+    /// not.
     async fn challenge(
         &self,
         server: &Url,
@@ -202,7 +210,8 @@ impl WebClient {
 
         let post = || with_headers(IssuerRequest::json(server.as_str(), &message));
         let mut answer = self.send_with_retries(post).await?;
-        // The transport of revision 2024-11-05 begins with GET. Without authorization, its response does not end.
+        // The transport of revision 2024-11-05 begins with GET. Without authorization, its response
+        // does not end.
         if matches!(answer.status.as_u16(), 404 | 405 | 501) {
             let get = with_headers(IssuerRequest::bare(Method::GET, server.as_str()));
             answer = self.send(get).await.unwrap_or(answer);
@@ -216,8 +225,9 @@ impl WebClient {
     }
 }
 
-/// The identifier in a server's metadata, if it is the server's URL or one above it. A token for another one could be
-/// passed on by the server ([RFC 9728 §7.3](https://www.rfc-editor.org/rfc/rfc9728#section-7.3)).
+/// The identifier in a server's metadata, if it is the server's URL or one above it. A token for
+/// another one could be passed on by the server
+/// ([RFC 9728 §7.3](https://www.rfc-editor.org/rfc/rfc9728#section-7.3)).
 fn checked_resource(named: &str, server: &Url) -> Result<String, DiscoveryError> {
     let folder = |url: &Url| format!("{}/", url.path().trim_end_matches('/'));
     match Url::parse(named) {
@@ -249,7 +259,8 @@ fn root(url: &Url) -> Url {
     with_path(url, "/")
 }
 
-/// The page with the metadata of `url` ([RFC 8414 §3.1](https://www.rfc-editor.org/rfc/rfc8414#section-3.1)).
+/// The page with the metadata of `url`
+/// ([RFC 8414 §3.1](https://www.rfc-editor.org/rfc/rfc8414#section-3.1)).
 fn well_known(url: &Url, name: &str) -> Url {
     let path = url.path().trim_end_matches('/');
     with_path(url, &format!("/.well-known/{name}{path}"))

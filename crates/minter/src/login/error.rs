@@ -44,7 +44,8 @@ pub enum InvalidLoginUrl {
     NotClientId,
 }
 
-/// Why the issuer of a server, or the metadata of an issuer, was not found. In the texts, "it" is the server.
+/// Why the issuer of a server, or the metadata of an issuer, was not found. In the texts, "it" is
+/// the server.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum DiscoveryError {

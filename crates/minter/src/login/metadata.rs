@@ -1,4 +1,5 @@
-//! The metadata of an issuer ([RFC 8414](https://www.rfc-editor.org/rfc/rfc8414)), and the requests for such documents.
+//! The metadata of an issuer ([RFC 8414](https://www.rfc-editor.org/rfc/rfc8414)), and the requests
+//! for such documents.
 
 use evermint_core::profile::login::is_same_issuer;
 use std::iter::once;
@@ -31,7 +32,8 @@ const REDIRECTS_MAX: usize = 3;
 /// The longest pause that a server can request between two tries.
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 
-/// The metadata of an issuer ([RFC 8414 §2](https://www.rfc-editor.org/rfc/rfc8414#section-2)). Absent fields are empty.
+/// The metadata of an issuer ([RFC 8414 §2](https://www.rfc-editor.org/rfc/rfc8414#section-2)).
+/// Absent fields are empty.
 #[derive(Clone, Debug, Default, Deserialize)]
 pub struct IssuerMetadata {
     /// The issuer's identifier.
@@ -78,7 +80,8 @@ where
 }
 
 impl IssuerMetadata {
-    /// The scopes that a login at an OpenID provider needs for the claims about its user, as far as it knows them.
+    /// The scopes that a login at an OpenID provider needs for the claims about its user, as far as
+    /// it knows them.
     pub fn identity_scopes(&self) -> Vec<String> {
         let known = self.scopes_supported.iter();
         let known = known.filter(|s| CLAIMS.contains(&s.as_str())).cloned();
@@ -93,7 +96,8 @@ impl IssuerMetadata {
         }
     }
 
-    /// Checks that no endpoint leads from a remote `server` to plain HTTP or to another program than a browser.
+    /// Checks that no endpoint leads from a remote `server` to plain HTTP or to another program
+    /// than a browser.
     pub(super) fn check_endpoints(&self, server: &Url) -> Result<(), DiscoveryError> {
         let all = [
             &self.token_endpoint,
@@ -107,8 +111,8 @@ impl IssuerMetadata {
 }
 
 /// Whether metadata that was read for the identifier `asked` is that issuer's
-/// ([RFC 8414 §3.3](https://www.rfc-editor.org/rfc/rfc8414#section-3.3)). A slash at the end does not count, because both
-/// forms have the same well-known URL.
+/// ([RFC 8414 §3.3](https://www.rfc-editor.org/rfc/rfc8414#section-3.3)). A slash at the end does
+/// not count, because both forms have the same well-known URL.
 pub(super) fn is_issuer(found: &IssuerMetadata, asked: &str) -> bool {
     is_same_issuer(
         found.issuer.trim_end_matches('/'),
@@ -135,8 +139,8 @@ pub(super) fn is_busy(status: StatusCode) -> bool {
 }
 
 impl WebClient {
-    /// Reads the metadata of an OpenID provider that an operator has configured ([OpenID Connect Discovery
-    /// §4](https://openid.net/specs/openid-connect-discovery-1_0.html#ProviderConfig)).
+    /// Reads the metadata of an OpenID provider that an operator has configured
+    /// ([OpenID Connect Discovery §4](https://openid.net/specs/openid-connect-discovery-1_0.html#ProviderConfig)).
     pub async fn openid_provider(&self, issuer: &str) -> Result<IssuerMetadata, DiscoveryError> {
         let issuer = issuer.trim_end_matches('/');
         let page = format!("{issuer}/.well-known/openid-configuration");
@@ -145,7 +149,8 @@ impl WebClient {
             .map_err(|error| DiscoveryError::InvalidMetadata { url: page, error })
     }
 
-    /// Sends a request, again while the server is busy or does not answer. The response can have any status.
+    /// Sends a request, again while the server is busy or does not answer. The response can have
+    /// any status.
     pub(super) async fn send_with_retries(
         &self,
         request: impl Fn() -> IssuerRequest,
@@ -186,7 +191,8 @@ impl WebClient {
         problem.map_or(Ok(None), Err)
     }
 
-    /// Downloads and parses one page, following redirects to secure URLs. `None` if the page is missing or is not a `T`.
+    /// Downloads and parses one page, following redirects to secure URLs. `None` if the page is
+    /// missing or is not a `T`.
     async fn document<T: DeserializeOwned>(
         &self,
         mut page: Url,

@@ -1,5 +1,6 @@
-//! Gets a client for a login: by dynamic registration ([RFC 7591](https://www.rfc-editor.org/rfc/rfc7591)), or by the URL
-//! of a [metadata document](https://datatracker.ietf.org/doc/draft-ietf-oauth-client-id-metadata-document/).
+//! Gets a client for a login: by dynamic registration
+//! ([RFC 7591](https://www.rfc-editor.org/rfc/rfc7591)), or by the URL of a
+//! [metadata document](https://datatracker.ietf.org/doc/draft-ietf-oauth-client-id-metadata-document/).
 
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -16,7 +17,8 @@ const NONE: &str = "none";
 const POST: &str = "client_secret_post";
 const BASIC: &str = "client_secret_basic";
 
-/// A client that the issuer has registered ([RFC 7591 §3.2.1](https://www.rfc-editor.org/rfc/rfc7591#section-3.2.1)).
+/// A client that the issuer has registered
+/// ([RFC 7591 §3.2.1](https://www.rfc-editor.org/rfc/rfc7591#section-3.2.1)).
 #[derive(Deserialize)]
 pub struct RegisteredClient {
     /// The client's id.
@@ -54,8 +56,8 @@ pub fn check_client_metadata_url(text: &str) -> Result<(), InvalidLoginUrl> {
 }
 
 impl WebClient {
-    /// Registers a client for logins with these scopes; a public one, if the issuer has such clients. Without
-    /// `redirect_uri`, it is for logins on another device.
+    /// Registers a client for logins with these scopes; a public one, if the issuer has such
+    /// clients. Without `redirect_uri`, it is for logins on another device.
     pub async fn register_client(
         &self,
         issuer: &IssuerMetadata,
@@ -125,7 +127,8 @@ impl WebClient {
 
         let method = &mut registered.token_endpoint_auth_method;
         let secret = registered.client_secret.take();
-        // The MCP SDKs give a secret to a client of the method `none`, and then require it in the body.
+        // The MCP SDKs give a secret to a client of the method `none`, and then require it in the
+        // body.
         registered.client_secret = secret.filter(|secret| !secret.is_empty());
         if method == NONE {
             *method = POST.to_owned();

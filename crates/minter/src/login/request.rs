@@ -14,7 +14,8 @@ pub struct LoginRequest {
 }
 
 impl LoginRequest {
-    /// A login for a refresh with this public material and this token endpoint. Its audience and resource become parameters.
+    /// A login for a refresh with this public material and this token endpoint. Its audience and
+    /// resource become parameters.
     pub fn new(
         scopes: Vec<String>,
         mut rules: LoginRules,

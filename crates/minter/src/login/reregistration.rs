@@ -52,7 +52,8 @@ pub(crate) async fn replace_client(
     }))
 }
 
-/// Sends a made-up refresh token. An issuer that knows the client objects to the token instead (RFC 6749 §5.2).
+/// Sends a made-up refresh token. An issuer that knows the client objects to the token instead (RFC
+/// 6749 §5.2).
 async fn is_deleted(attempt: &Attempt<'_>) -> bool {
     let Ok(mut request) = client::request(attempt, REFRESH_TOKEN).await else {
         return false;

@@ -1,4 +1,5 @@
-//! Retries the requests of a login after temporary errors. The user would otherwise have to log in again.
+//! Retries the requests of a login after temporary errors. The user would otherwise have to log in
+//! again.
 
 use std::time::Duration;
 
@@ -18,7 +19,8 @@ pub(super) fn is_temporary_failure(failure: &Failure) -> bool {
 pub(super) struct Retries(usize);
 
 impl Retries {
-    /// Waits before the next try, for at least `requested`. Returns `false` if the tries or the time `left` are used up.
+    /// Waits before the next try, for at least `requested`. Returns `false` if the tries or the
+    /// time `left` are used up.
     pub(super) async fn pause(&mut self, requested: Option<Duration>, left: Duration) -> bool {
         let Some(usual) = PAUSES_MS.get(self.0) else {
             return false;

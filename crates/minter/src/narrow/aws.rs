@@ -1,4 +1,5 @@
-//! [Session policies](https://docs.aws.amazon.com/IAM/latest/UserGuide/access_policies.html#policies_session) of AWS.
+//! [Session policies](https://docs.aws.amazon.com/IAM/latest/UserGuide/access_policies.html#policies_session)
+//! of AWS.
 
 use std::collections::BTreeSet;
 
@@ -28,7 +29,8 @@ pub(super) fn value(
     key: &str,
     text: &str,
 ) -> Result<String, NarrowingError> {
-    // A session may do what any one of its policies allows, so a second one cannot take away from the first.
+    // A session may do what any one of its policies allows, so a second one cannot take away from
+    // the first.
     let has_policy = parent.has(POLICY) || parent.has(POLICY_ARNS);
     ensure(!has_policy, NarrowingError::ParentHasPolicy)?;
 
@@ -47,7 +49,9 @@ pub(super) fn value(
     Ok(Vec::from_iter(arns).join(","))
 }
 
-/// Checks the [grammar](https://docs.aws.amazon.com/IAM/latest/UserGuide/reference_policies_grammar.html) of a policy.
+/// Checks the
+/// [grammar](https://docs.aws.amazon.com/IAM/latest/UserGuide/reference_policies_grammar.html) of a
+/// policy.
 fn canonical_policy(text: &str) -> Result<String, NarrowingError> {
     let policy = object(text)?;
     check_elements(&policy, &["Version", "Id", "Statement"])?;

@@ -4,7 +4,8 @@ use evermint_core::strategy::Strategy;
 
 use crate::material::MaterialError;
 
-/// Why one value of a narrowing is refused. The text completes a sentence that begins with the value's key.
+/// Why one value of a narrowing is refused. The text completes a sentence that begins with the
+/// value's key.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum NarrowingError {
     // The provider cannot be narrowed by this key, whatever the value.

@@ -1,5 +1,6 @@
-//! Google's [Credential Access Boundaries](https://cloud.google.com/iam/docs/downscoping-short-lived-credentials), and
-//! the scopes that include others.
+//! Google's
+//! [Credential Access Boundaries](https://cloud.google.com/iam/docs/downscoping-short-lived-credentials),
+//! and the scopes that include others.
 
 use std::collections::BTreeMap;
 
@@ -84,7 +85,8 @@ pub(super) fn boundary(text: &str) -> Result<String, NarrowingError> {
     Ok(boundary.to_string())
 }
 
-/// Makes the request an exchange at Google's Security Token Service, which gets nothing but the parent's token.
+/// Makes the request an exchange at Google's Security Token Service, which gets nothing but the
+/// parent's token.
 pub(super) fn exchange(
     config: &mut RefreshConfig,
     secrets: &mut BTreeMap<String, Secret>,

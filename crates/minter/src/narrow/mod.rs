@@ -1,8 +1,9 @@
-//! A narrowing asks the issuer for a token with less access than the provider's own (the *parent*) has.
+//! A narrowing asks the issuer for a token with less access than the provider's own (the *parent*)
+//! has.
 //!
-//! [`check_narrowing`] verifies that it only removes access, [`apply`] rewrites the parent's request, and [`excess`]
-//! detects an issuer that has ignored it. The check runs when an operator gives a narrowing, and again before each
-//! mint, because the parent may have changed since.
+//! [`check_narrowing`] verifies that it only removes access, [`apply`] rewrites the parent's
+//! request, and [`excess`] detects an issuer that has ignored it. The check runs when an operator
+//! gives a narrowing, and again before each mint, because the parent may have changed since.
 
 mod aws;
 mod error;
@@ -131,7 +132,8 @@ pub(crate) fn apply(config: &mut RefreshConfig, secrets: &mut Secrets) -> Result
     Ok(())
 }
 
-/// What an OAuth token can do beyond the [applied](apply) narrowing of `config`, as far as the answer shows it.
+/// What an OAuth token can do beyond the [applied](apply) narrowing of `config`, as far as the
+/// answer shows it.
 pub(crate) fn excess(config: &RefreshConfig, minted: &Minted) -> Option<String> {
     oauth::excess(config, config.narrowing.as_deref()?, minted)
 }

@@ -19,7 +19,8 @@ const TARGETS: [&str; 2] = ["resource", "audience"];
 /// Maximum number of scopes.
 const SCOPES_MAX: usize = 64;
 
-/// Scopes that issuers add unasked. They ask for a refresh token or tell who the user is, and open no API.
+/// Scopes that issuers add unasked. They ask for a refresh token or tell who the user is, and open
+/// no API.
 const IDENTITY_SCOPES: [&str; 6] = [
     "offline_access",
     "openid",
@@ -29,7 +30,8 @@ const IDENTITY_SCOPES: [&str; 6] = [
     "https://www.googleapis.com/auth/userinfo.profile",
 ];
 
-/// The material that describes the parent's own request, and has no place in an exchange of its token.
+/// The material that describes the parent's own request, and has no place in an exchange of its
+/// token.
 pub(super) const GRANT_MATERIAL: [&str; 7] = [
     "grant_type",
     "token_field",
@@ -40,7 +42,8 @@ pub(super) const GRANT_MATERIAL: [&str; 7] = [
     "requested_token_type",
 ];
 
-/// The canonical form of scopes, which spaces or commas separate. Without scopes of the parent, the issuer decides.
+/// The canonical form of scopes, which spaces or commas separate. Without scopes of the parent, the
+/// issuer decides.
 pub(super) fn scope(
     has: &[String],
     parent: &Material<'_>,
@@ -152,7 +155,8 @@ pub(super) fn excess(
     more.map(|more| super::excess_cause(&format!("audience {more}")))
 }
 
-/// Whether an audience is the UserInfo endpoint of OpenID Connect, which Auth0 adds with the scope `openid`.
+/// Whether an audience is the UserInfo endpoint of OpenID Connect, which Auth0 adds with the scope
+/// `openid`.
 fn is_userinfo(audience: &str) -> bool {
     Url::parse(audience).is_ok_and(|url| url.path().ends_with("/userinfo"))
 }

@@ -20,7 +20,8 @@ fn pair(text: &str) -> BTreeMap<String, String> {
         .collect()
 }
 
-/// The configuration of a mint for the narrowing `asked` of a parent with the scopes or the material `has`.
+/// The configuration of a mint for the narrowing `asked` of a parent with the scopes or the
+/// material `has`.
 fn narrowed(strategy: Strategy, has: &str, asked: &str) -> Result<RefreshConfig, FieldError> {
     let mut parent = RefreshConfig::new(strategy, "");
     parent.material = pair(has);

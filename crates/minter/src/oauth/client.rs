@@ -1,6 +1,7 @@
 //! OAuth 2.0 client authentication for all strategies: with a secret
-//! ([RFC 6749 §2.3](https://www.rfc-editor.org/rfc/rfc6749#section-2.3)), with an assertion that is signed
-//! here or read from a file ([RFC 7523 §2.2](https://www.rfc-editor.org/rfc/rfc7523#section-2.2)), or none.
+//! ([RFC 6749 §2.3](https://www.rfc-editor.org/rfc/rfc6749#section-2.3)), with an assertion that is
+//! signed here or read from a file
+//! ([RFC 7523 §2.2](https://www.rfc-editor.org/rfc/rfc7523#section-2.2)), or none.
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
@@ -121,7 +122,8 @@ const MEANINGS: [(&str, FailureClass); 3] = [
     ("later", FailureClass::Throttled),
 ];
 
-/// The material that describes how an issuer deviates from the standard. Profiles set them as defaults of their material.
+/// The material that describes how an issuer deviates from the standard. Profiles set them as
+/// defaults of their material.
 pub(crate) const DIALECT: &[MaterialField] = &[
     MaterialField::public(
         GRANT_TYPE,
@@ -307,8 +309,8 @@ pub(crate) fn check_proof(material: &Material<'_>) -> Option<FieldError> {
     is_bare.then(|| FieldError::new(SECRET, problem))
 }
 
-/// Starts a request with the fields common to all OAuth 2.0 grants: grant type, client, scope, audience
-/// and resource.
+/// Starts a request with the fields common to all OAuth 2.0 grants: grant type, client, scope,
+/// audience and resource.
 ///
 /// # Errors
 /// If material is invalid or a token file cannot be read.
@@ -346,7 +348,8 @@ pub(crate) async fn request(
             .add("scope", attempt.config.scopes.join(separator));
     }
     request.form.add_some("audience", material.get("audience"));
-    // Without its resource, a narrowed token would silently be a wide one, so the issuer has to see that and refuse it.
+    // Without its resource, a narrowed token would silently be a wide one, so the issuer has to see
+    // that and refuse it.
     if takes_resource(&entra::token_url(attempt)) || attempt.config.narrowing.is_some() {
         request.form.add_some("resource", material.get("resource"));
     }

@@ -34,8 +34,8 @@ pub(crate) struct ExchangeRequest {
     pub(crate) form: EncodedForm,
     /// The client authentication.
     pub(crate) client: RequestAuth,
-    /// The second client secret, for a retry if the issuer rejects the first one. Two secrets are valid
-    /// while one replaces the other.
+    /// The second client secret, for a retry if the issuer rejects the first one. Two secrets are
+    /// valid while one replaces the other.
     pub(crate) other_client: Option<RequestAuth>,
     /// Contains every secret of the request.
     pub(crate) redactor: Redactor,
@@ -100,7 +100,8 @@ pub(crate) async fn exchange(
     read_tokens(attempt, &request, &answer, secret_used).await
 }
 
-/// Reads the tokens in the response to a request. `secret_used` is the result of [`send_as_client`].
+/// Reads the tokens in the response to a request. `secret_used` is the result of
+/// [`send_as_client`].
 pub(crate) async fn read_tokens(
     attempt: &Attempt<'_>,
     request: &ExchangeRequest,
@@ -111,7 +112,8 @@ pub(crate) async fn read_tokens(
     let mut tokens = match response::read(answer, request.field_paths.clone()) {
         Ok(tokens) => tokens,
         Err(why) => {
-            // A successful response that cannot be parsed may hold the only copy of a new refresh token.
+            // A successful response that cannot be parsed may hold the only copy of a new refresh
+            // token.
             let kept = match (&answer.body, why) {
                 (Some(body), UnusableResponse::Problem(_)) if !body.is_empty() => {
                     let body = Secret::new(body.to_vec());
@@ -146,8 +148,8 @@ pub(crate) async fn read_tokens(
 }
 
 /// Sends a request and returns the response, and the client secret that it was sent with. The other
-/// secret is tried once, after a complete response that rejects the client. An issuer authenticates the
-/// client before it uses the grant, so the grant is still valid then.
+/// secret is tried once, after a complete response that rejects the client. An issuer authenticates
+/// the client before it uses the grant, so the grant is still valid then.
 pub(crate) async fn send_as_client(
     attempt: &Attempt<'_>,
     classifier: &ErrorClassifier<'_>,

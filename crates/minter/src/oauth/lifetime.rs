@@ -11,12 +11,13 @@ use serde_json::Value;
 /// Maximum length of a JWT payload, in bytes of base64.
 const PAYLOAD_MAX: usize = 64 * 1024;
 
-/// A smaller number is a duration. A larger one is a Unix time in seconds, or from 1,000 times this value in milliseconds.
+/// A smaller number is a duration. A larger one is a Unix time in seconds, or from 1,000 times this
+/// value in milliseconds.
 const TIMESTAMP_MIN: f64 = 1e9;
 
-/// Parses `expires_in` ([RFC 6749 §5.1](https://www.rfc-editor.org/rfc/rfc6749#section-5.1)) and similar fields: seconds
-/// from `now`, or a time as a number, in RFC 3339 or as an HTTP date. Zero if the time is over, and `None` if the value is
-/// not plausible.
+/// Parses `expires_in` ([RFC 6749 §5.1](https://www.rfc-editor.org/rfc/rfc6749#section-5.1)) and
+/// similar fields: seconds from `now`, or a time as a number, in RFC 3339 or as an HTTP date. Zero
+/// if the time is over, and `None` if the value is not plausible.
 pub(crate) fn from_field(value: &Value, now: SystemTime) -> Option<Duration> {
     let number = match value {
         Value::Number(number) => number.as_f64()?,
@@ -44,8 +45,8 @@ pub(crate) fn from_field(value: &Value, now: SystemTime) -> Option<Duration> {
 }
 
 /// The lifetime in a JWT, without checking its signature: the issuer sent it either way. Uses the
-/// shorter of the times since `iat` and since the issuer's `date`. `None` if the text is not a JWT or has
-/// no plausible expiry; zero if it expired.
+/// shorter of the times since `iat` and since the issuer's `date`. `None` if the text is not a JWT
+/// or has no plausible expiry; zero if it expired.
 pub(crate) fn from_jwt(token: &str, date: Option<SystemTime>) -> Option<Duration> {
     #[derive(Deserialize)]
     struct Claims {
@@ -80,17 +81,19 @@ pub(crate) fn until_rfc3339(end: &str, now: SystemTime) -> Option<Duration> {
     until(&Value::from(end.as_second()), now)
 }
 
-/// The shortest of the known durations. Zero counts only if there is no other: some issuers use it for "no expiry".
+/// The shortest of the known durations. Zero counts only if there is no other: some issuers use it
+/// for "no expiry".
 pub(crate) fn earliest(all: impl IntoIterator<Item = Option<Duration>>) -> Option<Duration> {
     let known = all.into_iter().flatten();
     known.min_by_key(|lifetime| (lifetime.is_zero(), *lifetime))
 }
 
-/// Maximum plausible lifetime in seconds: one year. Issuers use ten years and more for tokens without
-/// expiry, or by mistake.
+/// Maximum plausible lifetime in seconds: one year. Issuers use ten years and more for tokens
+/// without expiry, or by mistake.
 const LIFETIME_MAX: f64 = 366.0 * 86_400.0;
 
-/// The duration in whole milliseconds, if it is at most [`LIFETIME_MAX`]. Less than a second is zero.
+/// The duration in whole milliseconds, if it is at most [`LIFETIME_MAX`]. Less than a second is
+/// zero.
 fn plausible(seconds: f64) -> Option<Duration> {
     let seconds = if seconds < 1.0 { 0.0 } else { seconds };
     let fits = seconds <= LIFETIME_MAX;

@@ -90,7 +90,8 @@ struct ResponseFields {
 
 /// Whether a field counts besides the token. Others are ignored.
 ///
-/// Issuers have many names for an expiry: `expires_in`, `expire_in`, `.expires`, `accessTokenExpiresAt`.
+/// Issuers have many names for an expiry: `expires_in`, `expire_in`, `.expires`,
+/// `accessTokenExpiresAt`.
 fn is_known(name: &str) -> bool {
     matches!(name, "refresh_token" | "scope" | "error") || name.contains("expir")
 }
@@ -150,8 +151,8 @@ fn text(value: Value) -> Option<Secret> {
     }
 }
 
-/// Reads [`ResponseFields`] from any JSON. The wanted field is searched at `path`, or in nested objects if the path is only a
-/// name.
+/// Reads [`ResponseFields`] from any JSON. The wanted field is searched at `path`, or in nested
+/// objects if the path is only a name.
 #[derive(Clone, Copy)]
 struct Search<'p>(&'p [String]);
 
@@ -227,8 +228,8 @@ impl<'de> Visitor<'de> for Search<'_> {
 
 /// Reads the tokens at the given paths.
 ///
-/// A response may have rotated the refresh token, so everything that does not matter is accepted: forms instead of JSON
-/// (Facebook, old GitHub), a nested object, unknown fields, any `token_type`.
+/// A response may have rotated the refresh token, so everything that does not matter is accepted:
+/// forms instead of JSON (Facebook, old GitHub), a nested object, unknown fields, any `token_type`.
 pub(crate) fn read(
     answer: &IssuerResponse,
     paths: impl Into<FieldPaths>,
@@ -347,7 +348,8 @@ pub(crate) fn token(
 ) -> Result<Secret, UnusableResponse> {
     let token = token.filter(|token| !token.is_empty());
     let token = token.ok_or(UnusableResponse::Problem(missing))?;
-    // RFC 6750 §2.1. Other characters could inject HTTP headers, and a token with spaces is a message.
+    // RFC 6750 §2.1. Other characters could inject HTTP headers, and a token with spaces is a
+    // message.
     match token.expose().iter().all(u8::is_ascii_graphic) {
         true => Ok(token),
         false => Err(UnusableResponse::Problem("a token with invalid characters")),

@@ -1,5 +1,5 @@
-//! Revokes tokens at an issuer ([RFC 7009](https://www.rfc-editor.org/rfc/rfc7009)), with the same limits
-//! and checks as token requests.
+//! Revokes tokens at an issuer ([RFC 7009](https://www.rfc-editor.org/rfc/rfc7009)), with the same
+//! limits and checks as token requests.
 
 use evermint_core::login_material::LoginMaterial;
 use evermint_core::mint::{Failure, FailureClass, RevokeOrder};
@@ -18,7 +18,8 @@ use crate::oauth::response::UnusableResponse;
 use crate::oauth::{client, exchange};
 use crate::strategy::interface::CredentialRefresher;
 
-/// Token type hint of a refresh token ([RFC 7009 §2.1](https://www.rfc-editor.org/rfc/rfc7009#section-2.1)).
+/// Token type hint of a refresh token
+/// ([RFC 7009 §2.1](https://www.rfc-editor.org/rfc/rfc7009#section-2.1)).
 const REFRESH_TOKEN: &str = "refresh_token";
 
 /// Token type hint of an access token.
@@ -33,7 +34,8 @@ pub enum RevocationOutcome {
     Unsupported,
 }
 
-/// Revokes all tokens of the order. The grant is first, because most issuers then revoke its tokens.
+/// Revokes all tokens of the order. The grant is first, because most issuers then revoke its
+/// tokens.
 pub(crate) async fn revoke(
     refresher: &dyn CredentialRefresher,
     attempt: &Attempt<'_>,
@@ -45,7 +47,8 @@ pub(crate) async fn revoke(
     let mut tokens = order.tokens.clone();
 
     if order.with_grant {
-        // If a login gave no refresh token, an idle connection has its access token only in the material.
+        // If a login gave no refresh token, an idle connection has its access token only in the
+        // material.
         if let Some(LoginMaterial::AccessToken(access)) = attempt
             .material
             .secret(REFRESH_TOKEN)
@@ -93,7 +96,8 @@ pub(crate) async fn revoke(
     })
 }
 
-/// Adds the token to an authenticated request, sends it to the revocation endpoint, and reads the result.
+/// Adds the token to an authenticated request, sends it to the revocation endpoint, and reads the
+/// result.
 pub(crate) async fn request(
     attempt: &Attempt<'_>,
     mut request: ExchangeRequest,
@@ -129,7 +133,8 @@ pub(crate) async fn request(
     }
 
     match classifier.code(&answer).as_str() {
-        // RFC 7009 requires status 200 for a token that has ended, but Google and Slack return errors.
+        // RFC 7009 requires status 200 for a token that has ended, but Google and Slack return
+        // errors.
         "invalid_token" | "token_revoked" | "token_expired" | "account_inactive" => {
             Ok(RevocationOutcome::Revoked)
         }
@@ -138,8 +143,8 @@ pub(crate) async fn request(
     }
 }
 
-/// Adds the token to `request` in the issuer's format. If the issuer takes the token as a bearer token, returns a
-/// separate request to send instead.
+/// Adds the token to `request` in the issuer's format. If the issuer takes the token as a bearer
+/// token, returns a separate request to send instead.
 fn add_token(
     attempt: &Attempt<'_>,
     request: &mut ExchangeRequest,

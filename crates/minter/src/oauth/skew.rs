@@ -1,8 +1,8 @@
 //! Remembers clock differences to issuers that rejected an assertion because of its timestamps.
 //!
-//! The difference is measured with the `Date` header of the refusal, and the next assertion for this issuer
-//! uses its clock. There is no correction before a refusal: a cached `Date` header would make valid
-//! assertions invalid.
+//! The difference is measured with the `Date` header of the refusal, and the next assertion for
+//! this issuer uses its clock. There is no correction before a refusal: a cached `Date` header
+//! would make valid assertions invalid.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};

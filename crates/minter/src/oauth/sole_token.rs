@@ -1,5 +1,5 @@
-//! The access token of a login that gave no refresh token. It is stored in the place of the refresh token, and each mint
-//! returns it until it ends.
+//! The access token of a login that gave no refresh token. It is stored in the place of the refresh
+//! token, and each mint returns it until it ends.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

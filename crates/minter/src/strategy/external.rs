@@ -1,5 +1,5 @@
-//! `external`: another system mints the values and pushes them, each with its expiry. The status shows when
-//! the next value is overdue.
+//! `external`: another system mints the values and pushes them, each with its expiry. The status
+//! shows when the next value is overdue.
 
 use async_trait::async_trait;
 use evermint_core::mint::{Failure, FailureClass, Minted};

@@ -134,8 +134,8 @@ fn permissions(text: &str) -> Result<Map<String, Value>, MaterialError> {
     }
 }
 
-/// The API of github.com, or of a GitHub Enterprise Server (`https://HOST/api/v3`). OpenShell's profiles have the whole
-/// endpoint of an installation.
+/// The API of github.com, or of a GitHub Enterprise Server (`https://HOST/api/v3`). OpenShell's
+/// profiles have the whole endpoint of an installation.
 fn api_base_url(setup: &Setup<'_>) -> String {
     let base = match setup.config.token_url.as_str() {
         "" => PUBLIC_API,
@@ -191,8 +191,8 @@ fn sign_app_jwt(setup: &Setup<'_>, url: &str) -> Result<Zeroizing<String>, Failu
     signer.sign(&claims, PRIVATE_KEY)
 }
 
-/// Adds GitHub's headers and a bearer token to a request, and returns the redactor for its errors. `material` is the
-/// name of the token, for the error.
+/// Adds GitHub's headers and a bearer token to a request, and returns the redactor for its errors.
+/// `material` is the name of the token, for the error.
 fn authorized(
     setup: &Setup<'_>,
     request: IssuerRequest,

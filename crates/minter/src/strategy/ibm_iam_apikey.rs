@@ -1,6 +1,6 @@
 //! `ibm-iam-apikey`: exchanges an API key of IBM Cloud for an access token
-//! ([documentation](https://cloud.ibm.com/docs/account?topic=account-iamtoken_from_apikey)). Its errors do not
-//! follow OAuth; see `classify`.
+//! ([documentation](https://cloud.ibm.com/docs/account?topic=account-iamtoken_from_apikey)). Its
+//! errors do not follow OAuth; see `classify`.
 
 use async_trait::async_trait;
 use evermint_core::identity::Identity;

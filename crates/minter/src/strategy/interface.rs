@@ -18,7 +18,8 @@ pub trait CredentialRefresher: Send + Sync {
     /// The accepted material, and the other fixed properties.
     fn schema(&self) -> &'static StrategySchema;
 
-    /// The endpoints that a mint calls, each with the field that determines it. By default, those of OAuth 2.0.
+    /// The endpoints that a mint calls, each with the field that determines it. By default, those
+    /// of OAuth 2.0.
     fn endpoints(&self, setup: &Setup<'_>) -> Vec<(&'static str, String)> {
         entra::endpoints(setup)
     }
@@ -33,8 +34,8 @@ pub trait CredentialRefresher: Send + Sync {
         None
     }
 
-    /// The outputs in addition to the token. A strategy that consumes its material must have none: a
-    /// missing output would fail the mint and lose the rotated material.
+    /// The outputs in addition to the token. A strategy that consumes its material must have none:
+    /// a missing output would fail the mint and lose the rotated material.
     fn outputs(&self) -> Outputs {
         Outputs::Fixed(&[])
     }

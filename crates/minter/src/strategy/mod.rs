@@ -1,7 +1,7 @@
 //! The minting strategies, one file for each, and the table that finds them.
 //!
-//! A strategy builds a token request from the configuration, and reads the token from the response. To add
-//! one, write its file, and add it to [`Strategy`] and to [`refresher`].
+//! A strategy builds a token request from the configuration, and reads the token from the response.
+//! To add one, write its file, and add it to [`Strategy`] and to [`refresher`].
 
 use evermint_core::strategy::Strategy;
 
@@ -57,8 +57,8 @@ pub(crate) fn validate(setup: &Setup<'_>) -> Vec<FieldError> {
     errors
 }
 
-/// Checks that an operator has allowed the configured endpoint. An empty `url` stands for the strategy's own
-/// endpoint.
+/// Checks that an operator has allowed the configured endpoint. An empty `url` stands for the
+/// strategy's own endpoint.
 ///
 /// # Errors
 /// [`EndpointRefused`] contains the setting to change.

@@ -1,4 +1,5 @@
-//! The strategies with this project's strict test issuer, which implements the standards independently.
+//! The strategies with this project's strict test issuer, which implements the standards
+//! independently.
 
 use std::time::Duration;
 

@@ -1,8 +1,8 @@
 //! Mints with every built-in profile at a simulated issuer.
 //!
-//! `catalogue.toml` describes the issuers from their public documentation, not from the profiles, so a mistake in a
-//! profile fails here. The issuers are strict: they refuse a parameter, a header or a client authentication that the
-//! documentation does not show.
+//! `catalogue.toml` describes the issuers from their public documentation, not from the profiles,
+//! so a mistake in a profile fails here. The issuers are strict: they refuse a parameter, a header
+//! or a client authentication that the documentation does not show.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -38,7 +38,8 @@ struct Simulation {
     client: ClientAuth,
     #[serde(default)]
     encoding: Encoding,
-    /// Documented parameters and headers besides the usual ones. `*` at the end stands for any text.
+    /// Documented parameters and headers besides the usual ones. `*` at the end stands for any
+    /// text.
     #[serde(default)]
     parameters: BTreeMap<String, String>,
     #[serde(default)]
@@ -46,16 +47,16 @@ struct Simulation {
     /// Documented claims of the assertion.
     #[serde(default)]
     claims: BTreeMap<String, String>,
-    /// The settings and the material of the provider, besides client and refresh token. `RSA` stands for a private key
-    /// and `FILE` for a file with a token.
+    /// The settings and the material of the provider, besides client and refresh token. `RSA`
+    /// stands for a private key and `FILE` for a file with a token.
     #[serde(default)]
     config: BTreeMap<String, String>,
     #[serde(default)]
     material: BTreeMap<String, String>,
     #[serde(default)]
     scopes: Vec<String>,
-    /// The documented response, with the tokens `ACCESS` and `REFRESH`, and `AFTER_60` for the time in 60 seconds.
-    /// Without `REFRESH`, the refresh token stays the same.
+    /// The documented response, with the tokens `ACCESS` and `REFRESH`, and `AFTER_60` for the time
+    /// in 60 seconds. Without `REFRESH`, the refresh token stays the same.
     response: String,
     /// Whether a refresh token works again after its replacement.
     #[serde(default)]
@@ -68,7 +69,8 @@ struct Simulation {
     /// Whether a mint revokes the previous access token.
     #[serde(default)]
     ends_old_token: bool,
-    /// Days after which a login ends without a mint, and in any case; only where a source names them.
+    /// Days after which a login ends without a mint, and in any case; only where a source names
+    /// them.
     idle_days: Option<u16>,
     login_days: Option<u16>,
     /// Status and body of the response to an unknown refresh token.
@@ -355,7 +357,8 @@ impl Simulation {
         let (plan, secrets) = self.plan(profile, file);
         assert_eq!(plan.errors, [], "{name}");
         self.check_times(&name, spec(profile, self.strategy).unwrap());
-        // Google's two strategies for users take the same material, and generic-oauth2 needs the strategy.
+        // Google's two strategies for users take the same material, and generic-oauth2 needs the
+        // strategy.
         let is_clear =
             !["google-cloud", "google-vertex-ai", "generic-oauth2"].contains(&&*self.profile);
         if is_clear && !self.is_selected(profile, &plan, &secrets) {
@@ -432,8 +435,8 @@ impl Simulation {
     }
 }
 
-/// Compares a lifetime with a text such as `30 min`, `12 h` or `60 days`. Issuers count whole seconds, and some send one
-/// second less.
+/// Compares a lifetime with a text such as `30 min`, `12 h` or `60 days`. Issuers count whole
+/// seconds, and some send one second less.
 fn is_close(lifetime: Duration, text: &str) -> bool {
     let (number, unit) = text.split_once(' ').unwrap();
     let seconds = match unit {
@@ -446,7 +449,8 @@ fn is_close(lifetime: Duration, text: &str) -> bool {
     lifetime.abs_diff(documented) <= Duration::from_secs(2)
 }
 
-/// Replaces `"AFTER_60"` with the time in 60 seconds as a text, and `AFTER_60` without quotes as a number.
+/// Replaces `"AFTER_60"` with the time in 60 seconds as a text, and `AFTER_60` without quotes as a
+/// number.
 fn with_times(body: &str) -> String {
     let Some((before, rest)) = body.split_once("AFTER_") else {
         return body.to_owned();

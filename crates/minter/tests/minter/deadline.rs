@@ -1,5 +1,6 @@
-//! A request is sent at most once and only before the mint's deadline, and the result reports correctly
-//! whether it was sent. Each test compares the result with the data that the issuer received.
+//! A request is sent at most once and only before the mint's deadline, and the result reports
+//! correctly whether it was sent. Each test compares the result with the data that the issuer
+//! received.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -19,8 +20,8 @@ fn class(result: Result<evermint_core::mint::Minted, Failure>) -> (FailureClass,
     (failure.class, failure.cause)
 }
 
-/// Simulates a process that is stopped between connecting and writing. Its connection task is the first to
-/// continue, after the deadline.
+/// Simulates a process that is stopped between connecting and writing. Its connection task is the
+/// first to continue, after the deadline.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_ticket_that_ended_after_connecting_writes_nothing() {
     let issuer = Issuer::start(Reply::Raw(json(200, TOKEN))).await;
@@ -42,9 +43,9 @@ async fn a_ticket_that_ended_after_connecting_writes_nothing() {
     );
 }
 
-/// Lets the deadline pass at the first, second, third… check, and thus at every point of the request: while
-/// it waits, between connecting and writing, and during the response. Simulates a process that is stopped at
-/// that point and continues after the deadline.
+/// Lets the deadline pass at the first, second, third… check, and thus at every point of the
+/// request: while it waits, between connecting and writing, and during the response. Simulates a
+/// process that is stopped at that point and continues after the deadline.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn wherever_the_ticket_ends_nothing_is_written_behind_it_and_the_report_is_true() {
     // A request checks about six times; the exact number depends on the arrival of its bytes.
@@ -94,8 +95,8 @@ async fn the_connection_is_cut_at_the_deadline() {
     assert!(!seen[0].body.is_empty());
 }
 
-/// Simulates a process that is stopped after sending and continues after the deadline, with the response in
-/// its buffers. The response must be used.
+/// Simulates a process that is stopped after sending and continues after the deadline, with the
+/// response in its buffers. The response must be used.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_answer_that_arrived_behind_the_deadline_is_taken() {
     let minter = minter(|_| ());
@@ -113,8 +114,8 @@ async fn an_answer_that_arrived_behind_the_deadline_is_taken() {
     }
 }
 
-/// The wall clock jumps while the issuer works: the ticket still counts by the leader's clock, and the response
-/// may have the only copy of a refresh token.
+/// The wall clock jumps while the issuer works: the ticket still counts by the leader's clock, and
+/// the response may have the only copy of a refresh token.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_response_is_awaited_after_a_clock_step() {
     let deadline = Arc::new(Stepped::default());

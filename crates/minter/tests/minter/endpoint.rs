@@ -68,8 +68,8 @@ const PROXIES: [&str; 6] = [
     "ALL_PROXY",
 ];
 
-/// Proxies in the environment are ignored: a proxy would resolve names itself and connect to any address.
-/// The test starts itself again with proxy variables.
+/// Proxies in the environment are ignored: a proxy would resolve names itself and connect to any
+/// address. The test starts itself again with proxy variables.
 #[tokio::test(flavor = "multi_thread")]
 async fn proxies_in_the_environment_are_not_used() {
     let answer = json(200, r#"{"access_token":"at-1","expires_in":60}"#);

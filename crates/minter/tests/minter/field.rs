@@ -1,5 +1,5 @@
-//! Responses of real issuers from public bug reports. `field.toml` lists them; the tests below it are for files and
-//! settings.
+//! Responses of real issuers from public bug reports. `field.toml` lists them; the tests below it
+//! are for files and settings.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -267,7 +267,8 @@ fn wrong_settings_are_found_when_they_are_entered() {
     }
 }
 
-/// google-api-dotnet-client#2159: what `gcloud auth application-default login --impersonate-service-account` writes.
+/// google-api-dotnet-client#2159: what
+/// `gcloud auth application-default login --impersonate-service-account` writes.
 #[tokio::test]
 async fn credentials_that_impersonate_a_service_account_are_used() {
     let end = in_an_hour();

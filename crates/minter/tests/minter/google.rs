@@ -1,4 +1,5 @@
-//! Requests of the strategies for Google users and external accounts, and rejected credential files.
+//! Requests of the strategies for Google users and external accounts, and rejected credential
+//! files.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! Every strategy with every behaviour of an issuer. Each strategy has a row with the responses of its real
-//! issuer; each column is a test.
+//! Every strategy with every behaviour of an issuer. Each strategy has a row with the responses of
+//! its real issuer; each column is a test.
 //!
 //! To add a strategy, add its row to [`ROWS`]; the first test fails until it exists.
 

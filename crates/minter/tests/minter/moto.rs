@@ -1,7 +1,7 @@
 //! AWS STS, simulated by moto with authentication: it rejects wrong signatures.
 //!
-//! `crates/minter/tests/moto/install` installs moto. Without it, the tests are skipped with a message, or fail
-//! if `EVERMINT_REQUIRE_MOTO=1` is set.
+//! `crates/minter/tests/moto/install` installs moto. Without it, the tests are skipped with a
+//! message, or fail if `EVERMINT_REQUIRE_MOTO=1` is set.
 
 #![allow(
     clippy::unwrap_used,

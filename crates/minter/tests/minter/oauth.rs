@@ -1,4 +1,5 @@
-//! OAuth requests: client authentication, token exchange and signed assertions; and rejected configurations.
+//! OAuth requests: client authentication, token exchange and signed assertions; and rejected
+//! configurations.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,6 +1,6 @@
-//! Status and served values while an issuer fails, with the real minter, the real actors and the strict test
-//! issuer. For each class of failure, the status shows the problem, and the current token is served until its
-//! expiry.
+//! Status and served values while an issuer fails, with the real minter, the real actors and the
+//! strict test issuer. For each class of failure, the status shows the problem, and the current
+//! token is served until its expiry.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -196,7 +196,8 @@ fn hourly(id: &str) -> Client {
 async fn status_shows_each_class_of_failure_and_the_token_is_served_until_its_end() {
     let world = World::new().await;
     for (provider, row) in (1..).zip(ROWS) {
-        // Each class has its own issuer, because the circuit breaker counts failures for each issuer.
+        // Each class has its own issuer, because the circuit breaker counts failures for each
+        // issuer.
         let issuer = Issuer::start(IssuerConfig::default()).await.unwrap();
         let seeded = issuer.handle().seed(hourly(&format!("rt-{provider}")));
         let before = world.minted(&issuer.token_url(), provider, &seeded).await;

@@ -179,7 +179,8 @@ async fn an_issuer_is_reached_through_a_proxy_that_sees_only_its_name() {
     // `me:hunter2` in base64.
     assert!(head.contains("Basic bWU6aHVudGVyMg=="), "{head}");
 
-    // An exception, and a proxy that does not answer: nothing was sent, and the error has no password.
+    // An exception, and a proxy that does not answer: nothing was sent, and the error has no
+    // password.
     for rules in [vec!["idp.test=direct", &url], vec!["http://127.0.0.1:9"]] {
         let sent = refresh(&through(&rules), endpoint, Deadline::after(20_000)).await;
         let failure = sent.unwrap_err();

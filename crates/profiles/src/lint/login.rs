@@ -1,8 +1,9 @@
-//! Checks the field `login` of a profile's refresh, which describes the browser login that yields the first refresh token.
+//! Checks the field `login` of a profile's refresh, which describes the browser login that yields
+//! the first refresh token.
 //!
-//! A login can store *connection values*: facts that the issuer reports about the account, such as its API host, which become
-//! settings of the provider. The checks keep an issuer from pointing tokens at an arbitrary host this way, and keep secrets out of
-//! the settings.
+//! A login can store *connection values*: facts that the issuer reports about the account, such as
+//! its API host, which become settings of the provider. The checks keep an issuer from pointing
+//! tokens at an arbitrary host this way, and keep secrets out of the settings.
 
 use evermint_core::profile::login::{ConnectionValue, LoginRules, ValueSource};
 use evermint_core::profile::{Format, RefreshSpec};
@@ -22,7 +23,8 @@ const OWN: [&str; 7] = [
 ];
 
 impl Lint<'_> {
-    /// Checks the login's extra parameters and its connection values. `sources` are the values that a `{NAME}` may stand for.
+    /// Checks the login's extra parameters and its connection values. `sources` are the values that
+    /// a `{NAME}` may stand for.
     pub(super) fn login(&mut self, path: &str, spec: &RefreshSpec, sources: &Sources<'_>) {
         let rules = &spec.login;
         if !rules.is_default() && spec.strategy != Strategy::OAuth2RefreshToken {
@@ -43,8 +45,8 @@ impl Lint<'_> {
         }
     }
 
-    /// Checks one connection value: the setting that receives it, the field that it is read from, the hosts that it may name, and
-    /// the URL of its API call, if it needs one.
+    /// Checks one connection value: the setting that receives it, the field that it is read from,
+    /// the hosts that it may name, and the URL of its API call, if it needs one.
     fn connection(&mut self, path: &str, value: &ConnectionValue, sources: &Sources<'_>) {
         let profile = self.profile;
         match profile.config.iter().find(|key| key.name == value.setting) {

@@ -1,5 +1,5 @@
-//! Checks a profile for mistakes that its types cannot rule out: unknown names, invalid defaults, and URL templates that could lead
-//! to any host.
+//! Checks a profile for mistakes that its types cannot rule out: unknown names, invalid defaults,
+//! and URL templates that could lead to any host.
 //!
 //! Whoever creates a provider fills in *settings* (the profile's `config` keys) and material. URLs
 //! and hosts can contain these values as `{NAME}` placeholders. Secrets are sent to the resulting
@@ -23,8 +23,8 @@ use crate::write::{YamlTree, tree};
 /// The file types that [`Discovery`](evermint_core::profile::Discovery) supports.
 const FILE_KINDS: [&str; 3] = ["gcloud-adc", "google-service-account", "aws-credentials"];
 
-/// Returns all problems of a profile in the order of its fields, without line numbers. These are errors, which reject the profile,
-/// and warnings, which do not.
+/// Returns all problems of a profile in the order of its fields, without line numbers. These are
+/// errors, which reject the profile, and warnings, which do not.
 pub fn lint(profile: &Profile) -> Vec<Finding> {
     let mut lint = Lint {
         profile,
@@ -46,14 +46,15 @@ pub fn lint(profile: &Profile) -> Vec<Finding> {
     lint.findings
 }
 
-/// The profile under check, and its problems so far. In the methods, `path` and `field` say where a value is in the profile, such
-/// as `credentials[0].refresh`.
+/// The profile under check, and its problems so far. In the methods, `path` and `field` say where a
+/// value is in the profile, such as `credentials[0].refresh`.
 struct Lint<'p> {
     profile: &'p Profile,
     findings: Vec<Finding>,
 }
 
-/// The values that may fill a `{NAME}` placeholder, with their formats: settings and, within a refresh, public material.
+/// The values that may fill a `{NAME}` placeholder, with their formats: settings and, within a
+/// refresh, public material.
 type Sources<'p> = BTreeMap<&'p str, &'p Format>;
 
 impl<'p> Lint<'p> {
@@ -67,7 +68,8 @@ impl<'p> Lint<'p> {
         self.findings.push(finding);
     }
 
-    /// Checks the size of every text, list and mapping, and that no text has a control character other than a line feed.
+    /// Checks the size of every text, list and mapping, and that no text has a control character
+    /// other than a line feed.
     fn texts(&mut self, path: &str, tree: &YamlTree) {
         match tree {
             YamlTree::Text(text) => {
@@ -112,8 +114,8 @@ impl<'p> Lint<'p> {
         }
     }
 
-    /// Checks that the name of the item at `path` is neither empty nor among the `used` ones, and adds it to them. `twice` is the
-    /// message for a duplicate.
+    /// Checks that the name of the item at `path` is neither empty nor among the `used` ones, and
+    /// adds it to them. `twice` is the message for a duplicate.
     fn name(&mut self, path: &str, name: &'p str, used: &mut BTreeSet<&'p str>, twice: &str) {
         if name.trim().is_empty() {
             self.error(format!("{path}.name"), "is missing");
@@ -122,8 +124,8 @@ impl<'p> Lint<'p> {
         }
     }
 
-    /// Checks the profile's ID and aliases, and the names of its credentials and environment variables. Also warns if it has no
-    /// credentials or no endpoints.
+    /// Checks the profile's ID and aliases, and the names of its credentials and environment
+    /// variables. Also warns if it has no credentials or no endpoints.
     fn names(&mut self) {
         let kebab = |id: &str| !id.starts_with('-') && !id.ends_with('-') && !id.contains("--");
         if !kebab(self.profile.id.as_str()) {
@@ -156,8 +158,9 @@ impl<'p> Lint<'p> {
                     self.error(&path, "is already a variable of this profile");
                 }
 
-                // This message means another kind of placeholder: the stand-in that a sandboxed program gets in place of a token.
-                // It contains the variable's name, which must not look like one of its other parts.
+                // This message means another kind of placeholder: the stand-in that a sandboxed
+                // program gets in place of a token. It contains the variable's name, which must not
+                // look like one of its other parts.
                 if is_reserved(key.as_str()) {
                     self.error(&path, "has the form of a placeholder; choose another name");
                 }
@@ -226,7 +229,8 @@ impl<'p> Lint<'p> {
         }
     }
 
-    /// Checks one way of getting new tokens for `credential`: its material, URLs, login, additional outputs and times.
+    /// Checks one way of getting new tokens for `credential`: its material, URLs, login, additional
+    /// outputs and times.
     fn refresh(&mut self, path: &str, credential: &ProfileCredential, spec: &'p RefreshSpec) {
         let mut names = BTreeSet::new();
         for (i, material) in spec.material.iter().enumerate() {
@@ -240,7 +244,8 @@ impl<'p> Lint<'p> {
             self.default(&path, material.required, &material.format, default);
         }
 
-        // URLs may contain settings and public material, but no name that also belongs to secret material.
+        // URLs may contain settings and public material, but no name that also belongs to secret
+        // material.
         let mut sources = self.config_sources();
         let public = spec.material.iter().filter(|m| !m.secret);
         sources.extend(public.map(|m| (m.name.as_str(), &m.format)));
@@ -310,7 +315,8 @@ impl<'p> Lint<'p> {
         }
     }
 
-    /// Checks `material_env_vars`, and the `variants`: other URLs and scopes for providers whose values match `when`.
+    /// Checks `material_env_vars`, and the `variants`: other URLs and scopes for providers whose
+    /// values match `when`.
     fn behavior(&mut self, path: &str, spec: &RefreshSpec, sources: &Sources<'_>) {
         for name in spec.behavior.material_env_vars.keys() {
             if !spec.material.iter().any(|m| m.name == *name && !m.secret) {
@@ -482,8 +488,9 @@ impl<'p> Lint<'p> {
         }
     }
 
-    /// Checks a URL template: it must be a valid https URL, and no free-form placeholder may change its domain. A placeholder of
-    /// the format `host` or `one_of` may do so, because the profile then says that this is its purpose.
+    /// Checks a URL template: it must be a valid https URL, and no free-form placeholder may change
+    /// its domain. A placeholder of the format `host` or `one_of` may do so, because the profile
+    /// then says that this is its purpose.
     fn url(&mut self, field: &str, template: &str, sources: &Sources<'_>) {
         let Some(sample) = self.template(field, template, sources) else {
             return;
@@ -493,7 +500,8 @@ impl<'p> Lint<'p> {
             return;
         }
 
-        // Find the last placeholder in the host (`true`). The domain is fixed if at least two whole labels follow it.
+        // Find the last placeholder in the host (`true`). The domain is fixed if at least two whole
+        // labels follow it.
         let pieces = pieces(template).unwrap_or_default();
         let last = pieces.iter().enumerate().rev().find_map(|(i, p)| match p {
             Piece::Placeholder(name, true) => Some((i, *name)),
@@ -512,8 +520,8 @@ impl<'p> Lint<'p> {
         }
     }
 
-    /// Returns the template with a sample value for each placeholder, so that its form can be checked. Reports an invalid template
-    /// or an unknown placeholder, and returns `None` then.
+    /// Returns the template with a sample value for each placeholder, so that its form can be
+    /// checked. Reports an invalid template or an unknown placeholder, and returns `None` then.
     fn template(&mut self, field: &str, template: &str, sources: &Sources<'_>) -> Option<String> {
         let pieces = pieces(template).map_err(|e| self.error(field, e)).ok()?;
         let mut sample = String::new();
@@ -534,7 +542,8 @@ impl<'p> Lint<'p> {
     }
 }
 
-/// The field of one refresh of the credential at `path`. A single refresh is written without a list, so it has no index.
+/// The field of one refresh of the credential at `path`. A single refresh is written without a
+/// list, so it has no index.
 fn refresh_path(path: &str, credential: &ProfileCredential, index: usize) -> String {
     match credential.refresh.len() {
         1 => format!("{path}.refresh"),
@@ -554,7 +563,8 @@ pub fn refresh_specs(profile: &Profile) -> impl Iterator<Item = (String, &Refres
     })
 }
 
-/// Whether the text is a token according to [RFC 9110 §5.6.2](https://www.rfc-editor.org/rfc/rfc9110#section-5.6.2).
+/// Whether the text is a token according to
+/// [RFC 9110 §5.6.2](https://www.rfc-editor.org/rfc/rfc9110#section-5.6.2).
 fn is_token(text: &str) -> bool {
     let plain = |c: char| c.is_ascii_alphanumeric() || "!#$%&'*+-.^_`|~".contains(c);
     !text.is_empty() && text.chars().all(plain)

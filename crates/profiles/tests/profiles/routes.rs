@@ -46,7 +46,8 @@ fn a_route_leads_where_settings_and_model_say() {
         "gpt",
         Err("https URL"),
     );
-    // The replica and the agent refuse a route with this mark outside of `routes.allow_http_networks`.
+    // The replica and the agent refuse a route with this mark outside of
+    // `routes.allow_http_networks`.
     let plain = config(&[("OPENAI_BASE_URL", "http://proxy.test")]);
     assert!(
         profile("openai")

@@ -1,4 +1,5 @@
-//! The services as their sources describe them: token endpoints of tenants and clouds, hosts of the APIs, and logins.
+//! The services as their sources describe them: token endpoints of tenants and clouds, hosts of the
+//! APIs, and logins.
 //!
 //! The sources of a service are in its profile. Write a row from them, never from the profile.
 
@@ -25,7 +26,8 @@ fn pairs(text: &str) -> BTreeMap<String, String> {
     pairs.map(|(k, v)| (k.to_owned(), v.to_owned())).collect()
 }
 
-/// The refresh of a provider with these values, which are settings unless the profile has none of the name.
+/// The refresh of a provider with these values, which are settings unless the profile has none of
+/// the name.
 fn plan(id: &str, strategy: Strategy, values: &str) -> Plan {
     let profile = profile(id);
     let is_setting = |name: &str| profile.config.iter().any(|key| key.is_called(name));

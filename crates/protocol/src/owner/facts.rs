@@ -1,7 +1,9 @@
-//! The input of the owner's state machine: what it needs to know from the replicated state, and the current time.
+//! The input of the owner's state machine: what it needs to know from the replicated state, and the
+//! current time.
 //!
-//! The credential's actor builds new `Facts` for every step. A *flight* is one attempt to mint, from the request for a ticket on. A
-//! *borrower* is a derived (narrowed) credential that mints under its parent's tickets, because both use the same refresh token.
+//! The credential's actor builds new `Facts` for every step. A *flight* is one attempt to mint,
+//! from the request for a ticket on. A *borrower* is a derived (narrowed) credential that mints
+//! under its parent's tickets, because both use the same refresh token.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,12 +17,14 @@ use evermint_core::time::{Clocks, UnixMs};
 
 use super::flight::Flight;
 
-/// Recovery grace period: how long a replica that returns with the quorum has to commit results from
-/// its journal before another replica retries a mint in doubt. Shorter if the doubt itself waits less.
+/// Recovery grace period: how long a replica that returns with the quorum has to commit results
+/// from its journal before another replica retries a mint in doubt. Shorter if the doubt itself
+/// waits less.
 pub const RECOVERY_GRACE: Duration = Duration::from_secs(10);
 
-/// How long the only voter waits after a restart or a pause before it spends a single-use refresh token. Its machine may have been restored
-/// from a snapshot in which that token is outdated. The wait lets replicas that joined after the snapshot contact it and reveal that.
+/// How long the only voter waits after a restart or a pause before it spends a single-use refresh
+/// token. Its machine may have been restored from a snapshot in which that token is outdated. The
+/// wait lets replicas that joined after the snapshot contact it and reveal that.
 pub const RESUME_WAIT: Duration = Duration::from_secs(5);
 
 /// A process of a replica.
@@ -56,15 +60,15 @@ pub struct Facts {
     pub budget: Duration,
     /// The recovery grace period that must pass before a ticket is requested.
     pub recovery_grace: Duration,
-    /// After a lost mint: the part of the issuer's grace period in which it can be retried safely, and the earliest time of a retry after
-    /// that.
+    /// After a lost mint: the part of the issuer's grace period in which it can be retried safely,
+    /// and the earliest time of a retry after that.
     pub grace: Option<(GraceWindow, UnixMs)>,
     /// Tickets whose results are needed for revocations, although the refresh was deleted.
     pub revoked: Vec<TicketId>,
     /// Whether the issuer's rate limit, concurrency limit and circuit breaker allow a request now.
     pub is_admitted: bool,
-    /// The most that this replica's cluster clock can be ahead of the leader's. The caller sets it from
-    /// [`ClusterClock::lead`](crate::clock::ClusterClock::lead).
+    /// The most that this replica's cluster clock can be ahead of the leader's. The caller sets it
+    /// from [`ClusterClock::lead`](crate::clock::ClusterClock::lead).
     pub max_clock_lead: Option<Duration>,
     /// No ticket is requested before this time. See [`wait_after_resume`](Self::wait_after_resume).
     pub not_before: UnixMs,
@@ -75,8 +79,8 @@ pub struct Facts {
 }
 
 impl Facts {
-    /// Reads the facts about credential `id` for the process `me`. `is_admitted` starts as true, so the caller has to apply the issuer's
-    /// limits.
+    /// Reads the facts about credential `id` for the process `me`. `is_admitted` starts as true, so
+    /// the caller has to apply the issuer's limits.
     pub fn from_state(state: &State, id: &CredentialId, me: Identity) -> Self {
         let credential = state.credentials.get(id).cloned();
         let owned = credential
@@ -126,7 +130,8 @@ impl Facts {
         }
     }
 
-    /// Holds a single-use refresh token back for [`RESUME_WAIT`], if it was stored before the only voter resumed.
+    /// Holds a single-use refresh token back for [`RESUME_WAIT`], if it was stored before the only
+    /// voter resumed.
     pub fn wait_after_resume(&mut self, resumed_at: UnixMs) {
         let Some((refresh, ..)) = self.credential.as_ref().and_then(|c| c.next_mint()) else {
             return;
@@ -145,7 +150,8 @@ impl Facts {
         credential.is_none_or(|c| c.refresh_of(flight.epoch).is_none())
     }
 
-    /// Whether a running mint can be aborted: its configuration has changed, and no revocation needs its tokens.
+    /// Whether a running mint can be aborted: its configuration has changed, and no revocation
+    /// needs its tokens.
     pub(super) fn is_result_unwanted(&self, flight: &Flight) -> bool {
         self.reconfigured(flight) && !self.revoked.contains(&flight.ticket)
     }
@@ -157,7 +163,8 @@ impl Facts {
         self.borrower.as_ref().filter(is_first)
     }
 
-    /// The parent and the derived credential, if a mint is for a derived one: either `credential` itself, or a `borrower` of its ticket.
+    /// The parent and the derived credential, if a mint is for a derived one: either `credential`
+    /// itself, or a `borrower` of its ticket.
     pub fn derivation(
         &self,
         credential: &Arc<Credential>,

@@ -1,40 +1,44 @@
 //! The mint cycle of one credential, on the replica that owns its shard.
 //!
-//! [`Owner::step`] takes an event, the time, and facts from the replicated state, and returns actions.
-//! It is *level-triggered*: an event only says that something may have changed; decisions are based on
-//! the facts. The match over (stage, event) in `transition` is the complete specification. It guarantees:
+//! [`Owner::step`] takes an event, the time, and facts from the replicated state, and returns
+//! actions. It is *level-triggered*: an event only says that something may have changed; decisions
+//! are based on the facts. The match over (stage, event) in `transition` is the complete
+//! specification. It guarantees:
 //!
-//! - A ticket is requested only when the issuer admits a request, so an issuer that does not answer, or that is busy,
-//!   costs the log nothing.
-//! - The time budget starts before the ticket is requested. A request is sent only if the ticket was
-//!   granted for this attempt, `sending` is on disk in the journal, half of the budget is left on every
-//!   clock, and the configuration is unchanged (guarantee G2).
-//! - The issuer's response is written to the journal before it is proposed (guarantee G5), and proposed
-//!   until it is committed or refused. There is never a second request with the same ticket.
+//! - A ticket is requested only when the issuer admits a request, so an issuer that does not
+//!   answer, or that is busy, costs the log nothing.
+//! - The time budget starts before the ticket is requested. A request is sent only if the ticket
+//!   was granted for this attempt, `sending` is on disk in the journal, half of the budget is left
+//!   on every clock, and the configuration is unchanged (guarantee G2).
+//! - The issuer's response is written to the journal before it is proposed (guarantee G5), and
+//!   proposed until it is committed or refused. There is never a second request with the same
+//!   ticket.
 //! - A ticket under which nothing was sent is abandoned, so nobody has to wait for its expiry.
-//! - A disk that hangs causes no doubt: after [`JOURNAL_WAIT`], the ticket is abandoned, or the response is proposed.
+//! - A disk that hangs causes no doubt: after [`JOURNAL_WAIT`], the ticket is abandoned, or the
+//!   response is proposed.
 //! - A retry in an issuer's grace period is sent before the end of that period, or not at all.
 //! - After losing the shard, the replica finishes the running mint and starts no new one.
-//! - The owner of a refresh token also mints for the [derived credentials](evermint_core::derived) that need it, one
-//!   at a time and under its own tickets.
+//! - The owner of a refresh token also mints for the [derived credentials](evermint_core::derived)
+//!   that need it, one at a time and under its own tickets.
 //! - After an outage of the quorum, a mint in doubt is retried only after a recovery grace period
 //!   ([`RECOVERY_GRACE`]): a returning replica may have the issuer's response in its journal.
 //!
 //! # Requirements for the caller
-//! - Run every [`Action`] in order. Send exactly one [`Event::Proposed`] for each [`Action::Propose`],
-//!   one [`Event::Journalled`] for each [`Action::Journal`], and one [`Event::Minted`] for each
-//!   [`Action::Mint`], also after errors. There is never more than one action of a kind in progress.
-//! - Send [`Event::Changed`] after a change of the credential or its shard, and [`Event::Woken`] at the
-//!   time of the newest [`Action::WakeAt`] or when the cluster clock jumps ahead. Additional events are
-//!   harmless.
+//! - Run every [`Action`] in order. Send exactly one [`Event::Proposed`] for each
+//!   [`Action::Propose`], one [`Event::Journalled`] for each [`Action::Journal`], and one
+//!   [`Event::Minted`] for each [`Action::Mint`], also after errors. There is never more than one
+//!   action of a kind in progress.
+//! - Send [`Event::Changed`] after a change of the credential or its shard, and [`Event::Woken`] at
+//!   the time of the newest [`Action::WakeAt`] or when the cluster clock jumps ahead. Additional
+//!   events are harmless.
 //! - Pass facts from this replica's applied state, never older than those of the previous step. Set
 //!   [`Facts::max_clock_lead`] in them.
-//! - After each step, ask for the issuer's admission if [`Owner::needs_admission`], and return it if not. Send
-//!   [`Event::Changed`] when it is given, with [`Facts::is_admitted`].
+//! - After each step, ask for the issuer's admission if [`Owner::needs_admission`], and return it
+//!   if not. Send [`Event::Changed`] when it is given, with [`Facts::is_admitted`].
 //! - Run at most one `Owner` for each credential in a process. Create it when this replica owns the
 //!   shard, or when a ticket of this session is open (after a panic), and keep it until
-//!   [`Owner::is_done`] or [`Owner::is_at_rest`]. Before creating a new one, close the old one's connection, wait for its journal
-//!   writes, and pass the current journal entry.
+//!   [`Owner::is_done`] or [`Owner::is_at_rest`]. Before creating a new one, close the old one's
+//!   connection, wait for its journal writes, and pass the current journal entry.
 //!
 //! # Terms
 //! - The *caller* is the credential's actor in the `actors` crate, or the simulation.
@@ -42,10 +46,12 @@
 //!   *abandoned* unused.
 //! - A *flight* is one attempt to mint, from the request for a ticket on.
 //! - The journal records that a request may have been sent, and then the response.
-//! - An *admission* is the permission to send one request within the issuer's rate limit, concurrency limit and circuit breaker.
+//! - An *admission* is the permission to send one request within the issuer's rate limit,
+//!   concurrency limit and circuit breaker.
 //!
-//! A successful mint passes through the stages `Waiting`, `Requesting`, `JournalingRequest`, `Minting`, `JournalingResponse` and
-//! `Settling`. The numbered guarantees are in `docs/internals/invariants.md`.
+//! A successful mint passes through the stages `Waiting`, `Requesting`, `JournalingRequest`,
+//! `Minting`, `JournalingResponse` and `Settling`. The numbered guarantees are in
+//! `docs/internals/invariants.md`.
 
 mod facts;
 mod flight;
@@ -74,23 +80,24 @@ pub const BACKOFF_MIN: Duration = Duration::from_millis(200);
 /// Maximum backoff.
 pub const BACKOFF_MAX: Duration = Duration::from_secs(30);
 
-/// Maximum backoff while the cluster accepts no writes. Such an attempt costs little, and tokens that expired
-/// during the outage should return soon after it.
+/// Maximum backoff while the cluster accepts no writes. Such an attempt costs little, and tokens
+/// that expired during the outage should return soon after it.
 const UNAVAILABLE_BACKOFF_MAX: Duration = Duration::from_secs(4);
 
-/// Maximum backoff between attempts to commit an issuer's response. If it takes too long, another owner
-/// may retry with the refresh token that is already used up.
+/// Maximum backoff between attempts to commit an issuer's response. If it takes too long, another
+/// owner may retry with the refresh token that is already used up.
 pub const COMMIT_BACKOFF_MAX: Duration = Duration::from_secs(2);
 
-/// How long a mint waits for a write of the journal. After a write that took longer, the next ticket waits for half
-/// of its budget, so a cluster in which each disk is slow still mints.
+/// How long a mint waits for a write of the journal. After a write that took longer, the next
+/// ticket waits for half of its budget, so a cluster in which each disk is slow still mints.
 pub const JOURNAL_WAIT: Duration = Duration::from_secs(2);
 
 /// Interval between checks whether the applied state has caught up with a command's result.
 pub const LAG_POLL: Duration = Duration::from_millis(250);
 
-/// Interval between checks whether the leader's clock has caught up, while a mint is due only by this replica's clock.
-/// No event announces that, because neither the state nor this replica's clock changes.
+/// Interval between checks whether the leader's clock has caught up, while a mint is due only by
+/// this replica's clock. No event announces that, because neither the state nor this replica's
+/// clock changes.
 pub const CLOCK_LEAD_POLL: Duration = Duration::from_secs(5);
 
 /// An event for the state machine.
@@ -124,8 +131,8 @@ pub enum Action {
     Propose(Command),
     /// Replace the credential's journal entry and sync it, then send [`Event::Journalled`].
     Journal(JournalEntry),
-    /// Remove the credential's journal entry if it belongs to this ticket. No event follows; an entry
-    /// that remains is harmless.
+    /// Remove the credential's journal entry if it belongs to this ticket. No event follows; an
+    /// entry that remains is harmless.
     Forget(TicketId),
     /// Run the mint within the deadline, then send [`Event::Minted`].
     Mint(MintTask),
@@ -151,8 +158,8 @@ pub struct MintTask {
     pub derivation: Option<Derivation>,
 }
 
-/// The stage of the mint cycle. Backoff after issuer errors, doubt and stopped refreshes are part of
-/// the replicated state; see [`Credential::due`].
+/// The stage of the mint cycle. Backoff after issuer errors, doubt and stopped refreshes are part
+/// of the replicated state; see [`Credential::due`].
 ///
 /// The content is boxed, because nearly all owners are waiting.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -161,7 +168,8 @@ enum OwnerStage {
     Waiting,
     /// The ticket was requested.
     Requesting(Box<Flight>),
-    /// The outcome of the request for a ticket is unknown. The same request is repeated after a backoff.
+    /// The outcome of the request for a ticket is unknown. The same request is repeated after a
+    /// backoff.
     GrantUnknown(Box<Flight>),
     /// The ticket is granted, and `sending` is being written to the journal.
     JournalingRequest(Box<Flight>),
@@ -200,8 +208,8 @@ pub struct Owner {
     /// Facts before this position are outdated: they lack the results of this replica's commands.
     min_position: Position,
     /// How far the cluster clock was ahead of the leader's stamp at the newest grant. If a leader's
-    /// clock is behind, its stamps are too early. Without this correction, every new value would be due
-    /// immediately (simulation seed 13530).
+    /// clock is behind, its stamps are too early. Without this correction, every new value would be
+    /// due immediately (simulation seed 13530).
     clock_lead: Duration,
     /// Number of local failures in a row.
     failures: u32,
@@ -220,7 +228,8 @@ pub struct Owner {
 }
 
 impl Owner {
-    /// Creates the state machine from the credential's journal entry. Send [`Event::Changed`] first.
+    /// Creates the state machine from the credential's journal entry. Send [`Event::Changed`]
+    /// first.
     pub fn new(credential: CredentialId, me: Identity, journal: Option<JournalEntry>) -> Self {
         Self {
             credential,
@@ -239,8 +248,8 @@ impl Owner {
         }
     }
 
-    /// Whether the state machine may be dropped: another replica owns the shard, and nothing is left to
-    /// settle here.
+    /// Whether the state machine may be dropped: another replica owns the shard, and nothing is
+    /// left to settle here.
     pub fn is_done(&self, facts: &Facts) -> bool {
         self.stage == OwnerStage::Waiting
             && self.writing_since.is_none()
@@ -250,8 +259,8 @@ impl Owner {
             && self.unsettled(facts).is_none()
     }
 
-    /// Whether the state machine may be dropped until the credential changes or is due: it has no mint and no journal
-    /// entry.
+    /// Whether the state machine may be dropped until the credential changes or is due: it has no
+    /// mint and no journal entry.
     pub fn is_at_rest(&self, facts: &Facts) -> bool {
         self.stage == OwnerStage::Waiting
             && self.writing_since.is_none()
@@ -261,8 +270,8 @@ impl Owner {
             && self.unsettled(facts).is_none()
     }
 
-    /// Whether the issuer's admission is needed: a mint is due, or has a ticket and has not begun. The admission then
-    /// belongs to the [`Action::Mint`].
+    /// Whether the issuer's admission is needed: a mint is due, or has a ticket and has not begun.
+    /// The admission then belongs to the [`Action::Mint`].
     pub fn needs_admission(&self) -> bool {
         self.is_queued
             || matches!(
@@ -294,7 +303,8 @@ impl Owner {
         out
     }
 
-    /// Updates what the owner tracks in every stage: its timer, the speed of the journal, and how far its clock is ahead of the leader's.
+    /// Updates what the owner tracks in every stage: its timer, the speed of the journal, and how
+    /// far its clock is ahead of the leader's.
     fn observe(&mut self, event: &Event, now: MonoMs, facts: &Facts) {
         if *event == Event::Woken {
             self.wake = None;
@@ -327,8 +337,8 @@ impl Owner {
         let stage = std::mem::replace(&mut self.stage, OwnerStage::Waiting);
 
         match (stage, event) {
-            // Request a ticket. If a request that was given up is granted later, the ticket is abandoned in the
-            // stage `Waiting`, because the journal has no entry for it.
+            // Request a ticket. If a request that was given up is granted later, the ticket is
+            // abandoned in the stage `Waiting`, because the journal has no entry for it.
             (OwnerStage::Requesting(flight), Event::Proposed(Ok(answer))) => {
                 self.min_position = self.min_position.max(answer.position);
                 match answer.outcome {
@@ -401,7 +411,8 @@ impl Owner {
                 OwnerStage::JournalingResponse(flight, Box::new(mint))
             }
 
-            // Commit the outcome. If the disk fails or hangs, the result exists only in memory, so commit it anyway.
+            // Commit the outcome. If the disk fails or hangs, the result exists only in memory, so
+            // commit it anyway.
             (OwnerStage::JournalingResponse(flight, mint), event)
                 if is_journal_late || matches!(event, Event::Journalled(_)) =>
             {
@@ -474,11 +485,11 @@ impl Owner {
         }
     }
 
-    /// How far this replica's cluster clock may still be ahead of the leader's: the lead measured at the newest grant, capped by the lead
-    /// at the newest contact with the leader.
+    /// How far this replica's cluster clock may still be ahead of the leader's: the lead measured
+    /// at the newest grant, capped by the lead at the newest contact with the leader.
     ///
-    /// Only a grant updates `clock_lead`. Without the cap, an outdated lead would postpone that very grant, and the token would expire
-    /// (simulation seed 16696).
+    /// Only a grant updates `clock_lead`. Without the cap, an outdated lead would postpone that
+    /// very grant, and the token would expire (simulation seed 16696).
     fn remaining_lead(&self, facts: &Facts) -> Duration {
         let limit = facts.max_clock_lead.unwrap_or(Duration::MAX);
         self.clock_lead.min(limit)
@@ -553,7 +564,8 @@ impl Owner {
         facts: &Facts,
         out: &mut Vec<Action>,
     ) -> OwnerStage {
-        // Check again, because the journal write took time and the state may have changed meanwhile.
+        // Check again, because the journal write took time and the state may have changed
+        // meanwhile.
         let Some(credential) = self.ready(&flight, now, facts) else {
             return self.abandon(flight.ticket, out);
         };
@@ -572,8 +584,8 @@ impl Owner {
         }
     }
 
-    /// The credential to mint with, if the request may still be sent: the ticket is not lost, enough time is left, and the configuration is
-    /// unchanged.
+    /// The credential to mint with, if the request may still be sent: the ticket is not lost,
+    /// enough time is left, and the configuration is unchanged.
     fn ready(&self, flight: &Flight, now: Now, facts: &Facts) -> Option<Arc<Credential>> {
         // A state that has not caught up with the grant cannot show that the ticket was lost.
         let is_ticket_lost = self.is_caught_up(facts) && !facts.is_current(flight.ticket);
@@ -652,8 +664,8 @@ impl Owner {
         self.retry_at = now + full / 2 + full / 2 * spread / 1024;
     }
 
-    /// When to check whether this replica may request its next ticket; `None` if it does not own the shard or no mint
-    /// is scheduled.
+    /// When to check whether this replica may request its next ticket; `None` if it does not own
+    /// the shard or no mint is scheduled.
     fn next_mint_at(&self, now: Now, facts: &Facts) -> Option<MonoMs> {
         let due = facts.owned.and(facts.due_at(now.cluster))?;
         let until_due_for_leader = (due + self.remaining_lead(facts)).since(now.cluster);

@@ -300,8 +300,8 @@ fn nothing_is_sent_once_the_deadline_has_passed_on_any_clock() {
 
 #[test]
 fn nothing_is_sent_with_too_little_time_for_the_answer() {
-    // With a strict issuer, a late response would lose the token, so the ticket is abandoned and a new one
-    // requested.
+    // With a strict issuer, a late response would lose the token, so the ticket is abandoned and a
+    // new one requested.
     for (what, wait, then) in [
         ("half of the budget is left", 25_000, "mint"),
         ("less than half", 25_001, "abandon-ticket"),
@@ -637,7 +637,8 @@ fn an_owner_whose_clock_is_ahead_of_the_leader_mints_once() {
 fn an_owner_mints_on_time_when_the_leader_catches_up_with_its_clock() {
     const LEAD: u64 = 2 * 86_400_000;
 
-    // The leader makes up none, a little, half or all of the lead. It writes no entry, so no event reaches the owner.
+    // The leader makes up none, a little, half or all of the lead. It writes no entry, so no event
+    // reaches the owner.
     for jump in [0, 60_000, LEAD / 2, LEAD] {
         let mut bench = Bench::new();
         bench.lead = Some(Duration::from_millis(LEAD));

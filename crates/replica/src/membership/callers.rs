@@ -1,9 +1,10 @@
 //! Lets the only voter find out from incoming calls that its machine was restored from a snapshot.
 //!
-//! A snapshot of a whole machine restores the settings too. A first replica that returns to the time when it was alone has no
-//! `--peers`, so it has nobody to ask, and it leads immediately in order to serve reads. But the replicas that joined later keep
-//! calling it. The only voter has written every entry of its log, so a call from a *stranger*, a member of its cluster that it
-//! has never admitted, proves that its disk is out of date.
+//! A snapshot of a whole machine restores the settings too. A first replica that returns to the
+//! time when it was alone has no `--peers`, so it has nobody to ask, and it leads immediately in
+//! order to serve reads. But the replicas that joined later keep calling it. The only voter has
+//! written every entry of its log, so a call from a *stranger*, a member of its cluster that it has
+//! never admitted, proves that its disk is out of date.
 
 use std::collections::BTreeSet;
 
@@ -20,8 +21,9 @@ pub(crate) fn note_call(local: &Local, caller: ReplicaId) -> bool {
     if is_stranger {
         local.trust.note_stranger(caller);
 
-        // Raft elects a sole voter on its next tick, even while it follows the caller. It would then take the caller's commit index for
-        // that of its own, shorter log. `progress` allows elections again once this replica has caught up.
+        // Raft elects a sole voter on its next tick, even while it follows the caller. It would
+        // then take the caller's commit index for that of its own, shorter log. `progress` allows
+        // elections again once this replica has caught up.
         local.raft.runtime_config().elect(false);
     }
     is_stranger

@@ -1,7 +1,8 @@
 //! Creates and replaces the cluster CA, and renews the certificate of this replica.
 //!
-//! Only clusters with built-in certificates have a CA. Its key is in the replicated state, so each replica signs its own certificate. A
-//! replacement has three steps: all replicas trust the next CA, the next CA starts to sign, and the former one is removed.
+//! Only clusters with built-in certificates have a CA. Its key is in the replicated state, so each
+//! replica signs its own certificate. A replacement has three steps: all replicas trust the next
+//! CA, the next CA starts to sign, and the former one is removed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,7 +33,8 @@ pub(crate) async fn create_ca(built_in: &BuiltIn, local: &Local) -> Result<(), E
         let command = Command::AddClusterCa(AddClusterCa { certificate, key });
         match propose::propose(local, command).await?.outcome {
             Ok(_) => tracing::info!("the cluster has a certificate authority"),
-            // The CA exists already, for example because the response to an earlier attempt was lost.
+            // The CA exists already, for example because the response to an earlier attempt was
+            // lost.
             Err(Refusal::ClusterCaExists) => {}
             Err(refusal) => return Err(refusal.into()),
         }
@@ -87,8 +89,8 @@ pub(crate) async fn run_renewal(built_in: Arc<BuiltIn>, local: Arc<Local>) {
     }
 }
 
-/// Does the next step of a replacement of the CA, if this replica leads and all replicas have applied the step
-/// before. Runs until the replica stops.
+/// Does the next step of a replacement of the CA, if this replica leads and all replicas have
+/// applied the step before. Runs until the replica stops.
 pub(crate) async fn run_ca_change(local: Arc<Local>) {
     loop {
         tokio::time::sleep(ADVANCE_EVERY).await;

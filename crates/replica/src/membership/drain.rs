@@ -1,7 +1,8 @@
 //! Lets a running replica finish its mints before it is removed.
 //!
-//! The cluster rejects the result of a mint from a replica that is no longer a member, and that result may contain the only copy of a
-//! refresh token. `Node::remove_replica` therefore calls `run` first.
+//! The cluster rejects the result of a mint from a replica that is no longer a member, and that
+//! result may contain the only copy of a refresh token. `Node::remove_replica` therefore calls
+//! `run` first.
 
 use std::time::Duration;
 
@@ -22,14 +23,15 @@ use crate::raft::propose;
 /// Longest wait of one call, well within the deadline of the command line.
 const WAIT_MAX: Duration = Duration::from_secs(15);
 
-/// How long the replica gets no tickets after a call. It covers the wait, the removal, and a repeated call.
+/// How long the replica gets no tickets after a call. It covers the wait, the removal, and a
+/// repeated call.
 const DRAIN_TIME: Duration = Duration::from_secs(60);
 
 /// Interval between checks of the state.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Stops new tickets for `replica`, and waits until it has settled its open ones or is lost. Below feature level 3
-/// it still gets tickets, so this waits for a moment in which it has none.
+/// Stops new tickets for `replica`, and waits until it has settled its open ones or is lost. Below
+/// feature level 3 it still gets tickets, so this waits for a moment in which it has none.
 ///
 /// # Errors
 /// [`Error::StillMints`] if that takes too long, [`Error::Propose`] if no leader answers.

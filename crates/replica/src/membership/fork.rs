@@ -1,10 +1,13 @@
-//! Decides which replicas stop when committed histories conflict, and tells the operator what happened.
+//! Decides which replicas stop when committed histories conflict, and tells the operator what
+//! happened.
 //!
-//! Neither side of a fork is overwritten, because each has acknowledged writes that the other lacks. The side with a
-//! majority of the voters goes on. A replica on the other side stops and keeps its files.
+//! Neither side of a fork is overwritten, because each has acknowledged writes that the other
+//! lacks. The side with a majority of the voters goes on. A replica on the other side stops and
+//! keeps its files.
 //!
-//! A *fork* can arise when a disk is restored from an older snapshot. `rejoin` calls `check` with the findings of each survey of the peers.
-//! The peers on the other side of the fork are this replica's *opponents*.
+//! A *fork* can arise when a disk is restored from an older snapshot. `rejoin` calls `check` with
+//! the findings of each survey of the peers. The peers on the other side of the fork are this
+//! replica's *opponents*.
 
 use std::collections::BTreeSet;
 
@@ -39,8 +42,9 @@ pub(crate) fn check(
         voters.intersection(&opponents).count() >= majority(voters.len())
     };
 
-    // The two sides can disagree about the voters. A disk from before the cluster grew lists fewer of them, so the larger set counts. A
-    // replica that this disk does not know proves by itself that the disk's list is outdated.
+    // The two sides can disagree about the voters. A disk from before the cluster grew lists fewer
+    // of them, so the larger set counts. A replica that this disk does not know proves by itself
+    // that the disk's list is outdated.
     let prevails = |id: &ReplicaId, peer: &PeerHistory| {
         let has_grown = peer.voters.len() > voters.len();
         let is_stranger = id.0 >= state.meta.next_replica;
@@ -62,7 +66,8 @@ pub(crate) fn check(
     }
 }
 
-/// The error for a sole voter that has acted as the leader, although `strangers` that it does not know have joined its cluster.
+/// The error for a sole voter that has acted as the leader, although `strangers` that it does not
+/// know have joined its cluster.
 pub(crate) fn led_without(
     strangers: &BTreeSet<ReplicaId>,
     state: &State,
@@ -120,7 +125,8 @@ fn compare(own: &History, committed: Option<LogId>, peer: &PeerHistory) -> Strin
 mod tests {
     use super::*;
 
-    /// Whether a replica stops that knows the replicas up to `known`, when `opponents` with `their_voters` conflict with it.
+    /// Whether a replica stops that knows the replicas up to `known`, when `opponents` with
+    /// `their_voters` conflict with it.
     fn stops(known: u64, own_voters: &[u64], opponents: &[u64], their_voters: &[u64]) -> bool {
         let ids = |ids: &[u64]| ids.iter().copied().map(ReplicaId).collect::<BTreeSet<_>>();
         let mut state = State::default();

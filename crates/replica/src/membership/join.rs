@@ -1,8 +1,9 @@
 //! Makes a replica with an empty data directory a member: it joins a cluster, or starts one.
 //!
-//! It asks its peers until one of them is in a cluster, and joins there. It starts a cluster only if every
-//! peer has answered, none is in a cluster, and as many replicas as expected have found each other. So the
-//! settings need not be changed later: a replica whose disk was replaced finds the others, and joins.
+//! It asks its peers until one of them is in a cluster, and joins there. It starts a cluster only
+//! if every peer has answered, none is in a cluster, and as many replicas as expected have found
+//! each other. So the settings need not be changed later: a replica whose disk was replaced finds
+//! the others, and joins.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -38,8 +39,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Waits until this replica has joined a cluster, or may start one.
 ///
 /// # Errors
-/// [`Error::WrongKek`] if this replica cannot decrypt the cluster's data keys; [`Error::Config`] if the
-/// cluster refuses it.
+/// [`Error::WrongKek`] if this replica cannot decrypt the cluster's data keys; [`Error::Config`] if
+/// the cluster refuses it.
 pub(crate) async fn join_or_bootstrap(
     config: &Config,
     peers: &PeerClients,
@@ -60,7 +61,8 @@ pub(crate) async fn join_or_bootstrap(
     loop {
         let hellos = join_all(others.iter().map(|peer| peers.hello(peer))).await;
 
-        // Try to join through each peer that is in a cluster. A peer without one reports the replica id 0.
+        // Try to join through each peer that is in a cluster. A peer without one reports the
+        // replica id 0.
         let mut waits = Vec::new();
         for (peer, answer) in others.iter().zip(&hellos) {
             match answer {
@@ -99,8 +101,8 @@ pub(crate) async fn join_or_bootstrap(
     }
 }
 
-/// Whether the replica `me` starts the cluster: no other replica is in a cluster, enough of them have found
-/// each other, and it has the smallest address of those that may start one.
+/// Whether the replica `me` starts the cluster: no other replica is in a cluster, enough of them
+/// have found each other, and it has the smallest address of those that may start one.
 fn should_bootstrap(
     expect: usize,
     (me, peer_address): (InstallationId, &str),
@@ -150,7 +152,8 @@ struct Joiner<'a> {
 }
 
 impl Joiner<'_> {
-    /// Number of replicas that start a cluster together. A replica with a join token never starts one.
+    /// Number of replicas that start a cluster together. A replica with a join token never starts
+    /// one.
     fn expect(&self) -> Option<usize> {
         let has_join_token = self
             .security
@@ -213,7 +216,8 @@ impl Joiner<'_> {
     }
 }
 
-/// Starts the cluster, or completes an interrupted start: an earlier session may have ended after any step.
+/// Starts the cluster, or completes an interrupted start: an earlier session may have ended after
+/// any step.
 pub(crate) async fn bootstrap_if_first(
     local: &Local,
     config: &Config,
@@ -228,7 +232,8 @@ pub(crate) async fn bootstrap_if_first(
     let bootstrap = config.bootstrap.as_ref();
     let initialized = local.raft.is_initialized().await.map_err(|e| stopped(&e))?;
 
-    // A copy from before the first start must not begin the cluster again. It catches up with the peers instead.
+    // A copy from before the first start must not begin the cluster again. It catches up with the
+    // peers instead.
     if !local.trust.may_vote(local.trust.log.last().map(Into::into)) {
         return Ok(());
     }
@@ -279,7 +284,8 @@ fn interrupted_bootstrap() -> Error {
     Error::Config(problem.to_owned())
 }
 
-/// Keeps the addresses that the cluster stores for this replica up to date, until the replica stops.
+/// Keeps the addresses that the cluster stores for this replica up to date, until the replica
+/// stops.
 pub(crate) async fn announce(
     local: Arc<Local>,
     identity: DiskIdentity,
@@ -307,8 +313,9 @@ pub(crate) async fn announce(
         register_addresses(&local, &register).await;
     }
 
-    // A clone of this replica's data directory can register other addresses later. The two processes must not keep overwriting each other,
-    // so only the one that the leader gives shards to registers again.
+    // A clone of this replica's data directory can register other addresses later. The two
+    // processes must not keep overwriting each other, so only the one that the leader gives shards
+    // to registers again.
     loop {
         tokio::time::sleep(ADDRESS_CHECK_INTERVAL).await;
         let state = local.views.state();

@@ -1,7 +1,9 @@
-//! Limits the calls of replicas that are not authenticated yet, so that unfinished ones cannot fill the memory.
+//! Limits the calls of replicas that are not authenticated yet, so that unfinished ones cannot fill
+//! the memory.
 //!
-//! This middleware wraps the service that new replicas call. It does not refuse new calls when it is full. Instead, it cancels the oldest
-//! unfinished one, so that stalled calls cannot block a real join.
+//! This middleware wraps the service that new replicas call. It does not refuse new calls when it
+//! is full. Instead, it cancels the oldest unfinished one, so that stalled calls cannot block a
+//! real join.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -16,7 +18,8 @@ use tonic::server::NamedService;
 /// Maximum length of a message, in bytes.
 pub(crate) const BYTES_MAX: usize = 4 * 1024;
 
-/// A call is cancelled once this many later calls have begun. So the messages of unfinished calls take at most 16 MiB.
+/// A call is cancelled once this many later calls have begun. So the messages of unfinished calls
+/// take at most 16 MiB.
 const UNFINISHED_MAX: usize = 4_096;
 
 /// A service for new replicas with a limited number of unfinished calls.

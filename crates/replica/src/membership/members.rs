@@ -1,7 +1,8 @@
 //! The leader's task that changes Raft's membership, and the checks before an operator changes it.
 //!
-//! The replicated state lists the replicas that should be members. `run` assesses their health, asks [`evermint_protocol::membership`] for
-//! the next step, such as adding a learner or changing the voters, and passes that step to openraft.
+//! The replicated state lists the replicas that should be members. `run` assesses their health,
+//! asks [`evermint_protocol::membership`] for the next step, such as adding a learner or changing
+//! the voters, and passes that step to openraft.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -102,7 +103,8 @@ pub(crate) async fn run(local: Arc<Local>) {
     }
 }
 
-/// Interval between checks. It is short enough that the observer can recognize a longer gap as a pause of this process.
+/// Interval between checks. It is short enough that the observer can recognize a longer gap as a
+/// pause of this process.
 fn poll_interval(local: &Local) -> Duration {
     POLL_INTERVAL.min(local.timing.lost_after / 3)
 }
@@ -124,7 +126,8 @@ fn observe(
         };
         let impairment = local.peer_status.impairment(*id);
 
-        // A replica that sends heartbeats but makes no progress is treated as if it had stopped responding.
+        // A replica that sends heartbeats but makes no progress is treated as if it had stopped
+        // responding.
         let last_contact = if impairment.is_some_and(Impairment::is_failure) {
             let since = *failed_since.entry(*id).or_insert(now);
             heard.min(Some(since - local.timing.lost_after))
@@ -133,7 +136,8 @@ fn observe(
             heard
         };
 
-        // A replica with another state is about to be stopped. If it got a vote now, the new voters could lose their majority.
+        // A replica with another state is about to be stopped. If it got a vote now, the new voters
+        // could lose their majority.
         let has_same_state = !local.views.digests().is_different(*id);
         Contact {
             last_contact,
@@ -178,8 +182,8 @@ pub(crate) fn may_choose(local: &Local, chosen: &BTreeSet<ReplicaId>) -> Result<
     checked.map_err(|missing| Error::VotersMissing(problems(&missing, &members)))
 }
 
-/// Whether a replica may still be a voter, as far as this replica knows. While a change of the membership is not applied here, every
-/// replica counts as one.
+/// Whether a replica may still be a voter, as far as this replica knows. While a change of the
+/// membership is not applied here, every replica counts as one.
 pub(crate) fn votes(local: &Local, replica: ReplicaId) -> bool {
     let metrics = local.metrics();
     let membership = &metrics.membership_config;
@@ -195,8 +199,8 @@ pub(crate) async fn vote_removed(local: &Local, replica: ReplicaId) -> Result<()
     let mut metrics = local.raft.metrics();
     let removed = async {
         while votes(local, replica) && !local.removed.load(Ordering::Relaxed) {
-            // The leader may stop replicating to this replica before the change arrives; then the heartbeats
-            // report it.
+            // The leader may stop replicating to this replica before the change arrives; then the
+            // heartbeats report it.
             let _ = tokio::time::timeout(local.timing.status_interval, metrics.changed()).await;
         }
     };
@@ -209,7 +213,8 @@ pub(crate) fn voters(membership: &StoredMembership) -> BTreeSet<ReplicaId> {
     voters.map(ReplicaId).collect()
 }
 
-/// The sets of voters of which a quorum needs a majority each. There are two while the voters change.
+/// The sets of voters of which a quorum needs a majority each. There are two while the voters
+/// change.
 pub(crate) fn voter_sets(membership: &StoredMembership) -> Vec<BTreeSet<ReplicaId>> {
     let sets = membership.membership().get_joint_config().iter();
     sets.map(|ids| ids.iter().copied().map(ReplicaId).collect())

@@ -27,11 +27,13 @@ use crate::storage::probe;
 /// Interval between checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// How long a leader with a slow disk waits before it hands over the leadership. If the other disks became slow at the same time, they
-/// report it meanwhile, and the leader stays: with slow disks, an election might not complete.
+/// How long a leader with a slow disk waits before it hands over the leadership. If the other disks
+/// became slow at the same time, they report it meanwhile, and the leader stays: with slow disks,
+/// an election might not complete.
 const CRAWL_WAIT: Duration = PROBE_INTERVAL.saturating_mul(2);
 
-/// Probes the disk regularly, until the replica stops. Otherwise, an idle replica would not notice that its disk hangs.
+/// Probes the disk regularly, until the replica stops. Otherwise, an idle replica would not notice
+/// that its disk hangs.
 pub(crate) async fn probe_disk(local: Arc<Local>, data_dir: PathBuf) {
     loop {
         sleep(PROBE_INTERVAL).await;
@@ -73,7 +75,8 @@ pub(crate) async fn run(local: Arc<Local>) {
             && local.clock.boot().since(since) < CRAWL_WAIT;
         local.batcher.set_full_disks(full_disks(&local));
 
-        // A candidate that cannot store its vote, or that nobody can connect to, only delays the others.
+        // A candidate that cannot store its vote, or that nobody can connect to, only delays the
+        // others.
         let may_lead = !local.disk_hangs_now() && !is_bypassed(&local) && local.trust.is_complete();
         local.raft.runtime_config().elect(may_lead);
         if let Some(next) = better_leader(&local, impairment.filter(|_| !is_early)) {
@@ -104,8 +107,9 @@ fn full_disks(local: &Local) -> Vec<ReplicaId> {
 
 /// Whether load balancers should send requests to this replica.
 ///
-/// A replica whose disk has failed can still serve the tokens that it has. It asks to be avoided only while another
-/// replica is healthy: equal volumes fill up together, and no replica would be left.
+/// A replica whose disk has failed can still serve the tokens that it has. It asks to be avoided
+/// only while another replica is healthy: equal volumes fill up together, and no replica would be
+/// left.
 pub(crate) fn wants_traffic(local: &Local) -> bool {
     if !local.impairment().is_some_and(Impairment::is_failure) {
         return true;
@@ -123,8 +127,8 @@ pub(crate) fn wants_traffic(local: &Local) -> bool {
     !is_healthy.into_values().any(|is_healthy| is_healthy)
 }
 
-/// Sets `Local::stuck` if committed entries stay unapplied. `waiting` is the result of the previous call: the applied index, and since when
-/// it has not advanced.
+/// Sets `Local::stuck` if committed entries stay unapplied. `waiting` is the result of the previous
+/// call: the applied index, and since when it has not advanced.
 fn watch_apply(
     local: &Local,
     waiting: Option<(Option<u64>, MonoMs)>,
@@ -139,7 +143,8 @@ fn watch_apply(
     waiting
 }
 
-/// Whether a leader with a quorum is running, but its appends do not arrive here. Other replicas then probably cannot connect to this one.
+/// Whether a leader with a quorum is running, but its appends do not arrive here. Other replicas
+/// then probably cannot connect to this one.
 fn is_bypassed(local: &Local) -> bool {
     let without_leader = local.without_leader();
     let without_append = local.clock.boot().since(*lock(&local.appended));
@@ -150,8 +155,8 @@ fn is_bypassed(local: &Local) -> bool {
             > without_leader + local.timing.election_timeout_min
 }
 
-/// On the leader, what it knows about another replica. After an election or a pause of the leader, every replica gets the full timeout to
-/// respond.
+/// On the leader, what it knows about another replica. After an election or a pause of the leader,
+/// every replica gets the full timeout to respond.
 pub(crate) fn follower(local: &Local, replica: ReplicaId) -> Follower {
     let (contact, now) = (local.leases.contact(replica), local.clock.boot());
     let is_recent = |at: MonoMs| now.since(at).min(local.led_for()) < local.patience();

@@ -1,6 +1,8 @@
-//! Counts refused joins by address and reason. `refused_audit` writes the counts to the audit trail.
+//! Counts refused joins by address and reason. `refused_audit` writes the counts to the audit
+//! trail.
 //!
-//! Anyone who can reach the peer port can cause a refusal, so one record for each would let them flood the Raft log.
+//! Anyone who can reach the peer port can cause a refusal, so one record for each would let them
+//! flood the Raft log.
 
 use std::net::IpAddr;
 use std::sync::Mutex;

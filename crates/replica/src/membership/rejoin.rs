@@ -1,12 +1,14 @@
-//! Acts on what the other replicas know about this one. It detects a disk that was restored from an older snapshot and a copy of a running
-//! replica, and it fetches lost data from the leader.
+//! Acts on what the other replicas know about this one. It detects a disk that was restored from an
+//! older snapshot and a copy of a running replica, and it fetches lost data from the leader.
 //!
-//! Raft assumes that disks keep what they have acknowledged. To notice when they did not, a replica *surveys* its peers before it starts,
-//! and regularly afterwards: it asks each one what it has committed. A *stranger* is a member of the cluster that this disk does not know.
-//! A disk that lists this replica as the *only voter* needs the most care, because the replica could elect itself.
+//! Raft assumes that disks keep what they have acknowledged. To notice when they did not, a replica
+//! *surveys* its peers before it starts, and regularly afterwards: it asks each one what it has
+//! committed. A *stranger* is a member of the cluster that this disk does not know. A disk that
+//! lists this replica as the *only voter* needs the most care, because the replica could elect
+//! itself.
 //!
-//! Repair only adds data. A replica that is merely behind catches up. One whose history conflicts with the majority's has a [fork], and
-//! stops.
+//! Repair only adds data. A replica that is merely behind catches up. One whose history conflicts
+//! with the majority's has a [fork], and stops.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -31,13 +33,15 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const URGENT_SURVEY_INTERVAL: Duration = Duration::from_secs(1);
 const SURVEY_INTERVAL: Duration = Duration::from_secs(10);
 
-/// How long the only voter waits after a restart for peers that do not respond, before it leads without them.
+/// How long the only voter waits after a restart for peers that do not respond, before it leads
+/// without them.
 const PEER_WAIT: Duration = Duration::from_secs(3);
 
 /// Compares the disk with the peers before this process responds as the replica, votes or leads.
 ///
 /// # Errors
-/// [`Error::Cloned`] if another process runs as this replica, and [`Error::Forked`] if its history has lost.
+/// [`Error::Cloned`] if another process runs as this replica, and [`Error::Forked`] if its history
+/// has lost.
 pub(crate) async fn before_start(
     survey: &Survey<'_>,
     state: &State,
@@ -47,7 +51,8 @@ pub(crate) async fn before_start(
     let me = survey.me.replica;
     let findings = survey.run(state, configured).await;
 
-    // Call this replica's own known addresses. If another process responds as this replica, one of the two is a copy.
+    // Call this replica's own known addresses. If another process responds as this replica, one of
+    // the two is a copy.
     let known_as = findings
         .histories
         .values()
@@ -63,8 +68,8 @@ pub(crate) async fn before_start(
     survey.trust.set_forked(fork::opponents(&findings));
     learn_committed(survey.trust, &findings);
 
-    // With several voters, an election compares the logs again. The only voter would elect itself, so it waits if the survey was
-    // inconclusive.
+    // With several voters, an election compares the logs again. The only voter would elect itself,
+    // so it waits if the survey was inconclusive.
     let is_unsure = findings.is_incomplete || !findings.strangers.is_empty();
     survey
         .trust
@@ -72,7 +77,8 @@ pub(crate) async fn before_start(
     Ok(())
 }
 
-/// Keeps comparing this replica with its peers, and stops it if it must not continue. `address` is its own peer address.
+/// Keeps comparing this replica with its peers, and stops it if it must not continue. `address` is
+/// its own peer address.
 pub(crate) async fn run(local: Arc<Local>, address: String, configured: Vec<String>) {
     let error = tokio::select! {
         error = watch_histories(&local, &configured) => error,
@@ -81,7 +87,8 @@ pub(crate) async fn run(local: Arc<Local>, address: String, configured: Vec<Stri
     local.stop(&error);
 }
 
-/// Whether `leader` has confirmed that it has the same history. Only such a leader can tell this replica to stop.
+/// Whether `leader` has confirmed that it has the same history. Only such a leader can tell this
+/// replica to stop.
 pub(crate) async fn shares_history(local: &Local, leader: ReplicaId) -> bool {
     let Some(address) = local.address(leader) else {
         return false;
@@ -133,7 +140,8 @@ async fn watch_histories(local: &Local, configured: &[String]) -> Error {
     }
 }
 
-/// Waits for the survey interval, which is shorter while something looks wrong. A suspicious message ends the wait early.
+/// Waits for the survey interval, which is shorter while something looks wrong. A suspicious
+/// message ends the wait early.
 async fn wait_for_next_survey(local: &Local, last: &Findings) {
     let began = Instant::now();
     loop {
@@ -145,7 +153,8 @@ async fn wait_for_next_survey(local: &Local, last: &Findings) {
             return;
         }
 
-        // Replicas that start together cannot respond to each other's first survey, so repeat it soon.
+        // Replicas that start together cannot respond to each other's first survey, so repeat it
+        // soon.
         if local.staleness().is_none() && local.awake_for() < PEER_WAIT {
             return;
         }
@@ -198,7 +207,8 @@ fn check_only_voter(
         return Ok(());
     }
 
-    // A standby has newer data. No leader can send that data, unless the cluster has gained more voters since.
+    // A standby has newer data. No leader can send that data, unless the cluster has gained more
+    // voters since.
     let knows_other_voters =
         |voters: &BTreeSet<ReplicaId>| voters.iter().any(|id| *id != local.me.replica);
     let has_grown = findings
@@ -229,14 +239,16 @@ fn is_only_voter(me: ReplicaId, voters: &BTreeSet<ReplicaId>) -> bool {
     voters.len() == 1 && voters.contains(&me)
 }
 
-/// Keeps this replica from leading with less than its peers have committed, and from voting for such a candidate.
+/// Keeps this replica from leading with less than its peers have committed, and from voting for
+/// such a candidate.
 fn learn_committed(trust: &DiskTrust, findings: &Findings) {
     for peer in findings.histories.values().filter(|peer| !peer.conflicts) {
         trust.learn_committed(peer.committed);
     }
 }
 
-/// Restores lost data whenever that is needed. Returns only if a copy of this replica has taken its place.
+/// Restores lost data whenever that is needed. Returns only if a copy of this replica has taken its
+/// place.
 async fn watch_own_disk(local: &Local, address: &str) -> Error {
     let me = local.me.replica;
     let survey = Survey::from_local(local);
@@ -246,7 +258,8 @@ async fn watch_own_disk(local: &Local, address: &str) -> Error {
             restore(local, &survey).await;
         }
 
-        // A copy may have started and registered its address while this process was paused or cut off.
+        // A copy may have started and registered its address while this process was paused or cut
+        // off.
         let state = local.views.state();
         if let Some(registered) = state.replicas.get(&me).map(|replica| &replica.peer_address)
             && registered != address
@@ -258,12 +271,14 @@ async fn watch_own_disk(local: &Local, address: &str) -> Error {
     }
 }
 
-/// One attempt to fetch the lost entries from the leader, after which this replica votes again. `None` if it has to be repeated.
+/// One attempt to fetch the lost entries from the leader, after which this replica votes again.
+/// `None` if it has to be repeated.
 async fn restore(local: &Local, survey: &Survey<'_>) -> Option<()> {
     let warn = |error| tracing::warn!(%error, "cannot restore the lost data yet");
     local.trust.mark().await.map_err(warn).ok()?;
 
-    // This replica refuses all appends until it follows again, so the quorum that confirms this read consists of other replicas.
+    // This replica refuses all appends until it follows again, so the quorum that confirms this
+    // read consists of other replicas.
     if let Err(error) = propose::read_index(local).await {
         tracing::warn!(%error, "this replica has lost data, and waits for a majority without it; start the other replicas, or if they are lost, use `evermint cluster recover`");
         return None;

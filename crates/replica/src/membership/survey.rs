@@ -1,9 +1,11 @@
-//! Asks other replicas what they have committed. It needs no running Raft, so a replica can ask before it starts.
+//! Asks other replicas what they have committed. It needs no running Raft, so a replica can ask
+//! before it starts.
 //!
-//! The members that a disk lists are not enough: a disk that was restored from a snapshot does not know the replicas that
-//! joined later. So a survey also covers the configured peer addresses.
+//! The members that a disk lists are not enough: a disk that was restored from a snapshot does not
+//! know the replicas that joined later. So a survey also covers the configured peer addresses.
 //!
-//! `rejoin` runs the surveys and acts on their findings, and `respond` answers those of other replicas.
+//! `rejoin` runs the surveys and acts on their findings, and `respond` answers those of other
+//! replicas.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -31,7 +33,8 @@ use crate::storage::trust::DiskTrust;
 /// How long a starting replica waits for a peer that is cut off.
 pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long a running replica waits. A first connection to a distant peer takes several round trips.
+/// How long a running replica waits. A first connection to a distant peer takes several round
+/// trips.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The parts of a replica that a survey uses.
@@ -47,13 +50,15 @@ pub(crate) struct Survey<'a> {
 #[derive(Debug, Default)]
 pub(crate) struct Findings {
     pub(crate) histories: BTreeMap<ReplicaId, PeerHistory>,
-    /// Replicas of this cluster that this disk does not know, and that run but did not report their history.
+    /// Replicas of this cluster that this disk does not know, and that run but did not report their
+    /// history.
     pub(crate) strangers: BTreeSet<ReplicaId>,
     /// Whether a member or a configured address did not respond.
     pub(crate) is_incomplete: bool,
 }
 
-/// What one peer has committed. A peer of an earlier release reports neither `history` nor `voters`.
+/// What one peer has committed. A peer of an earlier release reports neither `history` nor
+/// `voters`.
 #[derive(Debug, Default)]
 pub(crate) struct PeerHistory {
     pub(crate) committed: Option<LogId>,
@@ -180,7 +185,8 @@ impl<'a> Survey<'a> {
             Err(_) => return None,
         };
 
-        // Only the side with the longer log can look up the other's newest entry, so both sides check.
+        // Only the side with the longer log can look up the other's newest entry, so both sides
+        // check.
         peer.conflicts |= peer
             .committed
             .is_some_and(|id| self.trust.log.rules_out(id));
@@ -189,7 +195,8 @@ impl<'a> Survey<'a> {
         Some(peer)
     }
 
-    /// Asks `replica` at `address` where its log ends. `None` if it does not respond, or refuses the call.
+    /// Asks `replica` at `address` where its log ends. `None` if it does not respond, or refuses
+    /// the call.
     pub(crate) async fn log_end(&self, replica: ReplicaId, address: &str) -> Option<wire::LogEnd> {
         let request = wire::ReadIndexRequest {
             envelope: self.envelope(replica),
@@ -204,7 +211,8 @@ impl<'a> Survey<'a> {
         Some(response.ok()?.into_inner())
     }
 
-    /// An envelope without this process's address. If this process is a copy of a running replica, peers must keep sending to the original.
+    /// An envelope without this process's address. If this process is a copy of a running replica,
+    /// peers must keep sending to the original.
     fn envelope(&self, to: ReplicaId) -> Option<wire::Envelope> {
         let mut envelope = self.peer_status.envelope(to)?;
         envelope.address.clear();

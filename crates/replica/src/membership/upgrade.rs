@@ -1,7 +1,8 @@
 //! Raises the cluster's feature level once every replica supports the next one.
 //!
-//! The feature level decides which commands and fields may be used. Each replica reports the highest level of its release in its
-//! heartbeats, so the leader raises the level by itself at the end of a rolling upgrade.
+//! The feature level decides which commands and fields may be used. Each replica reports the
+//! highest level of its release in its heartbeats, so the leader raises the level by itself at the
+//! end of a rolling upgrade.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,8 +38,9 @@ fn next_level(local: &Local, state: &State) -> Option<u32> {
     next_feature_level(state.meta.feature_level, known)
 }
 
-/// Proposes the next level. A replica that does not know the level stops at that entry, even if `apply` refuses the command. So the entry
-/// is written only if no replica has joined since the versions were checked.
+/// Proposes the next level. A replica that does not know the level stops at that entry, even if
+/// `apply` refuses the command. So the entry is written only if no replica has joined since the
+/// versions were checked.
 async fn raise(local: &Local) -> Result<(), String> {
     local
         .confirmed_position()
@@ -60,7 +62,8 @@ async fn raise(local: &Local) -> Result<(), String> {
     Ok(())
 }
 
-/// Gives a cluster that has just been started the level of its first replica. After a failure, [`run`] tries again.
+/// Gives a cluster that has just been started the level of its first replica. After a failure,
+/// [`run`] tries again.
 pub(crate) async fn begin(local: &Local, level: u32) {
     let command = Command::RaiseFeatureLevel(RaiseFeatureLevel { level });
     match propose::propose(local, command).await {

@@ -1,7 +1,9 @@
-//! Raft's `AppendEntries` calls (*appends*): their messages, and the gRPC stream on which the leader keeps several in flight.
+//! Raft's `AppendEntries` calls (*appends*): their messages, and the gRPC stream on which the
+//! leader keeps several in flight.
 //!
-//! Besides Raft's own fields, an append carries a read lease, and the newest entry that the follower has acknowledged, so that the follower
-//! can detect that it lost data. The first append of a stream also has a summary of the leader's history, to detect a fork.
+//! Besides Raft's own fields, an append carries a read lease, and the newest entry that the
+//! follower has acknowledged, so that the follower can detect that it lost data. The first append
+//! of a stream also has a summary of the leader's history, to detect a fork.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -35,7 +37,8 @@ use crate::storage::view::Views;
 /// Timeout of an append, which a slow disk or connection may delay.
 pub(crate) const APPEND_DEADLINE: Duration = Duration::from_secs(5);
 
-/// Time after which a leader replaces its stream. A connection with an old certificate can be closed only when it has no streams.
+/// Time after which a leader replaces its stream. A connection with an old certificate can be
+/// closed only when it has no streams.
 pub(crate) const STREAM_AGE: Duration = Duration::from_secs(60);
 
 /// Maximum number of appends on a stream that have no response yet.
@@ -140,7 +143,8 @@ impl AppendLink {
 }
 
 impl AppendStream {
-    /// Sends `input`, and returns the result of each append. Dropping the results stops the sending.
+    /// Sends `input`, and returns the result of each append. Dropping the results stops the
+    /// sending.
     pub(crate) fn send(
         self,
         input: BoxStream<'static, Append>,
@@ -164,7 +168,8 @@ impl AppendStream {
     }
 }
 
-/// Sends the appends of `input` to `requests`, and reports each one to `sent`, so that its response can be matched with it.
+/// Sends the appends of `input` to `requests`, and reports each one to `sent`, so that its response
+/// can be matched with it.
 async fn send_all(
     link: AppendLink,
     input: BoxStream<'static, Append>,

@@ -1,11 +1,13 @@
-//! Heartbeats from each replica to the leader, outside the log. They are separate from Raft's heartbeats, which go the other way.
+//! Heartbeats from each replica to the leader, outside the log. They are separate from Raft's
+//! heartbeats, which go the other way.
 //!
-//! A heartbeat reports the replica's session, its applied position, its health and the digest of its state. The leader uses these to assign
-//! shards and to detect diverging states.
+//! A heartbeat reports the replica's session, its applied position, its health and the digest of
+//! its state. The leader uses these to assign shards and to detect diverging states.
 //!
-//! The response contains the cluster clock and a *read lease*: a position that the leader's last confirmation by a quorum covers. When a
-//! replica has applied that position, it was caught up at the time of its request, less the age of that confirmation. Appends carry leases
-//! too, so reads keep working if connections can be opened in only one direction.
+//! The response contains the cluster clock and a *read lease*: a position that the leader's last
+//! confirmation by a quorum covers. When a replica has applied that position, it was caught up at
+//! the time of its request, less the age of that confirmation. Appends carry leases too, so reads
+//! keep working if connections can be opened in only one direction.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -38,7 +40,8 @@ const TICK: Duration = Duration::from_millis(100);
 /// Longest interval between two confirmations of a leader, whatever the times of elections are.
 const CONFIRM_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Sends heartbeats, as a follower or as the leader, and keeps track of freshness, until the replica stops.
+/// Sends heartbeats, as a follower or as the leader, and keeps track of freshness, until the
+/// replica stops.
 pub(crate) async fn run(local: Arc<Local>) {
     tokio::join!(send_all(&local), confirm_all(&local), track(&local));
 }
@@ -62,7 +65,8 @@ async fn send_all(local: &Local) {
     }
 }
 
-/// Lets a quorum confirm this replica while it leads. A confirmation may take longer than the interval.
+/// Lets a quorum confirm this replica while it leads. A confirmation may take longer than the
+/// interval.
 async fn confirm_all(local: &Local) {
     let mut ticks = interval(local.timing.status_interval.min(CONFIRM_INTERVAL));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -79,7 +83,8 @@ async fn confirm_all(local: &Local) {
     }
 }
 
-/// Keeps the replica's freshness up to date: on every tick, and whenever a position that the leader has confirmed may have been applied.
+/// Keeps the replica's freshness up to date: on every tick, and whenever a position that the leader
+/// has confirmed may have been applied.
 async fn track(local: &Local) {
     let mut ticks = interval(TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -148,7 +153,8 @@ pub(crate) async fn send_status(local: &Local) -> Result<(), PeerError> {
 
     let leader_time = UnixMs(leader_status.clock_ms);
 
-    // A leader without a quorum may have missed a jump of the cluster clock, so it must not set this one back.
+    // A leader without a quorum may have missed a jump of the cluster clock, so it must not set
+    // this one back.
     let moved = if leader_status.confirmed.is_some() {
         local.clock.follow_leader(leader_time, asked)
     } else {
@@ -168,8 +174,8 @@ pub(crate) async fn send_status(local: &Local) -> Result<(), PeerError> {
     Ok(())
 }
 
-/// Sends a heartbeat to a replica at `address`, which need not be the leader: both then know each other's
-/// address, and this one learns the leader.
+/// Sends a heartbeat to a replica at `address`, which need not be the leader: both then know each
+/// other's address, and this one learns the leader.
 pub(crate) async fn announce_address(
     local: &Local,
     replica: ReplicaId,
@@ -275,7 +281,8 @@ fn result(local: &Local, from: ReplicaId, request: &wire::HeartbeatRequest) -> H
 /// Whether the state of the sender differs from that of the majority. Stops this replica if its own
 /// state does.
 fn differs(local: &Local, from: ReplicaId, request: &wire::HeartbeatRequest) -> bool {
-    // A new replica has no state yet, and reports index 0. A restored cluster does have a state at that index, so it cannot be compared.
+    // A new replica has no state yet, and reports index 0. A restored cluster does have a state at
+    // that index, so it cannot be compared.
     if request.digest_index == 0 {
         return false;
     }
@@ -309,7 +316,8 @@ fn stop_diverged(local: &Local) {
     local.stop(&Error::Differs);
 }
 
-/// Whether a replica may own shards: it votes or has caught up, makes progress, and is not about to stop or to be removed.
+/// Whether a replica may own shards: it votes or has caught up, makes progress, and is not about to
+/// stop or to be removed.
 fn is_eligible(local: &Local, replica: ReplicaId, draining: bool) -> bool {
     let draining = draining || local.views.state().is_draining(replica, local.clock.now());
     let (metrics, now) = (local.metrics(), local.clock.boot());

@@ -1,11 +1,12 @@
 //! Tracks leaders and followers outside of Raft, whose task blocks while the disk hangs.
 //!
-//! Every replica records the newest leader that a message has *announced*. The leader also records its last contact with each follower, and
-//! the *read leases* that it has granted. A lease lets a follower answer reads by itself for a short time. A position is *settled* once all
-//! lease holders have applied it. The rules are in `evermint_protocol::leases`.
+//! Every replica records the newest leader that a message has *announced*. The leader also records
+//! its last contact with each follower, and the *read leases* that it has granted. A lease lets a
+//! follower answer reads by itself for a short time. A position is *settled* once all lease holders
+//! have applied it. The rules are in `evermint_protocol::leases`.
 //!
-//! A follower's response to an append has a *receipt* with a reading of its own clock. The next lease echoes that reading, so the follower
-//! can date the lease even if the message was delayed.
+//! A follower's response to an append has a *receipt* with a reading of its own clock. The next
+//! lease echoes that reading, so the follower can date the lease even if the message was delayed.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -71,8 +72,8 @@ impl LeaseBook {
         }
     }
 
-    /// Records that another replica was elected. Call it before Raft gets an entry of that leader, because the leases that this replica
-    /// granted say nothing about that entry.
+    /// Records that another replica was elected. Call it before Raft gets an entry of that leader,
+    /// because the leases that this replica granted say nothing about that entry.
     pub(crate) fn announce(&self, leader: LeaderId) {
         if self.announced() >= Some(leader) {
             return;
@@ -97,7 +98,8 @@ impl LeaseBook {
         self.announced.subscribe()
     }
 
-    /// A quorum has confirmed this replica as `leader` at `as_of`, and everything that was committed then is applied.
+    /// A quorum has confirmed this replica as `leader` at `as_of`, and everything that was
+    /// committed then is applied.
     pub(crate) fn confirmed(&self, leader: LeaderId, as_of: MonoMs) {
         let (mut term, now) = (lock(&self.term), self.clock.boot());
         match &mut *term {
@@ -122,7 +124,8 @@ impl LeaseBook {
         term.map_or(Duration::ZERO, |term| self.clock.boot().since(term.since))
     }
 
-    /// Grants a lease to a replica that has applied `applied`; `None` before a quorum has confirmed this leader.
+    /// Grants a lease to a replica that has applied `applied`; `None` before a quorum has confirmed
+    /// this leader.
     pub(crate) fn grant(&self, to: ReplicaId, applied: Position) -> Option<wire::Confirmed> {
         let mut term = lock(&self.term);
         let Term { as_of, leases, .. } = term.as_mut()?;
@@ -144,8 +147,9 @@ impl LeaseBook {
             let contact = followers.get_mut(&to)?;
             let held = now.since(contact.answered);
 
-            // The lease is dated by adding `held`, measured on this clock, to the follower's reading. Over a longer time, the error could
-            // exceed the allowance for clocks of different speed.
+            // The lease is dated by adding `held`, measured on this clock, to the follower's
+            // reading. Over a longer time, the error could exceed the allowance for clocks of
+            // different speed.
             if held > RECENT || now.since(contact.leased) < LEASE_INTERVAL {
                 return None;
             }
@@ -192,7 +196,8 @@ impl LeaseBook {
         }
     }
 
-    /// The newest position that each holder of a lease has applied; 0 if this replica does not lead.
+    /// The newest position that each holder of a lease has applied; 0 if this replica does not
+    /// lead.
     pub(crate) fn settled(&self) -> Position {
         let term = lock(&self.term);
         term.as_ref().map_or(Position(0), |term| {

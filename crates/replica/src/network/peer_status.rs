@@ -1,11 +1,12 @@
-//! What this replica knows about the others: their addresses, wall clocks, heartbeat reports and health.
+//! What this replica knows about the others: their addresses, wall clocks, heartbeat reports and
+//! health.
 //!
-//! Each message between members has an *envelope* with the address of its sender. The addresses in the replicated state are not enough: a
-//! replica that moved can change its registered address only through a leader, and a leader is elected only by replicas that reach each
-//! other.
+//! Each message between members has an *envelope* with the address of its sender. The addresses in
+//! the replicated state are not enough: a replica that moved can change its registered address only
+//! through a leader, and a leader is elected only by replicas that reach each other.
 //!
-//! Heartbeats to the leader contain a fuller report. The leader includes all reports in its responses, so that operators can ask any
-//! replica for the status of the cluster.
+//! Heartbeats to the leader contain a fuller report. The leader includes all reports in its
+//! responses, so that operators can ask any replica for the status of the cluster.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -157,7 +158,8 @@ impl PeerStatus {
             senders: Mutex::default(),
             reports: Mutex::default(),
             health: Mutex::default(),
-            // A vote that arrives in time to elect a leader must also count as a clock reading, or that leader could not stamp its entries.
+            // A vote that arrives in time to elect a leader must also count as a clock reading, or
+            // that leader could not stamp its entries.
             round_trip_max: ROUND_TRIP_MAX.max(timing.election_timeout_min),
         }
     }
@@ -191,7 +193,8 @@ impl PeerStatus {
         self.clock.boot()
     }
 
-    /// Stores the wall clock reading in the response to a request that was `sent_at`, unless the response is late.
+    /// Stores the wall clock reading in the response to a request that was `sent_at`, unless the
+    /// response is late.
     pub(crate) fn set_wall(&self, replica: ReplicaId, wall_ms: u64, sent_at: MonoMs) {
         let now = self.clock.boot();
         if now.since(sent_at) <= self.round_trip_max {
@@ -235,7 +238,8 @@ impl PeerStatus {
         lock(&self.reports).insert(replica, report);
     }
 
-    /// Replaces all reports by those that the leader sent. Replicas without one are not members any more.
+    /// Replaces all reports by those that the leader sent. Replicas without one are not members any
+    /// more.
     pub(crate) fn set_reports(&self, reports: Vec<wire::PeerReport>, asked_at: MonoMs) {
         let now = self.clock.boot();
         let is_prompt = now.since(asked_at) <= self.round_trip_max;
@@ -269,7 +273,8 @@ impl PeerStatus {
         let now = self.clock.boot();
         let reports = lock(&self.reports);
 
-        // A heartbeat may have been delayed, so the clock reading in it is not passed on as reliable.
+        // A heartbeat may have been delayed, so the clock reading in it is not passed on as
+        // reliable.
         let verified_wall = |replica: ReplicaId, report: &HeartbeatReport| {
             if replica == self.me.replica {
                 return Some(report.wall);
@@ -384,7 +389,8 @@ pub(crate) fn impairment_to_wire(impairment: Option<Impairment>) -> wire::Impair
     }
 }
 
-/// Maps an impairment to one with the same effect that a leader of release 0.1.2 knows. That leader would ignore an unknown one.
+/// Maps an impairment to one with the same effect that a leader of release 0.1.2 knows. That leader
+/// would ignore an unknown one.
 pub(crate) fn known_to_all(impairment: Impairment) -> Impairment {
     match impairment {
         Impairment::DiskFull | Impairment::JournalFails | Impairment::DiskHangs => {
@@ -410,7 +416,8 @@ pub(crate) fn impairment_from_wire(impairment: wire::Impairment) -> Option<Impai
     }
 }
 
-/// Maximum number of key-encryption keys of one replica, and maximum length of a key's name in bytes.
+/// Maximum number of key-encryption keys of one replica, and maximum length of a key's name in
+/// bytes.
 const KEKS_MAX: (usize, usize) = (4, 64);
 
 /// Returns the key names that a peer sent, if they are valid.

@@ -50,8 +50,8 @@ impl PeerError {
     }
 }
 
-/// Maximum length of a message between replicas, in bytes: more than an append of one entry of the maximum
-/// size, or a chunk of a snapshot.
+/// Maximum length of a message between replicas, in bytes: more than an append of one entry of the
+/// maximum size, or a chunk of a snapshot.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 /// Time limit for establishing a connection.
@@ -69,8 +69,8 @@ const CONNECTION_WINDOW: u32 = 8 * 1024 * 1024;
 /// A client for calls to another member.
 pub(crate) type PeerClient = ReplicaClient<InterceptedService<Channel, ProofSigner>>;
 
-/// The kind of traffic on a connection. Each kind has its own connection, so that bulk data, such as a snapshot, cannot delay Raft's
-/// heartbeats and votes.
+/// The kind of traffic on a connection. Each kind has its own connection, so that bulk data, such
+/// as a snapshot, cannot delay Raft's heartbeats and votes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum TrafficClass {
     /// Raft's own messages.

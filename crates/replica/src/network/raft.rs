@@ -1,7 +1,8 @@
-//! Implements openraft's network traits with gRPC calls to other replicas: appends, votes, leadership transfers and snapshots.
+//! Implements openraft's network traits with gRPC calls to other replicas: appends, votes,
+//! leadership transfers and snapshots.
 //!
-//! The receiving side is in `server/members.rs`. Responses to votes and single appends also carry the peer's wall clock, from which a
-//! leader computes the cluster time.
+//! The receiving side is in `server/members.rs`. Responses to votes and single appends also carry
+//! the peer's wall clock, from which a leader computes the cluster time.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,10 +46,11 @@ pub(crate) struct Network {
     pub(crate) disk: DiskActivity,
     pub(crate) views: Arc<Views>,
     pub(crate) progress: Progress,
-    /// Time after which a leader whose disk does not answer stops sending, so that another replica is elected.
+    /// Time after which a leader whose disk does not answer stops sending, so that another replica
+    /// is elected.
     pub(crate) disk_timeout: Duration,
-    /// Delay between two tries to reach a peer: short, so that a restarted replica is reached by its leader
-    /// before it stands for election.
+    /// Delay between two tries to reach a peer: short, so that a restarted replica is reached by
+    /// its leader before it stands for election.
     pub(crate) retry: Duration,
     /// Timeout of one snapshot.
     pub(crate) snapshot_deadline: Duration,
@@ -80,7 +82,8 @@ pub(crate) struct PeerLink {
     to: ReplicaId,
     /// The address with which it joined. It is used if no newer one is known.
     address: String,
-    /// Whether appends share a stream. Opening one takes a round trip, which a single heartbeat has no time for.
+    /// Whether appends share a stream. Opening one takes a round trip, which a single heartbeat has
+    /// no time for.
     streams: bool,
 }
 
@@ -142,7 +145,8 @@ impl PeerLink {
             timeout(APPEND_DEADLINE, client.vote(message)).await
         };
         let response = match answer.map_err(appends::late)? {
-            // A replica of release 0.1.1 has no pre-vote. Count it as granted; that replica decides in the election itself.
+            // A replica of release 0.1.1 has no pre-vote. Count it as granted; that replica decides
+            // in the election itself.
             Err(status) if is_pre_vote && status.code() == Code::Unimplemented => {
                 return Ok(VoteResponse::new(request.vote, None, true));
             }
@@ -243,7 +247,8 @@ impl RaftNetworkV2<TypeConfig> for PeerLink {
                     // A replica of release 0.1.1 gets one call for each append.
                     Err(status) if status.code() == Code::Unimplemented => {}
                     Err(status) => {
-                        // openraft's own backoff runs only when `input` is polled, which has not happened. So wait here.
+                        // openraft's own backoff runs only when `input` is polled, which has not
+                        // happened. So wait here.
                         tokio::time::sleep(self.network.retry).await;
                         return Err(failed(status));
                     }
@@ -307,8 +312,8 @@ impl RaftNetworkV2<TypeConfig> for PeerLink {
     }
 }
 
-/// Converts an error for openraft. `Unreachable` makes it pause before the next attempt, which suits a peer that is down or refuses this
-/// replica.
+/// Converts an error for openraft. `Unreachable` makes it pause before the next attempt, which
+/// suits a peer that is down or refuses this replica.
 fn failed(status: Status) -> RpcError {
     match status.code() {
         Code::Unavailable

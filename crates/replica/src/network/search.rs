@@ -11,8 +11,8 @@ use crate::network::heartbeat;
 use crate::network::peers::{HELLO_TIMEOUT, PeerError};
 use crate::storage::identity::ClusterId;
 
-/// Searches for the other replicas while this one has no contact to a leader, at the registered addresses and
-/// at the configured `peers`. Sends its own address to each.
+/// Searches for the other replicas while this one has no contact to a leader, at the registered
+/// addresses and at the configured `peers`. Sends its own address to each.
 pub(crate) async fn run(local: Arc<Local>, peers: Vec<String>) {
     loop {
         tokio::time::sleep(local.timing.election_timeout_max).await;
@@ -35,8 +35,8 @@ pub(crate) async fn run(local: Arc<Local>, peers: Vec<String>) {
     }
 }
 
-/// Asks which replica is at `address`. The response is not authenticated, so it is used only to send a heartbeat
-/// to that replica.
+/// Asks which replica is at `address`. The response is not authenticated, so it is used only to
+/// send a heartbeat to that replica.
 async fn probe_address(local: &Local, address: &str) -> Result<(), PeerError> {
     let hello = local.peers.hello(address).await?;
     let cluster = <[u8; 16]>::try_from(&hello.cluster[..]).map(u128::from_be_bytes);

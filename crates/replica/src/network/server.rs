@@ -1,8 +1,8 @@
 //! The gRPC server on the peer port, which other replicas call.
 //!
-//! It starts before the replica is a member of a cluster, so that new replicas find each other; all calls but `Hello` are refused until
-//! then. `admission` handles the calls of replicas that want to join, `members` those of members, and `authorize` checks the sender of each
-//! member's call.
+//! It starts before the replica is a member of a cluster, so that new replicas find each other; all
+//! calls but `Hello` are refused until then. `admission` handles the calls of replicas that want to
+//! join, `members` those of members, and `authorize` checks the sender of each member's call.
 
 mod admission;
 mod authorize;
@@ -35,7 +35,8 @@ use crate::storage::identity::Member;
 /// How long unfinished calls may take when the replica stops.
 const SHUTDOWN_GRACE: Duration = Duration::from_millis(500);
 
-/// Maximum length of the headers of a call, in bytes. They are read before the sender is authenticated.
+/// Maximum length of the headers of a call, in bytes. They are read before the sender is
+/// authenticated.
 const HEADER_BYTES_MAX: u32 = 4 * 1024;
 
 /// Maximum number of concurrent calls on one connection.
@@ -47,12 +48,13 @@ pub(crate) struct ServerState {
     pub(crate) peer_address: String,
     /// Whether this replica may start a cluster.
     pub(crate) may_bootstrap: bool,
-    /// Its membership. Set before the replica runs: a restarting one must not look like one without a
-    /// cluster.
+    /// Its membership. Set before the replica runs: a restarting one must not look like one without
+    /// a cluster.
     pub(crate) member: OnceLock<Member>,
     /// Key-encryption keys, to verify that a call is from a replica of this cluster.
     keyring: Arc<Keyring>,
-    /// A random value that a new replica has to include in its proof, so that a join request cannot be replayed after a restart.
+    /// A random value that a new replica has to include in its proof, so that a join request cannot
+    /// be replayed after a restart.
     challenge: [u8; 16],
     /// The TLS mode, which determines how the replica at the other end is identified.
     security: Security,
@@ -111,8 +113,8 @@ pub(crate) fn serve(
 
     let mut server = Server::builder()
         .max_concurrent_streams(STREAMS_MAX)
-        // After this replica was busy for a moment, its peers cancel many calls at once. With a lower limit, HTTP/2 would close the
-        // connection.
+        // After this replica was busy for a moment, its peers cancel many calls at once. With a
+        // lower limit, HTTP/2 would close the connection.
         .http2_max_pending_accept_reset_streams(Some(STREAMS_MAX as usize))
         .http2_max_header_list_size(HEADER_BYTES_MAX);
     if let Some(age) = state.security.connection_age() {

@@ -1,10 +1,13 @@
-//! Finds out when a new value may be given to readers who remember no position, such as HTTP clients.
+//! Finds out when a new value may be given to readers who remember no position, such as HTTP
+//! clients.
 //!
-//! Such a reader must not get a new token from one replica and then the old one from another. So the value's log position has to be
-//! *settled* first: applied by every replica that holds a *read lease*, the right to answer reads by itself.
+//! Such a reader must not get a new token from one replica and then the old one from another. So
+//! the value's log position has to be *settled* first: applied by every replica that holds a *read
+//! lease*, the right to answer reads by itself.
 //!
-//! A read that waits makes this replica ask the leader, which asks each lease holder. Without a response, the position is settled once this
-//! replica has had it for longer than a lease lasts (see `Local::tick`).
+//! A read that waits makes this replica ask the leader, which asks each lease holder. Without a
+//! response, the position is settled once this replica has had it for longer than a lease lasts
+//! (see `Local::tick`).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,7 +34,8 @@ pub(crate) async fn wait(local: &Local, position: Position, bound: Duration) -> 
     matches!(settled, Ok(Ok(_)))
 }
 
-/// Asks the leader to settle the newest position for which a read is waiting, until the replica stops.
+/// Asks the leader to settle the newest position for which a read is waiting, until the replica
+/// stops.
 pub(crate) async fn run(local: Arc<Local>) {
     let (mut wanted, mut settled) = (local.wanted.subscribe(), local.settled.subscribe());
     loop {
@@ -63,7 +67,8 @@ async fn ask(local: &Local, position: Position) -> Option<Position> {
     Some(Position(response.ok()?.into_inner().settled))
 }
 
-/// On the leader, waits at most [`SETTLED`] until `position` is settled. Returns the newest position that is.
+/// On the leader, waits at most [`SETTLED`] until `position` is settled. Returns the newest
+/// position that is.
 pub(crate) async fn as_leader(local: &Local, position: Position) -> Position {
     let asked = async {
         let holders = local.leases.lacking(position).into_iter();
@@ -84,8 +89,8 @@ async fn poll(local: &Local, position: Position) {
     }
 }
 
-/// Asks a lease holder to respond once it has applied `position`, and records the result. A replica of release 0.1.1 lacks this call, and
-/// reports its position with its next heartbeat.
+/// Asks a lease holder to respond once it has applied `position`, and records the result. A replica
+/// of release 0.1.1 lacks this call, and reports its position with its next heartbeat.
 async fn await_applied(local: &Local, holder: ReplicaId, position: Position) {
     if let Ok(mut client) = local.client(holder)
         && let Ok(response) = client.await_applied(request(local, holder, position)).await

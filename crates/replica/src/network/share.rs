@@ -1,5 +1,5 @@
-//! Lets a gateway send an opaque message to the gateways of all other replicas, outside of the log. Messages may be lost, and are not
-//! retried.
+//! Lets a gateway send an opaque message to the gateways of all other replicas, outside of the log.
+//! Messages may be lost, and are not retried.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! The transport for messages between replicas: TCP, or the simulated network of the replica simulation.
+//! The transport for messages between replicas: TCP, or the simulated network of the replica
+//! simulation.
 
 use std::net::SocketAddr;
 

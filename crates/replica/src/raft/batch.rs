@@ -1,7 +1,8 @@
 //! Group commit: proposals that arrive while the log is busy go into its next entry together.
 //!
-//! On the leader, every proposal goes through the `Batcher`. Its task collects a batch, stamps it with the cluster time, writes it as one
-//! Raft entry, and returns each proposal's answer to its caller.
+//! On the leader, every proposal goes through the `Batcher`. Its task collects a batch, stamps it
+//! with the cluster time, writes it as one Raft entry, and returns each proposal's answer to its
+//! caller.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -42,8 +43,8 @@ pub(crate) const WAITING_MAX: usize = 4_096;
 /// Maximum number of unfinished entries: while one is synced, the next one fills.
 const IN_FLIGHT_MAX: u32 = 2;
 
-/// Minimum time between two small entries with mint commands only. An entry costs far more CPU time than a command in
-/// it, and a token is replaced long before it expires.
+/// Minimum time between two small entries with mint commands only. An entry costs far more CPU time
+/// than a command in it, and a token is replaced long before it expires.
 const LINGER: Duration = Duration::from_millis(20);
 
 /// An entry with this number of proposals does not wait for more.
@@ -52,7 +53,8 @@ const LINGER_PROPOSALS_MAX: usize = 16;
 /// Why a proposal has no answer.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum SubmitError {
-    /// The proposal was not written, and may be retried: this replica is not the leader, or does not know the cluster time yet.
+    /// The proposal was not written, and may be retried: this replica is not the leader, or does
+    /// not know the cluster time yet.
     #[error("not the leader, or the cluster clock is not synchronized yet")]
     NotLeader,
     /// The proposal was not written, and is not retried.
@@ -66,7 +68,8 @@ pub(crate) enum SubmitError {
 struct Waiting {
     proposal: Proposal,
     bytes: usize,
-    /// If set, the proposal is written only if `Meta::next_replica` still has this value, that is, if no replica has joined since.
+    /// If set, the proposal is written only if `Meta::next_replica` still has this value, that is,
+    /// if no replica has joined since.
     next_replica: Option<u64>,
     answer: oneshot::Sender<Result<Answer, SubmitError>>,
 }
@@ -92,8 +95,9 @@ impl Batcher {
         }
     }
 
-    /// Refuses new work while these replicas have full disks; an empty list lifts that. The space that their logs have
-    /// reserved then lasts for elections and running mints, so the cluster keeps its leader and goes on serving reads.
+    /// Refuses new work while these replicas have full disks; an empty list lifts that. The space
+    /// that their logs have reserved then lasts for elections and running mints, so the cluster
+    /// keeps its leader and goes on serving reads.
     pub(crate) fn set_full_disks(&self, replicas: Vec<ReplicaId>) {
         *lock(&self.full_disks) = replicas;
     }
@@ -119,8 +123,8 @@ impl Batcher {
         self.enqueue(proposal, None).await
     }
 
-    /// Like [`submit`](Self::submit), unless a replica has joined since `state`, or is joining. The state has to
-    /// contain the entries of earlier leaders.
+    /// Like [`submit`](Self::submit), unless a replica has joined since `state`, or is joining. The
+    /// state has to contain the entries of earlier leaders.
     pub(crate) async fn submit_unless_joined(
         &self,
         proposal: Proposal,
@@ -156,7 +160,8 @@ impl Batcher {
     }
 }
 
-/// Whether a command finishes a mint, or helps to replace a replica, and so is written even when disks are full.
+/// Whether a command finishes a mint, or helps to replace a replica, and so is written even when
+/// disks are full.
 fn may_use_reserve(command: &Command) -> bool {
     matches!(
         command,
@@ -174,7 +179,8 @@ fn may_use_reserve(command: &Command) -> bool {
     )
 }
 
-/// Collects proposals into batches, and writes each batch as one entry. Runs until the queue is closed.
+/// Collects proposals into batches, and writes each batch as one entry. Runs until the queue is
+/// closed.
 async fn gather(
     mut queue: mpsc::Receiver<Waiting>,
     raft: Raft,
@@ -230,7 +236,8 @@ async fn gather(
             continue;
         };
 
-        // The jump is recorded in the same entry, so that no command is applied at the new time before it.
+        // The jump is recorded in the same entry, so that no command is applied at the new time
+        // before it.
         if let Some(command) = stamper.jump_before(at) {
             let jump = Proposal {
                 request: RequestId(Uuid::new_v4().as_u128()),
@@ -255,7 +262,8 @@ async fn gather(
     }
 }
 
-/// Refuses the proposals in `batch` that require that no replica has joined, if one has, or is joining in this batch.
+/// Refuses the proposals in `batch` that require that no replica has joined, if one has, or is
+/// joining in this batch.
 fn refuse_after_joins(batch: &mut Vec<Waiting>, next_replica: u64) {
     let is_joining = batch.iter().any(|waiting| {
         matches!(
@@ -299,8 +307,9 @@ fn leads(raft: &Raft) -> bool {
     raft.server_metrics().borrow_watched().state == ServerState::Leader
 }
 
-/// Waits for the outcome of an entry, as long as this replica leads. After that, the entry may still have
-/// been committed, even if Raft reports that it was rejected: a snapshot of the next leader may contain it.
+/// Waits for the outcome of an entry, as long as this replica leads. After that, the entry may
+/// still have been committed, even if Raft reports that it was rejected: a snapshot of the next
+/// leader may contain it.
 async fn await_outcome(
     raft: &Raft,
     written: impl Future<Output = Result<ClientWriteResult<TypeConfig>, impl Sized>>,
@@ -315,7 +324,8 @@ async fn await_outcome(
         biased;
         written = written => match written {
             Ok(Ok(response)) => response,
-            // openraft also returns this from a leader that has no majority, or that is handing over the leadership.
+            // openraft also returns this from a leader that has no majority, or that is handing
+            // over the leadership.
             Ok(Err(ClientWriteError::ForwardToLeader(_))) => return answer_all(answers, &SubmitError::NotLeader),
             Ok(Err(e)) => return answer_all(answers, &SubmitError::Unknown(e.to_string())),
             Err(_) => {

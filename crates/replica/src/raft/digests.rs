@@ -1,9 +1,10 @@
 //! Finds a replica whose state differs from that of the others.
 //!
-//! Every replica applies the same log, so all states are equal at equal log indexes. A defect on some
-//! replicas, or two versions that apply a command differently, would change that. Each heartbeat contains the
-//! digest of the sender's newest state, and the leader compares it with its own at that index. A replica stops
-//! only if a majority of the voters has another state. That can be the leader.
+//! Every replica applies the same log, so all states are equal at equal log indexes. A defect on
+//! some replicas, or two versions that apply a command differently, would change that. Each
+//! heartbeat contains the digest of the sender's newest state, and the leader compares it with its
+//! own at that index. A replica stops only if a majority of the voters has another state. That can
+//! be the leader.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -68,8 +69,8 @@ impl Digests {
         )
     }
 
-    /// Compares the state of `from` with that of this replica, `me`. If they differ and a quorum of the `voters` is on one
-    /// side, returns the other side.
+    /// Compares the state of `from` with that of this replica, `me`. If they differ and a quorum of
+    /// the `voters` is on one side, returns the other side.
     pub(crate) fn compare(
         &mut self,
         me: ReplicaId,
@@ -109,7 +110,8 @@ impl Digests {
                     different.insert(*replica)
                 }
                 Compared::EqualUpTo(index) if *index >= since => equal.insert(*replica),
-                // It may be on either side at that index. A restart or a snapshot can have repaired an earlier difference.
+                // It may be on either side at that index. A restart or a snapshot can have repaired
+                // an earlier difference.
                 Compared::Different { .. } | Compared::EqualUpTo(_) => false,
             };
         }

@@ -45,7 +45,8 @@ impl Forwarder {
     }
 }
 
-/// Groups the queued proposals into calls. Each call runs in its own task, because an earlier one may hang at a former leader.
+/// Groups the queued proposals into calls. Each call runs in its own task, because an earlier one
+/// may hang at a former leader.
 async fn collect(mut queue: mpsc::Receiver<(Forwarded, Reply)>) {
     while let Some(first) = queue.recv().await {
         // Let the tasks that are ready add their proposals.
@@ -73,7 +74,8 @@ async fn collect(mut queue: mpsc::Receiver<(Forwarded, Reply)>) {
     }
 }
 
-/// Makes one call, and passes each outcome to its caller. The call is cancelled when no caller waits any more.
+/// Makes one call, and passes each outcome to its caller. The call is cancelled when no caller
+/// waits any more.
 async fn call(mut client: PeerClient, request: wire::ProposeRequest, mut replies: Vec<Reply>) {
     let abandoned = async {
         for reply in &mut replies {

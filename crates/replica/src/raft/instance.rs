@@ -32,12 +32,14 @@ pub(crate) fn config(timing: &RaftTiming, may_lead: bool) -> Result<openraft::Co
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,
         enable_pre_vote: Some(true),
-        // Check-quorum: a leader without a majority stops sending for long enough that the others can elect a new one.
+        // Check-quorum: a leader without a majority stops sending for long enough that the others
+        // can elect a new one.
         quorum_loss_probe_interval: Some(millis(max * 2)),
         // A restarted leader would stand for election immediately, even if it has lost data.
         enable_leader_restore: Some(false),
         enable_elect: may_lead,
-        // A follower that has lost entries gets them again. `storage::trust` keeps it from voting meanwhile.
+        // A follower that has lost entries gets them again. `storage::trust` keeps it from voting
+        // meanwhile.
         allow_log_reversion: Some(true),
         broadcast_submitted_on_append: Some(true),
         ..openraft::Config::default()

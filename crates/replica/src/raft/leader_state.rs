@@ -1,6 +1,7 @@
 //! Holds the leader's state machine, which expires tickets and assigns shards.
 //!
-//! Incoming heartbeats update it, and the task in [`leader_tasks`](crate::raft::leader_tasks) proposes its commands.
+//! Incoming heartbeats update it, and the task in [`leader_tasks`](crate::raft::leader_tasks)
+//! proposes its commands.
 
 use std::sync::Mutex;
 use std::time::Duration;

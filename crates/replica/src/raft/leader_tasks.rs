@@ -1,6 +1,8 @@
-//! Drives the [`Leader`](evermint_protocol::leader::Leader) state machine, which expires tickets and assigns shards.
+//! Drives the [`Leader`](evermint_protocol::leader::Leader) state machine, which expires tickets
+//! and assigns shards.
 //!
-//! The loop feeds it the applied state and the changes of leadership, and writes the commands that it returns into the local log.
+//! The loop feeds it the applied state and the changes of leadership, and writes the commands that
+//! it returns into the local log.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,15 +16,18 @@ use openraft::async_runtime::WatchReceiver as _;
 
 use crate::local::Local;
 
-/// How often a follower looks for new tickets. It starts their timers this much later than the leader, at most.
+/// How often a follower looks for new tickets. It starts their timers this much later than the
+/// leader, at most.
 const FOLLOWER_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Runs the tasks while this replica leads, and keeps the timers of tickets in any role, until the replica stops.
+/// Runs the tasks while this replica leads, and keeps the timers of tickets in any role, until the
+/// replica stops.
 pub(crate) async fn run(local: Arc<Local>) {
     let mut metrics = local.raft.server_metrics();
     let mut applied = local.views.watch();
 
-    // The term in which this replica leads, if it does. It changes if leadership was lost and won again.
+    // The term in which this replica leads, if it does. It changes if leadership was lost and won
+    // again.
     let mut leading: Option<u64> = None;
     loop {
         // The clock is read after the state, so that no timer starts before its ticket was applied.

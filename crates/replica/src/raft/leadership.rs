@@ -31,8 +31,8 @@ pub(crate) async fn hand_over(local: &Local, next: ReplicaId) {
         return;
     }
 
-    // Step down by voting for a fictitious candidate of the next term. No replica has the id 0, so every real candidate of that term
-    // outranks it.
+    // Step down by voting for a fictitious candidate of the next term. No replica has the id 0, so
+    // every real candidate of that term outranks it.
     let vote = Vote::new(before.leader_id.term + 1, 0);
     let nobody = VoteRequest {
         vote,
@@ -42,8 +42,8 @@ pub(crate) async fn hand_over(local: &Local, next: ReplicaId) {
     drop(timeout(bound, local.raft.vote(nobody)).await);
 }
 
-/// Transfers the leadership to another voter before a shutdown, if this replica leads. It accepts no more writes, so they wait for the next
-/// leader.
+/// Transfers the leadership to another voter before a shutdown, if this replica leads. It accepts
+/// no more writes, so they wait for the next leader.
 pub(crate) async fn resign(local: &Local) {
     if !local.leads() || members::voters(&local.metrics().membership_config).len() == 1 {
         return;

@@ -1,6 +1,7 @@
 //! The integration with openraft: its type parameters, and the path of a proposal into the log.
 //!
-//! `propose` retries a proposal until its outcome is known, `forward` sends it to the leader, and `batch` writes it there.
+//! `propose` retries a proposal until its outcome is known, `forward` sends it to the leader, and
+//! `batch` writes it there.
 
 pub(crate) mod batch;
 pub(crate) mod digests;

@@ -1,6 +1,8 @@
-//! Sends proposals to the Raft log. The leader writes them to its own log, and other replicas forward them to it.
+//! Sends proposals to the Raft log. The leader writes them to its own log, and other replicas
+//! forward them to it.
 //!
-//! A retry uses the same request id as any attempt that may have taken effect, so `apply` recognizes the duplicate.
+//! A retry uses the same request id as any attempt that may have taken effect, so `apply`
+//! recognizes the duplicate.
 
 mod deliver;
 
@@ -61,7 +63,8 @@ impl Request {
 
     /// Records the start of an attempt, and returns the request as it was before.
     ///
-    /// The flag is set in advance, because [`retry`] can cancel an attempt that has already reached the leader.
+    /// The flag is set in advance, because [`retry`] can cancel an attempt that has already reached
+    /// the leader.
     fn begin_attempt(&mut self) -> Self {
         let before = *self;
         self.may_be_applied = true;
@@ -113,8 +116,8 @@ pub(crate) async fn propose_for(
                     return AttemptOutcome::Refused(refusal.to_string());
                 }
 
-                // The id was already too old when it first arrived: this replica is far behind, or many proposals
-                // were queued. Nothing was applied, so a new id is safe.
+                // The id was already too old when it first arrived: this replica is far behind, or
+                // many proposals were queued. Nothing was applied, so a new id is safe.
                 *lock(request) = Request::after(position);
                 AttemptOutcome::NotApplied(refusal.to_string())
             }
@@ -152,7 +155,8 @@ async fn attempt(local: &Local, leader: ReplicaId, proposal: Proposal) -> Attemp
     forward(local, leader, &proposal).await
 }
 
-/// Returns a position that is confirmed after the start of the call: by the leader, or without one by a quorum.
+/// Returns a position that is confirmed after the start of the call: by the leader, or without one
+/// by a quorum.
 pub(crate) async fn read_index(local: &Local) -> Result<Position, ProposeError> {
     tokio::select! {
         position = ask_leader(local) => position,
@@ -187,7 +191,8 @@ async fn ask_leader(local: &Local) -> Result<Position, ProposeError> {
     .await
 }
 
-/// On the leader, writes the proposals that `sender` has forwarded into the log, and returns their outcomes.
+/// On the leader, writes the proposals that `sender` has forwarded into the log, and returns their
+/// outcomes.
 ///
 /// # Errors
 /// `INVALID_ARGUMENT` if there are too many.
@@ -265,8 +270,8 @@ fn outcome_of_failed_call(status: &Status) -> AttemptOutcome<Answer> {
     }
 }
 
-/// Retries `attempt` with the current leader until `timing.propose` has elapsed. A change of leader cancels the
-/// running attempt.
+/// Retries `attempt` with the current leader until `timing.propose` has elapsed. A change of leader
+/// cancels the running attempt.
 async fn retry<T, F>(
     local: &Local,
     mut attempt: impl FnMut(ReplicaId) -> F,

@@ -1,6 +1,7 @@
 //! The storage and wire formats of Raft's log ids, votes, memberships and entries.
 //!
-//! They are separate from openraft's types, so that an upgrade of openraft cannot change what is stored or sent.
+//! They are separate from openraft's types, so that an upgrade of openraft cannot change what is
+//! stored or sent.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -8,8 +8,8 @@
 //! …                     ─┘
 //! ```
 //!
-//! Lengths are `u32`, big endian. Each part is sealed with the backup's own data key, for its place in the
-//! file. So a part that is damaged, missing, moved or from another file is noticed.
+//! Lengths are `u32`, big endian. Each part is sealed with the backup's own data key, for its place
+//! in the file. So a part that is damaged, missing, moved or from another file is noticed.
 
 use std::io::{self, Read};
 use std::sync::Arc;

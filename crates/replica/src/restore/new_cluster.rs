@@ -1,8 +1,8 @@
-//! Creates the data directory of a new cluster with one replica: empty, from a backup, or from the data directory
-//! of a remaining replica of another cluster.
+//! Creates the data directory of a new cluster with one replica: empty, from a backup, or from the
+//! data directory of a remaining replica of another cluster.
 //!
-//! The new cluster has a new id, so it refuses the replicas of the old one. The identity is written last: a
-//! replica does not use an incomplete directory.
+//! The new cluster has a new id, so it refuses the replicas of the old one. The identity is written
+//! last: a replica does not use an incomplete directory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -93,8 +93,9 @@ pub struct Survivor {
 }
 
 impl Survivor {
-    /// Reads the data directory `path`, which does not change, and checks that the configured key decrypts its data.
-    /// Needs room for a temporary copy in `config.data_dir`, and leaves nothing there.
+    /// Reads the data directory `path`, which does not change, and checks that the configured key
+    /// decrypts its data. Needs room for a temporary copy in `config.data_dir`, and leaves nothing
+    /// there.
     ///
     /// # Errors
     /// Errors of either directory; [`Error::Config`] for a wrong key.
@@ -140,7 +141,8 @@ impl Survivor {
 
     /// Creates the data directory `config.data_dir` of a new cluster.
     ///
-    /// The replica keeps its id, so that its mint journal stays valid; the caller has to copy the journal first.
+    /// The replica keeps its id, so that its mint journal stays valid; the caller has to copy the
+    /// journal first.
     ///
     /// # Errors
     /// [`Error::Config`] if the directory was used before.
@@ -152,8 +154,8 @@ impl Survivor {
     }
 }
 
-/// Reads the newest intact state of the data directory `survivor`, through a copy in `copy`. Also returns descriptions of what may be
-/// missing.
+/// Reads the newest intact state of the data directory `survivor`, through a copy in `copy`. Also
+/// returns descriptions of what may be missing.
 async fn intact_state(
     survivor: &Path,
     copy: &Path,
@@ -167,7 +169,8 @@ async fn intact_state(
     disk::blocking(move || {
         let read =
             || Salvage::read(&copy, installation, CACHE_BYTES, &Hold::default())?.into_state();
-        // sled may hang on what a power cut has left, so it is opened only if the other files are not enough.
+        // sled may hang on what a power cut has left, so it is opened only if the other files are
+        // not enough.
         let (store, aside) = (copy.join(STORE), copy.join("aside"));
         let has_store = fs::rename(&store, &aside).is_ok();
         let (state, missing) = read()?;
@@ -188,7 +191,8 @@ async fn begin(
     begin_with(config, state, survivor, |_, _| {}).await
 }
 
-/// Turns `state` into that of a new cluster, and writes its data directory. `adjust` can change the state before it is written.
+/// Turns `state` into that of a new cluster, and writes its data directory. `adjust` can change the
+/// state before it is written.
 pub(crate) async fn begin_with(
     config: &Config,
     mut state: State,

@@ -1,4 +1,5 @@
-//! Counts the pending writes of the log, to tell whether the disk is responding and to wait until they are durable.
+//! Counts the pending writes of the log, to tell whether the disk is responding and to wait until
+//! they are durable.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -20,7 +21,8 @@ struct Syncs {
     running: u32,
     begun: u64,
     succeeded: u64,
-    /// While some are running: the end of the newest one, or the start of the first one after a pause.
+    /// While some are running: the end of the newest one, or the start of the first one after a
+    /// pause.
     since: Option<Instant>,
 }
 

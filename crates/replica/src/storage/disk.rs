@@ -1,7 +1,7 @@
 //! Opens the data directory of a replica: its identity, its Raft log and its state machine.
 //!
-//! Opening also creates a new directory, converts an older format, and repairs a damaged log where that is safe. `storage/mod.rs` gives an
-//! overview of the files.
+//! Opening also creates a new directory, converts an older format, and repairs a damaged log where
+//! that is safe. `storage/mod.rs` gives an overview of the files.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -28,8 +28,8 @@ use crate::storage::state::rebuild::StorePlace;
 use crate::storage::state::recorder::StoreHome;
 use crate::time::clock::SharedClock;
 
-/// The files and directories that this crate keeps in a data directory. The identity is last, so that an interrupted removal is resumed at
-/// the next start.
+/// The files and directories that this crate keeps in a data directory. The identity is last, so
+/// that an interrupted removal is resumed at the next start.
 pub(crate) const FILES: [&str; 9] = [
     STORE,
     CHECKPOINT,
@@ -73,7 +73,8 @@ impl DataDir {
 
         let mut known = DiskIdentity::from_directory(path)?;
         if known.is_some_and(|identity| identity.left) {
-            // The other replicas have all its data. If this removal is interrupted, the next start continues it.
+            // The other replicas have all its data. If this removal is interrupted, the next start
+            // continues it.
             tracing::info!("this replica had left its cluster: it starts as a new one");
             for name in FILES {
                 remove(&path.join(name))?;
@@ -124,8 +125,9 @@ impl DataDir {
         };
         let first = place.open(&checkpoint, &head)?;
         if first.index() > log.reader.last().map(|id| id.index) {
-            // The state can be ahead of the log, because an entry is applied once a majority has it, perhaps without this replica. Raft
-            // then purges the log up to the state, so the checkpoint has to cover it.
+            // The state can be ahead of the log, because an entry is applied once a majority has
+            // it, perhaps without this replica. Raft then purges the log up to the state, so the
+            // checkpoint has to cover it.
             checkpoint.write(first.meta(), first.state())?;
         }
         log.follow(checkpoint.covered());
@@ -138,8 +140,8 @@ impl DataDir {
         };
         let mut machine = Machine::start(first, home, checkpoint, clock)?;
 
-        // Apply the entries that are known to be committed. The replica may need the addresses and the certificates in them to find a
-        // leader.
+        // Apply the entries that are known to be committed. The replica may need the addresses and
+        // the certificates in them to find a leader.
         let end = log.committed.map_or(0, |index| index + 1);
         log.reader.for_each(machine.next_index(), end, |entries| {
             machine.try_apply(entries).map(drop)
@@ -201,8 +203,8 @@ pub(crate) fn create(path: &Path, head: &Head) -> Result<(), StoreError> {
     slots::create(&path.join(GUARD), &claims)
 }
 
-/// Checks that a directory without an identity has only what an interrupted first start leaves. Data must not get
-/// another identity.
+/// Checks that a directory without an identity has only what an interrupted first start leaves.
+/// Data must not get another identity.
 fn check_unused(path: &Path) -> Result<(), Damage> {
     let guarded = GuardClaims::read(&path.join(GUARD)).unwrap_or_default();
     let is_used =

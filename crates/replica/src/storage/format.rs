@@ -1,6 +1,7 @@
 //! The names of the files in a data directory, and the check of its format.
 //!
-//! The format's number is stored in the `guard` file, together with the *claims* about what the log must contain.
+//! The format's number is stored in the `guard` file, together with the *claims* about what the log
+//! must contain.
 
 use std::path::Path;
 
@@ -14,7 +15,8 @@ use crate::storage::durable::slots;
 pub(crate) const IDENTITY: &str = "identity";
 pub(crate) const GUARD: &str = "guard";
 pub(crate) const LOG: &str = "log";
-/// A damaged log that repair has replaced. It stays until the other replicas have supplied the missing entries.
+/// A damaged log that repair has replaced. It stays until the other replicas have supplied the
+/// missing entries.
 pub(crate) const DAMAGED_LOG: &str = "log.damaged";
 pub(crate) const CHECKPOINT: &str = "checkpoint";
 /// A copy of the identity, with a checksum.
@@ -32,8 +34,8 @@ pub(crate) const FORMAT: u32 = 2;
 /// The format with the log in sled, up to release 0.1.1.
 pub(crate) const LOG_IN_SLED: u32 = 1;
 
-/// The first byte of the claims that release 0.1.0 wrote: the number 1 in postcard. In MessagePack, they begin
-/// with a map.
+/// The first byte of the claims that release 0.1.0 wrote: the number 1 in postcard. In MessagePack,
+/// they begin with a map.
 const POSTCARD: u8 = 1;
 
 /// The part of the claims that every later format has to keep.
@@ -42,8 +44,8 @@ struct Head {
     format: u32,
 }
 
-/// Checks that this version can open the data directory in place. A new or damaged directory passes: opening it
-/// finds the damage.
+/// Checks that this version can open the data directory in place. A new or damaged directory
+/// passes: opening it finds the damage.
 ///
 /// # Errors
 /// [`Error::NeedsMigration`], [`Error::Newer`] or [`Error::UnknownFormat`].

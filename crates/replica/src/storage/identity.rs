@@ -1,6 +1,8 @@
-//! The identity of a data directory: its random *installation* id, and its cluster and replica id once it has joined.
+//! The identity of a data directory: its random *installation* id, and its cluster and replica id
+//! once it has joined.
 //!
-//! It is stored twice: as text in the file `identity`, which operators can read, and with a checksum in the file `member`.
+//! It is stored twice: as text in the file `identity`, which operators can read, and with a
+//! checksum in the file `member`.
 
 use std::path::Path;
 use std::{fmt, io};
@@ -23,7 +25,8 @@ pub(crate) struct ClusterId(pub(crate) u128);
 /// The identity of a data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct DiskIdentity {
-    /// Chosen at random when the directory was first used: a replica with a wiped disk is a new one.
+    /// Chosen at random when the directory was first used: a replica with a wiped disk is a new
+    /// one.
     pub(crate) installation: InstallationId,
     /// The membership, after the replica has joined a cluster.
     pub(crate) member: Option<Member>,
@@ -62,11 +65,13 @@ impl DiskIdentity {
         member.is_some_and(|member| member.cluster.0 == self.installation.0)
     }
 
-    /// Reads the identity of a data directory. The text has no checksum, so an intact copy takes precedence.
+    /// Reads the identity of a data directory. The text has no checksum, so an intact copy takes
+    /// precedence.
     pub(crate) fn from_directory(dir: &Path) -> Result<Option<Self>, Error> {
         let text = Self::read(&dir.join(IDENTITY));
 
-        // The copy counts only if it belongs to this log: an earlier release leaves it behind when it joins as a new replica.
+        // The copy counts only if it belongs to this log: an earlier release leaves it behind when
+        // it joins as a new replica.
         let log = slots::read::<Head>(&dir.join(LOG).join(HEAD), "log").ok();
         let copy = Self::copy(dir)
             .filter(|copy| log.is_some_and(|log| log.installation == copy.installation));

@@ -1,4 +1,5 @@
-//! Checks a data directory without changing it, for `evermint doctor` and `evermint cluster recover`.
+//! Checks a data directory without changing it, for `evermint doctor` and
+//! `evermint cluster recover`.
 
 use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};
@@ -55,8 +56,9 @@ fn locks(data_dir: &Path) -> impl Iterator<Item = PathBuf> {
     paths.into_iter().filter(|path| path.exists())
 }
 
-/// The state of a data directory after applying all entries of its log, since any of them may have been acknowledged. Only a copy in the
-/// empty directory `scratch` is opened, so that the directory stays usable for its cluster and its version.
+/// The state of a data directory after applying all entries of its log, since any of them may have
+/// been acknowledged. Only a copy in the empty directory `scratch` is opened, so that the directory
+/// stays usable for its cluster and its version.
 pub(crate) async fn whole_state(data_dir: &Path, scratch: &Path) -> Result<State, Error> {
     copy_files(data_dir, scratch).await?;
     let clock = SharedClock::new(Arc::new(SystemClock));

@@ -1,10 +1,12 @@
-//! Converts a data directory between the current format and [`LOG_IN_SLED`], the format of releases up to 0.1.1.
+//! Converts a data directory between the current format and [`LOG_IN_SLED`], the format of releases
+//! up to 0.1.1.
 //!
-//! A replica upgrades the directory when it starts. While the cluster is below feature level 3, it downgrades the directory again at a
-//! clean shutdown, so that an operator can return to the old release.
+//! A replica upgrades the directory when it starts. While the cluster is below feature level 3, it
+//! downgrades the directory again at a clean shutdown, so that an operator can return to the old
+//! release.
 //!
-//! In both directions, the new files are complete before the `guard` file, which names the format, is replaced. The old files are removed
-//! afterwards. So a crash at any point loses nothing.
+//! In both directions, the new files are complete before the `guard` file, which names the format,
+//! is replaced. The old files are removed afterwards. So a crash at any point loses nothing.
 
 use std::path::Path;
 
@@ -25,7 +27,8 @@ use crate::storage::state::checkpoint::Checkpoint;
 use crate::storage::state::rebuild::StorePlace;
 use crate::storage::state::tables::{self, FirstState, StoredState};
 
-/// The copy of the old store. sled writes to every store that it opens, and a power cut then can destroy it.
+/// The copy of the old store. sled writes to every store that it opens, and a power cut then can
+/// destroy it.
 const COPY: &str = "raft.copy";
 
 /// The table with the entries by index: term and leader (`u64`, big endian), and the payload.
@@ -47,7 +50,8 @@ pub(crate) fn is_used(dir: &Path) -> bool {
 /// Gives the data directory `dir` the current format, if it has the old one. Blocks.
 ///
 /// # Errors
-/// [`StoreError::InUse`] if a replica of the old version runs. After any error, that version can still open `dir`.
+/// [`StoreError::InUse`] if a replica of the old version runs. After any error, that version can
+/// still open `dir`.
 pub(crate) fn upgrade(dir: &Path, cache: u64, hold: &Hold) -> Result<(), StoreError> {
     let (old, scratch) = (dir.join(STORE), dir.join(COPY));
     remove(&scratch)?;
@@ -81,7 +85,8 @@ fn convert(dir: &Path, cache: u64, guarded: &GuardClaims, hold: &Hold) -> Result
     let store = Store::open(&dir.join(COPY), cache, hold.clone())?;
     let meta = store.meta()?;
     let head = Head {
-        // The installation id is missing only if the first start was interrupted, and the store is empty then.
+        // The installation id is missing only if the first start was interrupted, and the store is
+        // empty then.
         installation: tables::installation(&store)?.unwrap_or(InstallationId(0)),
         vote: read(&meta, VOTE)?,
         purged: read(&meta, PURGED)?,

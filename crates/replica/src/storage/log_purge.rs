@@ -1,13 +1,17 @@
-//! The task that *purges* the log, that is, removes old entries after writing a checkpoint of the state. It has two reasons to do so:
+//! The task that *purges* the log, that is, removes old entries after writing a checkpoint of the
+//! state. It has two reasons to do so:
 //!
 //! - The log is too long. A checkpoint then replaces its older half.
-//! - A secret was deleted or replaced. It leaves the state immediately, but the log, the checkpoint and sled still have it, encrypted.
-//!   *Erasing* it writes the whole state twice, so deletions are collected for a [time](batch_time), unless a caller is waiting.
+//! - A secret was deleted or replaced. It leaves the state immediately, but the log, the checkpoint
+//!   and sled still have it, encrypted. *Erasing* it writes the whole state twice, so deletions are
+//!   collected for a [time](batch_time), unless a caller is waiting.
 //!
-//! Before it erases, a replica waits until all others have applied the deletion, so that one that is restarting needs no snapshot. It waits
-//! at most [`RaftTiming::absence`](crate::RaftTiming::absence).
+//! Before it erases, a replica waits until all others have applied the deletion, so that one that
+//! is restarting needs no snapshot. It waits at most
+//! [`RaftTiming::absence`](crate::RaftTiming::absence).
 //!
-//! Heartbeats contain the erased position, so operators see when no file has the secrets. Freed blocks of the disk are not overwritten.
+//! Heartbeats contain the erased position, so operators see when no file has the secrets. Freed
+//! blocks of the disk are not overwritten.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -42,7 +46,8 @@ const PAUSE_FACTOR: u32 = 9;
 /// The longest of these pauses.
 const PAUSE_MAX: Duration = Duration::from_secs(20);
 
-/// The time for which deletions are collected grows by this much per credential, and per ten audit records, in the state.
+/// The time for which deletions are collected grows by this much per credential, and per ten audit
+/// records, in the state.
 const BATCH_TIME_EACH: Duration = Duration::from_millis(50);
 
 /// Maximum time for which deletions are collected.
@@ -66,7 +71,8 @@ struct Deleted {
     position: Position,
 }
 
-/// Purges the log whenever it exceeds `bytes_max` or contains deleted secrets, until the replica stops.
+/// Purges the log whenever it exceeds `bytes_max` or contains deleted secrets, until the replica
+/// stops.
 pub(crate) async fn run(local: Arc<Local>, log: Purged, bytes_max: u64) {
     let at_start = local.views.state().meta.position;
     let erased = slots::read(&log.dir.join(ERASED), ERASED).ok();
@@ -76,7 +82,8 @@ pub(crate) async fn run(local: Arc<Local>, log: Purged, bytes_max: u64) {
             .unwrap_or_default(),
     );
 
-    // Deletions from before this start are erased without a batching delay, so that repeated restarts cannot postpone them.
+    // Deletions from before this start are erased without a batching delay, so that repeated
+    // restarts cannot postpone them.
     let overdue = local.views.state().meta.destroyed;
 
     // When the oldest deletion that is not erased was seen.
@@ -93,7 +100,8 @@ pub(crate) async fn run(local: Arc<Local>, log: Purged, bytes_max: u64) {
         since = (meta.destroyed > local.purged()).then(|| since.unwrap_or_else(Instant::now));
         let waited = since.map(|since| since.elapsed());
 
-        // Decide whether an erasure is due. Replacing the key-encryption key also counts as a waiting caller.
+        // Decide whether an erasure is due. Replacing the key-encryption key also counts as a
+        // waiting caller.
         let wanted = overdue.max(meta.rewrapped).max(*local.erase_up_to.borrow());
         if waited.is_some_and(|waited| wanted > local.purged() || waited >= batch_time(&now.state))
         {
@@ -135,7 +143,8 @@ pub(crate) async fn run(local: Arc<Local>, log: Purged, bytes_max: u64) {
     }
 }
 
-/// How long deletions are collected. It grows with the state, so that erasures write at about the same rate at any size.
+/// How long deletions are collected. It grows with the state, so that erasures write at about the
+/// same rate at any size.
 fn batch_time(state: &State) -> Duration {
     let size = state.credentials.len() + state.audit.len() / 10;
     BATCH_TIME_MAX.min(BATCH_TIME_EACH * u32::try_from(size).unwrap_or(u32::MAX))
@@ -162,7 +171,8 @@ fn all_applied(local: &Local, position: Position) -> bool {
     others.all(|id| applied.get(id).is_some_and(|applied| *applied >= position))
 }
 
-/// Replaces the log up to `index` by a checkpoint, and by a snapshot for replicas that lack those entries.
+/// Replaces the log up to `index` by a checkpoint, and by a snapshot for replicas that lack those
+/// entries.
 async fn purge(local: &Local, log: &Purged, index: u64) -> Result<(), String> {
     let trigger = local.raft.trigger();
 

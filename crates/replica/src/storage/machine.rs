@@ -1,7 +1,8 @@
 //! Raft's state machine: it applies committed entries to the replicated state in memory.
 //!
-//! The commands themselves are executed by `evermint_core::apply`. After each group of entries, the machine publishes the new state to the
-//! rest of the replica through `Views`, and the [`Recorder`] copies the changed records to sled in the background.
+//! The commands themselves are executed by `evermint_core::apply`. After each group of entries, the
+//! machine publishes the new state to the rest of the replica through `Views`, and the [`Recorder`]
+//! copies the changed records to sled in the background.
 
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -117,7 +118,8 @@ impl Machine {
         Ok(answers)
     }
 
-    /// Applies the commands of one entry, and adds the keys of the records that they change to `touched`.
+    /// Applies the commands of one entry, and adds the keys of the records that they change to
+    /// `touched`.
     fn apply_batch(
         &mut self,
         id: LogId,
@@ -129,7 +131,8 @@ impl Machine {
             .map_err(|e| e.into_store_error(format!("log entry {}", id.index)))?;
         self.views.clock_pushed(self.clock.observe(batch.at));
 
-        // Stop at a feature level that this release does not know, because it could not read the entries after it.
+        // Stop at a feature level that this release does not know, because it could not read the
+        // entries after it.
         for proposal in &batch.proposals {
             if let Command::RaiseFeatureLevel(RaiseFeatureLevel { level }) = proposal.command {
                 version::check(level)?;
@@ -196,7 +199,8 @@ impl Machine {
     }
 }
 
-/// Stores a snapshot from the leader. Waits for space on a full disk, because Raft stops for good after an error.
+/// Stores a snapshot from the leader. Waits for space on a full disk, because Raft stops for good
+/// after an error.
 async fn write_checkpoint(
     checkpoint: &Checkpoint,
     meta: &SnapshotMeta,
@@ -284,8 +288,8 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     }
 }
 
-/// In debug builds, panics if an invariant is violated. Each check reads the whole state, so only some states are
-/// checked. A violation usually stays.
+/// In debug builds, panics if an invariant is violated. Each check reads the whole state, so only
+/// some states are checked. A violation usually stays.
 fn check_invariants(state: &State) {
     if cfg!(debug_assertions)
         && state.meta.position.0.is_multiple_of(CHECK_EVERY)

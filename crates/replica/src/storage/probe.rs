@@ -1,5 +1,5 @@
-//! Tests whether the disk accepts writes and has free space. `membership::progress` runs the test regularly, so that an idle replica also
-//! notices a failing disk.
+//! Tests whether the disk accepts writes and has free space. `membership::progress` runs the test
+//! regularly, so that an idle replica also notices a failing disk.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -49,7 +49,8 @@ impl DiskSpace {
 /// Syncs one write in `data_dir`. Blocks.
 pub(crate) fn test(data_dir: &Path, now: MonoMs) -> io::Result<()> {
     if !has_room_for(data_dir, 0) {
-        // The file system reports too little free space, but only a real write shows whether this process may use its reserved blocks.
+        // The file system reports too little free space, but only a real write shows whether this
+        // process may use its reserved blocks.
         let path = data_dir.join(ROOM);
         return sync(&path, &vec![1; ROOM_BYTES]).and(fs::remove_file(&path));
     }

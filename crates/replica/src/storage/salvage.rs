@@ -1,8 +1,10 @@
 //! Collects what is intact in a damaged data directory, and replaces its log where that is safe.
 //!
-//! The newest intact copy of the state, from the checkpoint or from sled, is the *base*. Log entries with valid checksums continue it up to
-//! the first gap, and those after the gap are *stranded*. A starting replica calls `repair`, which builds a new log without the stranded
-//! entries, so that the leader can supply the rest. `evermint cluster recover` calls `into_state`, which applies them too.
+//! The newest intact copy of the state, from the checkpoint or from sled, is the *base*. Log
+//! entries with valid checksums continue it up to the first gap, and those after the gap are
+//! *stranded*. A starting replica calls `repair`, which builds a new log without the stranded
+//! entries, so that the leader can supply the rest. `evermint cluster recover` calls `into_state`,
+//! which applies them too.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -102,7 +104,8 @@ impl<'a> Salvage<'a> {
         last.or(self.base.0.last_log_id).map(StoredLogId::from)
     }
 
-    /// The newest entry of which any file has evidence. If that is beyond `last`, entries were lost.
+    /// The newest entry of which any file has evidence. If that is beyond `last`, entries were
+    /// lost.
     fn known(&self) -> Option<StoredLogId> {
         let stranded = self
             .stranded
@@ -115,8 +118,8 @@ impl<'a> Salvage<'a> {
             .max(self.head.and_then(|head| head.purged))
     }
 
-    /// Replaces the log of the replica `me`. Returns `false`, and keeps the log, if data are missing that no other voter
-    /// can supply. Blocks.
+    /// Replaces the log of the replica `me`. Returns `false`, and keeps the log, if data are
+    /// missing that no other voter can supply. Blocks.
     pub(crate) fn repair(self, me: ReplicaId) -> Result<bool, StoreError> {
         let mut state = self.base.1.as_ref().clone();
         apply(&mut state, &self.entries)?;
@@ -140,7 +143,8 @@ impl<'a> Salvage<'a> {
             return Ok(false);
         }
 
-        // If an entry or the vote may be lost, the replica must not vote until it has caught up with a leader.
+        // If an entry or the vote may be lost, the replica must not vote until it has caught up
+        // with a leader.
         let is_whole = has_entries && self.head.is_some() && self.guarded.is_some();
         if !is_alone && !is_whole {
             write_file(&self.dir.join(LOST_DATA), b"")?;
@@ -152,7 +156,8 @@ impl<'a> Salvage<'a> {
     fn write(self) -> Result<(), StoreError> {
         let last = self.last();
 
-        // Keep the highest vote of which there is evidence. The last entry shows that this replica followed its leader.
+        // Keep the highest vote of which there is evidence. The last entry shows that this replica
+        // followed its leader.
         let followed = last.map(|id| Ballot {
             term: id.term,
             candidate: id.leader,
@@ -226,7 +231,8 @@ impl<'a> Salvage<'a> {
     }
 }
 
-/// Puts a repaired log in its place, if one is complete, and removes what a repair has left. Blocks.
+/// Puts a repaired log in its place, if one is complete, and removes what a repair has left.
+/// Blocks.
 pub(crate) fn finish_repair(dir: &Path) -> Result<(), StoreError> {
     let [log, new, old] = [LOG, NEW_LOG, OLD_LOG].map(|name| dir.join(name));
     if new.join(HEAD).exists() {

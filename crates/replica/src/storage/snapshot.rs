@@ -1,7 +1,7 @@
 //! Snapshots: the whole state at one log entry.
 //!
-//! The state shares data with its later versions, so a snapshot needs memory only for later changes. It is
-//! sent as the state's records, in chunks.
+//! The state shares data with its later versions, so a snapshot needs memory only for later
+//! changes. It is sent as the state's records, in chunks.
 
 use std::sync::Arc;
 

@@ -1,8 +1,10 @@
-//! Decides whether this replica may vote, lead or follow, given that its disk may have lost data or been restored from an older snapshot.
+//! Decides whether this replica may vote, lead or follow, given that its disk may have lost data or
+//! been restored from an older snapshot.
 //!
-//! Raft is safe only if a replica remembers what it has acknowledged. `DiskTrust` collects the evidence to the contrary, from the repair at
-//! startup, from the leader's appends and from surveys of the peers. The handlers of votes and appends consult it before openraft sees a
-//! message, and `membership::rejoin` drives the recovery.
+//! Raft is safe only if a replica remembers what it has acknowledged. `DiskTrust` collects the
+//! evidence to the contrary, from the repair at startup, from the leader's appends and from surveys
+//! of the peers. The handlers of votes and appends consult it before openraft sees a message, and
+//! `membership::rejoin` drives the recovery.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -45,7 +47,8 @@ pub(crate) struct DiskTrust {
 /// The stages of recovery for a replica that has lost what it acknowledged.
 #[derive(Clone, Copy)]
 enum Loss {
-    /// It may have forgotten a vote, so it could help a deposed leader to commit. It follows nobody.
+    /// It may have forgotten a vote, so it could help a deposed leader to commit. It follows
+    /// nobody.
     Found,
     /// A quorum of the others has confirmed this leader since. It follows that one, and later ones.
     CatchingUp(Vote),
@@ -76,8 +79,8 @@ impl DiskTrust {
         lock(&self.tickets).contains(&ticket)
     }
 
-    /// Whether this replica may accept entries from `leader`. `acknowledged` is the newest entry that the leader says this replica has
-    /// stored. If the log lacks it, this records the loss.
+    /// Whether this replica may accept entries from `leader`. `acknowledged` is the newest entry
+    /// that the leader says this replica has stored. If the log lacks it, this records the loss.
     pub(crate) fn may_follow(&self, leader: &Vote, acknowledged: Option<LogId>) -> bool {
         let mut loss = lock(&self.loss);
 
@@ -98,7 +101,8 @@ impl DiskTrust {
 
     /// Whether this replica may vote for a candidate whose log ends with `last`.
     pub(crate) fn may_vote(&self, last: Option<LogId>) -> bool {
-        // A restored replica can have a later term in a log that is too short, so the index counts as well.
+        // A restored replica can have a later term in a log that is too short, so the index counts
+        // as well.
         let covers = |committed: LogId| {
             last.is_some_and(|last| last >= committed && last.index >= committed.index)
         };
@@ -109,8 +113,8 @@ impl DiskTrust {
         !self.has_lost_data() && of_peers.is_none_or(covers)
     }
 
-    /// Whether this replica has everything that is known to be committed, so that it may stand for election, or count for the quorum of a
-    /// read.
+    /// Whether this replica has everything that is known to be committed, so that it may stand for
+    /// election, or count for the quorum of a read.
     pub(crate) fn is_complete(&self) -> bool {
         !self.awaits_peers.load(Ordering::Relaxed) && self.may_vote(self.last())
     }
@@ -139,13 +143,15 @@ impl DiskTrust {
         *lock(&self.forked) = replicas;
     }
 
-    /// Whether the log of `leader`, which contains the entries `ids`, lacks entries that this replica has committed.
+    /// Whether the log of `leader`, which contains the entries `ids`, lacks entries that this
+    /// replica has committed.
     pub(crate) fn is_contradicted_by(
         &self,
         leader: &Vote,
         ids: impl IntoIterator<Item = LogId>,
     ) -> bool {
-        // A deposed leader may well have entries that were never committed. Raft tells it to step down.
+        // A deposed leader may well have entries that were never committed. Raft tells it to step
+        // down.
         ids.into_iter().any(|id| self.log.rules_out(id)) && !self.log.has_vote_after(leader)
     }
 
@@ -154,7 +160,8 @@ impl DiskTrust {
         *committed = id.max(*committed);
     }
 
-    /// Records the loss on disk for the next start, because the leader's appends no longer reveal it once this replica follows again.
+    /// Records the loss on disk for the next start, because the leader's appends no longer reveal
+    /// it once this replica follows again.
     pub(crate) async fn mark(&self) -> Result<(), Error> {
         let mark = self.mark.clone();
         blocking(move || Ok(write_file(&mark, b"")?)).await

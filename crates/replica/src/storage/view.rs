@@ -1,7 +1,8 @@
-//! Publishes the applied state to the rest of the process: its newest version, and a stream of changes.
+//! Publishes the applied state to the rest of the process: its newest version, and a stream of
+//! changes.
 //!
-//! The state machine is the only writer. A reader of the stream that falls behind gets one change that says that anything may have changed,
-//! so a slow reader never blocks the state machine.
+//! The state machine is the only writer. A reader of the stream that falls behind gets one change
+//! that says that anything may have changed, so a slow reader never blocks the state machine.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -29,7 +30,8 @@ const CLOCK_JUMP: Duration = Duration::from_secs(1);
 /// The published state of one replica.
 pub(crate) struct Views {
     applied: watch::Sender<Applied>,
-    /// The same state as in `applied`, or briefly the next one. Each request reads it several times, so it can be read without a lock.
+    /// The same state as in `applied`, or briefly the next one. Each request reads it several
+    /// times, so it can be read without a lock.
     state: ArcSwap<State>,
     changes: broadcast::Sender<Change>,
     digests: Mutex<Digests>,
@@ -84,7 +86,8 @@ impl Views {
         let _ = self.changes.send(Change { state, touched });
     }
 
-    /// Handles a jump of the cluster clock: readers have to check everything that depends on the time.
+    /// Handles a jump of the cluster clock: readers have to check everything that depends on the
+    /// time.
     pub(crate) fn clock_pushed(&self, by: Duration) {
         if by > CLOCK_JUMP {
             let state = self.state();

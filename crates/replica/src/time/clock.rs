@@ -19,7 +19,8 @@ pub(crate) struct SharedClock {
     continuity: Arc<Mutex<Continuity>>,
 }
 
-/// What this process knows about *gaps*: restarts, and jumps of the cluster clock that the monotonic clock did not measure.
+/// What this process knows about *gaps*: restarts, and jumps of the cluster clock that the
+/// monotonic clock did not measure.
 #[derive(Default)]
 struct Continuity {
     /// The stamp of the newest applied entry, and the monotonic clock when it was applied.
@@ -39,8 +40,8 @@ impl SharedClock {
         }
     }
 
-    /// The monotonic clock. The leader measures tickets with it, because it stops during a suspension: no
-    /// ticket expires too early.
+    /// The monotonic clock. The leader measures tickets with it, because it stops during a
+    /// suspension: no ticket expires too early.
     pub(crate) fn mono(&self) -> MonoMs {
         self.clock.read().mono
     }
@@ -56,11 +57,13 @@ impl SharedClock {
         lock(&self.cluster).read(boot)
     }
 
-    /// Advances the cluster clock to the time stamp of a log entry. Returns how far the clock jumped ahead.
+    /// Advances the cluster clock to the time stamp of a log entry. Returns how far the clock
+    /// jumped ahead.
     pub(crate) fn observe(&self, stamp: UnixMs) -> Duration {
         let clocks = self.clock.read();
 
-        // The lock is held throughout, so that nobody sees the new time before the gap is on record.
+        // The lock is held throughout, so that nobody sees the new time before the gap is on
+        // record.
         let mut continuity = lock(&self.continuity);
         let push = lock(&self.cluster).observe(stamp, clocks.boot);
         if push >= JUMP_MIN {
@@ -72,8 +75,8 @@ impl SharedClock {
         push
     }
 
-    /// Advances the cluster clock to a time stamp that the leader has just made. Returns how far the clock
-    /// jumped ahead.
+    /// Advances the cluster clock to a time stamp that the leader has just made. Returns how far
+    /// the clock jumped ahead.
     pub(crate) fn synchronize(&self, stamp: UnixMs) -> Duration {
         let boot = self.boot();
 
@@ -86,8 +89,8 @@ impl SharedClock {
         push
     }
 
-    /// Sets the cluster clock forward or back to a stamp that a confirmed leader made after the boot time `made_after`.
-    /// Returns how far the clock moved.
+    /// Sets the cluster clock forward or back to a stamp that a confirmed leader made after the
+    /// boot time `made_after`. Returns how far the clock moved.
     pub(crate) fn follow_leader(&self, stamp: UnixMs, made_after: MonoMs) -> Duration {
         let went_back = {
             let continuity = lock(&self.continuity);
@@ -115,8 +118,8 @@ impl SharedClock {
         lock(&self.continuity).is_resuming = true;
     }
 
-    /// The cluster time after the last restart or jump. Until a restarted process has learned the time from a leader, this is the current
-    /// time.
+    /// The cluster time after the last restart or jump. Until a restarted process has learned the
+    /// time from a leader, this is the current time.
     pub(crate) fn resumed_at(&self) -> UnixMs {
         let continuity = lock(&self.continuity);
         if continuity.is_resuming {
@@ -135,8 +138,8 @@ impl SharedClock {
         self.clock.read().date()
     }
 
-    /// Returns the time stamp for an entry, when the wall clocks of a majority show `wall`. `ahead` is the
-    /// recorded difference between the cluster clock and real time.
+    /// Returns the time stamp for an entry, when the wall clocks of a majority show `wall`. `ahead`
+    /// is the recorded difference between the cluster clock and real time.
     pub(crate) fn stamp(&self, wall: CalendarMs, ahead: Duration) -> UnixMs {
         let boot = self.boot();
         lock(&self.cluster).stamp(wall, ahead, boot)

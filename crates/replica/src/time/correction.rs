@@ -1,6 +1,8 @@
-//! Records how far the cluster clock is ahead of real time, after wrong wall clocks pushed it ahead.
+//! Records how far the cluster clock is ahead of real time, after wrong wall clocks pushed it
+//! ahead.
 //!
-//! The cluster clock never runs backwards, so it stays ahead. The leader stores the offset in the state, where it corrects all dates.
+//! The cluster clock never runs backwards, so it stays ahead. The leader stores the offset in the
+//! state, where it corrects all dates.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,7 +29,8 @@ pub(crate) async fn run(local: Arc<Local>) {
         };
         let recorded = local.views.state().clock_ahead();
 
-        // Use the stamp that an entry would get now, because the cluster clock itself may not have caught up with a pause yet.
+        // Use the stamp that an entry would get now, because the cluster clock itself may not have
+        // caught up with a pause yet.
         let (cluster, now) = (local.clock.stamp(wall, recorded), local.clock.boot());
         let Some(ahead) = correction.check(recorded, cluster, wall, now) else {
             continue;

@@ -1,5 +1,5 @@
-//! Calculates the time that a leader writes into the log, from the wall clocks of a majority of the voters. A
-//! single wrong clock, even the leader's own, has no influence.
+//! Calculates the time that a leader writes into the log, from the wall clocks of a majority of the
+//! voters. A single wrong clock, even the leader's own, has no influence.
 
 use std::sync::Arc;
 
@@ -32,16 +32,16 @@ impl Stamper {
         self.views.state().meta.feature_level
     }
 
-    /// Returns the time stamp for an entry of this replica as the leader; `None` until it knows the clocks of
-    /// a majority in this session. Reports of earlier leaders count too.
+    /// Returns the time stamp for an entry of this replica as the leader; `None` until it knows the
+    /// clocks of a majority in this session. Reports of earlier leaders count too.
     pub(crate) fn stamp(&self) -> Option<UnixMs> {
         let ahead = self.views.state().clock_ahead();
         self.majority_wall()
             .map(|wall| self.clock.stamp(wall, ahead))
     }
 
-    /// The command that records a jump of the clock, if `stamp` is well ahead of what the monotonic clock has measured. It has to be the
-    /// first command of its entry.
+    /// The command that records a jump of the clock, if `stamp` is well ahead of what the monotonic
+    /// clock has measured. It has to be the first command of its entry.
     pub(crate) fn jump_before(&self, stamp: UnixMs) -> Option<Command> {
         let measured = self.clock.measured();
         let has_jumped = stamp.since(measured) >= JUMP_MIN
@@ -51,7 +51,8 @@ impl Stamper {
         has_jumped.then_some(Command::NoteClockJump(NoteClockJump { measured }))
     }
 
-    /// The time according to the wall clocks of a majority of the voters; `None` while too few of them are known.
+    /// The time according to the wall clocks of a majority of the voters; `None` while too few of
+    /// them are known.
     pub(crate) fn majority_wall(&self) -> Option<CalendarMs> {
         let membership = membership(&self.raft);
 

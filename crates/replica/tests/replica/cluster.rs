@@ -61,8 +61,8 @@ async fn a_cluster_that_stopped_goes_on_with_equal_states_and_needs_no_list_of_p
     }
     let starts = homes.iter().map(|home| home.restart());
     let nodes = futures::future::join_all(starts).await;
-    // The replica that stopped first may lack later writes of the others (the shards without it), but nothing
-    // that it had applied itself.
+    // The replica that stopped first may lack later writes of the others (the shards without it),
+    // but nothing that it had applied itself.
     for node in &nodes {
         assert!((0..30).all(|id| has(node, id)), "from the disk alone");
     }
@@ -457,8 +457,8 @@ impl Clock for AnHourLater {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_was_started_again_leads_in_a_new_term() {
-    // Found by `chaos power`: the replica continued to lead in its old term, and confirmed reads without
-    // entries that the others had committed while its own disk was behind.
+    // Found by `chaos power`: the replica continued to lead in its old term, and confirmed reads
+    // without entries that the others had committed while its own disk was behind.
     let (home, node) = cluster(1).await.remove(0);
     write(&node, 0).await;
     let before = node.status().await.term;
@@ -473,8 +473,8 @@ const HOUR: Duration = Duration::from_secs(3_600);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_was_just_started_serves_nothing_by_the_clock_of_its_earlier_session() {
-    // Found by `chaos kills`: the replica led again at once, and served values that had expired while it was
-    // down.
+    // Found by `chaos kills`: the replica led again at once, and served values that had expired
+    // while it was down.
     let (home, node) = cluster(1).await.remove(0);
     write(&node, 0).await;
     let before = node.now();
@@ -496,7 +496,8 @@ async fn a_leader_that_was_just_started_serves_nothing_by_the_clock_of_its_earli
     assert!(now >= before + HOUR, "{now:?} after {before:?}");
 }
 
-/// The clocks of this machine, with a boot time that can skip an hour. The cluster clock follows the boot time.
+/// The clocks of this machine, with a boot time that can skip an hour. The cluster clock follows
+/// the boot time.
 #[derive(Default)]
 struct SkipsAnHour(AtomicBool);
 

@@ -1,4 +1,5 @@
-//! A replica repairs its data directory from what is intact, or from the others. It never starts or votes with less.
+//! A replica repairs its data directory from what is intact, or from the others. It never starts or
+//! votes with less.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -36,7 +37,8 @@ async fn stopped() -> Home {
     for id in WRITES / 2..WRITES {
         write(&node, id).await;
     }
-    // The leader also writes by itself. Sled lacks an entry that the stop has overtaken, and cannot replace the log then.
+    // The leader also writes by itself. Sled lacks an entry that the stop has overtaken, and cannot
+    // replace the log then.
     for _ in 0..50 {
         node.drain().await;
         until("the log is applied", || async {

@@ -35,7 +35,8 @@ async fn lost(old: Vec<(Home, Node)>) -> (Vec<Home>, Home) {
     )
 }
 
-/// Starts the other two replicas of the old cluster. The new replica is at an address that they know, and refuses them.
+/// Starts the other two replicas of the old cluster. The new replica is at an address that they
+/// know, and refuses them.
 async fn refuses(node: &Node, old: &[Home]) {
     write(node, 1_001).await;
     let before = node.status().await;

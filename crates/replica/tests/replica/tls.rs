@@ -129,7 +129,8 @@ impl Site {
         Self { issuer, authority }
     }
 
-    /// Writes a certificate for `host` into `dir`, as cert-manager does: one complete file after the other.
+    /// Writes a certificate for `host` into `dir`, as cert-manager does: one complete file after
+    /// the other.
     fn write(&self, dir: &Path, host: &str) -> Tls {
         self.write_under(&self.authority, dir, host)
     }
@@ -187,8 +188,8 @@ async fn a_certificate_for_something_else_is_no_replicas() {
     let mut joiner = AdmissionClient::new(wiki.clone());
     let hello = joiner.hello(HelloRequest {}).await.unwrap().into_inner();
 
-    // The client tries to add its own signing key for sandbox tokens, as a replica with any id, without the
-    // key-encryption key or with another one.
+    // The client tries to add its own signing key for sandbox tokens, as a replica with any id,
+    // without the key-encryption key or with another one.
     let add_key = Proposal {
         request: RequestId(1),
         by: None,

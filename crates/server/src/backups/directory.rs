@@ -1,10 +1,12 @@
-//! The directory with a replica's scheduled backups. Other replicas and other clusters may have written to it too.
+//! The directory with a replica's scheduled backups. Other replicas and other clusters may have
+//! written to it too.
 //!
-//! A backup gets its final name only after it was written, synced and read back. So every file with such a name is
-//! complete, and old ones are deleted only when there is a new one.
+//! A backup gets its final name only after it was written, synced and read back. So every file with
+//! such a name is complete, and old ones are deleted only when there is a new one.
 //!
-//! The name is `evermint-REPLICA-DATE-CLUSTER.backup`. Every cluster numbers its replicas from 1, so only the last
-//! part shows that a file is this replica's. Releases up to 0.1.4 left it out, and the content decides for their files.
+//! The name is `evermint-REPLICA-DATE-CLUSTER.backup`. Every cluster numbers its replicas from 1,
+//! so only the last part shows that a file is this replica's. Releases up to 0.1.4 left it out, and
+//! the content decides for their files.
 
 use std::collections::HashMap;
 use std::fs::{self, File, OpenOptions};
@@ -80,7 +82,8 @@ impl Directory {
         &self.path
     }
 
-    /// This replica's backups, the oldest first. A backup with a future date was made while the clock was wrong, and counts as the oldest.
+    /// This replica's backups, the oldest first. A backup with a future date was made while the
+    /// clock was wrong, and counts as the oldest.
     pub(super) fn own(&self, state: &State, now: CalendarMs) -> Result<Vec<Backup>> {
         let mut backups = self.written_by(Writer::ThisReplica, state)?;
         backups.sort_by_key(|backup| (backup.date <= now, backup.date));
@@ -149,8 +152,9 @@ impl Directory {
         Ok(backups)
     }
 
-    /// Finds the writer of a file whose name has this replica's id and no cluster, by reading it. Within one cluster, a replica id always
-    /// belongs to the same data directory, so the installation id in the backup decides.
+    /// Finds the writer of a file whose name has this replica's id and no cluster, by reading it.
+    /// Within one cluster, a replica id always belongs to the same data directory, so the
+    /// installation id in the backup decides.
     fn writer_by_content(&self, name: &str, state: &State) -> Writer {
         let Some(mine) = self.installation_in(state) else {
             return Writer::Other;

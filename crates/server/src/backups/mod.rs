@@ -1,6 +1,7 @@
 //! Scheduled backups. Each replica that has a backup directory in its settings writes its own.
 //!
-//! A second task looks for the backups of another cluster in that directory, which suggest that this cluster started empty by accident.
+//! A second task looks for the backups of another cluster in that directory, which suggest that
+//! this cluster started empty by accident.
 
 mod directory;
 
@@ -54,14 +55,16 @@ impl BackupSchedule {
         })
     }
 
-    /// Keeps `finding` up to date: whether this cluster started empty beside the backups of another one. That is what
-    /// happens when all data directories are lost and the replicas may bootstrap a cluster. Never returns.
+    /// Keeps `finding` up to date: whether this cluster started empty beside the backups of another
+    /// one. That is what happens when all data directories are lost and the replicas may bootstrap
+    /// a cluster. Never returns.
     pub(crate) async fn report_foreign(self, finding: watch::Sender<Option<String>>) {
         loop {
             let schedule = self.clone();
             let found = tokio::task::spawn_blocking(move || schedule.describe_foreign()).await;
 
-            // Errors are ignored here, because the task that writes backups reports a directory that cannot be read.
+            // Errors are ignored here, because the task that writes backups reports a directory
+            // that cannot be read.
             if let Ok(Ok(found)) = found {
                 let before = finding.send_replace(found.clone());
                 if let (None, Some(found)) = (before, found) {
@@ -72,7 +75,8 @@ impl BackupSchedule {
         }
     }
 
-    /// Describes the other cluster's backups, if there are any and this cluster was not restored. Blocks.
+    /// Describes the other cluster's backups, if there are any and this cluster was not restored.
+    /// Blocks.
     fn describe_foreign(&self) -> Result<Option<String>> {
         let state = self.node.state();
 

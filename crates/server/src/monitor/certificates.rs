@@ -1,4 +1,5 @@
-//! Checks the expiry of the TLS certificates that a replica uses, for the monitor, the metrics and the readiness probe.
+//! Checks the expiry of the TLS certificates that a replica uses, for the monitor, the metrics and
+//! the readiness probe.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -13,7 +14,8 @@ use evermint_proto::v1::ClusterCheck;
 use super::{critical, warning};
 use crate::settings::Settings;
 
-/// A certificate is reported this many seconds before its expiry, or in the last quarter of its lifetime if that is shorter.
+/// A certificate is reported this many seconds before its expiry, or in the last quarter of its
+/// lifetime if that is shorter.
 const NOTICE_SECONDS: i64 = 14 * 86_400;
 
 /// The validity of each certificate in Unix seconds, by its use.
@@ -68,8 +70,8 @@ impl Certificates {
         }
     }
 
-    /// Takes over the certificates in `read`, and logs a new finding. Like the listeners, it keeps the former certificate while its files
-    /// cannot be used.
+    /// Takes over the certificates in `read`, and logs a new finding. Like the listeners, it keeps
+    /// the former certificate while its files cannot be used.
     pub(super) fn update(&mut self, read: Self, now: CalendarMs) {
         self.by_use.extend(read.by_use);
         let ClusterCheck {

@@ -1,8 +1,10 @@
 //! Checks that the hosts of all replicas have the same cloud identity.
 //!
-//! A keyless provider can mint with the identity of the VM or pod on which the replica runs. Any replica may own that credential, so all of
-//! them need the same identity. For each *use*, a request for the host's identity that some provider makes, this replica asks its own host
-//! for the *principal*, such as the name of a service account, and compares it with those of the other replicas.
+//! A keyless provider can mint with the identity of the VM or pod on which the replica runs. Any
+//! replica may own that credential, so all of them need the same identity. For each *use*, a
+//! request for the host's identity that some provider makes, this replica asks its own host for the
+//! *principal*, such as the name of a service account, and compares it with those of the other
+//! replicas.
 //!
 //! `waiting_key` is a separate check, for the cluster's own identity.
 
@@ -22,8 +24,8 @@ use evermint_seal::{Context, Keyring};
 
 use super::warning;
 
-/// The message that asks another replica for its [`Principals`]. It shares a channel with the gateway's protobuf messages, none of which
-/// begins with a zero byte.
+/// The message that asks another replica for its [`Principals`]. It shares a channel with the
+/// gateway's protobuf messages, none of which begins with a zero byte.
 const QUESTION: &[u8] = b"\0host-identities";
 
 const COMPARE_EVERY: Duration = Duration::from_secs(3);
@@ -58,7 +60,8 @@ impl Hosts {
             tokio::time::sleep(COMPARE_EVERY).await;
             let uses = uses(&node.state(), &minter, &keyring);
 
-            // The host's responses are cached, so that its metadata service is asked only once a minute.
+            // The host's responses are cached, so that its metadata service is asked only once a
+            // minute.
             if asked_at.elapsed() > ASK_HOST_EVERY {
                 (own, asked_at) = (Principals::new(), Instant::now());
             }
@@ -116,7 +119,8 @@ pub(super) fn waiting_key(state: &State) -> ClusterCheck {
     )
 }
 
-/// The distinct uses of the host's identity by their description, each with the configuration of one refresh that has it.
+/// The distinct uses of the host's identity by their description, each with the configuration of
+/// one refresh that has it.
 fn uses(
     state: &State,
     minter: &HttpMinter,
@@ -142,7 +146,8 @@ fn uses(
     uses.collect()
 }
 
-/// Describes the use `name` if the replicas have different principals for it, or if one of them has none.
+/// Describes the use `name` if the replicas have different principals for it, or if one of them has
+/// none.
 fn difference(name: &str, all: &BTreeMap<ReplicaId, Principals>) -> Option<String> {
     let known = Vec::from_iter(
         all.iter()

@@ -1,8 +1,9 @@
 //! Health checks for background work and for things that can expire.
 //!
-//! Each check is a series of the metric `evermint_check_status`, a finding of `evermint doctor`, and a row in `docs/guides/alerts.md`. A
-//! *finding* is the text that describes a problem; a check without one has passed. Checks that need the disk or a history use the samples
-//! that `Monitor::run` collects. The others are computed when they are requested.
+//! Each check is a series of the metric `evermint_check_status`, a finding of `evermint doctor`,
+//! and a row in `docs/guides/alerts.md`. A *finding* is the text that describes a problem; a check
+//! without one has passed. Checks that need the disk or a history use the samples that
+//! `Monitor::run` collects. The others are computed when they are requested.
 
 mod certificates;
 mod identities;
@@ -29,7 +30,8 @@ const SAMPLE_EVERY: Duration = Duration::from_secs(2);
 /// Samples of the API's counters that are kept: five minutes.
 const SAMPLES_KEPT: usize = 150;
 
-/// Minimum number of failed calls in that time for a warning. Fewer can result from a normal election or restart.
+/// Minimum number of failed calls in that time for a warning. Fewer can result from a normal
+/// election or restart.
 const FAILURES_MIN: f64 = 10.0;
 
 /// The share of all calls that may fail without a warning.
@@ -41,7 +43,8 @@ const SPARE_BYTES: u64 = 128 << 20;
 /// How much later than planned a backup may be.
 const BACKUP_DELAY_MAX: Duration = Duration::from_secs(600);
 
-/// The time within which deleted secrets should be erased: the longest batching delay, plus time for the erasure itself.
+/// The time within which deleted secrets should be erased: the longest batching delay, plus time
+/// for the erasure itself.
 const ERASURE_MAX: Duration = Duration::from_secs(90 * 60);
 
 /// The checks of one replica.

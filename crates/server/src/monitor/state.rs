@@ -18,7 +18,8 @@ use super::warning;
 /// Background work that is this late is stuck.
 const LATE: Duration = Duration::from_secs(300);
 
-/// A narrowed credential without a token is reported once its mint is overdue by this time, because a task is waiting for it.
+/// A narrowed credential without a token is reported once its mint is overdue by this time, because
+/// a task is waiting for it.
 const MINT_LATE: Duration = Duration::from_secs(2);
 
 /// How long a revocation is reported after it was given up.
@@ -67,7 +68,8 @@ pub(super) fn checks(state: &State, now: UnixMs) -> [ClusterCheck; 8] {
         .credentials
         .values()
         .filter(|c| !c.is_connection() && expires_soon(c, now, state.clock_ahead()));
-    // A client that was created with a lifetime of at most two weeks is meant to expire, and is not reported.
+    // A client that was created with a lifetime of at most two weeks is meant to expire, and is not
+    // reported.
     let clients = state.clients.values().filter(|client| {
         client.is_expired(now + URGENT)
             && !client.is_expired(now)

@@ -1,4 +1,5 @@
-//! Parses the TOML of a settings file. Errors name the place, but quote no line: it may contain a secret.
+//! Parses the TOML of a settings file. Errors name the place, but quote no line: it may contain a
+//! secret.
 
 use anyhow::Result;
 use evermint_process::exit::usage;
@@ -60,7 +61,8 @@ fn check_lengths(section: &str, table: &Table) -> Result<()> {
 fn check_length(name: &str, value: &Value) -> Result<()> {
     match value {
         Value::Table(table) => check_lengths(&format!("{name}."), table),
-        // The arguments and variables of a command may be scripts or certificates; no message shows them.
+        // The arguments and variables of a command may be scripts or certificates; no message shows
+        // them.
         Value::Array(all) if name.contains("command") => all
             .first()
             .map_or(Ok(()), |program| check_length(name, program)),

@@ -1,5 +1,5 @@
-//! Options and settings of earlier releases. They are accepted as flags, in the environment and in the file, and no help
-//! shows them. docs/guides/migration.md lists them for people.
+//! Options and settings of earlier releases. They are accepted as flags, in the environment and in
+//! the file, and no help shows them. docs/guides/migration.md lists them for people.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -160,7 +160,8 @@ impl FormerDev {
 }
 
 impl Former {
-    /// With `init`, a replica starts a cluster without waiting for a number of others, unless a peer is in one.
+    /// With `init`, a replica starts a cluster without waiting for a number of others, unless a
+    /// peer is in one.
     pub(crate) fn expect(&self) -> Option<usize> {
         [self.init, self.single_replica]
             .contains(&Some(true))

@@ -1,9 +1,10 @@
 //! The settings of `evermint serve`: one struct, filled from flags, then the environment, then a
 //! TOML file, then defaults.
 //!
-//! Every setting has one name in three spellings: `api_listen` is `listen` under `[api]` in the file, `--api-listen` as a
-//! flag and `EVERMINT_API_LISTEN` in the environment. Only the file has [`FILE_ONLY`]. `deploy/evermint.toml` repeats
-//! names and defaults for people, and a test compares them.
+//! Every setting has one name in three spellings: `api_listen` is `listen` under `[api]` in the
+//! file, `--api-listen` as a flag and `EVERMINT_API_LISTEN` in the environment. Only the file has
+//! [`FILE_ONLY`]. `deploy/evermint.toml` repeats names and defaults for people, and a test compares
+//! them.
 
 mod console;
 pub mod export_target;
@@ -145,40 +146,43 @@ macro_rules! settings {
 }
 
 settings! {
-    /// Directory with the identity, the store and the journal of this replica. One process at a time.
+    /// Directory with the identity, the store and the journal of this replica. One process at a
+    /// time.
     #[arg(long, value_name = "DIR")]
     value data_dir: PathBuf = "evermint-data".into();
-    /// Peer addresses of all replicas. Use the same list on each one. A replica with an empty data directory joins
-    /// the cluster that it finds there.
+    /// Peer addresses of all replicas. Use the same list on each one. A replica with an empty data
+    /// directory joins the cluster that it finds there.
     #[arg(long, value_delimiter = ',', value_name = "HOST:PORT,…")]
     value peers: Vec<String> = Vec::new();
-    /// Start a new cluster when this number of replicas have found each other and all have an empty data directory.
-    /// The same on all replicas; do not remove it later.
+    /// Start a new cluster when this number of replicas have found each other and all have an empty
+    /// data directory. The same on all replicas; do not remove it later.
     #[arg(long, value_name = "N")]
     maybe bootstrap_expect: usize = None;
-    /// File with the token for joining a cluster (`evermint cluster join-token`). Only for the first start.
+    /// File with the token for joining a cluster (`evermint cluster join-token`). Only for the
+    /// first start.
     #[arg(long, value_name = "FILE")]
     maybe join_token_file: PathBuf = None;
     /// File with the admin token, which allows everything.
     #[arg(long, value_name = "FILE")]
     maybe admin_token_file: PathBuf = None;
-    /// Allow loopback listeners without TLS or authentication, for tests on a machine that nobody else uses. An admin
-    /// token that you configure is still required. Replicas with peer certificates or a join token file still use TLS
-    /// with each other.
+    /// Allow loopback listeners without TLS or authentication, for tests on a machine that nobody
+    /// else uses. An admin token that you configure is still required. Replicas with peer
+    /// certificates or a join token file still use TLS with each other.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     value insecure_loopback: bool = false;
-    /// Like --insecure-loopback, for any address. Only for tests of this project: release builds refuse it.
+    /// Like --insecure-loopback, for any address. Only for tests of this project: release builds
+    /// refuse it.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     value insecure_network: bool = false;
-    /// How long a replica keeps serving tokens after it loses contact with the leader. During this time, it may serve
-    /// tokens that have been revoked.
+    /// How long a replica keeps serving tokens after it loses contact with the leader. During this
+    /// time, it may serve tokens that have been revoked.
     #[arg(long, value_name = "TIME")]
     value max_staleness: Time = Time::secs(300);
     /// Leave the cluster when the replica is stopped. For a host that will not return.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     value leave: bool = false;
-    /// How long a replica keeps serving after SIGTERM, while /readyz already fails. Load balancers need this time to
-    /// stop sending it requests.
+    /// How long a replica keeps serving after SIGTERM, while /readyz already fails. Load balancers
+    /// need this time to stop sending it requests.
     #[arg(long, value_name = "TIME")]
     value shutdown_delay: Time = Time::secs(0);
 
@@ -195,39 +199,42 @@ settings! {
     #[arg(long, value_name = "FILE", help_heading = "API")]
     maybe api_tls_key: PathBuf = None;
 
-    /// Networks of load balancers that send the PROXY protocol. Limits and the audit trail then use the addresses of
-    /// their clients.
+    /// Networks of load balancers that send the PROXY protocol. Limits and the audit trail then use
+    /// the addresses of their clients.
     #[arg(long, value_delimiter = ',', value_name = "NETWORK,…", help_heading = "API")]
     value api_balancers: Vec<IpNetwork> = Vec::new();
-    /// Networks of reverse proxies that terminate TLS and set X-Forwarded-For. Limits, network rules and the audit
-    /// trail then use the original client's address.
+    /// Networks of reverse proxies that terminate TLS and set X-Forwarded-For. Limits, network
+    /// rules and the audit trail then use the original client's address.
     #[arg(long, value_delimiter = ',', value_name = "NETWORK,…", help_heading = "API")]
     value api_trusted_proxies: Vec<IpNetwork> = Vec::new();
-    /// Authorities of client certificates for operators, in PEM. Needs TLS. Do not use the authority of the replicas.
+    /// Authorities of client certificates for operators, in PEM. Needs TLS. Do not use the
+    /// authority of the replicas.
     #[arg(long, value_name = "FILE", help_heading = "API")]
     maybe api_client_ca: PathBuf = None;
-    /// Roles for names in client certificates: NAME=admin, or NAME=ROLE@WORKSPACE with editor, maintainer or reader,
-    /// and * for all workspaces. Names have a kind, such as cn:alice, ou:ops, dns:ci.example.com or
-    /// uri:spiffe://example.org/ci/*.
+    /// Roles for names in client certificates: NAME=admin, or NAME=ROLE@WORKSPACE with editor,
+    /// maintainer or reader, and * for all workspaces. Names have a kind, such as cn:alice, ou:ops,
+    /// dns:ci.example.com or uri:spiffe://example.org/ci/*.
     #[arg(long, value_delimiter = ',', value_name = "RULE,…", help_heading = "API")]
     value api_client_roles: Vec<RoleRule> = Vec::new();
 
-    /// The https URL at which browsers reach the API of any replica, for the links with which users log in. Only
-    /// /connect/ has to be public. Issuers get the redirect URI URL/connect/callback. Default: api_advertise, if it is
-    /// on loopback.
+    /// The https URL at which browsers reach the API of any replica, for the links with which users
+    /// log in. Only /connect/ has to be public. Issuers get the redirect URI URL/connect/callback.
+    /// Default: api_advertise, if it is on loopback.
     #[arg(long, value_name = "URL", help_heading = "Hosted logins")]
     maybe login_public_url: String = None;
-    /// Addresses to which the hosted logins of operators may return, besides the console and those on loopback.
+    /// Addresses to which the hosted logins of operators may return, besides the console and those
+    /// on loopback.
     #[arg(long, value_delimiter = ',', value_name = "URL,…", help_heading = "Hosted logins")]
     value login_return_to: Vec<String> = Vec::new();
 
-    /// Address of probes (/livez, /readyz, /healthz) and /metrics, in plain text and without a token. They show
-    /// names of providers and issuers, and no secrets. Browsers on the same host find the console here.
+    /// Address of probes (/livez, /readyz, /healthz) and /metrics, in plain text and without a
+    /// token. They show names of providers and issuers, and no secrets. Browsers on the same host
+    /// find the console here.
     #[arg(long, value_name = "IP:PORT", help_heading = "Admin")]
     value admin_listen: SocketAddr = (Ipv4Addr::LOCALHOST, 7445).into();
 
-    /// Address of the console for browsers on other hosts. It always uses TLS, and operators sign in with the admin
-    /// token or an OpenID provider.
+    /// Address of the console for browsers on other hosts. It always uses TLS, and operators sign
+    /// in with the admin token or an OpenID provider.
     #[arg(long, value_name = "IP:PORT", help_heading = "Console")]
     maybe console_listen: SocketAddr = None;
     /// Its certificate chain in PEM. Without it, the console has the certificate of the API.
@@ -237,8 +244,8 @@ settings! {
     #[arg(long, value_name = "FILE", help_heading = "Console")]
     maybe console_tls_key: PathBuf = None;
 
-    /// Issuer URL of the OpenID provider that authenticates operators, exactly as it appears in its tokens. The rules
-    /// for reaching issuers also apply to it.
+    /// Issuer URL of the OpenID provider that authenticates operators, exactly as it appears in its
+    /// tokens. The rules for reaching issuers also apply to it.
     #[arg(long, value_name = "URL", help_heading = "OpenID provider")]
     maybe oidc_issuer: String = None;
     /// Audience of its tokens.
@@ -247,15 +254,15 @@ settings! {
     /// Claim with the roles: a name, or a path such as realm_access.roles.
     #[arg(long, value_name = "CLAIM", help_heading = "OpenID provider")]
     value oidc_roles_claim: String = "roles".to_owned();
-    /// Maps values of that claim to roles: VALUE=admin, or VALUE=ROLE@WORKSPACE with editor, maintainer or reader,
-    /// and * for all workspaces. A trailing * in a value matches any suffix.
+    /// Maps values of that claim to roles: VALUE=admin, or VALUE=ROLE@WORKSPACE with editor,
+    /// maintainer or reader, and * for all workspaces. A trailing * in a value matches any suffix.
     #[arg(long, value_delimiter = ',', value_name = "RULE,…", help_heading = "OpenID provider")]
     value oidc_roles: Vec<RoleRule> = Vec::new();
     /// Claim with the scopes of a token. If it is not set, scopes are not checked.
     #[arg(long, value_name = "CLAIM", help_heading = "OpenID provider")]
     maybe oidc_scopes_claim: String = None;
-    /// OAuth client id for signing in to the console. Register it at the provider with the redirect URI
-    /// http://localhost:7445/login/return.
+    /// OAuth client id for signing in to the console. Register it at the provider with the redirect
+    /// URI http://localhost:7445/login/return.
     #[arg(long, value_name = "ID", help_heading = "OpenID provider")]
     maybe oidc_client_id: String = None;
     /// File with the secret of that client. A public client has none.
@@ -271,7 +278,8 @@ settings! {
     /// Lifetime of certificates that the cluster signs. They are renewed after half of it.
     #[arg(long, value_name = "TIME", help_heading = "Peers")]
     value peer_tls_lifetime: Time = Time::secs(24 * 3_600);
-    /// Authority that signs the certificates of all replicas, in PEM. Changed files are read without a restart.
+    /// Authority that signs the certificates of all replicas, in PEM. Changed files are read
+    /// without a restart.
     #[arg(long, value_name = "FILE", help_heading = "Peers")]
     maybe peer_tls_ca: PathBuf = None;
     /// This replica's certificate chain in PEM, for servers and clients.
@@ -283,20 +291,21 @@ settings! {
     /// A name that all certificates contain, instead of the host of each replica's address.
     #[arg(long, value_name = "NAME", help_heading = "Peers")]
     maybe peer_tls_name: String = None;
-    /// Hosts whose replicas may join with a certificate from files, in addition to --peers. Not needed with
-    /// --peer-tls-name.
+    /// Hosts whose replicas may join with a certificate from files, in addition to --peers. Not
+    /// needed with --peer-tls-name.
     #[arg(long, value_delimiter = ',', value_name = "HOST", help_heading = "Peers")]
     value peer_allow: Vec<String> = Vec::new();
 
-    /// File with the key-encryption key (`evermint keygen --out FILE`). Without a file or a command, the key is read
-    /// from EVERMINT_KEK, in base64 or hex.
+    /// File with the key-encryption key (`evermint keygen --out FILE`). Without a file or a
+    /// command, the key is read from EVERMINT_KEK, in base64 or hex.
     #[arg(long, value_name = "FILE", help_heading = "Key-encryption key")]
     maybe kek_file: PathBuf = None;
-    /// Program and arguments that print the key instead, separated by spaces. It runs once, without a shell.
+    /// Program and arguments that print the key instead, separated by spaces. It runs once, without
+    /// a shell.
     #[arg(long, value_delimiter = ' ', value_name = "PROGRAM ARG…", help_heading = "Key-encryption key")]
     value kek_command: Vec<String> = Vec::new();
-    /// File with the previous key-encryption key, until `evermint keys status` says that it is not needed any more.
-    /// Without a file or a command, it is read from EVERMINT_KEK_FORMER.
+    /// File with the previous key-encryption key, until `evermint keys status` says that it is not
+    /// needed any more. Without a file or a command, it is read from EVERMINT_KEK_FORMER.
     #[arg(long, value_name = "FILE", help_heading = "Key-encryption key")]
     maybe kek_former_file: PathBuf = None;
     /// Program and arguments that print the previous key instead.
@@ -306,20 +315,21 @@ settings! {
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", help_heading = "Key-encryption key")]
     value kek_any_mode: bool = false;
 
-    /// Keep all memory of the process out of swap. Needs a process without a limit for locked memory.
+    /// Keep all memory of the process out of swap. Needs a process without a limit for locked
+    /// memory.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", help_heading = "Memory")]
     value memory_lock: bool = false;
 
-    /// Election timeout. A replica starts an election when the leader has been silent for one to two times this long.
-    /// Heartbeats are sent every fifth of this time, and at most every 100ms.
+    /// Election timeout. A replica starts an election when the leader has been silent for one to
+    /// two times this long. Heartbeats are sent every fifth of this time, and at most every 100ms.
     #[arg(long, value_name = "TIME", help_heading = "Raft")]
     value raft_election: Time = Time::millis(400);
-    /// How long a replica may be unreachable before the leader reassigns its shards. Writes time out after 10/3 of
-    /// this time, or 5s if that is longer.
+    /// How long a replica may be unreachable before the leader reassigns its shards. Writes time
+    /// out after 10/3 of this time, or 5s if that is longer.
     #[arg(long, value_name = "TIME", help_heading = "Raft")]
     value raft_lost_after: Time = Time::secs(3);
-    /// How long a new replica must be healthy before it becomes a voter. A voter that is unreachable for this time
-    /// plus raft_lost_after is replaced by a standby.
+    /// How long a new replica must be healthy before it becomes a voter. A voter that is
+    /// unreachable for this time plus raft_lost_after is replaced by a standby.
     #[arg(long, value_name = "TIME", help_heading = "Raft")]
     value raft_stable_after: Time = Time::secs(10);
 
@@ -345,13 +355,13 @@ settings! {
     /// Write all audit records as JSON lines to a file, unix:PATH or tcp:HOST:PORT.
     #[arg(long, value_name = "TARGET", help_heading = "Audit")]
     maybe audit_export: ExportTarget = None;
-    /// Refuse calls of operators that change something or read live tokens while audit records cannot be written
-    /// there.
+    /// Refuse calls of operators that change something or read live tokens while audit records
+    /// cannot be written there.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", help_heading = "Audit")]
     value audit_required: bool = false;
 
-    /// Networks in which routes may reach a model server over plain HTTP, such as 10.20.0.0/16. Tokens and prompts
-    /// cross these networks unencrypted. Use the same list on all replicas.
+    /// Networks in which routes may reach a model server over plain HTTP, such as 10.20.0.0/16.
+    /// Tokens and prompts cross these networks unencrypted. Use the same list on all replicas.
     #[arg(long, value_delimiter = ',', value_name = "CIDR,…", help_heading = "Routes")]
     value routes_allow_http_networks: Vec<IpNetwork> = Vec::new();
 
@@ -361,23 +371,26 @@ settings! {
     /// Private networks with issuers, such as 10.20.0.0/16.
     #[arg(long, value_delimiter = ',', value_name = "CIDR,…", help_heading = "Issuers")]
     value issuers_allow_networks: Vec<IpNetwork> = Vec::new();
-    /// Allowed token endpoints, in addition to those of built-in and platform profiles: hosts (idp.example.com,
-    /// *.example.com) or URL prefixes. Use the same list on all replicas.
+    /// Allowed token endpoints, in addition to those of built-in and platform profiles: hosts
+    /// (idp.example.com, *.example.com) or URL prefixes. Use the same list on all replicas.
     #[arg(long, value_delimiter = ',', value_name = "PATTERN,…", help_heading = "Issuers")]
     value issuers_allow_endpoints: Vec<EndpointPattern> = Vec::new();
-    /// Send requests for a token endpoint to a URL on loopback. For tests; needs --issuers-allow-loopback.
+    /// Send requests for a token endpoint to a URL on loopback. For tests; needs
+    /// --issuers-allow-loopback.
     #[arg(long, value_delimiter = ',', value_name = "ENDPOINT=URL,…", help_heading = "Issuers")]
     value issuers_endpoint_overrides: Vec<EndpointOverride> = Vec::new();
-    /// Directories from which providers may read token files. A plain DIR is available to editors of the workspace
-    /// `default` and to editors of all workspaces. Write DIR=WORKSPACE for another workspace, or DIR=* for all.
+    /// Directories from which providers may read token files. A plain DIR is available to editors
+    /// of the workspace `default` and to editors of all workspaces. Write DIR=WORKSPACE for another
+    /// workspace, or DIR=* for all.
     #[arg(long, value_delimiter = ',', value_name = "DIR,…", help_heading = "Issuers")]
     value issuers_token_file_dirs: Vec<TokenDirectory> = Vec::new();
-    /// Workspaces whose providers may use the identity that a cloud gives to this host, or * for all. The same on all
-    /// replicas.
+    /// Workspaces whose providers may use the identity that a cloud gives to this host, or * for
+    /// all. The same on all replicas.
     #[arg(long, value_delimiter = ',', value_name = "WORKSPACE,…", help_heading = "Issuers")]
     value issuers_host_identity: Vec<AllowedWorkspace> = Vec::new();
-    /// HTTP proxies on the way to issuers: http://HOST:PORT, DOMAIN=http://HOST:PORT, DOMAIN=direct, or `environment`
-    /// for HTTPS_PROXY and NO_PROXY. The first rule that fits is used.
+    /// HTTP proxies on the way to issuers: http://HOST:PORT, DOMAIN=http://HOST:PORT,
+    /// DOMAIN=direct, or `environment` for HTTPS_PROXY and NO_PROXY. The first rule that fits is
+    /// used.
     #[arg(long, value_delimiter = ',', value_name = "RULE,…", help_heading = "Issuers")]
     value issuers_proxies: Vec<ProxyRule> = Vec::new();
     /// File with the user and the password for these proxies, as USER:PASSWORD.
@@ -386,11 +399,13 @@ settings! {
     /// Certificate authorities in PEM, in addition to the system's.
     #[arg(long, value_delimiter = ',', value_name = "FILE,…", help_heading = "Issuers")]
     value issuers_ca_files: Vec<PathBuf> = Vec::new();
-    /// API server of the Kubernetes cluster in which this replica runs: `https://kubernetes.default.svc`. It gives the keys
-    /// for the cluster's service account tokens.
+    /// API server of the Kubernetes cluster in which this replica runs:
+    /// `https://kubernetes.default.svc`. It gives the keys for the cluster's service account
+    /// tokens.
     #[arg(long, value_name = "URL", help_heading = "Issuers")]
     maybe issuers_kubernetes_api: String = None;
-    /// Directory with `token` and `ca.crt` of this replica's service account. The token goes only to that API server.
+    /// Directory with `token` and `ca.crt` of this replica's service account. The token goes only
+    /// to that API server.
     #[arg(long, value_name = "DIR", help_heading = "Issuers")]
     value issuers_kubernetes_account: PathBuf = "/var/run/secrets/kubernetes.io/serviceaccount".into();
     /// Maximum number of simultaneous mints at one issuer.
@@ -403,18 +418,20 @@ settings! {
     /// Commands for the strategy `exec`, by name.
     #[arg(skip)]
     value exec_commands: BTreeMap<String, CommandLine> = BTreeMap::new();
-    /// Directory with more commands for the strategy `exec`, each in a file NAME.json. Changes need no restart.
+    /// Directory with more commands for the strategy `exec`, each in a file NAME.json. Changes need
+    /// no restart.
     #[arg(long, value_name = "DIR", help_heading = "Issuers")]
     maybe exec_commands_dir: PathBuf = None;
 
-    /// Maximum number of client connections. One IP address may use an eighth of them, or 1024 if that is more.
+    /// Maximum number of client connections. One IP address may use an eighth of them, or 1024 if
+    /// that is more.
     #[arg(long, value_name = "N", help_heading = "Limits")]
     value limit_connections: usize = 8_192;
     /// Maximum average calls per second for one sandbox or operator. Bursts may be twice as large.
     #[arg(long, value_name = "N", help_heading = "Limits")]
     value limit_calls_per_second: u32 = 1_000;
-    /// Maximum number of credentials per workspace. The limit for sandboxes is the same, and the limit for providers
-    /// is a fifth of it.
+    /// Maximum number of credentials per workspace. The limit for sandboxes is the same, and the
+    /// limit for providers is a fifth of it.
     #[arg(long, value_name = "N", help_heading = "Limits")]
     value limit_credentials: usize = 100_000;
     /// Maximum number of user connections per workspace, across all its connectors.

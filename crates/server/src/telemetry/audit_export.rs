@@ -1,8 +1,9 @@
-//! Exports the audit trail: each replica with a target (a file or a socket) writes all records there, as JSON lines in the format of
-//! `evermint audit export`.
+//! Exports the audit trail: each replica with a target (a file or a socket) writes all records
+//! there, as JSON lines in the format of `evermint audit export`.
 //!
-//! The replicated trail is the source. So no record is lost while the target is unavailable, as long as the cluster keeps it. After a
-//! crash, some records are written twice, which a receiver can tell by their numbers.
+//! The replicated trail is the source. So no record is lost while the target is unavailable, as
+//! long as the cluster keeps it. After a crash, some records are written twice, which a receiver
+//! can tell by their numbers.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -63,7 +64,8 @@ impl AuditExport for Exported {
         let mut progress = self.0.clone();
         let failures = progress.borrow().failures;
 
-        // Earlier failures do not count: wait for success, or for an attempt that fails after this call began.
+        // Earlier failures do not count: wait for success, or for an attempt that fails after this
+        // call began.
         let tried = progress.wait_for(|p| p.position >= position || p.failures > failures);
         let tried = tokio::time::timeout(BOUND, tried).await.ok();
         match tried.and_then(Result::ok) {
@@ -97,7 +99,8 @@ impl Exporter {
         let text = std::fs::read_to_string(&written).ok();
         let last: Option<u64> = text.and_then(|text| text.trim().parse().ok());
 
-        // Cap the number at the newest record, so that a damaged file cannot make the export skip future records.
+        // Cap the number at the newest record, so that a damaged file cannot make the export skip
+        // future records.
         let newest = view.state().audit.get_max().map(|(number, _)| *number);
         Self {
             target,
@@ -187,7 +190,8 @@ impl Exporter {
         Ok(has_more)
     }
 
-    /// Writes `text` to the target. With empty text, it only checks that a socket's receiver is there.
+    /// Writes `text` to the target. With empty text, it only checks that a socket's receiver is
+    /// there.
     async fn write(&mut self, text: &[u8]) -> Result<()> {
         if let ExportTarget::File(path) = &self.target {
             if text.is_empty() {

@@ -1,4 +1,5 @@
-//! Wraps the minter and the proposer that the actors use, to record metrics and traces of mints without changing the actors.
+//! Wraps the minter and the proposer that the actors use, to record metrics and traces of mints
+//! without changing the actors.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -23,7 +24,8 @@ evermint_metrics::metrics! {
     pub(crate) struct Metrics {
         /// Mints by this replica. The outcome is `success` or the class of the failure.
         mints: IntCounterVec = "evermint_mints_total", "strategy", "outcome";
-        /// Duration of a mint, by host of the token endpoint. Contains the wait for the limits of the issuer.
+        /// Duration of a mint, by host of the token endpoint. Contains the wait for the limits of
+        /// the issuer.
         mint_duration: HistogramVec = "evermint_mint_duration_seconds", "issuer";
         /// Time from the request for a ticket to the leader's answer.
         ticket_wait: Histogram = "evermint_ticket_wait_seconds";
@@ -48,7 +50,8 @@ impl<T> Metered<T> {
         }
     }
 
-    /// The metric label for an issuer, as in the metric of its circuit breaker. The number of distinct labels is limited.
+    /// The metric label for an issuer, as in the metric of its circuit breaker. The number of
+    /// distinct labels is limited.
     fn issuer(&self, token_url: &str) -> String {
         let url = reqwest::Url::parse(token_url).ok();
         let host = url

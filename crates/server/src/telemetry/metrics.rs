@@ -1,7 +1,8 @@
 //! Renders the Prometheus metrics of a replica and its cluster.
 //!
-//! The gauges of `Snapshot` are computed from the current state at each scrape. They are served together with the counters that the mints,
-//! the gateway and the store keep. The doc comments of the metrics are their help texts.
+//! The gauges of `Snapshot` are computed from the current state at each scrape. They are served
+//! together with the counters that the mints, the gateway and the store keep. The doc comments of
+//! the metrics are their help texts.
 
 use std::collections::BTreeMap;
 
@@ -56,13 +57,15 @@ evermint_metrics::metrics! {
         impaired: IntGaugeVec = "evermint_replica_impaired", "replica", "problem";
         /// Log entries that a replica lacks. Only the leader knows them.
         lag: IntGaugeVec = "evermint_replication_lag_entries", "replica";
-        /// Difference between the clock of a replica and the cluster's time; negative if it is behind.
+        /// Difference between the clock of a replica and the cluster's time; negative if it is
+        /// behind.
         clock_ahead: GaugeVec = "evermint_clock_ahead_seconds", "replica";
         /// Size of the store on disk.
         store_size: IntGauge = "evermint_store_size_bytes";
         /// Free space on the disk of the data directory.
         disk_free: IntGauge = "evermint_disk_free_bytes";
-        /// A check of background work or expiry, as in `evermint doctor`: 0 if it passes, 1 for a warning, 2 for a failure.
+        /// A check of background work or expiry, as in `evermint doctor`: 0 if it passes, 1 for a
+        /// warning, 2 for a failure.
         check_status: IntGaugeVec = "evermint_check_status", "check";
         /// Time until a certificate expires: `api`, `console`, `peer`, `peer-ca` or `client-ca`.
         certificate_remaining: IntGaugeVec = "evermint_certificate_remaining_seconds", "certificate";
@@ -70,17 +73,21 @@ evermint_metrics::metrics! {
         last_backup: IntGauge = "evermint_last_backup_timestamp_seconds";
         /// Events of all webhooks that are not delivered yet.
         webhook_events: IntGauge = "evermint_webhook_events_waiting";
-        /// Time until a static credential, key or grant expires. Reported during its last week, for at most 1,000 providers.
+        /// Time until a static credential, key or grant expires. Reported during its last week, for
+        /// at most 1,000 providers.
         material_remaining: GaugeVec = "evermint_material_remaining_seconds", "workspace", "provider";
         /// Running mints of the cluster.
         tickets: IntGauge = "evermint_tickets";
         /// Credentials with a refresh, by verdict. `in-doubt` are mints with an unknown outcome.
         credentials: IntGaugeVec = "evermint_credentials", "verdict";
-        /// The connections of a connector's users, by status. An idle one is `fresh`, or `pending` after an import.
+        /// The connections of a connector's users, by status. An idle one is `fresh`, or `pending`
+        /// after an import.
         connections: IntGaugeVec = "evermint_connections", "workspace", "connector", "verdict";
-        /// Time until the first token of a provider expires; negative if it has. At most 1,000 providers.
+        /// Time until the first token of a provider expires; negative if it has. At most 1,000
+        /// providers.
         token_remaining: GaugeVec = "evermint_token_remaining_seconds", "workspace", "provider";
-        /// Tokens of a provider that should have been replaced: less than half of the planned time is left.
+        /// Tokens of a provider that should have been replaced: less than half of the planned time
+        /// is left.
         late_tokens: IntGaugeVec = "evermint_late_tokens", "workspace", "provider";
         /// 1 if this replica pauses requests to the issuer, because it does not answer.
         breaker_open: IntGaugeVec = "evermint_issuer_breaker_open", "issuer";
@@ -283,7 +290,8 @@ impl Snapshot {
     }
 }
 
-/// Whether less than half of the time is left that was planned between the replacement of a token and its expiry.
+/// Whether less than half of the time is left that was planned between the replacement of a token
+/// and its expiry.
 fn is_late(credential: &Credential, now: UnixMs) -> bool {
     let (Some(value), Some(refresh)) = (&credential.value, &credential.refresh) else {
         return false;

@@ -1,5 +1,5 @@
-//! Exports one trace for each mint by OTLP. The ticket of the mint is the id of the trace, so each replica adds its
-//! spans without a message to the others.
+//! Exports one trace for each mint by OTLP. The ticket of the mint is the id of the trace, so each
+//! replica adds its spans without a message to the others.
 //!
 //! | span | replica | time |
 //! | --- | --- | --- |
@@ -73,7 +73,8 @@ impl Traces {
 
     /// Ends a step now.
     pub(crate) fn add(&self, step: MintStep, problem: Option<String>) {
-        // The ids of the trace and of its root span come from the ticket, so every replica derives the same ones.
+        // The ids of the trace and of its root span come from the ticket, so every replica derives
+        // the same ones.
         let ticket = step.ticket.0.to_be_bytes();
         let trace = TraceId::from_bytes(ticket);
         let [.., a, b, c, d, e, f, g, h] = ticket;

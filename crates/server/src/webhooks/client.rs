@@ -1,4 +1,5 @@
-//! Posts events to receivers, as specified by [Standard Webhooks](https://www.standardwebhooks.com) 1.0.0.
+//! Posts events to receivers, as specified by [Standard Webhooks](https://www.standardwebhooks.com)
+//! 1.0.0.
 //!
 //! The same address rules as for issuers apply, so that a webhook cannot be used for SSRF.
 
@@ -40,7 +41,8 @@ pub(crate) struct NotDelivered {
     pub(crate) retry_after: Duration,
     /// Whether it responded with `410 Gone`, and wants no more events.
     pub(crate) is_gone: bool,
-    /// Whether the failure may be specific to this event: the receiver got it, and did not report that it is unavailable.
+    /// Whether the failure may be specific to this event: the receiver got it, and did not report
+    /// that it is unavailable.
     pub(crate) is_of_event: bool,
 }
 

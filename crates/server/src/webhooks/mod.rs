@@ -33,7 +33,8 @@ const RETRY_GAP: Duration = Duration::from_millis(100);
 /// How often the leader looks for credentials that expire soon.
 const ENDS_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Deliveries are recorded in the log after this many events, or after [`ROUND_TIME`]. The next leader repeats unrecorded ones.
+/// Deliveries are recorded in the log after this many events, or after [`ROUND_TIME`]. The next
+/// leader repeats unrecorded ones.
 const ROUND_EVENTS_MAX: usize = 100;
 
 /// The time after which a round of deliveries is recorded in the log.
@@ -94,7 +95,8 @@ impl Courier {
         }
     }
 
-    /// Proposes to store events for the credentials that expire soon, if there are any that the webhook has not been told of.
+    /// Proposes to store events for the credentials that expire soon, if there are any that the
+    /// webhook has not been told of.
     async fn announce_ends(&self, id: WebhookId) {
         let (state, now) = (self.view.state(), self.view.now());
         let any = tokio::task::spawn_blocking(move || {
@@ -110,7 +112,8 @@ impl Courier {
         }
     }
 
-    /// Proposes a command and waits until this replica has applied it, so that the next round does not repeat its events.
+    /// Proposes a command and waits until this replica has applied it, so that the next round does
+    /// not repeat its events.
     async fn propose(&self, command: Command) {
         match self.proposer.propose(command).await {
             Ok(answer) => drop(self.view.reached(answer.position, ROUND_TIME).await),
@@ -163,7 +166,8 @@ impl Courier {
         })
     }
 
-    /// Posts a message that is signed with the webhook's key, and with its previous key during the grace period.
+    /// Posts a message that is signed with the webhook's key, and with its previous key during the
+    /// grace period.
     async fn post(
         &self,
         webhook: &Webhook,

@@ -31,7 +31,8 @@ impl AdminTokenFile {
     pub(super) fn open(path: &Path) -> Result<Self> {
         let text = read(path)?;
 
-        // Warn only if everybody can read the file. Kubernetes makes mounted secrets readable by the group.
+        // Warn only if everybody can read the file. Kubernetes makes mounted secrets readable by
+        // the group.
         if std::fs::metadata(path).is_ok_and(|file| file.mode() & 0o004 != 0) {
             tracing::warn!(file = %path.display(), "all users can read the admin token: use `chmod 600`");
         }
@@ -47,8 +48,8 @@ impl AdminTokenFile {
         self.token.clone()
     }
 
-    /// Reads a changed token from the file, until `stop`. The old one stays valid while the file has no valid
-    /// one.
+    /// Reads a changed token from the file, until `stop`. The old one stays valid while the file
+    /// has no valid one.
     pub(super) async fn follow(mut self, stop: CancellationToken) {
         let mut problem = String::new();
         let pause = || stop.run_until_cancelled(tokio::time::sleep(POLL_INTERVAL));

@@ -1,4 +1,5 @@
-//! Gives the minter the key with which the cluster signs assertions as an OpenID issuer, for keyless providers.
+//! Gives the minter the key with which the cluster signs assertions as an OpenID issuer, for
+//! keyless providers.
 
 use std::sync::Arc;
 

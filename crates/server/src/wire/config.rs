@@ -142,7 +142,8 @@ fn timing(settings: &Settings) -> RaftTiming {
         status_interval: heartbeat * 2,
         lost_after,
         stable_after: settings.raft_stable_after.get(),
-        // A write keeps retrying for long enough to outlast the loss of a replica, and two elections.
+        // A write keeps retrying for long enough to outlast the loss of a replica, and two
+        // elections.
         propose: (lost_after * 10 / 3).max(election * 4).max(PROPOSE_MIN),
         ..RaftTiming::default()
     }

@@ -1,11 +1,13 @@
-//! The keys of a replica: its key-encryption keys (KEKs), the data keys in the state, and on the leader the rotation of both.
+//! The keys of a replica: its key-encryption keys (KEKs), the data keys in the state, and on the
+//! leader the rotation of both.
 //!
 //! A KEK encrypts (*wraps*) the data keys, and a data key seals the secrets. After an operator has
 //! given all replicas a new KEK, the leader *rewraps* the data keys. After a new data key was
 //! added, it *reseals* the secrets.
 //!
-//! Each replica that believes itself to be the leader rotates keys. This is safe: a command names the state that it is based on, and has no
-//! effect on a newer one. So a rotation continues after a crash of the leader, and two leaders do no harm.
+//! Each replica that believes itself to be the leader rotates keys. This is safe: a command names
+//! the state that it is based on, and has no effect on a newer one. So a rotation continues after a
+//! crash of the leader, and two leaders do no harm.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -32,7 +34,8 @@ use crate::settings::Settings;
 /// How often the leader checks whether keys have to be rotated.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How often the leader looks for secrets under older data keys after it found none. With many credentials, the search is slow.
+/// How often the leader looks for secrets under older data keys after it found none. With many
+/// credentials, the search is slow.
 const RESEAL_EVERY: Duration = Duration::from_secs(10);
 
 /// Longest runtime of a command that prints a key.
@@ -96,8 +99,8 @@ fn from_file(path: &Path, access: FileAccess) -> Result<Kek> {
     Ok(Kek::from_file(path, access)?)
 }
 
-/// Loads data keys whenever they change, and reports when the first one is loaded. Fails if one cannot be
-/// used: a replica with the wrong KEK must not own credentials that it cannot decrypt.
+/// Loads data keys whenever they change, and reports when the first one is loaded. Fails if one
+/// cannot be used: a replica with the wrong KEK must not own credentials that it cannot decrypt.
 pub(crate) async fn follow_data_keys(
     view: Arc<dyn StateView>,
     keyring: Arc<Keyring>,
@@ -154,7 +157,8 @@ pub(crate) struct KeyRotator {
     pub(crate) view: Arc<dyn StateView>,
     pub(crate) keyring: Arc<Keyring>,
     pub(crate) raft: watch::Receiver<RaftStatus>,
-    /// The last check that found no secret under an older data key: the newest data key then, and its time.
+    /// The last check that found no secret under an older data key: the newest data key then, and
+    /// its time.
     pub(crate) resealed: Option<(DataKeyId, Instant)>,
 }
 
@@ -264,8 +268,8 @@ impl KeyRotator {
     }
 }
 
-/// Whether every member has reported that it prefers `kek` for all data keys. One without a report may
-/// restart without that key.
+/// Whether every member has reported that it prefers `kek` for all data keys. One without a report
+/// may restart without that key.
 fn all_prefer(state: &State, peers: &BTreeMap<ReplicaId, MemberStatus>, kek: &str) -> bool {
     state.replicas.keys().all(|id| {
         let first = peers.get(id).and_then(|peer| peer.keks.first());

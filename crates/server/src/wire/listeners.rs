@@ -24,8 +24,8 @@ pub(super) async fn api(settings: &Settings) -> Result<TcpListener> {
         .map_err(|error| busy("clients", settings.api_listen, &error))
 }
 
-/// Listens for probes. Replicas that share a host and choose only their API and peer ports all have the default address
-/// here, so the later ones take a free port.
+/// Listens for probes. Replicas that share a host and choose only their API and peer ports all have
+/// the default address here, so the later ones take a free port.
 async fn admin_listener(settings: &Settings) -> Result<TcpListener> {
     let (address, defaults) = (settings.admin_listen, Settings::default());
     let may_move = address == defaults.admin_listen && settings.api_listen != defaults.api_listen;

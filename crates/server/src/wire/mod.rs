@@ -71,8 +71,8 @@ impl RunningReplica {
         Box::pin(Self::start_on(settings, HostVariables::from_process())).await
     }
 
-    /// Like [`start`](Self::start), but finds the cloud's metadata service through `host` instead of the variables of
-    /// this process.
+    /// Like [`start`](Self::start), but finds the cloud's metadata service through `host` instead
+    /// of the variables of this process.
     pub async fn start_on(settings: Settings, host: HostVariables) -> Result<Self> {
         settings.check()?;
 
@@ -139,7 +139,8 @@ impl RunningReplica {
         })
     }
 
-    /// Waits until a part of the replica has failed permanently, and returns the error. Cancel safe.
+    /// Waits until a part of the replica has failed permanently, and returns the error. Cancel
+    /// safe.
     pub async fn failed(&mut self) -> anyhow::Error {
         self.parts.failed().await
     }
@@ -149,16 +150,17 @@ impl RunningReplica {
         self.raft.borrow().clone()
     }
 
-    /// Reports that the replica is not ready, while it continues to serve. Load balancers then stop sending it new
-    /// connections.
+    /// Reports that the replica is not ready, while it continues to serve. Load balancers then stop
+    /// sending it new connections.
     pub fn announce_stop(&self) {
         self.probes.announce_stop();
     }
 
     /// Stops gracefully, and returns whether all running mints have finished.
     ///
-    /// It refuses new calls, assigns its shards to others, waits for running mints within the grace period, and then stops Raft. If the
-    /// settings say so, it leaves the cluster before that last step.
+    /// It refuses new calls, assigns its shards to others, waits for running mints within the grace
+    /// period, and then stops Raft. If the settings say so, it leaves the cluster before that last
+    /// step.
     pub async fn shutdown(mut self) -> bool {
         self.parts.stop.cancel();
         self.node.drain().await;
@@ -178,8 +180,8 @@ impl RunningReplica {
         drained
     }
 
-    /// Stops like a crash, as far as possible in the same process: running work is interrupted, and no other
-    /// replica is informed.
+    /// Stops like a crash, as far as possible in the same process: running work is interrupted, and
+    /// no other replica is informed.
     pub async fn kill(mut self) {
         self.parts.kill.cancel();
         self.parts.stop.cancel();

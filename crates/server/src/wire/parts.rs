@@ -1,5 +1,5 @@
-//! Supervises the *parts* of a replica: its long-running tasks, such as the API and the actors. If one ends unexpectedly, the whole replica
-//! stops.
+//! Supervises the *parts* of a replica: its long-running tasks, such as the API and the actors. If
+//! one ends unexpectedly, the whole replica stops.
 
 use anyhow::{Result, anyhow};
 use futures::FutureExt as _;

@@ -1,6 +1,7 @@
 //! Adapters that implement the gateway's traits with the minter, the actors and the node.
 //!
-//! The gateway depends on none of those crates, so it declares what it needs as traits, and this module connects them.
+//! The gateway depends on none of those crates, so it declares what it needs as traits, and this
+//! module connects them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -71,8 +72,9 @@ impl RefreshPolicy for Policy {
     }
 }
 
-/// Makes the gateway's outgoing HTTP requests, under the minter's rules for destinations. Its fields are the general client, the API of the
-/// replica's own Kubernetes cluster, and the client for webhooks.
+/// Makes the gateway's outgoing HTTP requests, under the minter's rules for destinations. Its
+/// fields are the general client, the API of the replica's own Kubernetes cluster, and the client
+/// for webhooks.
 pub(super) struct MinterWeb(
     pub(super) Arc<evermint_minter::WebClient>,
     pub(super) Option<evermint_minter::KubernetesApi>,

@@ -1,4 +1,5 @@
-//! Turns the errors of a starting replica into messages that tell the operator what to do, with the names of flags and settings.
+//! Turns the errors of a starting replica into messages that tell the operator what to do, with the
+//! names of flags and settings.
 
 use evermint_process::exit::{advised, usage};
 
@@ -44,7 +45,8 @@ pub(crate) fn explain(error: evermint_replica::Error, settings: &Settings) -> an
     advised(error.to_string(), advice)
 }
 
-/// The error for an empty data directory and no peers. The usual cause is a start from another working directory.
+/// The error for an empty data directory and no peers. The usual cause is a start from another
+/// working directory.
 pub(super) fn no_cluster(settings: &Settings) -> anyhow::Error {
     let dir = std::path::absolute(&settings.data_dir).unwrap_or_else(|_| settings.data_dir.clone());
     usage(format!(

@@ -1,4 +1,5 @@
-//! Starts everything that runs on top of the Raft node: the key tasks, the actors that mint, background work and the API.
+//! Starts everything that runs on top of the Raft node: the key tasks, the actors that mint,
+//! background work and the API.
 //!
 //! Each of them is spawned as a part of the replica (see `parts`).
 
@@ -36,11 +37,13 @@ use crate::telemetry::traces::Traces;
 use crate::webhooks::Courier;
 use crate::webhooks::WebhookClient;
 
-/// Longest wait for running mints when a replica stops. The unit and the chart in `deploy` wait longer.
+/// Longest wait for running mints when a replica stops. The unit and the chart in `deploy` wait
+/// longer.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(30);
 
-/// Runs the API on its own threads, so that reads do not queue behind thousands of actors or a write to sled. It is
-/// never stopped: connections to other replicas that a call has opened are still needed during the shutdown.
+/// Runs the API on its own threads, so that reads do not queue behind thousands of actors or a
+/// write to sled. It is never stopped: connections to other replicas that a call has opened are
+/// still needed during the shutdown.
 static API_RUNTIME: LazyLock<std::io::Result<Runtime>> = LazyLock::new(|| {
     let mut builder = runtime::Builder::new_multi_thread();
     builder.thread_name("evermint-api").enable_all().build()
@@ -113,7 +116,8 @@ impl Services<'_> {
         Arc::new(self.node.clone())
     }
 
-    /// Starts the tasks that load and rotate data keys. The returned value is true once a data key is loaded.
+    /// Starts the tasks that load and rotate data keys. The returned value is true once a data key
+    /// is loaded.
     fn keys(&self, parts: &mut Parts) -> watch::Receiver<bool> {
         let (loaded, has_key) = watch::channel(self.keyring.active().is_some());
         let keys = keys::follow_data_keys(
@@ -175,7 +179,8 @@ impl Services<'_> {
         parts.until_stop("the scheduled backups", schedule.run(parts.stop.clone()));
     }
 
-    /// Starts the delivery of webhooks and the export of audit records. Returns the progress of the export, if one is configured.
+    /// Starts the delivery of webhooks and the export of audit records. Returns the progress of the
+    /// export, if one is configured.
     fn background(&self, parts: &mut Parts) -> Option<Exported> {
         let courier = Courier {
             proposer: self.port(),
@@ -264,7 +269,8 @@ impl Services<'_> {
     }
 }
 
-/// The agent's own code decides the variables, so that the API and `evermint agent env` cannot differ.
+/// The agent's own code decides the variables, so that the API and `evermint agent env` cannot
+/// differ.
 fn program_environment(program: ProgramSetting<'_>) -> BTreeMap<String, String> {
     let agent = RemoteAgent {
         url: program.url,
@@ -294,8 +300,8 @@ fn serve_api(
     Ok(())
 }
 
-/// Runs the actors from the arrival of the first data key until the replica stops. Returns whether all
-/// running mints ended.
+/// Runs the actors from the arrival of the first data key until the replica stops. Returns whether
+/// all running mints ended.
 async fn run_actors(
     config: evermint_actors::Config,
     mut ready: watch::Receiver<bool>,

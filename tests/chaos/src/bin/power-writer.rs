@@ -1,8 +1,9 @@
 //! Writes to a real store and prints what was acknowledged, or prints what a store contains.
 //!
-//! `power-writer write durable|flush-only|large DIR` writes until it is killed, and prints `ENTRIES TERM COMMANDS` for each
-//! acknowledged step. With `large`, the store has hundreds of megabytes, and each phase is named when it begins.
-//! `power-writer check DIR` prints the same for the existing store, or `damaged: …`.
+//! `power-writer write durable|flush-only|large DIR` writes until it is killed, and prints
+//! `ENTRIES TERM COMMANDS` for each acknowledged step. With `large`, the store has hundreds of
+//! megabytes, and each phase is named when it begins. `power-writer check DIR` prints the same for
+//! the existing store, or `damaged: …`.
 
 use std::io::Write as _;
 use std::path::Path;
@@ -36,8 +37,8 @@ async fn main() -> anyhow::Result<()> {
     }
 }
 
-/// Writes entries of many sizes, alone and in groups; votes, truncations, created and installed snapshots,
-/// and purges.
+/// Writes entries of many sizes, alone and in groups; votes, truncations, created and installed
+/// snapshots, and purges.
 async fn write(dir: &Path) -> anyhow::Result<()> {
     let mut store = BareStore::open(dir).await?;
     for step in 0_u64.. {
@@ -63,7 +64,8 @@ async fn write(dir: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Repeats heavy writes, a checkpoint, a purge and the installation of a snapshot, with a state of 100 MB.
+/// Repeats heavy writes, a checkpoint, a purge and the installation of a snapshot, with a state of
+/// 100 MB.
 async fn write_large(dir: &Path) -> anyhow::Result<()> {
     const BYTES: usize = 60_000;
     let mut store = BareStore::open(dir).await?;

@@ -1,4 +1,5 @@
-//! Checks guarantee G10: the cluster's audit trail explains every token request that an issuer has seen.
+//! Checks guarantee G10: the cluster's audit trail explains every token request that an issuer has
+//! seen.
 //!
 //! A replica needs a ticket for each mint, and the trail records how each ticket ended. For each
 //! credential, the counts have to agree: each ticket allows one request, each committed token comes
@@ -14,8 +15,8 @@ pub(super) fn check(seen: &Seen<'_>) -> Vec<Violation> {
     if !seen.trail_is_complete {
         return Vec::new();
     }
-    // For each credential: one of its OAuth clients, the number of requests, and the number of successful ones. Several clients may
-    // be used for one credential, one after the other.
+    // For each credential: one of its OAuth clients, the number of requests, and the number of
+    // successful ones. Several clients may be used for one credential, one after the other.
     let mut by_credential: BTreeMap<(&str, &str), (&str, usize, usize)> = BTreeMap::new();
     for ((_, client), requests) in &seen.requests {
         if let Some(credential) = seen.credential_of(client) {
@@ -27,7 +28,8 @@ pub(super) fn check(seen: &Seen<'_>) -> Vec<Violation> {
     let mut violations = Vec::new();
     for ((provider, key), (client, sent, minted)) in by_credential {
         let mints = seen.mints_of(client);
-        // A deletion ends an open ticket without a record. Audit records have no names of deleted providers.
+        // A deletion ends an open ticket without a record. Audit records have no names of deleted
+        // providers.
         if mints.is_empty() || mints.iter().any(|mint| mint.provider.is_empty()) {
             continue;
         }

@@ -1,5 +1,5 @@
-//! Checks guarantee G8: a sandbox's read of its tokens does not fail while a majority of the replicas is up and unaffected by
-//! faults.
+//! Checks guarantee G8: a sandbox's read of its tokens does not fail while a majority of the
+//! replicas is up and unaffected by faults.
 
 use super::Violation;
 use super::seen::{Seen, ms};

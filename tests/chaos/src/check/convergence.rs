@@ -1,5 +1,5 @@
-//! Checks guarantee G15: replicas at the same log position have the same state, byte for byte, and at the end of the run all
-//! replicas are at the same position.
+//! Checks guarantee G15: replicas at the same log position have the same state, byte for byte, and
+//! at the end of the run all replicas are at the same position.
 
 use std::collections::BTreeMap;
 

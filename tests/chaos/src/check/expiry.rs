@@ -1,11 +1,13 @@
-//! Checks guarantee G7: a sandbox is not served a token that has expired, or whose provider was deleted or detached from it.
+//! Checks guarantee G7: a sandbox is not served a token that has expired, or whose provider was
+//! deleted or detached from it.
 //!
-//! Expiry is judged by the harness's clock, against both the issuer's records and the expiry that the replica reported. Replicas
-//! use the cluster's own clock, which may be wrong during a clock fault and for [`CLOCK_RECOVERY`] after it, so those times are
-//! exempt.
+//! Expiry is judged by the harness's clock, against both the issuer's records and the expiry that
+//! the replica reported. Replicas use the cluster's own clock, which may be wrong during a clock
+//! fault and for [`CLOCK_RECOVERY`] after it, so those times are exempt.
 //!
-//! A replica may lag behind the leader, by the *staleness* that it reports. So a deletion has to be visible in a read only if it
-//! was acknowledged before the time of the request minus that staleness.
+//! A replica may lag behind the leader, by the *staleness* that it reports. So a deletion has to be
+//! visible in a read only if it was acknowledged before the time of the request minus that
+//! staleness.
 
 use std::collections::BTreeMap;
 
@@ -13,8 +15,8 @@ use super::Violation;
 use super::seen::{Seen, ms};
 use crate::history::{Call, Event, Nanos};
 
-/// How long after its expiry a value may still be served: time for the response, and clocks with a precision
-/// of a millisecond.
+/// How long after its expiry a value may still be served: time for the response, and clocks with a
+/// precision of a millisecond.
 const LATE_MAX: Nanos = ms(1_000);
 
 /// How long the cluster clock may still be wrong after a wall clock was corrected.
@@ -105,8 +107,8 @@ fn clocks_are_moved(seen: &Seen<'_>, at: Nanos) -> bool {
     seen.has_clock_fault(at.saturating_sub(CLOCK_RECOVERY), at)
 }
 
-/// Returns when a provider was certainly deleted (for all sandboxes) or detached (from one), if it never came
-/// back.
+/// Returns when a provider was certainly deleted (for all sandboxes) or detached (from one), if it
+/// never came back.
 fn taken_away<'a>(seen: &Seen<'a>) -> BTreeMap<(Option<&'a str>, &'a str), Nanos> {
     let mut gone = BTreeMap::new();
     for made in seen.calls.iter().filter(|made| made.may_count()) {

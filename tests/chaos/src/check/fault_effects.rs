@@ -1,4 +1,5 @@
-//! Checks that every injected fault took effect. Otherwise a run could pass without having tested anything.
+//! Checks that every injected fault took effect. Otherwise a run could pass without having tested
+//! anything.
 
 use std::collections::BTreeSet;
 

@@ -1,9 +1,10 @@
-//! Checks guarantee G5: the cluster loses an OAuth grant only if the response with its newest refresh token was lost, and it
-//! reports that.
+//! Checks guarantee G5: the cluster loses an OAuth grant only if the response with its newest
+//! refresh token was lost, and it reports that.
 //!
-//! Such a token request is a *mint in doubt*. At the end of a run, each credential either works and has a grant that is alive at
-//! the issuer, or needs a new authorization. In the second case, its status has to name the lost mint, and the audit trail has to
-//! contain a mint in doubt. Grants that the harness has revoked itself are exempt.
+//! Such a token request is a *mint in doubt*. At the end of a run, each credential either works and
+//! has a grant that is alive at the issuer, or needs a new authorization. In the second case, its
+//! status has to name the lost mint, and the audit trail has to contain a mint in doubt. Grants
+//! that the harness has revoked itself are exempt.
 
 use std::collections::BTreeMap;
 
@@ -73,7 +74,8 @@ pub(super) fn check(seen: &Seen<'_>) -> Vec<Violation> {
     violations
 }
 
-/// Finds OAuth clients whose grant had to be replaced during the run more often than mints in doubt and revocations explain.
+/// Finds OAuth clients whose grant had to be replaced during the run more often than mints in doubt
+/// and revocations explain.
 fn replaced(seen: &Seen<'_>) -> Vec<Violation> {
     let mut by_client: BTreeMap<&str, Vec<&OperatorCall<'_>>> = BTreeMap::new();
     for made in seen

@@ -1,5 +1,5 @@
-//! Builds short histories by hand, so that the unit tests of each check can show that it accepts a good history and finds a bad
-//! one.
+//! Builds short histories by hand, so that the unit tests of each check can show that it accepts a
+//! good history and finds a bad one.
 //!
 //! `history.rs` describes the events.
 
@@ -57,8 +57,8 @@ impl HistoryBuilder {
         self.note(at, Event::Phase { phase })
     }
 
-    /// Adds a call by an operator of its own. `end` gets the call's number, and returns the time and the event of its outcome, if
-    /// it has one.
+    /// Adds a call by an operator of its own. `end` gets the call's number, and returns the time
+    /// and the event of its outcome, if it has one.
     fn call(self, from: u64, what: Call, end: impl FnOnce(u64) -> Option<(u64, Event)>) -> Self {
         let caller = format!("operator-{}", self.calls + 1);
         self.call_by(caller, from, what, end)
@@ -197,7 +197,8 @@ impl HistoryBuilder {
         self.ok((1, 2), what)
     }
 
-    /// Adds an audited mint: its ticket, when that was granted and settled, the result, and the generation.
+    /// Adds an audited mint: its ticket, when that was granted and settled, the result, and the
+    /// generation.
     pub(super) fn audited(
         mut self,
         provider: &str,
@@ -239,8 +240,8 @@ impl HistoryBuilder {
         self.note(90_000, event)
     }
 
-    /// Adds a read of `reader` at `replica`. `after` is the newest version of the sandbox's tokens that the reader had before, and
-    /// `generation` is the one that it gets.
+    /// Adds a read of `reader` at `replica`. `after` is the newest version of the sandbox's tokens
+    /// that the reader had before, and `generation` is the one that it gets.
     pub(super) fn read(
         mut self,
         reader: &str,

@@ -1,7 +1,9 @@
-//! Checks the part of guarantee G7 about network partitions: a replica without contact to the leader stops serving tokens after
-//! `max_staleness`, because it would not learn of their revocation.
+//! Checks the part of guarantee G7 about network partitions: a replica without contact to the
+//! leader stops serving tokens after `max_staleness`, because it would not learn of their
+//! revocation.
 //!
-//! This is checked by the staleness that the replica reports, and by the harness's clock for a fault that names only this replica.
+//! This is checked by the staleness that the replica reports, and by the harness's clock for a
+//! fault that names only this replica.
 
 use super::Violation;
 use super::seen::{Seen, ms};

@@ -1,9 +1,10 @@
-//! Checks guarantee G4: reads and writes of the configuration are linearizable ([Herlihy and Wing]), by the algorithm of Wing, Gong
-//! and Lowe. The workload uses one setting of a provider as a *register*, and writes unique numbers to it.
+//! Checks guarantee G4: reads and writes of the configuration are linearizable ([Herlihy and
+//! Wing]), by the algorithm of Wing, Gong and Lowe. The workload uses one setting of a provider as
+//! a *register*, and writes unique numbers to it.
 //!
-//! A write with an unknown outcome stays open until the end of the history: it may take effect at any time
-//! after its start. Of each register, only the first [`CALLS_MAX`] calls are checked, since the search may
-//! take exponential time.
+//! A write with an unknown outcome stays open until the end of the history: it may take effect at
+//! any time after its start. Of each register, only the first [`CALLS_MAX`] calls are checked,
+//! since the search may take exponential time.
 //!
 //! [Herlihy and Wing]: https://doi.org/10.1145/78969.78972
 
@@ -18,8 +19,8 @@ use crate::history::{Answer, Call, Nanos};
 /// Maximum number of checked calls of one register.
 const CALLS_MAX: usize = 500;
 
-/// An operation on a register. A read is `Read(None)` when it is called, and has `Some` result in its response. That result is
-/// itself `None` if the register was never written.
+/// An operation on a register. A read is `Read(None)` when it is called, and has `Some` result in
+/// its response. That result is itself `None` if the register was never written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Op {
     Write(u64),

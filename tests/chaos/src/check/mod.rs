@@ -1,5 +1,5 @@
-//! Checks of the recorded history of a chaos run, one file for each invariant. Each check is a function from the history to its
-//! violations. None of them uses the system under test.
+//! Checks of the recorded history of a chaos run, one file for each invariant. Each check is a
+//! function from the history to its violations. None of them uses the system under test.
 //!
 //! G1, G2 and so on are the guarantees in `docs/guarantees.md`. `history.rs` defines the terms.
 //!
@@ -55,7 +55,8 @@ use crate::history::{Line, Nanos};
 /// A violated invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// The guarantee, such as `G2`; the name of a check without one; or `run` for a run that proves nothing.
+    /// The guarantee, such as `G2`; the name of a check without one; or `run` for a run that proves
+    /// nothing.
     pub promise: &'static str,
     /// When the violation was observed.
     pub at: Nanos,

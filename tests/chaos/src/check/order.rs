@@ -39,7 +39,8 @@ pub(super) fn check(seen: &Seen<'_>) -> Vec<Violation> {
         }
         *newest = (*newest).max(*generation);
         for served in content.map(|c| seen.content(c)).unwrap_or_default() {
-            // The tokens of a user's sandbox are exempt, because their generations start again when the user reconnects.
+            // The tokens of a user's sandbox are exempt, because their generations start again when
+            // the user reconnects.
             if served.token.is_none() || !crate::users::sandbox_user(sandbox).is_empty() {
                 continue;
             }

@@ -1,5 +1,5 @@
-//! Checks that the cluster recovers within a time limit after the last fault: it has a leader, accepts a write, gets a token from
-//! an issuer, and answers every read from then on.
+//! Checks that the cluster recovers within a time limit after the last fault: it has a leader,
+//! accepts a write, gets a token from an issuer, and answers every read from then on.
 
 use super::Violation;
 use super::seen::{Outcome, Request, Seen, ms};

@@ -1,11 +1,13 @@
-//! Checks guarantee G2 against the issuers' own records: token requests for one credential never overlap, and a refresh token that
-//! was replaced is never presented again. At a real issuer, either could revoke the grant.
+//! Checks guarantee G2 against the issuers' own records: token requests for one credential never
+//! overlap, and a refresh token that was replaced is never presented again. At a real issuer,
+//! either could revoke the grant.
 //!
 //! Each request runs under a time-limited ticket. Some cases are allowed:
-//! - A process that is paused cannot close its request when its ticket expires, so the next request may overlap with it.
+//! - A process that is paused cannot close its request when its ticket expires, so the next request
+//!   may overlap with it.
 //! - A refresh token may be presented again if its last mint ended in doubt.
-//! - It may also be presented again if the issuer turned the request away without reading it (busy or down), and once for each mint
-//!   that an operator requests after the issuer refused the token.
+//! - It may also be presented again if the issuer turned the request away without reading it (busy
+//!   or down), and once for each mint that an operator requests after the issuer refused the token.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -46,7 +48,8 @@ fn overlaps(seen: &Seen<'_>, client: &str, requests: &[Request<'_>]) -> Vec<Viol
     violations
 }
 
-/// Whether the process behind `first` may have been paused, and so unable to close its connection in time.
+/// Whether the process behind `first` may have been paused, and so unable to close its connection
+/// in time.
 fn could_not_hang_up(seen: &Seen<'_>, first: &Request<'_>, second: &Request<'_>) -> bool {
     let deadline = first.arrived + ms(seen.run.ticket_ttl_ms);
     seen.faults.iter().any(|fault| {
@@ -56,8 +59,8 @@ fn could_not_hang_up(seen: &Seen<'_>, first: &Request<'_>, second: &Request<'_>)
     })
 }
 
-/// Finds the requests of one OAuth client that presented a spent refresh token without an excuse. Each mint in doubt in the audit
-/// trail excuses one.
+/// Finds the requests of one OAuth client that presented a spent refresh token without an excuse.
+/// Each mint in doubt in the audit trail excuses one.
 fn repeats(seen: &Seen<'_>, client: &str, requests: &[Request<'_>]) -> Vec<Violation> {
     let mut spent: BTreeSet<&str> = BTreeSet::new();
     // The number of the request that presented each token last.
@@ -65,7 +68,8 @@ fn repeats(seen: &Seen<'_>, client: &str, requests: &[Request<'_>]) -> Vec<Viola
     // When the issuer first refused a token, and how often it was presented since.
     let mut refused: BTreeMap<&str, (Nanos, usize)> = BTreeMap::new();
 
-    // Each request with a spent token, and the index of the request that presented that token before.
+    // Each request with a spent token, and the index of the request that presented that token
+    // before.
     let mut again = Vec::new();
     for (n, request) in requests.iter().enumerate() {
         let Some(token) = request.record.presented.as_deref() else {
@@ -96,8 +100,8 @@ fn repeats(seen: &Seen<'_>, client: &str, requests: &[Request<'_>]) -> Vec<Viola
     }
     let mut doubts = seen.doubts_of(client);
     let unexplained = again.into_iter().filter(|(request, before)| {
-        // Find the mint in doubt that belongs to the earlier request. It must lie between the commits of the requests around that
-        // one.
+        // Find the mint in doubt that belongs to the earlier request. It must lie between the
+        // commits of the requests around that one.
         let generations = |requests: &[Request<'_>]| {
             let known = requests.iter().filter_map(|r| seen.generation_of(r));
             known.collect::<BTreeSet<_>>()
@@ -105,7 +109,8 @@ fn repeats(seen: &Seen<'_>, client: &str, requests: &[Request<'_>]) -> Vec<Viola
         let first = generations(&requests[..*before]).last().copied();
         let end = generations(&requests[*before..]).first().copied();
         let generations = first.unwrap_or(0)..end.unwrap_or(u64::MAX);
-        // The audit trail has times of the cluster's clock, so they are compared only if no clock was wrong so far.
+        // The audit trail has times of the cluster's clock, so they are compared only if no clock
+        // was wrong so far.
         let clocks_agree = !seen.has_clock_fault(0, request.arrived);
         let date = seen.date_ms(requests[*before].arrived);
         let explains = |doubt: &&AuditedMint| {
@@ -129,7 +134,8 @@ fn repeats(seen: &Seen<'_>, client: &str, requests: &[Request<'_>]) -> Vec<Viola
     unexplained.map(said).collect()
 }
 
-/// How often an operator requested a mint of the client's credential between these times, or shortly before.
+/// How often an operator requested a mint of the client's credential between these times, or
+/// shortly before.
 fn rotations(seen: &Seen<'_>, client: &str, from: Nanos, to: Nanos) -> usize {
     let from = from.saturating_sub(ms(2 * seen.run.ticket_ttl_ms));
     let requested = seen.calls.iter().filter(|made| match made.what {

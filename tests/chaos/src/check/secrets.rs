@@ -1,8 +1,9 @@
-//! Checks guarantee G9, that no secret is in plain text on a disk or in a log. Also checks that no replica panics, and that no
-//! process exits without an injected fault. The harness searches the files, and records its findings as `Event::Leak`.
+//! Checks guarantee G9, that no secret is in plain text on a disk or in a log. Also checks that no
+//! replica panics, and that no process exits without an injected fault. The harness searches the
+//! files, and records its findings as `Event::Leak`.
 //!
-//! sled, the embedded database, panics when a disk fails, and the replica handles that as a failed sync. So panics of sled count
-//! only in runs without disk faults.
+//! sled, the embedded database, panics when a disk fails, and the replica handles that as a failed
+//! sync. So panics of sled count only in runs without disk faults.
 
 use super::Violation;
 use super::seen::Seen;

@@ -1,5 +1,5 @@
-//! `Seen`: the history of a chaos run, indexed for the checks. It pairs each call with its outcome and each fault with its end, and
-//! groups token requests and audit records by credential.
+//! `Seen`: the history of a chaos run, indexed for the checks. It pairs each call with its outcome
+//! and each fault with its end, and groups token requests and audit records by credential.
 //!
 //! Mints are taken from the cluster's audit trail. The issuers know a credential only by its OAuth
 //! client, so several methods translate from a client to its credential.
@@ -25,7 +25,8 @@ pub(super) struct Seen<'a> {
     pub(super) trail: BTreeMap<(&'a str, &'a str), Vec<&'a AuditedMint>>,
     /// Whether the audit trail covers the whole run.
     pub(super) trail_is_complete: bool,
-    /// The credentials in each bundle that a sandbox has read, by the number under which it was recorded.
+    /// The credentials in each bundle that a sandbox has read, by the number under which it was
+    /// recorded.
     contents: BTreeMap<u64, &'a [Served]>,
     /// The generations of all tokens that sandboxes have read.
     generations: BTreeMap<&'a str, u64>,
@@ -232,7 +233,8 @@ impl<'a> Seen<'a> {
         self.lines.last().map_or(0, |line| line.at)
     }
 
-    /// Returns the provider and the key of the first credential that was configured with this client.
+    /// Returns the provider and the key of the first credential that was configured with this
+    /// client.
     pub(super) fn credential_of(&self, client: &str) -> Option<(&'a str, &'a str)> {
         let mut found = self.calls.iter().filter_map(|made| match made.what {
             Call::ConfigureRefresh {
@@ -276,14 +278,16 @@ impl<'a> Seen<'a> {
         mints
     }
 
-    /// Whether narrowings or one connection after the other use a client. Each counts its own generations.
+    /// Whether narrowings or one connection after the other use a client. Each counts its own
+    /// generations.
     pub(super) fn has_several_credentials(&self, client: &str) -> bool {
         self.calls.iter().any(|made| {
             matches!(made.what, Call::Narrow { provider: name, .. } | Call::Connect { connector: name, .. } if name == client)
         })
     }
 
-    /// Returns the generation that was committed before a mint of the same credential; 0 for the first one.
+    /// Returns the generation that was committed before a mint of the same credential; 0 for the
+    /// first one.
     pub(super) fn generation_before(&self, mint: &AuditedMint) -> u64 {
         let credential = (mint.provider_id.as_str(), mint.key.as_str());
         let trail = self.trail.get(&credential).into_iter().flatten();

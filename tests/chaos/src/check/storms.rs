@@ -6,7 +6,8 @@ use super::Violation;
 use super::seen::{Seen, ms};
 use crate::history::{Call, Nanos};
 
-/// How often a credential can be due in one token lifetime: tokens are replaced in the second half of it.
+/// How often a credential can be due in one token lifetime: tokens are replaced in the second half
+/// of it.
 const DUE_MAX: usize = 3;
 
 /// Allowed additional mints of a credential for each fault.
@@ -41,7 +42,8 @@ pub(super) fn check(seen: &Seen<'_>) -> Vec<Violation> {
     violations
 }
 
-/// How often an operator requested a mint of the client's credential in this interval or shortly before.
+/// How often an operator requested a mint of the client's credential in this interval or shortly
+/// before.
 fn asked_for(seen: &Seen<'_>, client: &str, begin: Nanos, end: Nanos) -> usize {
     let Some(credential) = seen.credential_of(client) else {
         return 0;

@@ -1,8 +1,9 @@
-//! Checks guarantee G4: at the end of a run, every replica has all writes that were acknowledged to an operator.
+//! Checks guarantee G4: at the end of a run, every replica has all writes that were acknowledged to
+//! an operator.
 //!
-//! Each thing that operators change is treated as a *register* with one value. Its final value has to come from a write that could
-//! have been the last: no acknowledged write began after it was acknowledged. A write with an unknown outcome may always have been
-//! the last.
+//! Each thing that operators change is treated as a *register* with one value. Its final value has
+//! to come from a write that could have been the last: no acknowledged write began after it was
+//! acknowledged. A write with an unknown outcome may always have been the last.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -26,7 +26,8 @@ pub(super) fn check(seen: &Seen<'_>) -> Vec<Violation> {
     broken.collect()
 }
 
-/// Finds tickets that were granted while another one was open, or committed after a newer one was granted.
+/// Finds tickets that were granted while another one was open, or committed after a newer one was
+/// granted.
 fn overlaps(mints: &[&AuditedMint]) -> Vec<String> {
     // For each ticket: when it was granted, first settled and finally settled.
     let mut tickets: BTreeMap<&str, (u64, u64, u64)> = BTreeMap::new();

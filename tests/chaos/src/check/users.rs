@@ -48,7 +48,8 @@ pub(super) fn check(seen: &Seen<'_>) -> Vec<Violation> {
     violations
 }
 
-/// Whether the kind of the newest event, `told`, fits the connection's final status. `verdict` is `None` without a connection.
+/// Whether the kind of the newest event, `told`, fits the connection's final status. `verdict` is
+/// `None` without a connection.
 fn agrees(verdict: Option<&str>, told: Option<&str>) -> bool {
     match verdict {
         None => matches!(told, None | Some("deleted")),
@@ -59,7 +60,8 @@ fn agrees(verdict: Option<&str>, told: Option<&str>) -> bool {
     }
 }
 
-/// Finds grants that work, although an acknowledged disconnect has followed their acknowledged login.
+/// Finds grants that work, although an acknowledged disconnect has followed their acknowledged
+/// login.
 fn unrevoked(seen: &Seen<'_>) -> Vec<Violation> {
     let mut grants = BTreeMap::new();
     let mut violations = Vec::new();

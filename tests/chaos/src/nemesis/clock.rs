@@ -1,10 +1,13 @@
-//! Wall clock faults: a clock that is seconds or hours ahead or behind, or runs too fast or too slow.
+//! Wall clock faults: a clock that is seconds or hours ahead or behind, or runs too fast or too
+//! slow.
 //!
-//! One replica at a time is affected, and is identified by its *place*, its number in the run. libfaketime is preloaded into the
-//! test build of the program, which takes all times from the C library, and reads the offset from a file per place. Monotonic
-//! clocks and the machine's own clock stay right.
+//! One replica at a time is affected, and is identified by its *place*, its number in the run.
+//! libfaketime is preloaded into the test build of the program, which takes all times from the C
+//! library, and reads the offset from a file per place. Monotonic clocks and the machine's own
+//! clock stay right.
 //!
-//! The cluster's clock follows a majority of the replicas, so all guarantees about time have to hold meanwhile.
+//! The cluster's clock follows a majority of the replicas, so all guarantees about time have to
+//! hold meanwhile.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -31,8 +34,8 @@ const NEW_TIME_TIMEOUT: Duration = Duration::from_secs(60);
 /// Precision with which one replica knows another one's clock, in milliseconds.
 const ERROR_MS: u64 = 3_000;
 
-/// Preloads the library in every replica of the test build, with the right time at first. Returns the reason
-/// if that is impossible.
+/// Preloads the library in every replica of the test build, with the right time at first. Returns
+/// the reason if that is impossible.
 ///
 /// # Errors
 /// If a file cannot be written.

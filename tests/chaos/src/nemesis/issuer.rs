@@ -1,5 +1,5 @@
-//! Faults of the OAuth issuers and of the connections to them: unreachable, silent, slow, overloaded, wrong responses, and lost
-//! responses.
+//! Faults of the OAuth issuers and of the connections to them: unreachable, silent, slow,
+//! overloaded, wrong responses, and lost responses.
 //!
 //! Each replica reaches the issuers through proxies of the harness, which can block or delay it.
 //! The *strict* issuer, Evermint's own test issuer, can also be scripted to misbehave. A fault
@@ -206,8 +206,8 @@ fn newest(history: &History, is_such: impl Fn(&Record) -> bool) -> Option<()> {
         .then_some(())
 }
 
-/// The strict issuer processes a request, and its response is lost: the single-use token is spent without a
-/// successor. No client can prevent this loss; the cluster has to report it.
+/// The strict issuer processes a request, and its response is lost: the single-use token is spent
+/// without a successor. No client can prevent this loss; the cluster has to report it.
 struct LoseAnswer {
     /// Whether a part of the response is sent before the connection closes.
     torn: bool,
@@ -268,7 +268,8 @@ impl Nemesis for HoldAnswer {
     }
 }
 
-/// The strict issuer changes a client's secret: minting fails until an operator configures the new one.
+/// The strict issuer changes a client's secret: minting fails until an operator configures the new
+/// one.
 struct ChangeSecret;
 
 #[async_trait::async_trait]
@@ -328,8 +329,8 @@ impl Nemesis for ChangeSecret {
     }
 }
 
-/// Waits until the cluster has tested the newly configured grant, which other faults can make fail. Returns whether it accepted the
-/// grant.
+/// Waits until the cluster has tested the newly configured grant, which other faults can make fail.
+/// Returns whether it accepted the grant.
 async fn is_adopted(world: &World, credential: &Credential) -> bool {
     let ended = async {
         loop {
@@ -343,7 +344,8 @@ async fn is_adopted(world: &World, credential: &Credential) -> bool {
     timeout(EFFECT_TIMEOUT, ended).await.unwrap_or(false)
 }
 
-/// Makes the strict issuer handle the next request of a random credential in `mode`, and triggers that request.
+/// Makes the strict issuer handle the next request of a random credential in `mode`, and triggers
+/// that request.
 async fn one_answer(
     nemesis: &dyn Nemesis,
     world: &Arc<World>,

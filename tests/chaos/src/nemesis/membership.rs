@@ -1,7 +1,8 @@
 //! Membership changes under load: two empty replicas join the cluster, and are removed again.
 //!
-//! They run at the *spare* places, addresses and directories that are otherwise unused. This *nemesis* (fault injector) takes turns
-//! with the process faults, so that no disk is replaced meanwhile.
+//! They run at the *spare* places, addresses and directories that are otherwise unused. This
+//! *nemesis* (fault injector) takes turns with the process faults, so that no disk is replaced
+//! meanwhile.
 
 use std::sync::Arc;
 use std::time::Duration;

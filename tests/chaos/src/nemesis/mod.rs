@@ -1,9 +1,10 @@
-//! Fault injection for the chaos tests. A *nemesis* injects one kind of fault once, proves that it took effect, and repairs the
-//! damage. Each *family* of faults has its own file. `World` is the cluster under test, and a *place* is the address and the
-//! directory of one of its replicas.
+//! Fault injection for the chaos tests. A *nemesis* injects one kind of fault once, proves that it
+//! took effect, and repairs the damage. Each *family* of faults has its own file. `World` is the
+//! cluster under test, and a *place* is the address and the directory of one of its replicas.
 //!
-//! A fault that did not take effect fails the run: [`Missed`]. If the fault is impossible at the moment (no
-//! place is free, no mint is open), the result is [`Injected::No`], and another one is chosen.
+//! A fault that did not take effect fails the run: [`Missed`]. If the fault is impossible at the
+//! moment (no place is free, no mint is open), the result is [`Injected::No`], and another one is
+//! chosen.
 
 pub mod clock;
 pub mod issuer;
@@ -62,8 +63,8 @@ pub trait Nemesis: Send + Sync {
         10
     }
 
-    /// Injects the fault once. All damage is repaired when this returns, also with an error; replicas may
-    /// still be starting.
+    /// Injects the fault once. All damage is repaired when this returns, also with an error;
+    /// replicas may still be starting.
     ///
     /// # Errors
     /// If the fault was injected and did not take effect.

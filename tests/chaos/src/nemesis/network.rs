@@ -1,9 +1,10 @@
-//! Faults of the network between replicas: partitions (complete, one-way, partial, long), delay, packet loss and low bandwidth. The
-//! workload reaches every replica, except one whose cable is pulled.
+//! Faults of the network between replicas: partitions (complete, one-way, partial, long), delay,
+//! packet loss and low bandwidth. The workload reaches every replica, except one whose cable is
+//! pulled.
 //!
-//! Each fault has a *nemesis*, which injects and repairs it. A replica is identified by its *place*, its number in the run, and a
-//! *way* is one direction between two places. Partitions work everywhere, but the other faults need the replicas to run in network
-//! namespaces.
+//! Each fault has a *nemesis*, which injects and repairs it. A replica is identified by its
+//! *place*, its number in the run, and a *way* is one direction between two places. Partitions work
+//! everywhere, but the other faults need the replicas to run in network namespaces.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,13 +20,14 @@ use crate::rng::SeededRng;
 use crate::settings::times;
 use crate::world::World;
 
-/// Duration of a partition. The range covers times both shorter and longer than the cluster's timeouts.
+/// Duration of a partition. The range covers times both shorter and longer than the cluster's
+/// timeouts.
 const PARTITION_DURATION: std::ops::Range<Duration> =
     Duration::from_secs(2)..Duration::from_secs(25);
 /// Duration of faults that affect all replicas.
 const FAULT_DURATION: std::ops::Range<Duration> = Duration::from_secs(5)..Duration::from_secs(20);
-/// How long a fault may take to affect its first packet: heartbeats are sent every 100 ms, and reconnects
-/// wait for a second at most.
+/// How long a fault may take to affect its first packet: heartbeats are sent every 100 ms, and
+/// reconnects wait for a second at most.
 const EFFECT_TIMEOUT: Duration = Duration::from_secs(20);
 /// Bandwidth of a narrow link in kbit/s: sometimes less than the load needs.
 const NARROW_KBIT: u32 = 400;
@@ -67,8 +69,8 @@ enum Shape {
     Leader,
     /// A minority is separated from the majority.
     Halves,
-    /// Packets from the leader to one follower are dropped, or those from the follower; the other direction
-    /// works.
+    /// Packets from the leader to one follower are dropped, or those from the follower; the other
+    /// direction works.
     OneWay,
     /// Two halves are separated, and only one follower reaches both.
     Bridge,
@@ -88,8 +90,8 @@ impl Cut {
     fn ways(&self, world: &World, rng: &mut SeededRng) -> Option<Vec<(Place, Place)>> {
         let mut members: Vec<Place> = world.members().collect();
         rng.shuffle(&mut members);
-        // Followers do not communicate with each other, so the leader has to be on one side of every
-        // partition.
+        // Followers do not communicate with each other, so the leader has to be on one side of
+        // every partition.
         let leader = world.leader()?;
         match self.shape {
             Shape::Leader | Shape::OneWay | Shape::Long => {
@@ -207,8 +209,8 @@ impl Nemesis for Loss {
     }
 }
 
-/// Applies `harm` to the ways, waits until it has affected a packet, keeps it for `length`, and removes it. The fault is recorded
-/// for the `affected` replicas.
+/// Applies `harm` to the ways, waits until it has affected a packet, keeps it for `length`, and
+/// removes it. The fault is recorded for the `affected` replicas.
 async fn harm_ways(
     nemesis: &dyn Nemesis,
     world: &Arc<World>,
@@ -268,8 +270,8 @@ pub(super) async fn wait_for_hits(world: &Arc<World>, rules: &[Rule]) -> Result<
         .await
 }
 
-/// Pulls the cable of a replica: neither clients nor other replicas reach it. The issuer can still be
-/// reached.
+/// Pulls the cable of a replica: neither clients nor other replicas reach it. The issuer can still
+/// be reached.
 struct Cable;
 
 #[async_trait::async_trait]
@@ -286,8 +288,8 @@ impl Nemesis for Cable {
         let Network::Namespaces(net) = &world.net else {
             return Ok(Injected::No);
         };
-        // For the workload, this replica is as unavailable as a killed one. So it is *claimed*, which keeps other faults from
-        // taking it, or too many others, down at the same time.
+        // For the workload, this replica is as unavailable as a killed one. So it is *claimed*,
+        // which keeps other faults from taking it, or too many others, down at the same time.
         let members: Vec<Place> = world.members().collect();
         let Some(claim) = rng.pick(&members).and_then(|place| world.claim(&[place])) else {
             return Ok(Injected::No);

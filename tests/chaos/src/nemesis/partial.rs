@@ -1,9 +1,9 @@
-//! Partial failures that last: a disk that hangs or crawls, connections that fail in one direction, and distance between the
-//! replicas.
+//! Partial failures that last: a disk that hangs or crawls, connections that fail in one direction,
+//! and distance between the replicas.
 //!
-//! The replica still runs, so the cluster has to notice the problem by other means than a missing process. No other fault is
-//! injected at the same time, so a majority is healthy. The *nemesis* (fault injector) measures that majority's progress meanwhile,
-//! for `check/progress.rs`.
+//! The replica still runs, so the cluster has to notice the problem by other means than a missing
+//! process. No other fault is injected at the same time, so a majority is healthy. The *nemesis*
+//! (fault injector) measures that majority's progress meanwhile, for `check/progress.rs`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -161,8 +161,9 @@ impl Partial {
 
     /// The providers whose tokens have expired, by the state of one replica.
     ///
-    /// A token is excused if the response with its successor is stuck on a replica that cannot connect to the leader. `held`
-    /// remembers these tokens, by provider and generation, because the status does not keep showing that.
+    /// A token is excused if the response with its successor is stuck on a replica that cannot
+    /// connect to the leader. `held` remembers these tokens, by provider and generation, because
+    /// the status does not keep showing that.
     async fn expired(
         &self,
         world: &World,
@@ -180,7 +181,8 @@ impl Partial {
             let statuses = answer.map_or_else(|_| Vec::new(), |a| a.into_inner().refreshes);
             let now = evermint_harness::unix_ms();
             for status in statuses {
-                // A replica that cannot connect to the leader keeps the answer of a running mint, as a killed one does.
+                // A replica that cannot connect to the leader keeps the answer of a running mint,
+                // as a killed one does.
                 let token = (credential.provider.clone(), status.generation);
                 if self.kind == Kind::NoneOut && status.lost.is_some() {
                     held.insert(token.clone());
@@ -214,7 +216,8 @@ async fn slowest_write(world: &World, place: Place, began: Instant) -> Duration 
     slowest
 }
 
-/// Applies a disk fault for the length of the run. Returns the evidence that it took effect, as the next two functions do.
+/// Applies a disk fault for the length of the run. Returns the evidence that it took effect, as the
+/// next two functions do.
 async fn harm_disk(world: &World, place: Place, fault: &str) -> Result<String, Error> {
     let script = storage::script(world, place);
     let io = |e: std::io::Error| Error::context(script.display(), e);

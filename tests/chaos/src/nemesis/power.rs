@@ -1,12 +1,13 @@
-//! Power cuts under running replicas, which lose everything that is not on the disk: of one replica, of a majority, or of all at
-//! once.
+//! Power cuts under running replicas, which lose everything that is not on the disk: of one
+//! replica, of a majority, or of all at once.
 //!
 //! Each replica has its own file system on a loop device, so that a cut drops what it has not
 //! synced. Cuts are aimed at writes, at mints, and at *purges*, in which a replica rewrites its
 //! files to erase deleted secrets.
 //!
-//! For each cut, the harness writes unique *lines* as settings of a separate provider, the *ledger*. Every acknowledged line has to
-//! be on every replica afterwards. A replica is identified by its *place*, its number in the run.
+//! For each cut, the harness writes unique *lines* as settings of a separate provider, the
+//! *ledger*. Every acknowledged line has to be on every replica afterwards. A replica is identified
+//! by its *place*, its number in the run.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -58,7 +59,8 @@ pub struct Grid {
 }
 
 impl Grid {
-    /// Mounts a disk for every place and enables disk faults. Has to be called before any replica starts.
+    /// Mounts a disk for every place and enables disk faults. Has to be called before any replica
+    /// starts.
     ///
     /// # Errors
     /// If a requirement is missing: root, a loop device, ext4, python3 or cc.
@@ -81,8 +83,8 @@ impl Grid {
         &self.disks[place]
     }
 
-    /// Cuts the power of the replicas at these places, all at once: cuts off their disks, kills their processes, and mounts the
-    /// disks again.
+    /// Cuts the power of the replicas at these places, all at once: cuts off their disks, kills
+    /// their processes, and mounts the disks again.
     async fn cut(&self, world: &World, places: &[Place]) -> Result<(), Error> {
         for place in places {
             world.places[*place].may_end(true);
@@ -249,7 +251,8 @@ async fn cause_purge(world: &Arc<World>, ledger: &str) -> Result<(), Missed> {
     Ok(())
 }
 
-/// Waits until a replica writes a checkpoint, the first step of a purge. Returns whether it does in time.
+/// Waits until a replica writes a checkpoint, the first step of a purge. Returns whether it does in
+/// time.
 async fn purge_begins(disk: &Disk) -> bool {
     let changed = |name: &str| {
         disk.mount

@@ -1,7 +1,8 @@
 //! Process faults: replicas are killed, paused, restarted in good order, or replaced by empty ones.
 //!
-//! Each fault has a *nemesis*, which injects and repairs it. A replica is identified by its *place*, its number in the run. A
-//! nemesis first *claims* the places that it takes down, so that concurrent faults do not interfere with it.
+//! Each fault has a *nemesis*, which injects and repairs it. A replica is identified by its
+//! *place*, its number in the run. A nemesis first *claims* the places that it takes down, so that
+//! concurrent faults do not interfere with it.
 //!
 //! The most frequent faults kill a replica in the middle of a mint. Its ticket has to be closed or
 //! expire before another replica can take over. The *strict* issuer, Evermint's own test issuer,
@@ -25,8 +26,9 @@ const DOWNTIME: std::ops::Range<Duration> = Duration::ZERO..Duration::from_secs(
 const REJOIN_TIMEOUT: Duration = Duration::from_secs(90);
 /// How long to wait for a requested mint to reach the issuer.
 const IN_FLIGHT: Duration = Duration::from_secs(8);
-/// How long a credential with an interrupted mint may take to be minted again: its ticket has to expire, and a mint with an unknown
-/// outcome may be retried only when the current token is about to expire.
+/// How long a credential with an interrupted mint may take to be minted again: its ticket has to
+/// expire, and a mint with an unknown outcome may be retried only when the current token is about
+/// to expire.
 const MINT_TIMEOUT: Duration = Duration::from_secs(90);
 /// How long the cluster may take to acknowledge a write again.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -295,8 +297,8 @@ impl Nemesis for Replace {
     }
 
     async fn inject(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Injected, Missed> {
-        // A committed refresh token may be on only two disks at first, so wiping one is safe only while all other replicas are
-        // healthy.
+        // A committed refresh token may be on only two disks at first, so wiping one is safe only
+        // while all other replicas are healthy.
         let Some(claim) = world.claim_all(Duration::from_secs(20)).await else {
             return Ok(Injected::No);
         };
@@ -393,8 +395,8 @@ impl Nemesis for KillOwnerInFlight {
     }
 }
 
-/// Kills the replica at `place` during one of its mints, and restarts it. Records how long the cluster took to accept a write
-/// again, and to mint that credential.
+/// Kills the replica at `place` during one of its mints, and restarts it. Records how long the
+/// cluster took to accept a write again, and to mint that credential.
 async fn kill_in_flight(
     nemesis: &dyn Nemesis,
     world: &Arc<World>,
@@ -495,7 +497,8 @@ impl Flight {
         None
     }
 
-    /// Waits until the issuer holds the request. Returns whether it does, and the replica with this Raft id has the ticket.
+    /// Waits until the issuer holds the request. Returns whether it does, and the replica with this
+    /// Raft id has the ticket.
     async fn is_held(&self, world: &Arc<World>, id: u64) -> bool {
         let held = world.strict.handle().held(&self.credential.client);
         let held = timeout(IN_FLIGHT, held).await;
@@ -512,7 +515,8 @@ impl Flight {
     }
 }
 
-/// Repeats an idempotent write at any replica until it is acknowledged. Returns whether that happened in time.
+/// Repeats an idempotent write at any replica until it is acknowledged. Returns whether that
+/// happened in time.
 pub(super) async fn acknowledged_write(world: &Arc<World>, provider: &str) -> bool {
     let written = world
         .until("a write is acknowledged", WRITE_TIMEOUT, || async {
@@ -526,7 +530,8 @@ pub(super) async fn acknowledged_write(world: &Arc<World>, provider: &str) -> bo
     written.is_ok()
 }
 
-/// Waits until the credential has a newer token than `generation`. Returns whether that happened in time.
+/// Waits until the credential has a newer token than `generation`. Returns whether that happened in
+/// time.
 pub(super) async fn minted_after(
     world: &Arc<World>,
     credential: &Credential,

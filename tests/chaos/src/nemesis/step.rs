@@ -173,8 +173,8 @@ impl KillAt {
             },
         };
         let key = target.credential.key.clone();
-        // The leader expires unsettled tickets by its own clock, and assigns the shards of a lost owner to
-        // others.
+        // The leader expires unsettled tickets by its own clock, and assigns the shards of a lost
+        // owner to others.
         let subject = match self.point {
             Point::BeforeExpire | Point::AfterExpire => key.as_str(),
             _ => "",
@@ -247,7 +247,8 @@ impl KillAt {
         arm(world, place, self.point, subject)
     }
 
-    /// Chooses a healthy, idle credential whose owner `will_do`. Half of the time, it prefers one that the leader owns.
+    /// Chooses a healthy, idle credential whose owner `will_do`. Half of the time, it prefers one
+    /// that the leader owns.
     async fn target(
         &self,
         world: &Arc<World>,
@@ -257,8 +258,8 @@ impl KillAt {
         let mut credentials: Vec<&Credential> = world.credentials.iter().collect();
         rng.shuffle(&mut credentials);
         let leader = world.leader();
-        // A kill after the issuer's response loses the grant, unless the issuer accepts a used refresh token again. So mostly
-        // choose a credential where it does.
+        // A kill after the issuer's response loses the grant, unless the issuer accepts a used
+        // refresh token again. So mostly choose a credential where it does.
         let spare_grants = self.point == Point::AfterAnswer && rng.percent(75);
         credentials.sort_by_key(|credential| spare_grants && !credential.replay_safe);
         let wants_leader = rng.percent(50);
@@ -296,8 +297,8 @@ impl KillAt {
     }
 }
 
-/// Makes the replica at `place` kill itself when it reaches `point`. `subject` limits that to the credential with this key, unless
-/// it is empty.
+/// Makes the replica at `place` kill itself when it reaches `point`. `subject` limits that to the
+/// credential with this key, unless it is empty.
 fn arm(world: &World, place: Place, point: Point, subject: &str) -> Result<Armed, Missed> {
     world.places[place].may_end(true);
     Armed::arm(world, place, point, FailpointAction::Kill, subject)
@@ -373,9 +374,9 @@ struct Recovery {
 }
 
 impl Recovery {
-    /// Restarts the replicas and releases `claim`. Drop each [`Armed`] first: the next holder of the claim may arm the same
-    /// failpoint, and a later drop would disarm it. Also records how long the cluster took to accept a write again, and to mint the
-    /// credential.
+    /// Restarts the replicas and releases `claim`. Drop each [`Armed`] first: the next holder of
+    /// the claim may arm the same failpoint, and a later drop would disarm it. Also records how
+    /// long the cluster took to accept a write again, and to mint the credential.
     async fn run(
         self,
         world: &Arc<World>,

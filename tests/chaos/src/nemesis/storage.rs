@@ -1,8 +1,10 @@
-//! Disk faults without a power cut: a disk that is full, read-only, fails to sync, syncs slowly, or returns corrupted or old data.
+//! Disk faults without a power cut: a disk that is full, read-only, fails to sync, syncs slowly, or
+//! returns corrupted or old data.
 //!
-//! Each replica has its own file system, and is identified by its *place*, its number in the run. Faults of syncs come from a
-//! preloaded library, which reads its instructions from a *script* file, and creates a `.hit` file when a sync has met the fault.
-//! The other faults change the file system itself. Each *nemesis* (fault injector) also checks how the replica reacts.
+//! Each replica has its own file system, and is identified by its *place*, its number in the run.
+//! Faults of syncs come from a preloaded library, which reads its instructions from a *script*
+//! file, and creates a `.hit` file when a sync has met the fault. The other faults change the file
+//! system itself. Each *nemesis* (fault injector) also checks how the replica reacts.
 
 use std::io::Write as _;
 use std::os::unix::fs::FileExt as _;
@@ -121,8 +123,8 @@ impl Nemesis for Storage {
         rng.shuffle(&mut places);
         let place = places[0];
         let claim = match damages {
-            // A committed refresh token may be on only two disks at first, so damaging one is safe only while all other replicas
-            // are healthy.
+            // A committed refresh token may be on only two disks at first, so damaging one is safe
+            // only while all other replicas are healthy.
             true => world.claim_all(REPLACEMENT_TIMEOUT).await,
             false => world.claim(&[place]),
         };
@@ -198,7 +200,8 @@ impl Storage {
         well_again(world, place).await
     }
 
-    /// Replaces the disk of the replica by a snapshot from some seconds before. It has to catch up by itself.
+    /// Replaces the disk of the replica by a snapshot from some seconds before. It has to catch up
+    /// by itself.
     async fn set_back(
         &self,
         world: &Arc<World>,
@@ -290,8 +293,8 @@ impl Storage {
         well_again(world, place).await
     }
 
-    /// Corrupts the stored data of a replica: it has to replace its log, or name the record and refuse to start. An empty
-    /// replica then takes its place.
+    /// Corrupts the stored data of a replica: it has to replace its log, or name the record and
+    /// refuse to start. An empty replica then takes its place.
     async fn damaged(
         &self,
         world: &Arc<World>,
@@ -416,8 +419,8 @@ fn data_files(dir: &Path) -> Vec<PathBuf> {
     segments.chain(state).filter(|path| path.exists()).collect()
 }
 
-/// Flips a byte in each of `count` records that contain a provider's name. For some records the file has a
-/// newer version elsewhere.
+/// Flips a byte in each of `count` records that contain a provider's name. For some records the
+/// file has a newer version elsewhere.
 fn flip(file: &Path, rng: &mut SeededRng, count: usize) -> std::io::Result<String> {
     const NEEDLE: &[u8] = b"ledger-";
     let bytes = std::fs::read(file)?;
@@ -482,8 +485,8 @@ async fn others_go_on(world: &Arc<World>) -> Result<(), Missed> {
     }
 }
 
-/// Waits until the replica takes part in the cluster again. Starts it if it has exited, and restarts it if it does not recover by
-/// itself.
+/// Waits until the replica takes part in the cluster again. Starts it if it has exited, and
+/// restarts it if it does not recover by itself.
 async fn well_again(world: &Arc<World>, place: Place) -> Result<(), Missed> {
     let home = &world.places[place];
     let _ = home.reap();

@@ -1,8 +1,8 @@
 //! The network between replicas, and its faults.
 //!
-//! With root and iproute2, each place has a network namespace. A bridge in another namespace connects them,
-//! and the harness has one too. Partitions are dropped packets. Otherwise all replicas share loopback, with a
-//! proxy from [`proxies`] in front of each peer port.
+//! With root and iproute2, each place has a network namespace. A bridge in another namespace
+//! connects them, and the harness has one too. Partitions are dropped packets. Otherwise all
+//! replicas share loopback, with a proxy from [`proxies`] in front of each peer port.
 
 pub mod namespaces;
 pub mod netem;
@@ -27,7 +27,8 @@ pub enum Harm {
     Reset,
     /// This percentage of packets is dropped. Proxies cannot do it, since TCP hides packet loss.
     Lose(u32),
-    /// Connections that the first place opens to the second one fail. Those in the other direction work.
+    /// Connections that the first place opens to the second one fail. Those in the other direction
+    /// work.
     Refuse,
     /// Bytes arrive later. Namespaces use [`netem`] instead.
     Delay(Duration),

@@ -1,5 +1,5 @@
-//! Network namespaces on a bridge: one for the bridge, one for each place, one for the harness. The host's
-//! own network is not changed.
+//! Network namespaces on a bridge: one for the bridge, one for each place, one for the harness. The
+//! host's own network is not changed.
 
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -34,8 +34,9 @@ pub struct Namespaces {
 }
 
 impl Namespaces {
-    /// Creates the namespaces, and moves the calling thread into the one of the harness. Threads and
-    /// processes that it starts later are there too. Has to be called before any other thread starts.
+    /// Creates the namespaces, and moves the calling thread into the one of the harness. Threads
+    /// and processes that it starts later are there too. Has to be called before any other thread
+    /// starts.
     ///
     /// # Errors
     /// If a requirement is missing: root, iproute2, nftables, or kernel support.
@@ -96,8 +97,8 @@ impl Namespaces {
         ip(["-n", &name, "link", "set", "eth0", "up"]).await
     }
 
-    /// Moves the calling thread into the harness's namespace: threads and processes that it starts later are
-    /// there too.
+    /// Moves the calling thread into the harness's namespace: threads and processes that it starts
+    /// later are there too.
     ///
     /// # Errors
     /// If the kernel refuses.
@@ -105,7 +106,8 @@ impl Namespaces {
         enter_thread(&self.path("harness"))
     }
 
-    /// Runs `make` on a thread in the namespace of a place: sockets stay in the namespace that created them.
+    /// Runs `make` on a thread in the namespace of a place: sockets stay in the namespace that
+    /// created them.
     ///
     /// # Errors
     /// If the kernel refuses.
@@ -131,7 +133,8 @@ impl Namespaces {
         (address(place), PEER_PORT).into()
     }
 
-    /// Adds an nftables rule at `to` for the packets that come from `from`. Its counter shows whether it took effect.
+    /// Adds an nftables rule at `to` for the packets that come from `from`. Its counter shows
+    /// whether it took effect.
     pub(super) async fn harm(&self, from: Place, to: Place, harm: Harm) -> Result<Rule, Error> {
         let from_address = address(from).to_string();
         let percent;
@@ -234,7 +237,8 @@ impl Namespaces {
         Ok(number("overlimits ") + number("dropped "))
     }
 
-    /// Sends all packets that a place receives from others through the `netem` queue, or stops that.
+    /// Sends all packets that a place receives from others through the `netem` queue, or stops
+    /// that.
     ///
     /// # Errors
     /// If a command fails.

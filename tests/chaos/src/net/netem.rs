@@ -1,5 +1,6 @@
-//! Delay, jitter, loss and reordering for kernels without netem. The harness's program reads packets from a
-//! netfilter queue in the receiving namespace, and accepts or drops each when its delay is over.
+//! Delay, jitter, loss and reordering for kernels without netem. The harness's program reads
+//! packets from a netfilter queue in the receiving namespace, and accepts or drops each when its
+//! delay is over.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -40,7 +41,8 @@ pub struct Netem {
 }
 
 impl Netem {
-    /// Applies the faults to all packets that a place receives, for this time. Returns the number of packets.
+    /// Applies the faults to all packets that a place receives, for this time. Returns the number
+    /// of packets.
     ///
     /// # Errors
     /// If the queue or its process fails.
@@ -102,8 +104,8 @@ impl Netem {
         .into()
     }
 
-    /// Handles the queue in the namespace of this process; `words` are the arguments from [`Netem::run`].
-    /// Returns the number of packets.
+    /// Handles the queue in the namespace of this process; `words` are the arguments from
+    /// [`Netem::run`]. Returns the number of packets.
     ///
     /// # Errors
     /// If the arguments are invalid, or the kernel provides no queue.

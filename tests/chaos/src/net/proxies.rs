@@ -1,5 +1,5 @@
-//! Loopback with a proxy in front of each peer port, for machines without namespaces. The kernel's tables
-//! tell a proxy which process opened a connection, and so which two places it connects.
+//! Loopback with a proxy in front of each peer port, for machines without namespaces. The kernel's
+//! tables tell a proxy which process opened a connection, and so which two places it connects.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -141,8 +141,8 @@ impl Shared {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the place whose process has the connection from `port` to `proxy`. Connections to different
-    /// destinations can have the same local port.
+    /// Returns the place whose process has the connection from `port` to `proxy`. Connections to
+    /// different destinations can have the same local port.
     fn owner(&self, port: u16, proxy: u16) -> Option<Place> {
         let sockets = fs::read_to_string("/proc/net/tcp").ok()?;
         let ends = [port, proxy].map(|port| format!("0100007F:{port:04X}"));
@@ -165,8 +165,8 @@ impl Shared {
     }
 }
 
-/// Forwards the connections to place `to`. It first finds out which place has opened each one, because the rules depend
-/// on both ends.
+/// Forwards the connections to place `to`. It first finds out which place has opened each one,
+/// because the rules depend on both ends.
 async fn serve(listener: TcpListener, to: Place, port: u16, shared: Arc<Shared>) {
     let mut open = JoinSet::new();
     while let Ok((stream, from)) = listener.accept().await {
@@ -238,7 +238,8 @@ async fn read(
         };
         let Ok(n @ 1..) = read else { return };
 
-        // TCP loses no bytes, so a rule that drops packets is emulated by holding the chunk until the rule is lifted.
+        // TCP loses no bytes, so a rule that drops packets is emulated by holding the chunk until
+        // the rule is lifted.
         let mut due = Instant::now();
         loop {
             let rule = {

@@ -1,5 +1,5 @@
-//! The timeline of a run as one self-contained HTML file: a lane for each replica with its faults and its
-//! times as leader, and one for mints and failed reads.
+//! The timeline of a run as one self-contained HTML file: a lane for each replica with its faults
+//! and its times as leader, and one for mints and failed reads.
 
 use std::fmt::Write as _;
 

@@ -1,5 +1,5 @@
-//! Tests of the checks: each planted defect is found by the check of the guarantee that it violates, in a
-//! short scripted run. The same script without the defect has no violations.
+//! Tests of the checks: each planted defect is found by the check of the guarantee that it
+//! violates, in a short scripted run. The same script without the defect has no violations.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -162,7 +162,8 @@ async fn a_ticket_that_does_not_keep_others_out_is_caught() {
         world.strict.hold_before(&credential.client).await;
         world.rotate(&credential).await;
         world.strict.held(&credential.client, WAIT_TIMEOUT).await;
-        // The replica stops in good order: its shards are assigned to others, and its open mint may finish.
+        // The replica stops in good order: its shards are assigned to others, and its open mint may
+        // finish.
         let stopping = Arc::clone(&world);
         let stopped = tokio::task::spawn_blocking(move || {
             stopping.places[owner].terminate(Duration::from_secs(30))

@@ -1,5 +1,5 @@
-//! Small versions of the campaigns: a kill at every failpoint, and a power cut of each kind, with all checks.
-//! `tests/chaos/README.md` describes the large ones.
+//! Small versions of the campaigns: a kill at every failpoint, and a power cut of each kind, with
+//! all checks. `tests/chaos/README.md` describes the large ones.
 
 use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Stdio};
@@ -9,11 +9,13 @@ use evermint_harness::{evermint_failpoints, say};
 /// Fixed, so that a failure in CI can be repeated.
 const SEED: &str = "20261123";
 
-/// Environment variable that makes a missing requirement of the power cuts a failure instead of a skip.
+/// Environment variable that makes a missing requirement of the power cuts a failure instead of a
+/// skip.
 const REQUIRE_POWER: &str = "EVERMINT_REQUIRE_POWER";
 
 fn campaign(options: &[&str], name: &str, count: &str) {
-    // Run the harness as a separate process: it enters namespaces, and its replicas are killed with it.
+    // Run the harness as a separate process: it enters namespaces, and its replicas are killed with
+    // it.
     let mut chaos = Command::new(env!("CARGO_BIN_EXE_chaos"))
         .args(["0", SEED, "3", "--binary"])
         .arg(evermint_failpoints())

@@ -14,8 +14,8 @@ const SEED: &str = "20261123";
 #[test]
 fn every_promise_holds_in_minutes_of_mixed_faults() {
     let chosen = |name: &str, default: &str| std::env::var(name).unwrap_or(default.to_owned());
-    // Run the harness as a separate process: it enters a network namespace, and its replicas are killed with
-    // it.
+    // Run the harness as a separate process: it enters a network namespace, and its replicas are
+    // killed with it.
     let status = Command::new(env!("CARGO_BIN_EXE_chaos"))
         .arg(chosen("EVERMINT_CHAOS_SECONDS", SECONDS))
         .arg(chosen("EVERMINT_CHAOS_SEED", SEED))

@@ -1,11 +1,11 @@
 //! Power cuts on a real file system: acknowledged writes are there afterwards.
 //!
-//! During writes, an ext4 file system on a loop device is told to lose everything that is not on the disk
-//! (its shutdown ioctl). Then it is mounted again, and the store is opened. The same test with syncs disabled
-//! has to lose entries; otherwise it would prove nothing.
+//! During writes, an ext4 file system on a loop device is told to lose everything that is not on
+//! the disk (its shutdown ioctl). Then it is mounted again, and the store is opened. The same test
+//! with syncs disabled has to lose entries; otherwise it would prove nothing.
 //!
-//! Needs root, a loop device and python3 (for the ioctl, since this project has no unsafe code). Without
-//! them, the test prints a message and passes, unless `EVERMINT_REQUIRE_POWER=1`.
+//! Needs root, a loop device and python3 (for the ioctl, since this project has no unsafe code).
+//! Without them, the test prints a message and passes, unless `EVERMINT_REQUIRE_POWER=1`.
 #![allow(clippy::unwrap_used, clippy::print_stdout, reason = "tests")]
 
 use std::io::{BufRead, BufReader, Write};
@@ -26,7 +26,8 @@ const CUTS_OF_A_STORE: usize = 10;
 const CUTS: usize = 30;
 const FAULTY_CUTS: usize = 6;
 
-/// Python program that calls `EXT4_IOC_SHUTDOWN` with `EXT4_GOING_FLAGS_NOLOGFLUSH` when it receives a line.
+/// Python program that calls `EXT4_IOC_SHUTDOWN` with `EXT4_GOING_FLAGS_NOLOGFLUSH` when it
+/// receives a line.
 const CUT: &str = "import fcntl, os, struct, sys
 fd = os.open(sys.argv[1], os.O_RDONLY)
 print('ready', flush=True)

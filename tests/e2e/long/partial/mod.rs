@@ -1,4 +1,5 @@
-//! Replicas that fail in part, or are far apart: G6, G7 and G14 with the default times of the product.
+//! Replicas that fail in part, or are far apart: G6, G7 and G14 with the default times of the
+//! product.
 
 mod clients;
 mod disks;

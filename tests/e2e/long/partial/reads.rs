@@ -48,7 +48,8 @@ async fn a_replica_that_was_paused_serves_no_older_token_and_no_deleted_client()
     }
 }
 
-/// Changes the token at one replica and reads it at all of `replicas`. Returns the time of the slowest read.
+/// Changes the token at one replica and reads it at all of `replicas`. Returns the time of the
+/// slowest read.
 async fn change_and_read(fixture: &Fixture, replicas: &[usize], login: &Login) -> Duration {
     let mut slowest = Duration::ZERO;
     for (round, first) in replicas.iter().enumerate() {

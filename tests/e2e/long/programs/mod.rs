@@ -1,7 +1,8 @@
-//! Unmodified programs get rotating tokens from three replicas whose leader is killed. No call fails.
+//! Unmodified programs get rotating tokens from three replicas whose leader is killed. No call
+//! fails.
 //!
-//! `install` puts the programs in place. A program that is missing is skipped with a message, or is an error if
-//! `EVERMINT_REQUIRE_PROGRAMS` is set.
+//! `install` puts the programs in place. A program that is missing is skipped with a message, or is
+//! an error if `EVERMINT_REQUIRE_PROGRAMS` is set.
 
 mod written;
 
@@ -22,7 +23,8 @@ use crate::support::{Balancer, Service, Worker, find};
 const LIFETIME: Duration = Duration::from_secs(24);
 /// Time for a step on a busy machine.
 const BOUND: Duration = Duration::from_secs(180);
-/// Providers whose tokens are minted by the test's issuer, and the path at the service where each is used.
+/// Providers whose tokens are minted by the test's issuer, and the path at the service where each
+/// is used.
 const PROVIDERS: [(&str, &str); 6] = [
     ("git", "git"),
     ("docker", "v2"),
@@ -134,8 +136,8 @@ async fn prometheus(
         .replace("target.example.com:443", &service.host())
         .replace("/etc/prometheus/evermint-client-secret", "secret")
         .replace("/etc/prometheus/evermint-ca.pem", "ca.pem");
-    // The interval is also the timeout of a scrape. A token that is new or asked for while the leader is replaced can take
-    // more than a second; by default, Prometheus waits 10 s.
+    // The interval is also the timeout of a scrape. A token that is new or asked for while the
+    // leader is replaced can take more than a second; by default, Prometheus waits 10 s.
     let file = home.write(
         "prometheus.yml",
         &format!(

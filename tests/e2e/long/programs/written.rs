@@ -1,4 +1,5 @@
-//! Each program reads what `evermint credential` has written for it, with awkward tokens, paths and files.
+//! Each program reads what `evermint credential` has written for it, with awkward tokens, paths and
+//! files.
 
 use std::fs;
 use std::sync::{Arc, Mutex};

@@ -87,7 +87,8 @@ async fn one_replica_is_down_and_another_one_comes_back_at_a_new_address() {
     let leader = cluster.leader().await;
     let moved = cluster.others(leader).next().expect("another one");
     cluster.kill(moved);
-    // With a shorter log, the moved replica cannot be elected. So the next leader has to use its new address.
+    // With a shorter log, the moved replica cannot be elected. So the next leader has to use its
+    // new address.
     write(&cluster, "missed").await;
     cluster.kill(leader);
     cluster.move_peers(&[moved], &[moved]);
@@ -125,8 +126,8 @@ async fn all_replicas_restart_at_new_addresses_and_one_has_a_new_disk() {
     let mut cluster = Cluster::start(Options::default()).await;
     write(&cluster, "before").await;
     cluster.kill_all();
-    // The first replica bootstraps a cluster if there is none: with its old settings and a new disk it must
-    // not start a second one.
+    // The first replica bootstraps a cluster if there is none: with its old settings and a new disk
+    // it must not start a second one.
     cluster.wipe(0);
     let all = [0, 1, 2];
     cluster.move_peers(&all, &all);

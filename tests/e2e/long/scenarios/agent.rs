@@ -1,8 +1,9 @@
-//! For two minutes, random replicas are killed, paused and restarted, one at a time. Meanwhile 200 calls a
-//! second go through the agent to an API that refuses any token that has expired, was superseded for longer
-//! than its grace period, or is unknown to the issuer. No call may fail.
+//! For two minutes, random replicas are killed, paused and restarted, one at a time. Meanwhile 200
+//! calls a second go through the agent to an API that refuses any token that has expired, was
+//! superseded for longer than its grace period, or is unknown to the issuer. No call may fail.
 //!
-//! The issuer accepts used refresh tokens again; `tests/support/cluster` tests lost responses of a strict issuer.
+//! The issuer accepts used refresh tokens again; `tests/support/cluster` tests lost responses of a
+//! strict issuer.
 
 use std::net::SocketAddr;
 use std::process::Command;
@@ -102,7 +103,8 @@ async fn no_call_fails_while_replicas_are_killed_paused_and_started_again() {
     );
 }
 
-/// Registers a provider with a refreshed credential, a route to the API, and a sandbox that may use both.
+/// Registers a provider with a refreshed credential, a route to the API, and a sandbox that may use
+/// both.
 async fn register(admin: &Admin, idp: &Idp, api: &Api) -> Refreshing {
     let client = Client::new("agent-run")
         .secret("agent-run-secret")

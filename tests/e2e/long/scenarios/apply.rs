@@ -1,4 +1,5 @@
-//! The same files are applied again and again, while their single-use grants rotate and leaders are killed.
+//! The same files are applied again and again, while their single-use grants rotate and leaders are
+//! killed.
 
 use std::fmt::Write as _;
 use std::process::Stdio;

@@ -1,5 +1,5 @@
-//! A cluster is restored from a backup or recovered from one data directory, also from those of earlier
-//! versions.
+//! A cluster is restored from a backup or recovered from one data directory, also from those of
+//! earlier versions.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -155,8 +155,8 @@ async fn the_files_of_every_released_format_are_read() {
             .arg(dir.path())
             .arg("-xzf")
             .arg(&archive));
-        // The data directory has a log, a snapshot and a store; the journal has the response to the second
-        // mint.
+        // The data directory has a log, a snapshot and a store; the journal has the response to the
+        // second mint.
         let (_process, admin) =
             new_cluster(dir.path(), "recover", &path("data"), &path("kek")).await;
         assert_eq!(credential.minted_after(&admin, 1).await, 2);

@@ -1,4 +1,5 @@
-//! Invalid input to a running cluster: it is refused with the name of the field, and changes nothing.
+//! Invalid input to a running cluster: it is refused with the name of the field, and changes
+//! nothing.
 
 use std::process::{Command, Output};
 

@@ -38,7 +38,8 @@ fn run(cluster: &Cluster, n: usize, line: &str) -> Result<Value, String> {
 async fn start(api: &Api) -> Cluster {
     api.accept(&["the-live-key"]);
     let cluster = Cluster::start(Options {
-        // The console is used without a session, and the renewal of a sandbox's token would be an entry in the log.
+        // The console is used without a session, and the renewal of a sandbox's token would be an
+        // entry in the log.
         login: false,
         ..Options::default()
     })

@@ -1,5 +1,5 @@
-//! All replicas are killed at once during writes. After their restart, every acknowledged write is there, and
-//! their states are equal.
+//! All replicas are killed at once during writes. After their restart, every acknowledged write is
+//! there, and their states are equal.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -63,7 +63,8 @@ async fn acknowledged_writes_survive_a_sigkill_of_all_replicas_at_once() {
     ));
 }
 
-/// Counts up a setting of one provider until the replicas are gone. Returns the last acknowledged value.
+/// Counts up a setting of one provider until the replicas are gone. Returns the last acknowledged
+/// value.
 pub(super) async fn write(
     admin: Admin,
     writer: usize,

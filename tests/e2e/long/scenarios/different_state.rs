@@ -1,4 +1,5 @@
-//! A replica whose state differs from that of the majority stops and says so, also if it leads. The others go on.
+//! A replica whose state differs from that of the majority stops and says so, also if it leads. The
+//! others go on.
 
 use std::time::Duration;
 

@@ -26,8 +26,8 @@ async fn refresh(idp: &Idp, grant: &Grant, timeout: Duration) -> Option<serde_js
 }
 
 async fn serves_what_the_scenarios_need(idp: Idp) {
-    // The issuer records that a held client has disconnected. If the request is dropped then, its token is
-    // unspent.
+    // The issuer records that a held client has disconnected. If the request is dropped then, its
+    // token is unspent.
     let kept = idp.grant("rt-000").await;
     idp.hold_before("rt-000").await;
     let gone = refresh(&idp, &kept, Duration::from_millis(300));
@@ -46,7 +46,8 @@ async fn serves_what_the_scenarios_need(idp: Idp) {
     assert!(minted["refresh_token"].is_string(), "{minted}");
     assert!(idp.family(&kept).await.is_alive());
 
-    // If the response is held, the token is spent: presenting it again is reuse, and revokes the family.
+    // If the response is held, the token is spent: presenting it again is reuse, and revokes the
+    // family.
     let lost = idp.grant("rt-001").await;
     idp.hold_after("rt-001").await;
     let gone = refresh(&idp, &lost, Duration::from_millis(300));

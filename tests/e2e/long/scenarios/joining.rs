@@ -1,5 +1,5 @@
-//! A cluster with certificates that it signs itself: replicas join with tokens, certificates are renewed
-//! during operation, and the leader is killed during a join.
+//! A cluster with certificates that it signs itself: replicas join with tokens, certificates are
+//! renewed during operation, and the leader is killed during a join.
 
 use std::time::{Duration, Instant};
 

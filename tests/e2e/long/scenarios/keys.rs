@@ -1,5 +1,5 @@
-//! The data key and the key-encryption key are replaced while leaders are killed. No secret is lost, no old
-//! value returns, and a replica with a wrong key reports which one it needs.
+//! The data key and the key-encryption key are replaced while leaders are killed. No secret is
+//! lost, no old value returns, and a replica with a wrong key reports which one it needs.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -25,7 +25,8 @@ async fn keys_of_both_kinds_are_replaced_while_leaders_are_killed() {
     let mut cluster = Cluster::start(Options::default()).await;
     let mut values = create(&cluster).await;
 
-    // Rotate the data key. The leader is killed directly after the start, and values change meanwhile.
+    // Rotate the data key. The leader is killed directly after the start, and values change
+    // meanwhile.
     let rotated = rotate(&cluster).await;
     assert_eq!(rotated, 2);
     let leader = cluster.leader().await;
@@ -45,8 +46,8 @@ async fn keys_of_both_kinds_are_replaced_while_leaders_are_killed() {
     assert_eq!(secrets, [0, (PROVIDERS * KEYS) as u64 + 1]);
     assert_eq!(read(&cluster).await, values);
 
-    // Replace the key-encryption key on one replica after the other. The new one is not used before all
-    // replicas have it.
+    // Replace the key-encryption key on one replica after the other. The new one is not used before
+    // all replicas have it.
     let former = cluster.kek();
     let next = keygen(&former.with_file_name("kek-2"));
     for n in 0..cluster.len() {

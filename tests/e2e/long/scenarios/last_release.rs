@@ -1,4 +1,5 @@
-//! A cluster of the last release is upgraded one replica at a time, under reads and single-use mints.
+//! A cluster of the last release is upgraded one replica at a time, under reads and single-use
+//! mints.
 
 use std::path::Path;
 use std::time::Duration;
@@ -88,7 +89,8 @@ async fn upgrade_from(commit: &str) {
     }
     let readers = Sandboxes::start(&admin, readers);
 
-    // The first replica goes back once: the old release reads what the new one has written meanwhile.
+    // The first replica goes back once: the old release reads what the new one has written
+    // meanwhile.
     let (new, old) = (evermint(), old.as_path());
     let mut binaries = [old; 3];
     for (n, binary) in [(0, new), (0, old), (0, new), (1, new), (2, new)] {

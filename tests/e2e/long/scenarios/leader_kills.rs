@@ -1,10 +1,10 @@
-//! The main guarantee, with an independent OpenID provider: the leader is killed repeatedly during mints. No
-//! grant is lost, and no read of a sandbox fails.
+//! The main guarantee, with an independent OpenID provider: the leader is killed repeatedly during
+//! mints. No grant is lost, and no read of a sandbox fails.
 //!
-//! Each kill hits a leader whose request the issuer has received and not yet processed, so that the refresh
-//! token is unspent. Before the kill, every other request is either answered and committed, or held as well.
-//! No client of a strict issuer can prevent the loss of a grant if a response is lost with the process;
-//! `lost_answer.rs` tests that case.
+//! Each kill hits a leader whose request the issuer has received and not yet processed, so that the
+//! refresh token is unspent. Before the kill, every other request is either answered and committed,
+//! or held as well. No client of a strict issuer can prevent the loss of a grant if a response is
+//! lost with the process; `lost_answer.rs` tests that case.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -24,19 +24,20 @@ const KILLS: usize = 5;
 const READERS_EACH_WAY: usize = 8;
 /// Lifetime of the provider's access tokens.
 const ACCESS_TTL: Duration = Duration::from_secs(30);
-/// The time that an interrupted mint needs before its token expires: for an election, the rest of its ticket, the wait for a
-/// mint in doubt, and the retry.
+/// The time that an interrupted mint needs before its token expires: for an election, the rest of
+/// its ticket, the wait for a mint in doubt, and the retry.
 const RECOVERY: Duration = Duration::from_secs(10);
-/// How long before its expiry a token is replaced. Each credential has its own time in this range, so that
-/// some are always about to be due. A kill can interrupt any of these mints, so each leaves time to recover.
+/// How long before its expiry a token is replaced. Each credential has its own time in this range,
+/// so that some are always about to be due. A kill can interrupt any of these mints, so each leaves
+/// time to recover.
 const REFRESH_BEFORE: std::ops::Range<Duration> = RECOVERY..Duration::from_secs(15);
 /// Long enough for everything that the test does while requests are held.
 const TICKET_TTL: Duration = Duration::from_millis(3_500);
 /// Maximum age of the token that is rotated for a kill.
 const AGE_MAX_MS: u64 = ACCESS_TTL.saturating_sub(RECOVERY).as_secs() * 1_000;
 const BOUND: Duration = Duration::from_secs(30);
-/// Requests that were held for longer are dropped, because their tickets may expire before the response
-/// arrives.
+/// Requests that were held for longer are dropped, because their tickets may expire before the
+/// response arrives.
 const HELD_MAX_MS: u64 = 1_500;
 /// How long other mints get to end before a kill.
 const QUIESCE_MAX: Duration = Duration::from_secs(1);
@@ -94,7 +95,8 @@ async fn register(admin: &Admin, idp: &Idp) -> Vec<Refreshing> {
     for credential in &credentials {
         credential.minted_after(admin, 0).await;
     }
-    // The last credential is due first, since its token is replaced the longest time before its expiry.
+    // The last credential is due first, since its token is replaced the longest time before its
+    // expiry.
     credentials[CREDENTIALS - 1].minted_after(admin, 1).await;
     credentials
 }
@@ -125,7 +127,8 @@ async fn kill_leader_in_flight(
     credentials: &[Refreshing],
 ) -> Kill {
     let admin = cluster.admin().clone();
-    // The leader may lose its leadership before it is killed, or other mints may be slow; then try again.
+    // The leader may lose its leadership before it is killed, or other mints may be slow; then try
+    // again.
     let mut tries = 0;
     let (leader, target, generation) = loop {
         tries += 1;
@@ -172,8 +175,9 @@ async fn kill_leader_in_flight(
     }
 }
 
-/// Waits until the issuer holds a request of the leader, and no other mint of it is incomplete. Returns the
-/// credential and its generation; `None` if it is not the owner any more, or if other mints are slow.
+/// Waits until the issuer holds a request of the leader, and no other mint of it is incomplete.
+/// Returns the credential and its generation; `None` if it is not the owner any more, or if other
+/// mints are slow.
 async fn mint_in_flight(
     cluster: &Cluster,
     idp: &Idp,
@@ -191,8 +195,8 @@ async fn mint_in_flight(
     (is_its_own && quiesce(cluster, idp, leader).await).then_some((target, before.generation))
 }
 
-/// Returns the idle credential of replica `owner` with the oldest suitable token. After an interrupted mint,
-/// the refresh token is tried again when the access token is about to expire.
+/// Returns the idle credential of replica `owner` with the oldest suitable token. After an
+/// interrupted mint, the refresh token is tried again when the access token is about to expire.
 async fn due_next(admin: &Admin, credentials: &[Refreshing], owner: u64) -> Refreshing {
     eventually("the leader owns an idle credential", BOUND, async || {
         let statuses = join_all(credentials.iter().map(|c| c.status(admin))).await;
@@ -213,9 +217,9 @@ async fn due_next(admin: &Admin, credentials: &[Refreshing], owner: u64) -> Refr
     .await
 }
 
-/// Holds all new requests before they are processed, and waits until all earlier ones are committed. Every
-/// open ticket then belongs to a held request. Returns `false` if that takes too long: a held request loses its
-/// ticket after a while, and the two would never match again.
+/// Holds all new requests before they are processed, and waits until all earlier ones are
+/// committed. Every open ticket then belongs to a held request. Returns `false` if that takes too
+/// long: a held request loses its ticket after a while, and the two would never match again.
 async fn quiesce(cluster: &Cluster, idp: &Idp, leader: usize) -> bool {
     idp.fault(Fault::everybody(Mode::HoldBefore)).await;
     let started = Instant::now();
@@ -247,8 +251,8 @@ async fn gone(idp: &Idp) -> BTreeSet<u64> {
     gone.map(|r| r.seq).collect()
 }
 
-/// Continues held requests. Drops those whose client has disconnected, or whose ticket may expire before the
-/// response arrives.
+/// Continues held requests. Drops those whose client has disconnected, or whose ticket may expire
+/// before the response arrives.
 async fn release_all(idp: &Idp) {
     for held in idp.holding().await {
         let history = idp.history().await;

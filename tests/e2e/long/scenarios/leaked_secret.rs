@@ -1,4 +1,5 @@
-//! Runs the commands of docs/guides/leaked-secret.md as they are written. A real OAuth server says which tokens are valid.
+//! Runs the commands of docs/guides/leaked-secret.md as they are written. A real OAuth server says
+//! which tokens are valid.
 
 use evermint_harness::{Cluster, Idp, Options, TTL_FOR_EVER, evermint, say};
 use serde_json::{Value, json};

@@ -1,5 +1,5 @@
-//! A mint whose response does not reach the cluster: it is recovered from the journal of its replica, or the
-//! status names it when the grant is lost.
+//! A mint whose response does not reach the cluster: it is recovered from the journal of its
+//! replica, or the status names it when the grant is lost.
 
 use std::time::Duration;
 
@@ -19,8 +19,8 @@ fn options() -> Options {
     }
 }
 
-/// Returns a credential whose second mint has rotated its token at the issuer, which holds the response; and
-/// the ticket of that mint.
+/// Returns a credential whose second mint has rotated its token at the issuer, which holds the
+/// response; and the ticket of that mint.
 async fn answer_held(cluster: &Cluster, idp: &Idp) -> (Refreshing, Ticket) {
     let admin = cluster.admin();
     let credential = Refreshing::register(admin, idp, CLIENT, &Mints::default()).await;
@@ -56,8 +56,8 @@ async fn an_answer_that_reached_a_killed_replica_is_recovered_from_its_journal()
     let (credential, ticket) = answer_held(&cluster, &idp).await;
     let owner = cluster.with_id(ticket.replica).await;
 
-    // Without a majority, the response can only reach the journal. The other replicas are killed, because a
-    // paused one would receive the messages later.
+    // Without a majority, the response can only reach the journal. The other replicas are killed,
+    // because a paused one would receive the messages later.
     let sending = cluster.replica(owner).journalled();
     assert!(sending > 0, "the journal had no entry before the request");
     for other in cluster.others(owner) {
@@ -127,7 +127,8 @@ async fn an_answer_that_was_lost_with_its_replica_ends_in_a_verdict_that_names_t
     );
     assert!(!status.remedy.is_empty(), "{status:?}");
 
-    // The old value was served until its expiry. After it, no value is served, and no mint is tried.
+    // The old value was served until its expiry. After it, no value is served, and no mint is
+    // tried.
     let live = *cluster.up().collect::<Vec<_>>().first().expect("two live");
     eventually("the old value has expired", BOUND, async || {
         let request = GetBundleRequest {

@@ -1,6 +1,6 @@
-//! Gateways of another product use the cluster as their OAuth issuer. Each one acts like OpenShell's refresh
-//! worker: it posts client credentials, trusts `expires_in`, and asks again shortly before the expiry. All of
-//! them ask at the same time, each at its own replica.
+//! Gateways of another product use the cluster as their OAuth issuer. Each one acts like
+//! OpenShell's refresh worker: it posts client credentials, trusts `expires_in`, and asks again
+//! shortly before the expiry. All of them ask at the same time, each at its own replica.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -58,8 +58,8 @@ impl Client {
         }
     }
 
-    /// Posts client credentials to a replica, and to the next one if it does not answer or has just started (503), as a load
-    /// balancer does. Every other answer has to be a token.
+    /// Posts client credentials to a replica, and to the next one if it does not answer or has just
+    /// started (503), as a load balancer does. Every other answer has to be a token.
     async fn token(&self, replica: usize) -> (String, Duration) {
         let form = [("grant_type", "client_credentials")];
         for n in replica..replica + self.urls.len() {

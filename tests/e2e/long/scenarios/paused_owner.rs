@@ -1,5 +1,5 @@
-//! A known problem of leases: an owner is stopped for longer than its ticket is valid, and continues with its
-//! request afterwards.
+//! A known problem of leases: an owner is stopped for longer than its ticket is valid, and
+//! continues with its request afterwards.
 
 use std::time::Duration;
 
@@ -13,8 +13,8 @@ use evermint_proto::v1::{RefreshStatus, Ticket};
 const BOUND: Duration = Duration::from_secs(20);
 const CLIENT: &str = "rt-000";
 
-/// Starts an issuer like Google's: used refresh tokens still work, so that the cluster retries a lost mint at
-/// once.
+/// Starts an issuer like Google's: used refresh tokens still work, so that the cluster retries a
+/// lost mint at once.
 async fn forgiving_issuer() -> Idp {
     let idp = Idp::built_in(Duration::from_secs(120)).await;
     let client = Client::new(CLIENT)
@@ -37,8 +37,8 @@ async fn minted_once(cluster: &Cluster, idp: &Idp, token_url: Option<String>) ->
     credential
 }
 
-/// Returns a credential whose second mint the issuer has processed, and whose response it holds; and the
-/// ticket of that mint.
+/// Returns a credential whose second mint the issuer has processed, and whose response it holds;
+/// and the ticket of that mint.
 async fn answer_held(cluster: &Cluster, idp: &Idp) -> (Refreshing, Ticket) {
     let admin = cluster.admin();
     let credential = minted_once(cluster, idp, None).await;
@@ -157,8 +157,8 @@ async fn an_owner_paused_before_it_could_send_sends_nothing_after_it_wakes() {
     assert_eq!(idp.overlaps().await, []);
 }
 
-/// A hypervisor can stop a machine together with all of its clocks. So time alone does not prove that a
-/// ticket is still valid: the leader has to confirm it.
+/// A hypervisor can stop a machine together with all of its clocks. So time alone does not prove
+/// that a ticket is still valid: the leader has to confirm it.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_owner_whose_ticket_no_leader_confirms_does_not_use_the_refresh_token() {
     let idp = forgiving_issuer().await;
@@ -241,8 +241,8 @@ async fn a_result_under_a_ticket_that_a_newer_one_has_replaced_is_refused() {
     let (credential, ticket) = answer_held(&cluster, &idp).await;
     let owner = cluster.with_id(ticket.replica).await;
 
-    // Without a majority, the owner can only keep the response in its journal. The other replicas are killed,
-    // because a paused one would receive the commit later.
+    // Without a majority, the owner can only keep the response in its journal. The other replicas
+    // are killed, because a paused one would receive the commit later.
     let sending = cluster.replica(owner).journalled();
     for other in cluster.others(owner) {
         cluster.kill(other);

@@ -1,6 +1,6 @@
-//! Planted secrets are passed to every command, in every supported form. Then the test searches for them in
-//! the output of the commands, their command lines, the log at trace level, and the data directory. Profiles,
-//! sandbox tokens, reports and revocation at the issuer are included.
+//! Planted secrets are passed to every command, in every supported form. Then the test searches for
+//! them in the output of the commands, their command lines, the log at trace level, and the data
+//! directory. Profiles, sandbox tokens, reports and revocation at the issuer are included.
 
 use std::fs::{self, File};
 use std::io::Write as _;
@@ -93,8 +93,8 @@ impl Site {
         fs::read_to_string(said).unwrap_or_default()
     }
 
-    /// Runs a command that reads standard input last, and searches its command line while it waits for the
-    /// input.
+    /// Runs a command that reads standard input last, and searches its command line while it waits
+    /// for the input.
     async fn run_watched(&mut self, args: &[&str], stdin: &str) -> Vec<String> {
         let mut child = self.start(args);
         let line = PathBuf::from(format!("/proc/{}/cmdline", child.id()));
@@ -117,8 +117,8 @@ impl Site {
         self.canary.find_in(&line)
     }
 
-    /// Creates a service account that the issuer trusts. Returns its key file, with the key as a planted
-    /// secret.
+    /// Creates a service account that the issuer trusts. Returns its key file, with the key as a
+    /// planted secret.
     fn service_account(&mut self) -> String {
         let account = self.issuer.handle().service_account("robot@example.test");
         let account = account.expect("a key pair");

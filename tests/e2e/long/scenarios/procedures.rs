@@ -1,5 +1,5 @@
-//! Procedures of the documentation that need several hosts, or a host without a network. Their commands run as they
-//! are written, in namespaces.
+//! Procedures of the documentation that need several hosts, or a host without a network. Their
+//! commands run as they are written, in namespaces.
 
 use std::process::Command;
 
@@ -75,8 +75,8 @@ fn blocks(page: &'static str, section: &str, language: &str) -> Vec<&'static str
     blocks.filter_map(|b| b.strip_prefix(language)).collect()
 }
 
-/// Runs a script as root of new namespaces, where it can change mounts and networks, and returns its output. Its
-/// processes end with it.
+/// Runs a script as root of new namespaces, where it can change mounts and networks, and returns
+/// its output. Its processes end with it.
 fn run(script: &str, variables: &[(&str, &str)]) -> String {
     let dir = tempfile::tempdir().expect("a directory");
     let program = evermint().parent().expect("a program is in a directory");

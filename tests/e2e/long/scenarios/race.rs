@@ -1,6 +1,6 @@
-//! Many single-use refresh tokens that are due at the same time. Two gateways of the best-known product in
-//! this field, with one database, were measured with 50 such tokens: reuse detection revoked 30 of the 50
-//! grants, and 24 of those were still reported as refreshed.
+//! Many single-use refresh tokens that are due at the same time. Two gateways of the best-known
+//! product in this field, with one database, were measured with 50 such tokens: reuse detection
+//! revoked 30 of the 50 grants, and 24 of those were still reported as refreshed.
 
 use std::time::Duration;
 

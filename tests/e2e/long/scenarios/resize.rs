@@ -1,5 +1,5 @@
-//! A cluster grows from one replica to five and shrinks again under load: no read fails, and no grant is
-//! lost.
+//! A cluster grows from one replica to five and shrinks again under load: no read fails, and no
+//! grant is lost.
 
 use std::time::Duration;
 
@@ -74,7 +74,8 @@ async fn resize(kills: bool) {
     for (n, voters) in [(0, 3), (1, 3), (2, 1), (3, 1)] {
         credentials[n].rotate(&admin).await;
         if kills && n < 3 {
-            // Restart a replica that stays, so that its vote is missing when the other one wants to leave.
+            // Restart a replica that stays, so that its vote is missing when the other one wants to
+            // leave.
             restart(&mut cluster, 4);
         }
         let ended = cluster.terminate(n, BOUND);

@@ -1,5 +1,5 @@
-//! A rolling restart under load: no read fails, no mint is lost, and writes are blocked for a shorter time
-//! than after a kill of the leader.
+//! A rolling restart under load: no read fails, no mint is lost, and writes are blocked for a
+//! shorter time than after a kill of the leader.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};

@@ -46,8 +46,8 @@ fn dumps_no_core(pid: u32) {
     assert_eq!(words[4..6], ["0", "0"], "{limits}");
 }
 
-/// Runs a cluster with the most detailed logs, and searches its files and the recorded traffic between
-/// replicas. Returns whether the traffic contains a credential's name.
+/// Runs a cluster with the most detailed logs, and searches its files and the recorded traffic
+/// between replicas. Returns whether the traffic contains a credential's name.
 async fn leaves_nothing(certificates: Option<Duration>, rounds: usize) -> bool {
     let idp = Idp::built_in(Duration::from_secs(60)).await;
     let client = Client::new(CLIENT)
@@ -84,7 +84,8 @@ async fn leaves_nothing(certificates: Option<Duration>, rounds: usize) -> bool {
     let providers = [credential.provider.clone(), "static".to_owned()];
     Sandboxes::register(&admin, "reader", &providers).await;
 
-    // Do some mints, one with a temporary failure, kill a replica, end one with SIGTERM, and end a grant.
+    // Do some mints, one with a temporary failure, kill a replica, end one with SIGTERM, and end a
+    // grant.
     let mut generation = credential.minted_after(&admin, 0).await;
     for round in 0..rounds {
         if round == 2 {

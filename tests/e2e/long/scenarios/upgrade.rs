@@ -1,4 +1,5 @@
-//! Replicas of two versions run together under load; new features start when all have the new version.
+//! Replicas of two versions run together under load; new features start when all have the new
+//! version.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

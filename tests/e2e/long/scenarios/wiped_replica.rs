@@ -1,5 +1,5 @@
-//! A replica that has lost its disk returns as a new replica: it gets a new id and a snapshot, and the old id
-//! is removed.
+//! A replica that has lost its disk returns as a new replica: it gets a new id and a snapshot, and
+//! the old id is removed.
 
 use std::time::Duration;
 

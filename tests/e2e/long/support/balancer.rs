@@ -20,7 +20,8 @@ const TRY: Duration = Duration::from_secs(10);
 /// Longest request in bytes.
 const REQUEST_MAX: usize = 64 << 10;
 
-/// Sends each request to a replica, and to the next one if that does not answer. Stopped when it is dropped.
+/// Sends each request to a replica, and to the next one if that does not answer. Stopped when it is
+/// dropped.
 #[derive(Debug)]
 pub(crate) struct Balancer {
     /// Its address: `http://127.0.0.1:PORT`.

@@ -1,5 +1,5 @@
-//! Unmodified programs as clients of a cluster. The test is `tests/programs.rs`; `install` puts the programs in
-//! place.
+//! Unmodified programs as clients of a cluster. The test is `tests/programs.rs`; `install` puts the
+//! programs in place.
 //!
 //! | part | what it is |
 //! | --- | --- |

@@ -19,8 +19,8 @@ const CALL: Duration = Duration::from_secs(60);
 /// Pause between two calls.
 const PAUSE: Duration = Duration::from_millis(300);
 
-/// Returns the path of a program by its name or by its path below this package; prints a message and returns
-/// `None` if it is missing.
+/// Returns the path of a program by its name or by its path below this package; prints a message
+/// and returns `None` if it is missing.
 ///
 /// # Panics
 /// If it is missing and `EVERMINT_REQUIRE_PROGRAMS` is set.

@@ -39,7 +39,8 @@ fn session(world: &World, generation: u64) -> v1::Bundle {
     bundle(generation, Vec::new(), vec![session])
 }
 
-/// Checks a signature by the steps in AWS's guide "Create a signed AWS API request". Only the third session is valid.
+/// Checks a signature by the steps in AWS's guide "Create a signed AWS API request". Only the third
+/// session is valid.
 async fn bedrock(request: Request<Incoming>) -> Response<Body> {
     let (head, body) = request.into_parts();
     let header = |name: &str| match head.headers.get(name) {

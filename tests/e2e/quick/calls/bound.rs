@@ -1,5 +1,5 @@
-//! Placeholders in requests through the proxy: they are replaced by secrets only for the endpoints of the
-//! credential.
+//! Placeholders in requests through the proxy: they are replaced by secrets only for the endpoints
+//! of the credential.
 
 use std::collections::BTreeMap;
 

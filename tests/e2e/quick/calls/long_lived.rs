@@ -19,7 +19,8 @@ use super::wire::{Body, Io, Link, World, bearer, frames, full, in_ms, live, resp
 const UPGRADE: [(&str, &str); 2] = [("connection", "Upgrade"), ("upgrade", "websocket")];
 const GRPC: (&str, &str) = ("content-type", "application/grpc");
 
-/// Refuses the first token at `/refusing`. After the upgrade, returns each byte, and the token for a `?`.
+/// Refuses the first token at `/refusing`. After the upgrade, returns each byte, and the token for
+/// a `?`.
 async fn socket_api(mut request: Request<Incoming>) -> Response<Body> {
     let token = bearer(request.headers());
     if request.uri().path() == "/refusing" && token == live(1) {

@@ -89,8 +89,8 @@ async fn google_is_told_what_its_metadata_server_tells() {
             "/computeMetadata/v1/project/project-id".to_owned(),
             "project-7".to_owned(),
         ),
-        // gcloud (GoogleCloudPlatform/scion#1433) and Node's libraries (googleapis/gcp-metadata#288) request
-        // these first.
+        // gcloud (GoogleCloudPlatform/scion#1433) and Node's libraries
+        // (googleapis/gcp-metadata#288) request these first.
         (
             "/computeMetadata/v1/instance".to_owned(),
             "service-accounts/\n".to_owned(),

@@ -112,8 +112,8 @@ async fn the_metadata_endpoint_and_other_services_on_loopback_are_not_reached_th
 
 #[tokio::test]
 async fn a_tunnel_to_a_request_to_an_unbound_host_is_not_opened() {
-    // The other end of the tunnel is another agent with its own certificate authority. The client has to see
-    // that one.
+    // The other end of the tunnel is another agent with its own certificate authority. The client
+    // has to see that one.
     let (_gateway, _api, other) = start(Unbound::Pass).await;
     for (unbound, passes) in [(Unbound::Pass, true), (Unbound::Refuse, false)] {
         let (_gateway, _api, running) = start(unbound).await;

@@ -1,4 +1,5 @@
-//! Refused tokens: which responses cause a mint, which requests are repeated, and what the program gets.
+//! Refused tokens: which responses cause a mint, which requests are repeated, and what the program
+//! gets.
 
 use std::io::Write as _;
 
@@ -54,8 +55,8 @@ fn gzip(text: &str) -> Vec<u8> {
     encoder.finish().unwrap()
 }
 
-/// Profile, status, body, and whether a new token helps. The bodies are shortened from the APIs' references and from
-/// public reports, which the profiles name.
+/// Profile, status, body, and whether a new token helps. The bodies are shortened from the APIs'
+/// references and from public reports, which the profiles name.
 const ANSWERS: [(&str, u16, &str, bool); 17] = [
     (
         "slack",

@@ -1,4 +1,5 @@
-//! Rules: no request gets a token that a server could read as a forbidden one, and the program never gets the token.
+//! Rules: no request gets a token that a server could read as a forbidden one, and the program
+//! never gets the token.
 
 use std::sync::{Arc, Mutex};
 
@@ -152,7 +153,8 @@ async fn a_placeholder_calls_only_the_routed_model() {
     }
 }
 
-/// A request whose path is put together from spellings of `/v1/admin/keys`, `/v1/public/doc` and their relatives.
+/// A request whose path is put together from spellings of `/v1/admin/keys`, `/v1/public/doc` and
+/// their relatives.
 fn spelled() -> impl Strategy<Value = (&'static str, String, Option<(&'static str, &'static str)>)>
 {
     let escaped = |word: &'static str| {
@@ -223,9 +225,10 @@ fn decoded(path: &str) -> String {
     url.query_pairs().next().unwrap().1.into_owned()
 }
 
-/// The methods and paths that servers take a request for. Each server does some of the steps: decode once or twice, cut
-/// path parameters (Tomcat), merge slashes (nginx), resolve dots and backslashes (the WHATWG URL parser), ignore case and
-/// trailing dots (IIS), and ignore a trailing slash (Express).
+/// The methods and paths that servers take a request for. Each server does some of the steps:
+/// decode once or twice, cut path parameters (Tomcat), merge slashes (nginx), resolve dots and
+/// backslashes (the WHATWG URL parser), ignore case and trailing dots (IIS), and ignore a trailing
+/// slash (Express).
 fn readings(request: &Request<Incoming>) -> Vec<(String, String)> {
     let steps: [fn(&str) -> String; 7] = [
         decoded,

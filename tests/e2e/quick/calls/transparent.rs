@@ -168,7 +168,8 @@ impl Message {
 }
 
 impl Arrived {
-    /// Reads a message. After an upgrade, sends `own` and takes what the other side sends as the body.
+    /// Reads a message. After an upgrade, sends `own` and takes what the other side sends as the
+    /// body.
     async fn read(
         start: String,
         headers: &HeaderMap,

@@ -1,4 +1,5 @@
-//! An OpenID provider that signs tokens of operators, and an OAuth issuer at which each user agrees at once.
+//! An OpenID provider that signs tokens of operators, and an OAuth issuer at which each user agrees
+//! at once.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};

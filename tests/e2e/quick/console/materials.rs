@@ -1,7 +1,9 @@
-//! Each kind of material, replaced through each front end, at an issuer that accepts it, refuses it or is down (G13).
+//! Each kind of material, replaced through each front end, at an issuer that accepts it, refuses it
+//! or is down (G13).
 //!
-//! Each cell of the table has a provider and a client of its own. Afterwards, the issuer accepts only the material that
-//! the reported outcome implies, so a mint shows whether the report was true.
+//! Each cell of the table has a provider and a client of its own. Afterwards, the issuer accepts
+//! only the material that the reported outcome implies, so a mint shows whether the report was
+//! true.
 
 use std::process::Output;
 use std::time::Duration;
@@ -129,7 +131,8 @@ impl<'a> Cell<'a> {
         cell
     }
 
-    /// Makes new material, and returns its name and value. Unless it refuses it, the issuer drops the old secret or key.
+    /// Makes new material, and returns its name and value. Unless it refuses it, the issuer drops
+    /// the old secret or key.
     fn issue_new_material(&mut self, state: IssuerState) -> (&'static str, String) {
         let is_valid = state != IssuerState::Refuses;
         let (name, value) = match self.material {
@@ -317,7 +320,8 @@ async fn check_column(state: IssuerState) {
     let mut config = Config::default();
     config.policy.access_ttl = Duration::from_secs(3_600);
 
-    // Each row has its own issuer, so that a row's failures do not open the circuit breaker of another one.
+    // Each row has its own issuer, so that a row's failures do not open the circuit breaker of
+    // another one.
     let materials = [
         Material::MachineSecret,
         Material::GrantSecret,

@@ -1,4 +1,5 @@
-//! The console of a real replica, as a browser without scripts uses it. Tests in Chromium are in `long`.
+//! The console of a real replica, as a browser without scripts uses it. Tests in Chromium are in
+//! `long`.
 
 mod browser;
 mod connectors;

@@ -1,7 +1,8 @@
-//! Generated changes, valid and mistaken, through the command line, the JSON API, `apply` and the console (G13).
+//! Generated changes, valid and mistaken, through the command line, the JSON API, `apply` and the
+//! console (G13).
 //!
-//! Each front end has a provider of its own. A model says what it has to be afterwards, and the strict issuer which grant
-//! and which secret it uses. `SEED=N` generates other changes.
+//! Each front end has a provider of its own. A model says what it has to be afterwards, and the
+//! strict issuer which grant and which secret it uses. `SEED=N` generates other changes.
 
 use std::process::Output;
 use std::time::Duration;

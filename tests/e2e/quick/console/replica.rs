@@ -31,7 +31,8 @@ pub(super) struct Replica {
     pub(super) dir: TempDir,
 }
 
-/// `evermint serve` with a key, and with the files `cert`, `key` and `token` in `dir`. Returns the certificate, too.
+/// `evermint serve` with a key, and with the files `cert`, `key` and `token` in `dir`. Returns the
+/// certificate, too.
 pub(super) fn serve(dir: &Path) -> (Command, Certificate) {
     keygen(evermint(), &dir.join("kek")).unwrap();
     let made = rcgen::generate_simple_self_signed([HOST.to_owned()]).unwrap();
@@ -108,7 +109,8 @@ impl Replica {
         self.signed_in(ADMIN_TOKEN).await
     }
 
-    /// `reader` and `maintainer` have that role in the default workspace, and `other` is an editor of `team`.
+    /// `reader` and `maintainer` have that role in the default workspace, and `other` is an editor
+    /// of `team`.
     pub(super) async fn operator(&self, role: &str) -> Browser {
         self.signed_in(&self.issuer.operator(role, 3_600)).await
     }

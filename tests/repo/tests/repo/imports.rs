@@ -6,8 +6,8 @@ use std::process::Command;
 
 use serde_json::Value;
 
-/// The resolved dependency graph without development dependencies: package names, each with the packages that
-/// it imports.
+/// The resolved dependency graph without development dependencies: package names, each with the
+/// packages that it imports.
 fn graph() -> BTreeMap<String, BTreeSet<String>> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let output = Command::new(env!("CARGO"))

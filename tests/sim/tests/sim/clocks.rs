@@ -1,5 +1,5 @@
-//! Runs with wrong wall clocks and few other faults: the cluster clock stays right if fewer than half of them
-//! are wrong. Otherwise lifetimes stay right, and the date is corrected later.
+//! Runs with wrong wall clocks and few other faults: the cluster clock stays right if fewer than
+//! half of them are wrong. Otherwise lifetimes stay right, and the date is corrected later.
 
 use evermint_sim::config::Fault;
 

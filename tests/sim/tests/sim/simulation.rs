@@ -1,4 +1,5 @@
-//! Runs many seeds. `SEEDS=1000000` sets their number; `SEED=7` runs one seed and prints its result.
+//! Runs many seeds. `SEEDS=1000000` sets their number; `SEED=7` runs one seed and prints its
+//! result.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

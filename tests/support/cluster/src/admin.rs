@@ -1,4 +1,5 @@
-//! Calls to the cluster as an operator makes them: to any replica, and to the next one after a failure.
+//! Calls to the cluster as an operator makes them: to any replica, and to the next one after a
+//! failure.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -111,7 +112,8 @@ impl Admin {
             .insert(sandbox.to_owned(), token);
     }
 
-    /// The same connections with the login of a sandbox that [`Sandboxes`](crate::Sandboxes) has registered.
+    /// The same connections with the login of a sandbox that [`Sandboxes`](crate::Sandboxes) has
+    /// registered.
     #[must_use]
     pub fn as_sandbox(&self, name: &str) -> Self {
         self.with_token(
@@ -150,8 +152,8 @@ impl Admin {
         self.on(up.next().expect("no replica is up"))
     }
 
-    /// Calls one replica after the other until one succeeds. The call may be carried out more than once, so
-    /// it has to be idempotent.
+    /// Calls one replica after the other until one succeeds. The call may be carried out more than
+    /// once, so it has to be idempotent.
     ///
     /// # Panics
     /// If none succeeds within 20 s, or the call is refused.
@@ -189,8 +191,9 @@ impl Admin {
 
 /// Whether another replica, or the same one a little later, may succeed.
 pub(crate) fn may_pass(status: &Status) -> bool {
-    // A replica that stops closes its connections; a call at this moment ends with an internal error.
-    // One that starts slowly finds calls that were given up meanwhile, and closes their connection as a flood.
+    // A replica that stops closes its connections; a call at this moment ends with an internal
+    // error. One that starts slowly finds calls that were given up meanwhile, and closes their
+    // connection as a flood.
     let was_closed = matches!(status.code(), Code::Internal | Code::ResourceExhausted)
         && status.message().starts_with("h2 protocol");
     was_closed

@@ -15,8 +15,9 @@ const SOURCES: [&str; 4] = ["Cargo.lock", "crates", "docs/guides/integrations", 
 
 /// The path of the `evermint` program.
 ///
-/// `EVERMINT_BIN` selects another program. Otherwise it is the one in the target directory of this test,
-/// which `cargo test` has just built. If it is missing or older than one of its sources, it is built first.
+/// `EVERMINT_BIN` selects another program. Otherwise it is the one in the target directory of this
+/// test, which `cargo test` has just built. If it is missing or older than one of its sources, it
+/// is built first.
 ///
 /// # Panics
 /// If it cannot be built.
@@ -28,9 +29,9 @@ pub fn evermint() -> &'static Path {
     })
 }
 
-/// The path of `evermint-failpoints`: the same program with failpoints at which a test can stop it. It pretends to be
-/// the next version, with one more command and one more field in a stored record. `EVERMINT_FAILPOINTS_BIN` selects
-/// another program.
+/// The path of `evermint-failpoints`: the same program with failpoints at which a test can stop it.
+/// It pretends to be the next version, with one more command and one more field in a stored record.
+/// `EVERMINT_FAILPOINTS_BIN` selects another program.
 ///
 /// # Panics
 /// If it cannot be built.
@@ -44,7 +45,8 @@ pub fn evermint_failpoints() -> &'static Path {
 
 /// The directory of this build: `target/PROFILE`.
 pub(crate) fn profile_dir() -> PathBuf {
-    // The test is target/PROFILE/deps/TEST or target/PROFILE/TOOL; the program is target/PROFILE/evermint.
+    // The test is target/PROFILE/deps/TEST or target/PROFILE/TOOL; the program is
+    // target/PROFILE/evermint.
     let test = std::env::current_exe().expect("a test knows its own path");
     let dir = test.parent().expect("a program is in a directory");
     match dir.parent() {
@@ -80,7 +82,8 @@ fn is_current(binary: &Path) -> bool {
         .all(|source| !has_changed_since(&Path::new(WORKSPACE).join(source), built_at))
 }
 
-/// Whether a file, or any file in a directory, is newer than `time`. Directories named `tests` do not count.
+/// Whether a file, or any file in a directory, is newer than `time`. Directories named `tests` do
+/// not count.
 fn has_changed_since(path: &Path, time: SystemTime) -> bool {
     match fs::read_dir(path) {
         Ok(entries) => entries

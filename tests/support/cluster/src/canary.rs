@@ -10,8 +10,8 @@ use base64::engine::general_purpose::{STANDARD_NO_PAD, URL_SAFE_NO_PAD};
 /// Minimum length of a secret: shorter texts appear by chance.
 const NEEDLE_MIN: usize = 12;
 
-/// Secrets to search for, each as plain text, percent-encoded, reversed, in hex, and in base64 at every
-/// alignment.
+/// Secrets to search for, each as plain text, percent-encoded, reversed, in hex, and in base64 at
+/// every alignment.
 #[derive(Default)]
 pub struct Canary {
     needles: Vec<Needle>,
@@ -117,8 +117,8 @@ fn percent_encoded(secret: &[u8]) -> Vec<u8> {
     secret.iter().flat_map(encode).collect()
 }
 
-/// Returns the base64 characters that depend on `secret` alone, if `shift` other bytes come before it in a
-/// group of three, and any bytes after it.
+/// Returns the base64 characters that depend on `secret` alone, if `shift` other bytes come before
+/// it in a group of three, and any bytes after it.
 fn at_alignment(engine: &impl Engine, secret: &[u8], shift: usize) -> Vec<u8> {
     let mut bytes = vec![0; shift];
     bytes.extend_from_slice(secret);

@@ -180,7 +180,8 @@ impl Cluster {
         tail(&replica.log)
     }
 
-    /// Lets an operation of a replica fail at a failpoint, once. The replica has to run `evermint-failpoints`.
+    /// Lets an operation of a replica fail at a failpoint, once. The replica has to run
+    /// `evermint-failpoints`.
     pub fn fail_at(&self, n: usize, point: Point) {
         let dir = config::failpoints(&self.replicas[n].config);
         std::fs::create_dir_all(&dir).expect("a directory for failpoints");
@@ -195,7 +196,8 @@ impl Cluster {
         std::fs::write(file, fault).expect("a file for the fault");
     }
 
-    /// Closes and refuses all connections to a replica's peer port, or accepts them again. Its own connections stay.
+    /// Closes and refuses all connections to a replica's peer port, or accepts them again. Its own
+    /// connections stay.
     pub fn block(&self, n: usize, is_blocked: bool) {
         let tap = self.replicas[n].tap.as_ref();
         tap.expect("needs Options::round_trip").block(is_blocked);
@@ -331,7 +333,8 @@ impl Cluster {
         process
     }
 
-    /// Changes the peer addresses of stopped replicas. Only the replicas in `told` receive the new addresses.
+    /// Changes the peer addresses of stopped replicas. Only the replicas in `told` receive the new
+    /// addresses.
     pub fn move_peers(&mut self, moved: &[usize], told: &[usize]) {
         let mut ports = Vec::new();
         for n in moved {
@@ -345,7 +348,8 @@ impl Cluster {
         }
     }
 
-    /// Gives all replicas new IP addresses behind the same names, from their next start on. Only the hosts file changes.
+    /// Gives all replicas new IP addresses behind the same names, from their next start on. Only
+    /// the hosts file changes.
     pub fn renumber(&mut self) {
         let hosts = self.hosts.as_mut().expect("the replicas have names");
         hosts.renumber(self.replicas.len());
@@ -420,8 +424,8 @@ impl Cluster {
         panic!("no running replica has the id {id}")
     }
 
-    /// Waits until the expected number of replicas vote, and until every running replica follows the same
-    /// leader, is in contact with it and owns shards.
+    /// Waits until the expected number of replicas vote, and until every running replica follows
+    /// the same leader, is in contact with it and owns shards.
     pub async fn ready(&self, bound: Duration) {
         eventually("the cluster is ready", bound, async || {
             let mut ids = Vec::new();
@@ -454,8 +458,8 @@ impl Cluster {
         .await;
     }
 
-    /// Waits until every running replica has applied what the leader has applied now. Returns the log
-    /// position.
+    /// Waits until every running replica has applied what the leader has applied now. Returns the
+    /// log position.
     pub async fn caught_up(&self) -> u64 {
         let leader = self.leader().await;
         let status = self.status(leader).await.expect("the leader answers");
@@ -481,8 +485,8 @@ impl Replica {
         self.tap.as_ref().map_or(self.peer_port, |tap| tap.port)
     }
 
-    /// Size of its mint journal in bytes: 0 if it has no open mint. An entry grows when the response of its
-    /// mint is added.
+    /// Size of its mint journal in bytes: 0 if it has no open mint. An entry grows when the
+    /// response of its mint is added.
     pub fn journalled(&self) -> u64 {
         let dir = config::journal(&self.data_dir);
         let entries = std::fs::read_dir(&dir).unwrap_or_else(|e| panic!("{}: {e}", dir.display()));

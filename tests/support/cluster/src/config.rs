@@ -1,5 +1,5 @@
-//! Configuration of the replicas. Times are shorter than in production, in the same proportions, so that a
-//! test shows in seconds what takes minutes.
+//! Configuration of the replicas. Times are shorter than in production, in the same proportions, so
+//! that a test shows in seconds what takes minutes.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -29,8 +29,8 @@ pub struct Options {
     pub max_staleness: Duration,
     /// Maximum size of the log in KiB.
     pub log_kib: u64,
-    /// Lifetime of certificates between replicas, which the cluster signs itself; replicas join with tokens
-    /// then. `None` means plain text.
+    /// Lifetime of certificates between replicas, which the cluster signs itself; replicas join
+    /// with tokens then. `None` means plain text.
     pub certificates: Option<Duration>,
     /// Whether replicas know each other by names in a hosts file.
     pub names: bool,
@@ -38,7 +38,8 @@ pub struct Options {
     pub leave: bool,
     /// Whether the traffic between replicas is recorded.
     pub tapped: bool,
-    /// Round-trip time between replicas. Elections and heartbeats then have the default times of the product.
+    /// Round-trip time between replicas. Elections and heartbeats then have the default times of
+    /// the product.
     pub round_trip: Option<Duration>,
     /// Whether [`Cluster::disk_fault`](crate::Cluster::disk_fault) works.
     pub disk_faults: bool,
@@ -142,8 +143,8 @@ pub(crate) fn move_peers(config: &Path, ports: &[(u16, u16)]) {
     std::fs::write(config, text).expect("a configuration");
 }
 
-/// Writes the configuration file of one of `all` replicas. The first `founders` bootstrap the cluster
-/// together; a single one needs [`launch::init`].
+/// Writes the configuration file of one of `all` replicas. The first `founders` bootstrap the
+/// cluster together; a single one needs [`launch::init`].
 pub(crate) fn write(
     options: &Options,
     dir: &Path,

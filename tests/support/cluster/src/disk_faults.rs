@@ -1,4 +1,5 @@
-//! The library that makes the disk of one process fail while it runs; `shim/fault.c` lists the faults.
+//! The library that makes the disk of one process fail while it runs; `shim/fault.c` lists the
+//! faults.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -1,5 +1,5 @@
-//! The issuer: the real OpenID provider in `real-idp/`, or the built-in one. Both have the same `/admin` API
-//! and the same history format.
+//! The issuer: the real OpenID provider in `real-idp/`, or the built-in one. Both have the same
+//! `/admin` API and the same history format.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -100,8 +100,9 @@ impl Family {
 }
 
 impl Idp {
-    /// Starts the real provider if node is installed; otherwise the built-in issuer, after a message on
-    /// standard error. Refresh tokens are single-use, with reuse detection, in both cases.
+    /// Starts the real provider if node is installed; otherwise the built-in issuer, after a
+    /// message on standard error. Refresh tokens are single-use, with reuse detection, in both
+    /// cases.
     ///
     /// # Panics
     /// If the issuer does not start, or node is missing although it is required.
@@ -125,8 +126,8 @@ impl Idp {
         Self::built_in(access_ttl).await
     }
 
-    /// Installs the packages of the real provider, if node is installed. Call it while the network is
-    /// available.
+    /// Installs the packages of the real provider, if node is installed. Call it while the network
+    /// is available.
     ///
     /// # Errors
     /// If the packages cannot be installed; [`real`](Self::real) handles that case.
@@ -134,7 +135,8 @@ impl Idp {
         fixture().map(drop)
     }
 
-    /// Starts the built-in issuer: strict, fast, and with faults that the real provider does not have.
+    /// Starts the built-in issuer: strict, fast, and with faults that the real provider does not
+    /// have.
     pub async fn built_in(access_ttl: Duration) -> Self {
         let mut config = Config {
             admin: true,
@@ -201,8 +203,8 @@ impl Idp {
         }
     }
 
-    /// The private key of a client of the real provider, in PEM; `None` for the built-in issuer, which has no
-    /// predefined clients.
+    /// The private key of a client of the real provider, in PEM; `None` for the built-in issuer,
+    /// which has no predefined clients.
     pub fn key(&self, name: &str) -> Option<String> {
         let Kind::Real { dir, .. } = &self.kind else {
             return None;
@@ -229,8 +231,8 @@ impl Idp {
             .expect("an address on loopback")
     }
 
-    /// Creates a grant for `client`. The real provider knows rt-000 to rt-049; the built-in issuer creates a
-    /// new client if necessary.
+    /// Creates a grant for `client`. The real provider knows rt-000 to rt-049; the built-in issuer
+    /// creates a new client if necessary.
     pub async fn grant(&self, client: &str) -> Grant {
         #[derive(Deserialize)]
         struct Seeded {
@@ -280,7 +282,8 @@ impl Idp {
         let _: Value = self.post("revoke", json!({ "grant_id": id })).await;
     }
 
-    /// Enters a code, as a person who logs in on another device does. Only the real provider supports this.
+    /// Enters a code, as a person who logs in on another device does. Only the real provider
+    /// supports this.
     pub async fn approve(&self, user_code: &str) {
         let _: Value = self
             .post("approve", json!({ "user_code": user_code }))

@@ -52,7 +52,8 @@ impl ReplicaConfig {
             .set("peers", peers)
     }
 
-    /// Mints at issuers on loopback, with times that show in seconds what takes minutes in production.
+    /// Mints at issuers on loopback, with times that show in seconds what takes minutes in
+    /// production.
     #[must_use]
     pub fn quick_mints(self, ticket_ttl: Duration, margin: Duration, doubt_wait: Duration) -> Self {
         self.set("issuers.allow_loopback", true)
@@ -88,8 +89,8 @@ impl Display for ReplicaConfig {
 
 /// Replaces the metadata service of every cloud with a closed port on loopback.
 ///
-/// Tests may run on a cloud VM. Without these variables, a replica whose guard is broken would fetch the real
-/// credentials of that machine.
+/// Tests may run on a cloud VM. Without these variables, a replica whose guard is broken would
+/// fetch the real credentials of that machine.
 pub const METADATA_OVERRIDES: [(&str, &str); 4] = [
     ("AWS_EC2_METADATA_SERVICE_ENDPOINT", "http://127.0.0.1:1"),
     ("AZURE_POD_IDENTITY_AUTHORITY_HOST", "http://127.0.0.1:1"),
@@ -97,7 +98,8 @@ pub const METADATA_OVERRIDES: [(&str, &str); 4] = [
     ("IBMCLOUD_CR_VPC_URL", "http://127.0.0.1:1"),
 ];
 
-/// Prefixes of the inherited variables that lead to the settings or credentials of whoever runs the tests.
+/// Prefixes of the inherited variables that lead to the settings or credentials of whoever runs the
+/// tests.
 const PERSONAL_PREFIXES: [&str; 9] = [
     "AWS_",
     "AZURE_",
@@ -110,10 +112,11 @@ const PERSONAL_PREFIXES: [&str; 9] = [
     "XDG_",
 ];
 
-/// Keeps a command away from the machine's cloud identity and the user's settings. `home` is a temporary directory.
+/// Keeps a command away from the machine's cloud identity and the user's settings. `home` is a
+/// temporary directory.
 ///
-/// Every test calls this for a command that can start a replica, usually through [`serve`] or [`replica`]. A test that
-/// has a mock of a metadata service sets its variable afterwards.
+/// Every test calls this for a command that can start a replica, usually through [`serve`] or
+/// [`replica`]. A test that has a mock of a metadata service sets its variable afterwards.
 pub fn isolate<'c>(command: &'c mut Command, home: &Path) -> &'c mut Command {
     for (name, _) in std::env::vars_os() {
         let text = name.to_string_lossy();
@@ -135,8 +138,8 @@ pub fn replica(home: &Path) -> Command {
     command
 }
 
-/// Completes a command that ends with the program, so that it runs the replica of `config`. The replica is
-/// [isolated](isolate), with the directory of `config` as its home.
+/// Completes a command that ends with the program, so that it runs the replica of `config`. The
+/// replica is [isolated](isolate), with the directory of `config` as its home.
 pub fn serve<'c>(command: &'c mut Command, config: &Path) -> &'c mut Command {
     let home = config.parent().expect("a file is in a directory");
     isolate(command, home)

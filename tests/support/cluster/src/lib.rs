@@ -1,5 +1,5 @@
-//! Tests with real `evermint serve` processes. This crate is the harness; the scenarios are in `tests/`, one
-//! file each.
+//! Tests with real `evermint serve` processes. This crate is the harness; the scenarios are in
+//! `tests/`, one file each.
 //!
 //! | part | contents |
 //! | --- | --- |
@@ -11,8 +11,8 @@
 //! | [`Sandboxes`] | readers that switch between replicas and check every answer |
 //! | [`eventually`] | waits for a condition, with a timeout |
 //!
-//! A test fails if a fault that it injects does not take effect. After a failure, the ends of the replicas'
-//! logs are printed and their directories are kept.
+//! A test fails if a fault that it injects does not take effect. After a failure, the ends of the
+//! replicas' logs are printed and their directories are kept.
 
 mod admin;
 mod binary;

@@ -49,8 +49,8 @@ pub struct Refreshing {
 }
 
 impl Refreshing {
-    /// Registers a provider with one credential, named after `client`, and configures its refresh with a new
-    /// grant. The first mint starts at once.
+    /// Registers a provider with one credential, named after `client`, and configures its refresh
+    /// with a new grant. The first mint starts at once.
     pub async fn register(admin: &Admin, idp: &Idp, client: &str, how: &Mints) -> Self {
         let grant = idp.grant(client).await;
         Self::register_grant(admin, idp, grant, how).await

@@ -9,8 +9,8 @@ use crate::wait::say;
 
 /// The path of `evermint` as `commit` builds it.
 ///
-/// `EVERMINT_BIN_<COMMIT>`, in upper case, selects a program that is built already. Otherwise it is built once, and kept in
-/// `target/releases`.
+/// `EVERMINT_BIN_<COMMIT>`, in upper case, selects a program that is built already. Otherwise it is
+/// built once, and kept in `target/releases`.
 ///
 /// # Panics
 /// If the repository does not have the commit, or it cannot be built.
@@ -41,8 +41,8 @@ pub fn release(commit: &str) -> PathBuf {
     binary
 }
 
-/// Writes the files of `commit` into `dir`. Its crates get a version of their own, so that cargo does not take them for the
-/// current ones.
+/// Writes the files of `commit` into `dir`. Its crates get a version of their own, so that cargo
+/// does not take them for the current ones.
 fn export(commit: &str, dir: &Path) {
     let archive = dir.join("source.tar");
     run(Command::new("git")

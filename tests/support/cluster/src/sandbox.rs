@@ -66,16 +66,16 @@ pub struct Findings {
     pub broken: Vec<String>,
     /// Credentials that were served, and later were not: `provider key: cause`.
     pub gaps: Vec<String>,
-    /// Every served token, by the first 12 hex digits of its SHA-256, with the time when it was last served,
-    /// in milliseconds since 1970.
+    /// Every served token, by the first 12 hex digits of its SHA-256, with the time when it was
+    /// last served, in milliseconds since 1970.
     tokens: BTreeMap<String, u64>,
     /// The newest generation of each credential.
     generations: BTreeMap<(String, String), u64>,
 }
 
 impl Sandboxes {
-    /// Registers a sandbox with these providers. Returns the log position: a replica that is behind does not
-    /// know the sandbox yet.
+    /// Registers a sandbox with these providers. Returns the log position: a replica that is behind
+    /// does not know the sandbox yet.
     pub async fn register(admin: &Admin, name: &str, providers: &[String]) -> u64 {
         let request = CreateSandboxRequest {
             workspace: String::new(),
@@ -149,8 +149,8 @@ impl Findings {
         self.tokens.len()
     }
 
-    /// Checks every token against the issuer's records: it was issued, and was served only while it was
-    /// valid. Returns the violations.
+    /// Checks every token against the issuer's records: it was issued, and was served only while it
+    /// was valid. Returns the violations.
     pub fn against(&self, history: &History, access_ttl: Duration) -> Vec<String> {
         let ttl_ms = access_ttl.as_secs_f64() * 1000.0;
         let ends: BTreeMap<&str, f64> = history
@@ -342,7 +342,8 @@ impl Reader {
                 next = timeout(SILENCE, stream.message()) => next,
                 _ = self.stopped.changed() => return Ok(()),
             };
-            // A stream may end, break or become silent at any time; the next replica has to answer then.
+            // A stream may end, break or become silent at any time; the next replica has to answer
+            // then.
             let Ok(Ok(Some(message))) = next else {
                 return Ok(());
             };

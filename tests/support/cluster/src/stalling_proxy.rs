@@ -1,5 +1,5 @@
-//! A proxy in front of an issuer that can make connecting hang. A waiting client has not sent anything. The
-//! kernel completes its connection later, even while the client's process is stopped.
+//! A proxy in front of an issuer that can make connecting hang. A waiting client has not sent
+//! anything. The kernel completes its connection later, even while the client's process is stopped.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -77,7 +77,8 @@ impl StallingProxy {
     /// Accepts waiting and new connections.
     pub fn open(&mut self) {
         self.fillers.clear();
-        // With the short queue, the kernel could drop one of two clients that connect at the same time.
+        // With the short queue, the kernel could drop one of two clients that connect at the same
+        // time.
         rustix::net::listen(&self.listener, 128).expect("a longer queue");
         let listener = Arc::clone(&self.listener);
         let connections = Arc::clone(&self.connections);

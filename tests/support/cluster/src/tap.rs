@@ -22,8 +22,8 @@ pub(crate) struct Tap {
 }
 
 impl Tap {
-    /// Starts a proxy to `port` on loopback that delays each byte by `delay`. Each direction of each
-    /// connection is recorded in a file in `dir`.
+    /// Starts a proxy to `port` on loopback that delays each byte by `delay`. Each direction of
+    /// each connection is recorded in a file in `dir`.
     pub(crate) async fn before(port: u16, delay: Duration, dir: &Path) -> Self {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await;
         let listener = listener.expect("a port on loopback");

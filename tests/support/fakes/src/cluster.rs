@@ -1,7 +1,7 @@
 //! One replica of a cluster in memory, with the real `apply`.
 //!
-//! Tests can [delay](FakeCluster::hold) its entries, cut its contact to the leader, and lose responses. Its clock follows
-//! tokio's, which a test may pause.
+//! Tests can [delay](FakeCluster::hold) its entries, cut its contact to the leader, and lose
+//! responses. Its clock follows tokio's, which a test may pause.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -104,7 +104,8 @@ impl FakeCluster {
         )
     }
 
-    /// Like [`new`](Self::new), for tests that run actors: it shares their clock, and checks the invariants after each command.
+    /// Like [`new`](Self::new), for tests that run actors: it shares their clock, and checks the
+    /// invariants after each command.
     pub fn checked(settings: Settings, clock: Arc<TokioClock>) -> Arc<Self> {
         let cluster = Self::bootstrap(settings, clock);
         cluster.lock().is_checked = true;
@@ -174,7 +175,8 @@ impl FakeCluster {
         ProviderId(id)
     }
 
-    /// Reports that any record may have changed, as a replica does after a jump of the cluster clock.
+    /// Reports that any record may have changed, as a replica does after a jump of the cluster
+    /// clock.
     pub fn touch_everything(&self) {
         let (state, touched) = (self.state(), Touched::Everything);
         // There may be no receiver.
@@ -242,8 +244,8 @@ impl FakeCluster {
         self.lock().others_know = known;
     }
 
-    /// From now on, this replica has no contact to the leader: its staleness grows, and it can neither
-    /// propose nor read consistently.
+    /// From now on, this replica has no contact to the leader: its staleness grows, and it can
+    /// neither propose nor read consistently.
     pub fn cut_off(&self) {
         self.lock().contact = LeaderContact::LostAt(Instant::now());
     }
@@ -267,8 +269,8 @@ impl FakeCluster {
         inner.loses_answers = true;
     }
 
-    /// Makes the next proposal fail with this error; an [unknown](ProposeError::Unknown) one still takes
-    /// effect.
+    /// Makes the next proposal fail with this error; an [unknown](ProposeError::Unknown) one still
+    /// takes effect.
     pub fn fail_next(&self, error: ProposeError) {
         self.lock().faults.push(error);
     }

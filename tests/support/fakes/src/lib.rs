@@ -1,5 +1,5 @@
-//! Fakes of the traits between the crates: a cluster in memory, a clock in virtual time and a scripted
-//! issuer. They run the real `apply`, so they accept the same commands as a real cluster.
+//! Fakes of the traits between the crates: a cluster in memory, a clock in virtual time and a
+//! scripted issuer. They run the real `apply`, so they accept the same commands as a real cluster.
 
 mod clock;
 mod cluster;

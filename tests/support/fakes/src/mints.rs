@@ -19,8 +19,8 @@ use uuid::Uuid;
 use crate::FakeCluster;
 
 impl FakeCluster {
-    /// Mints a credential: grants a ticket, and commits `token` as the value of every output. Returns the
-    /// answer to the commit.
+    /// Mints a credential: grants a ticket, and commits `token` as the value of every output.
+    /// Returns the answer to the commit.
     ///
     /// # Panics
     /// If the credential has no refresh or an open ticket: the test is wrong.
@@ -105,8 +105,8 @@ impl FakeCluster {
     }
 }
 
-/// An issuer that grants every scope, unless the `client_secret` is "wrong". Its authorization codes begin
-/// with `code:`.
+/// An issuer that grants every scope, unless the `client_secret` is "wrong". Its authorization
+/// codes begin with `code:`.
 #[async_trait]
 impl Prober for FakeCluster {
     async fn probe(&self, order: MintOrder) -> Probed {

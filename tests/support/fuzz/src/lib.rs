@@ -1,15 +1,15 @@
 //! Fuzzing of parsers for external input: seeds with random changes.
 //!
-//! Random bytes seldom pass the first check of a parser. So each target has a [`Corpus`] of valid seeds, and
-//! receives each of them unchanged, then with changes for some time. A panic or a failed assertion of the
-//! target is a failure; proptest reduces the input, and the message contains it.
+//! Random bytes seldom pass the first check of a parser. So each target has a [`Corpus`] of valid
+//! seeds, and receives each of them unchanged, then with changes for some time. A panic or a failed
+//! assertion of the target is a failure; proptest reduces the input, and the message contains it.
 //!
 //! * `cargo test fuzz` runs in CI: two seconds for each target, with a fixed seed.
-//! * `just fuzz SECONDS` takes longer, with a seed from the time: `EVERMINT_FUZZ_SECONDS` for each target,
-//!   from `EVERMINT_FUZZ_SEED`.
+//! * `just fuzz SECONDS` takes longer, with a seed from the time: `EVERMINT_FUZZ_SECONDS` for each
+//!   target, from `EVERMINT_FUZZ_SEED`.
 //!
-//! Seeds in a text format are files in a `corpus` directory beside the test; findings are committed there
-//! too. Tests generate seeds in storage formats, in the current version.
+//! Seeds in a text format are files in a `corpus` directory beside the test; findings are committed
+//! there too. Tests generate seeds in storage formats, in the current version.
 
 use std::path::Path;
 use std::time::{Duration, Instant};

@@ -1,10 +1,10 @@
-//! An API that accepts calls of OpenAI's, Anthropic's and Google's SDKs and of the Azure CLI, checks their tokens, and
-//! records the requests.
+//! An API that accepts calls of OpenAI's, Anthropic's and Google's SDKs and of the Azure CLI,
+//! checks their tokens, and records the requests.
 //!
-//! The request header `x-test` selects a special behaviour: `gated` waits before the second event of a stream
-//! until [`Api::open`], `endless` streams without an end, `hang` never answers, `stall` stops in the middle,
-//! `forbidden` and `missing` refuse bad tokens with status 403 and 404, `echo` and `echo-head` return the header
-//! `authorization` in the body and in a header.
+//! The request header `x-test` selects a special behaviour: `gated` waits before the second event
+//! of a stream until [`Api::open`], `endless` streams without an end, `hang` never answers, `stall`
+//! stops in the middle, `forbidden` and `missing` refuse bad tokens with status 403 and 404, `echo`
+//! and `echo-head` return the header `authorization` in the body and in a header.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;

@@ -2,7 +2,8 @@
 
 use evermint_proto::v1;
 
-/// Returns a valid token with one output and this generation, which expires in this many milliseconds.
+/// Returns a valid token with one output and this generation, which expires in this many
+/// milliseconds.
 pub fn token(name: &str, value: &str, generation: u64, ends_in_ms: Option<u64>) -> v1::Token {
     v1::Token {
         values: [(name.to_owned(), value.to_owned())].into(),
@@ -11,7 +12,8 @@ pub fn token(name: &str, value: &str, generation: u64, ends_in_ms: Option<u64>) 
     }
 }
 
-/// Returns a route for the model `routed` to `base_url`, whose token is sent in the `authorization` header.
+/// Returns a route for the model `routed` to `base_url`, whose token is sent in the `authorization`
+/// header.
 pub fn route(name: &str, base_url: &str, token: v1::Token) -> v1::ResolvedRoute {
     v1::ResolvedRoute {
         name: name.to_owned(),

@@ -1,6 +1,6 @@
-//! Test servers for the agent: [`Gateway`] sends it bundles, and [`Api`] receives its calls. The tests are in
-//! `tests/`: `calls` (handling of calls), `command` (`evermint agent run`), `clients` (real, unmodified
-//! SDKs), `scenarios` (a cluster with faults).
+//! Test servers for the agent: [`Gateway`] sends it bundles, and [`Api`] receives its calls. The
+//! tests are in `tests/`: `calls` (handling of calls), `command` (`evermint agent run`), `clients`
+//! (real, unmodified SDKs), `scenarios` (a cluster with faults).
 
 mod api;
 mod bundle;

@@ -1,7 +1,7 @@
 //! Ports for tests that start a server again at the same address.
 //!
-//! A port from the operating system (port 0) can be taken by an outgoing connection as soon as the server
-//! stops. These ports are below the range for outgoing connections.
+//! A port from the operating system (port 0) can be taken by an outgoing connection as soon as the
+//! server stops. These ports are below the range for outgoing connections.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::sync::atomic::{AtomicU32, Ordering};

@@ -1,9 +1,10 @@
 //! Signs the chunks of a streamed upload to S3 again.
 //!
-//! Each chunk has a signature that depends on the one before, starting with that of the request's head
-//! ([chunks](https://docs.aws.amazon.com/AmazonS3/latest/API/sigv4-streaming.html),
-//! [trailers](https://docs.aws.amazon.com/AmazonS3/latest/API/sigv4-streaming-trailers.html)). The program signed without the real
-//! keys, so the agent has to replace all of them. A new signature is as long as the old one, so the length of the body stays.
+//! Each chunk has a signature that depends on the one before, starting with that of the request's
+//! head ([chunks](https://docs.aws.amazon.com/AmazonS3/latest/API/sigv4-streaming.html),
+//! [trailers](https://docs.aws.amazon.com/AmazonS3/latest/API/sigv4-streaming-trailers.html)). The
+//! program signed without the real keys, so the agent has to replace all of them. A new signature
+//! is as long as the old one, so the length of the body stays.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -34,7 +35,8 @@ struct NotChunked;
 /// Makes the chain of signatures.
 pub(super) struct ChunkSigner {
     key: Secret,
-    /// The two lines with the time and the credential scope, which are part of every string to sign.
+    /// The two lines with the time and the credential scope, which are part of every string to
+    /// sign.
     context: String,
     previous: String,
 }
@@ -57,8 +59,8 @@ impl ChunkSigner {
         }
     }
 
-    /// Signs the next chunk or the trailer. `kind` completes the algorithm's name, and the hashes of `parts` end the string to
-    /// sign.
+    /// Signs the next chunk or the trailer. `kind` completes the algorithm's name, and the hashes
+    /// of `parts` end the string to sign.
     fn next(&mut self, kind: &str, parts: &[&[u8]]) -> &[u8] {
         let mut text = format!("{ALGORITHM}-{kind}\n{}\n{}", self.context, self.previous);
         for part in parts {

@@ -1,4 +1,5 @@
-//! Signs requests to AWS again ([Signature Version 4](https://docs.aws.amazon.com/IAM/latest/UserGuide/reference_sigv.html)).
+//! Signs requests to AWS again
+//! ([Signature Version 4](https://docs.aws.amazon.com/IAM/latest/UserGuide/reference_sigv.html)).
 //!
 //! A program under the agent has only placeholders for its keys. Replacing those is not enough for
 //! AWS, because the secret key is never sent, but only used to sign. So the agent removes the SDK's
@@ -175,7 +176,8 @@ impl Signature {
         !headers.contains_key(PAYLOAD) && !is_presigned_for_s3
     }
 
-    /// The real keys that the placeholder of the access key id stands for. Fails unless `resolver` allows it at this endpoint.
+    /// The real keys that the placeholder of the access key id stands for. Fails unless `resolver`
+    /// allows it at this endpoint.
     pub(crate) fn keys<'a>(
         &self,
         snapshot: &'a Snapshot,

@@ -1,7 +1,8 @@
-//! Translates the usage object in a model's response, which each vendor spells differently, into common counts of input and output
-//! tokens.
+//! Translates the usage object in a model's response, which each vendor spells differently, into
+//! common counts of input and output tokens.
 //!
-//! Each constant lists the paths to one count in the APIs of OpenAI, Anthropic, Google, Bedrock and compatible vendors.
+//! Each constant lists the paths to one count in the APIs of OpenAI, Anthropic, Google, Bedrock and
+//! compatible vendors.
 
 use evermint_client::TokenUsage;
 use serde_json::Value;
@@ -60,7 +61,8 @@ const TOTAL: [Path; 2] = [&["total_tokens"], &["totalTokenCount"]];
 
 /// `None` if the object has no token counts.
 pub(super) fn token_usage(usage: &Value) -> Option<TokenUsage> {
-    // Anthropic's own sums leave out compactions and advisors, which are billed too. `iterations` has every step.
+    // Anthropic's own sums leave out compactions and advisors, which are billed too. `iterations`
+    // has every step.
     let steps = usage["iterations"].as_array().into_iter().flatten();
     let sum = steps.filter_map(single_step).reduce(|mut sum, step| {
         sum.add(&step);

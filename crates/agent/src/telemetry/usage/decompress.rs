@@ -1,5 +1,5 @@
-//! Undoes the `Content-Encoding` of a copy of a model's response, so that the agent can read the usage in it. The program gets the
-//! original bytes.
+//! Undoes the `Content-Encoding` of a copy of a model's response, so that the agent can read the
+//! usage in it. The program gets the original bytes.
 
 use std::io::{self, Write};
 
@@ -9,9 +9,11 @@ use http::HeaderMap;
 use http::header::CONTENT_ENCODING;
 use ruzstd::decoding::StreamingDecoder;
 
-/// Most bytes that are decompressed, which bounds the processor time that a small response can cost.
+/// Most bytes that are decompressed, which bounds the processor time that a small response can
+/// cost.
 const DECOMPRESSED_MAX: usize = 256 << 20;
-/// Longest zstd response in bytes. Its decoder can only pull its input, so the response is kept until its end.
+/// Longest zstd response in bytes. Its decoder can only pull its input, so the response is kept
+/// until its end.
 const ZSTD_INPUT_MAX: usize = 4 << 20;
 /// Largest window of zstd in bytes.
 const ZSTD_WINDOW_MAX: u64 = 16 << 20;
@@ -85,7 +87,8 @@ impl<W: Write + Default> Decompressor<W> {
         self.has_failed = written.is_err();
     }
 
-    /// Returns the output, and whether it got everything that was fed. What it got before an error is valid.
+    /// Returns the output, and whether it got everything that was fed. What it got before an error
+    /// is valid.
     pub(super) fn finish(self) -> (W, bool) {
         let take = |limited: &mut Limited<W>| std::mem::take(&mut limited.output);
         let (flushed, output) = match self.decoder {

@@ -1,4 +1,5 @@
-//! Unwraps the messages of an [AWS event stream](https://smithy.io/2.0/aws/amazon-eventstream.html), in which Bedrock streams
+//! Unwraps the messages of an
+//! [AWS event stream](https://smithy.io/2.0/aws/amazon-eventstream.html), in which Bedrock streams
 //! its responses.
 
 use std::io;
@@ -29,7 +30,8 @@ struct WrappedChunk {
 }
 
 impl EventStream {
-    /// Passes the JSON of each message that `data` completes to `on_json`. Fails if the lengths of a message are impossible.
+    /// Passes the JSON of each message that `data` completes to `on_json`. Fails if the lengths of
+    /// a message are impossible.
     pub(super) fn feed(&mut self, data: &[u8], mut on_json: impl FnMut(&[u8])) -> io::Result<()> {
         self.unfinished.extend_from_slice(data);
 
@@ -46,7 +48,8 @@ impl EventStream {
     }
 }
 
-/// Removes the first message from `stream`, and returns its payload. `None` if the message is incomplete.
+/// Removes the first message from `stream`, and returns its payload. `None` if the message is
+/// incomplete.
 fn next_payload<'s>(stream: &mut &'s [u8]) -> io::Result<Option<&'s [u8]>> {
     let ([message_length, headers_length, ..], _) = stream.as_chunks::<4>() else {
         return Ok(None);

@@ -1,6 +1,7 @@
 //! Picks members out of JSON that arrives in pieces, and keeps nothing else.
 //!
-//! The input may be one document, a sequence of documents, or server-sent events: text outside of objects is skipped.
+//! The input may be one document, a sequence of documents, or server-sent events: text outside of
+//! objects is skipped.
 
 use crate::model_api::json_block::{BLOCK_SIZE, Block, in_strings, positions, up_to};
 
@@ -14,7 +15,8 @@ pub(super) trait MemberSink {
     /// Identifies a kind of member.
     type Member: Copy;
 
-    /// `depth` is the number of objects around the member: 1 in a document's own object. Arrays do not count.
+    /// `depth` is the number of objects around the member: 1 in a document's own object. Arrays do
+    /// not count.
     fn select(&self, name: &[u8], depth: usize) -> Option<Self::Member>;
 
     /// `json` is the text of the value, and may be invalid. Null values may be left out.

@@ -1,7 +1,8 @@
 //! Finds the token counts in a model's response while it passes, in constant memory.
 //!
-//! The body goes through these steps: `decompress` undoes the content encoding, `event_stream` unwraps AWS's binary
-//! framing, `members` picks members out of the JSON, and `report` knows what the vendors mean by them.
+//! The body goes through these steps: `decompress` undoes the content encoding, `event_stream`
+//! unwraps AWS's binary framing, `members` picks members out of the JSON, and `report` knows what
+//! the vendors mean by them.
 
 mod counts;
 mod decompress;
@@ -34,7 +35,8 @@ const FREE_CALLS: [&str; 7] = [
     ":countTokens",
 ];
 
-/// The ends of the paths of calls that use tokens, beside those that access rules know as model calls.
+/// The ends of the paths of calls that use tokens, beside those that access rules know as model
+/// calls.
 const FURTHER_CALLS: [&str; 9] = [
     "/api/generate",
     "/audio/transcriptions",
@@ -47,7 +49,8 @@ const FURTHER_CALLS: [&str; 9] = [
     "BidiGenerateContent",
 ];
 
-/// Whether a request to this path makes a model use tokens. `is_routed` says that the router knows it as a model call.
+/// Whether a request to this path makes a model use tokens. `is_routed` says that the router knows
+/// it as a model call.
 pub(crate) fn uses_tokens(path: &str, is_routed: bool) -> bool {
     let ends_with_any = |ends: &[&str]| ends.iter().any(|end| path.ends_with(end));
     (is_routed || is_model_call(path) || ends_with_any(&FURTHER_CALLS))

@@ -1,7 +1,9 @@
-//! Collects the usage of a call from a model's response: knows where each vendor puts its counts of input and output tokens, and
-//! how it marks the end of a stream. `members` feeds it the JSON members that it selects.
+//! Collects the usage of a call from a model's response: knows where each vendor puts its counts of
+//! input and output tokens, and how it marks the end of a stream. `members` feeds it the JSON
+//! members that it selects.
 //!
-//! Members count only near the top of a document. Deeper ones may be the arguments of a tool call, which the model writes.
+//! Members count only near the top of a document. Deeper ones may be the arguments of a tool call,
+//! which the model writes.
 
 use http::HeaderMap;
 use serde_json::{Map, Value, json};
@@ -119,7 +121,8 @@ impl MemberSink for Report {
     #[inline(always)]
     fn select(&self, name: &[u8], depth: usize) -> Option<Member> {
         Some(match (name, depth) {
-            // Streams wrap it in `message` (Anthropic), `response` (OpenAI) or `metadata` (Amazon Nova).
+            // Streams wrap it in `message` (Anthropic), `response` (OpenAI) or `metadata` (Amazon
+            // Nova).
             (b"usage" | b"usageMetadata", 1..=2) => Member::Usage,
             (b"amazon-bedrock-invocationMetrics", 1) => Member::InvocationMetrics,
             // Vertex AI: `predictions[].embeddings.statistics`

@@ -16,11 +16,13 @@ use crate::common::out::OutputFormat;
 #[derive(Args, Clone, Debug, Default)]
 #[command(next_help_heading = "Client options")]
 pub struct ClientArgs {
-    /// Context that supplies the gateway, CA, credentials and workspace; empty for none. The flag takes precedence over
-    /// EVERMINT_GATEWAY. Default: EVERMINT_CONTEXT, or the current context if no gateway is given.
+    /// Context that supplies the gateway, CA, credentials and workspace; empty for none. The flag
+    /// takes precedence over EVERMINT_GATEWAY. Default: EVERMINT_CONTEXT, or the current context if
+    /// no gateway is given.
     #[arg(long, global = true, value_name = "NAME")]
     pub context: Option<String>,
-    /// URLs of the replicas' API, separated by commas. If one cannot be reached, the next one is tried.
+    /// URLs of the replicas' API, separated by commas. If one cannot be reached, the next one is
+    /// tried.
     #[arg(
         long,
         global = true,
@@ -42,8 +44,8 @@ pub struct ClientArgs {
         value_name = "FORMAT"
     )]
     pub output: OutputFormat,
-    /// File with the admin token, or a token from your OpenID provider; it is read for each call. For `serve`, this
-    /// sets the admin token that the replica accepts.
+    /// File with the admin token, or a token from your OpenID provider; it is read for each call.
+    /// For `serve`, this sets the admin token that the replica accepts.
     #[arg(long, global = true, value_name = "FILE")]
     pub admin_token_file: Option<PathBuf>,
     /// Certificate authority of the gateways in PEM; the system's authorities if not given.
@@ -66,7 +68,8 @@ pub struct ClientArgs {
     pub conflicts: Vec<Conflict>,
 }
 
-/// Two sources disagree about the workspace or the identity of a command, and either could be meant.
+/// Two sources disagree about the workspace or the identity of a command, and either could be
+/// meant.
 #[derive(Clone, Debug)]
 pub struct Conflict {
     /// Names both sources and their values.
@@ -91,8 +94,8 @@ pub(super) fn refuse_conflicts(conflicts: &[Conflict]) -> Result<()> {
 }
 
 impl ClientArgs {
-    /// The options with which a command in a configuration file reaches the same gateways. Paths are absolute,
-    /// because other programs run the command in any directory.
+    /// The options with which a command in a configuration file reaches the same gateways. Paths
+    /// are absolute, because other programs run the command in any directory.
     ///
     /// # Errors
     /// If the options have conflicts, or the current directory is unknown.
@@ -150,7 +153,8 @@ impl ClientArgs {
         Ok(pem.map_err(failed)?.map(String::into_bytes))
     }
 
-    /// Returns the TLS configuration for calls to gateways: the trusted authorities, and the client certificate.
+    /// Returns the TLS configuration for calls to gateways: the trusted authorities, and the client
+    /// certificate.
     pub fn tls(&self) -> Result<ClientConfigs> {
         let files = ClientFiles {
             ca: self.tls_ca.clone(),

@@ -106,8 +106,8 @@ pub(super) fn connection_failure(error: tonic::transport::Error) -> Status {
     status
 }
 
-/// Whether the server's certificate was rejected. An `io::Error` does not list the TLS error that it wraps among its
-/// sources, so this looks inside.
+/// Whether the server's certificate was rejected. An `io::Error` does not list the TLS error that
+/// it wraps among its sources, so this looks inside.
 fn is_certificate_error(error: &(dyn std::error::Error + 'static)) -> bool {
     let wrapped = error.downcast_ref().and_then(std::io::Error::get_ref);
     matches!(

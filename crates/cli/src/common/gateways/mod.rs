@@ -44,8 +44,8 @@ const LEADER_WAIT: Duration = Duration::from_secs(10);
 /// The pause between those retries.
 const LEADER_RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Extra attempts after a replica has responded that it lags behind. Even with a single URL they help, because a load
-/// balancer may send the next connection to another replica.
+/// Extra attempts after a replica has responded that it lags behind. Even with a single URL they
+/// help, because a load balancer may send the next connection to another replica.
 const BEHIND_RETRIES: usize = 3;
 
 /// A connection to one gateway.
@@ -58,7 +58,8 @@ pub struct Gateways {
     uses_probes: bool,
     /// The timeout of one call.
     deadline: Duration,
-    /// The file with the operator's token. It is read for each call, because another process may renew it.
+    /// The file with the operator's token. It is read for each call, because another process may
+    /// renew it.
     token_file: Option<PathBuf>,
     /// The log position of this command's newest write, which its later calls have to see.
     written: AtomicU64,
@@ -179,7 +180,8 @@ impl Gateways {
         }
     }
 
-    /// Makes a call that changes something. Tries another gateway only if the call certainly had no effect.
+    /// Makes a call that changes something. Tries another gateway only if the call certainly had no
+    /// effect.
     pub async fn write<M: Method>(&self, request: M) -> Result<M::Response> {
         refuse_conflicts(&self.conflicts)?;
         let call = async |connection| self.send_write(connection, request.clone()).await;
@@ -193,7 +195,8 @@ impl Gateways {
             .await
     }
 
-    /// Sends idempotent writes concurrently on one connection, and then retries the failed ones one by one.
+    /// Sends idempotent writes concurrently on one connection, and then retries the failed ones one
+    /// by one.
     pub async fn write_each<M: Method>(&self, requests: &[M]) -> Result<Vec<Result<M::Response>>> {
         refuse_conflicts(&self.conflicts)?;
         let send_all = async |connection: GatewayConnection| {
@@ -230,8 +233,8 @@ impl Gateways {
         Ok(response)
     }
 
-    /// Like [`write_again`](Self::write_again), but returns invalid fields as a value, so that the command can report
-    /// the option or line that each field came from.
+    /// Like [`write_again`](Self::write_again), but returns invalid fields as a value, so that the
+    /// command can report the option or line that each field came from.
     pub async fn checked<M: Method>(
         &self,
         request: M,
@@ -277,8 +280,8 @@ impl Gateways {
         self.call_with_failover(Retry::Idempotent, call).await
     }
 
-    /// Tells the operator where a destructive call went, once per workspace. `workspace` is empty for a call that
-    /// concerns the whole cluster.
+    /// Tells the operator where a destructive call went, once per workspace. `workspace` is empty
+    /// for a call that concerns the whole cluster.
     pub(crate) fn report_target(&self, workspace: &str) {
         let mut reported = self.reported.lock().unwrap_or_else(PoisonError::into_inner);
         if !self.reports_cluster || !reported.insert(workspace.to_owned()) {
@@ -300,7 +303,8 @@ impl Gateways {
         }
     }
 
-    /// The URL of the gateway that gets the next call. After a successful call, this is the gateway that served it.
+    /// The URL of the gateway that gets the next call. After a successful call, this is the gateway
+    /// that served it.
     pub fn first(&self) -> &str {
         &self.endpoints.current().url
     }
@@ -431,7 +435,8 @@ impl Gateways {
             .map(|(index, status)| (gateways[index].url.as_str(), status))
             .collect();
 
-        // If the only gateway is the personal replica, say that it is stopped instead of showing a network error.
+        // If the only gateway is the personal replica, say that it is stopped instead of showing a
+        // network error.
         if let [(url, status)] = failures.as_slice()
             && !status.metadata().contains_key(REASON)
             && let Some(stopped) = personal::stopped(url, self.token_file.as_deref())
@@ -465,9 +470,11 @@ fn may_retry_elsewhere(status: &Status, retry: Retry) -> bool {
     let has_reason = status.metadata().contains_key(REASON);
 
     match status.code() {
-        // With a reason, the call had no effect. Without one, the connection may have been lost during the call.
+        // With a reason, the call had no effect. Without one, the connection may have been lost
+        // during the call.
         Code::Unavailable => has_reason || is_idempotent,
-        // A gateway that stops closes its connections; a call at this moment ends with an internal error.
+        // A gateway that stops closes its connections; a call at this moment ends with an internal
+        // error.
         Code::Internal => !has_reason && is_idempotent,
         Code::Unknown => is_idempotent,
         _ => false,

@@ -1,7 +1,7 @@
 //! Keeps the JSON and YAML output compatible with scripts that were written for release 0.1.0.
 //!
-//! Some fields of that release have been renamed or moved in the API. This module computes them from the current
-//! fields, and adds them to the output.
+//! Some fields of that release have been renamed or moved in the API. This module computes them
+//! from the current fields, and adds them to the output.
 
 use evermint_report::page::span;
 use serde_json::{Value, json};
@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 /// Calculates a field from the object that had it; `None` if the object is of another kind.
 type FromObject = fn(&Value) -> Option<Value>;
 
-/// Each row has the member of the response that holds the object or a list of objects (empty for the response itself),
-/// the name of the former field, and the function that computes its value.
+/// Each row has the member of the response that holds the object or a list of objects (empty for
+/// the response itself), the name of the former field, and the function that computes its value.
 #[rustfmt::skip]
 const FIELDS: &[(&str, &str, FromObject)] = &[
     ("", "changed", |response| response.get("attached").or(response.get("detached")).cloned()),

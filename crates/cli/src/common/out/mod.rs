@@ -46,7 +46,8 @@ impl OutputFormat {
         })
     }
 
-    /// Writes a line in the text format only. For programs, the result contains the same information.
+    /// Writes a line in the text format only. For programs, the result contains the same
+    /// information.
     pub fn say(self, line: &str) -> Result<()> {
         if self.is_for_programs() {
             Ok(())
@@ -71,8 +72,8 @@ impl OutputFormat {
     }
 }
 
-/// The JSON form, with a line end. Fields keep the order of their Rust type, unless [`former`] adds fields: that goes
-/// through a [`serde_json::Value`].
+/// The JSON form, with a line end. Fields keep the order of their Rust type, unless [`former`] adds
+/// fields: that goes through a [`serde_json::Value`].
 fn to_json<T: Serialize>(result: &T, is_pretty: bool) -> Result<String> {
     let mut tree = serde_json::to_value(result)?;
     let text = match (former::add_fields(&mut tree), is_pretty) {

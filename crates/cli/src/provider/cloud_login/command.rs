@@ -23,14 +23,16 @@ const RECORDED: [&str; 11] = [
     "XDG_CACHE_HOME", "XDG_CONFIG_HOME", "XDG_DATA_HOME",
 ];
 
-/// The variables that change when a laptop moves or its user logs in again. The replica passes on its own values.
+/// The variables that change when a laptop moves or its user logs in again. The replica passes on
+/// its own values.
 #[rustfmt::skip]
 const INHERITED: [&str; 10] = [
     "ALL_PROXY", "HTTPS_PROXY", "HTTP_PROXY", "NO_PROXY", "all_proxy", "http_proxy", "https_proxy", "no_proxy",
     "DBUS_SESSION_BUS_ADDRESS", "XDG_RUNTIME_DIR",
 ];
 
-/// A variable of a tool is not recorded if its name has one of these parts, because it may hold a secret.
+/// A variable of a tool is not recorded if its name has one of these parts, because it may hold a
+/// secret.
 #[rustfmt::skip]
 const SECRET_PARTS: [&str; 7] = ["ACCESS_TOKEN", "AUTHORIZATION", "BEARER", "KEY", "PASSWORD", "SECRET", "SESSION_TOKEN"];
 

@@ -1,7 +1,8 @@
-//! Turns the login of `gcloud`, `az` or `aws` into a command that the personal replica runs at each refresh.
+//! Turns the login of `gcloud`, `az` or `aws` into a command that the personal replica runs at each
+//! refresh.
 //!
-//! The command names the account, subscription or profile that is in use now. A later switch in the tool therefore does not
-//! change whose tokens the provider serves.
+//! The command names the account, subscription or profile that is in use now. A later switch in the
+//! tool therefore does not change whose tokens the provider serves.
 
 mod command;
 mod settings;
@@ -72,7 +73,8 @@ impl CloudLogin {
         self.outputs.contains_key("session_token")
     }
 
-    /// Allows the command for `workspace` on the personal replica, and returns the refresh that uses it.
+    /// Allows the command for `workspace` on the personal replica, and returns the refresh that
+    /// uses it.
     pub(super) fn allow(
         &self,
         replica: &ReplicaDirectory,

@@ -19,8 +19,8 @@ pub(in crate::provider) struct ToolSettings {
 }
 
 impl ToolSettings {
-    /// Needs no login. A tool that is not installed has no settings. `path` is its `PATH`, if that is
-    /// not the shell's.
+    /// Needs no login. A tool that is not installed has no settings. `path` is its `PATH`, if that
+    /// is not the shell's.
     pub(in crate::provider) async fn ask(tool: CloudTool, path: Option<&str>) -> Self {
         let (project, region) = match tool {
             CloudTool::Gcloud => tokio::join!(
@@ -72,7 +72,8 @@ impl ToolSettings {
             .collect()
     }
 
-    /// Prints the project and the region of a provider with the settings `used`, and where the tool differs.
+    /// Prints the project and the region of a provider with the settings `used`, and where the tool
+    /// differs.
     pub(in crate::provider) fn report(&self, profile: &Profile, used: &BTreeMap<String, String>) {
         let tool = self.tool.program();
         for key in &profile.config {

@@ -101,7 +101,8 @@ impl<'a> LoginSource<'a> {
                 "--format=json[private](token,expiry.datetime,id_token)",
             ])
             .await?;
-        // This command has no option that selects an account, so only the check of each token notices a switch.
+        // This command has no option that selects an account, so only the check of each token
+        // notices a switch.
         ensure!(
             login.line.account.is_some(),
             "gcloud does not say whose login it is"

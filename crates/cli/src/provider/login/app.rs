@@ -1,5 +1,5 @@
-//! The options that describe the OAuth app of a new connector. They are processed like those of `provider login`,
-//! except that nobody logs in yet.
+//! The options that describe the OAuth app of a new connector. They are processed like those of
+//! `provider login`, except that nobody logs in yet.
 
 use anyhow::{Context, Result};
 use clap::Args;
@@ -17,7 +17,8 @@ use crate::refresh::replay_policy;
 
 #[derive(Args, Debug)]
 pub struct AppArgs {
-    /// The service: the id or an alias of a profile with a login, such as google-workspace, mcp or generic-oauth2.
+    /// The service: the id or an alias of a profile with a login, such as google-workspace, mcp or
+    /// generic-oauth2.
     #[arg(long, value_name = "TYPE")]
     r#type: String,
     /// A plain setting such as client_id (repeatable), as for `provider create`.
@@ -41,19 +42,20 @@ pub struct AppArgs {
     /// The issuer's revocation endpoint (RFC 7009), for profiles without one.
     #[arg(long, value_name = "URL")]
     revoke_url: Option<String>,
-    /// The issuer's identifier. A redirect whose parameter `iss` names another one is refused (RFC 9207).
+    /// The issuer's identifier. A redirect whose parameter `iss` names another one is refused (RFC
+    /// 9207).
     #[arg(long, value_name = "URL")]
     issuer: Option<String>,
-    /// How the issuer treats a reused refresh token: single-use, reusable or grace=30s. The default comes from the
-    /// profile.
+    /// How the issuer treats a reused refresh token: single-use, reusable or grace=30s. The default
+    /// comes from the profile.
     #[arg(long, value_parser = replay_policy, value_name = "POLICY")]
     replay_policy: Option<v1::ReplayPolicy>,
     /// Find the endpoints at this server, such as an MCP server, and register a client there unless
     /// --config client_id is given.
     #[arg(long, value_name = "URL", conflicts_with_all = ["token_url", "authorization_endpoint", "issuer"])]
     discover: Option<Url>,
-    /// With --discover: the URL of your client ID metadata document, which is the client's id at issuers that
-    /// support it. Default: EVERMINT_CLIENT_METADATA_URL.
+    /// With --discover: the URL of your client ID metadata document, which is the client's id at
+    /// issuers that support it. Default: EVERMINT_CLIENT_METADATA_URL.
     #[arg(long, requires = "discover", value_name = "URL")]
     client_metadata_url: Option<String>,
     /// With --discover: continue even if the issuer's metadata does not announce PKCE.
@@ -62,7 +64,8 @@ pub struct AppArgs {
 }
 
 impl AppArgs {
-    /// The fields of a new connector that describe its app. With `--discover`, this may register a client.
+    /// The fields of a new connector that describe its app. With `--discover`, this may register a
+    /// client.
     pub async fn request(self, client: &ClientContext) -> Result<v1::CreateConnectorRequest> {
         let profile = profile(&self.r#type, client).await?;
         let args = LoginArgs {

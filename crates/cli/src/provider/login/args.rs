@@ -38,7 +38,8 @@ pub struct LoginArgs {
     /// A secret such as client_secret (repeatable), as for `provider create`.
     #[arg(long, value_name = "KEY=SOURCE")]
     pub(super) credential: Vec<KeyValue>,
-    /// The minted credential: the environment variable that sandboxes use. The default comes from the profile.
+    /// The minted credential: the environment variable that sandboxes use. The default comes from
+    /// the profile.
     #[arg(long, value_name = "KEY")]
     pub(super) credential_key: Option<String>,
     /// The issuer's token endpoint, for types such as generic-oauth2.
@@ -54,24 +55,27 @@ pub struct LoginArgs {
     /// --config client_id is given.
     #[arg(long, value_name = "URL", conflicts_with_all = ["token_url", "authorization_endpoint"])]
     pub(super) discover: Option<Url>,
-    /// With --discover: the URL of your client ID metadata document, which is the client's id at issuers that
-    /// support it. Default: EVERMINT_CLIENT_METADATA_URL.
+    /// With --discover: the URL of your client ID metadata document, which is the client's id at
+    /// issuers that support it. Default: EVERMINT_CLIENT_METADATA_URL.
     #[arg(long, value_name = "URL")]
     pub(super) client_metadata_url: Option<String>,
     /// With --discover: log in even if the issuer's metadata does not announce PKCE.
     #[arg(long)]
     pub(super) assume_pkce: bool,
-    /// With --discover: get tokens without a user, by oauth2-client-credentials or oauth2-jwt-bearer.
+    /// With --discover: get tokens without a user, by oauth2-client-credentials or
+    /// oauth2-jwt-bearer.
     #[arg(long, value_name = "STRATEGY")]
     pub(super) strategy: Option<Strategy>,
-    /// With --discover: log in at this identity provider, which grants the access (Cross-App Access, ID-JAG).
+    /// With --discover: log in at this identity provider, which grants the access (Cross-App
+    /// Access, ID-JAG).
     #[arg(long, value_name = "ISSUER", conflicts_with = "strategy")]
     pub(super) identity_provider: Option<String>,
     /// The endpoint for --device (RFC 8628), for profiles without one.
     #[arg(long, value_name = "URL")]
     pub(super) device_authorization_endpoint: Option<String>,
-    /// A scope to request (repeatable). Default: the scopes of the last login, or of the profile. For a discovered
-    /// server, it is added to the last login's scopes unless you repeat --discover.
+    /// A scope to request (repeatable). Default: the scopes of the last login, or of the profile.
+    /// For a discovered server, it is added to the last login's scopes unless you repeat
+    /// --discover.
     #[arg(long, value_name = "SCOPE")]
     pub(super) scope: Vec<String>,
     /// Show a code to enter on another device, such as a phone.
@@ -80,15 +84,15 @@ pub struct LoginArgs {
     /// Log in with a redirect, even if the first login used --device.
     #[arg(long)]
     pub(super) browser: bool,
-    /// Use the cluster's HTTPS redirect URI (login.public_url). This is the default for a service that accepts no
-    /// other, and after a login with it.
+    /// Use the cluster's HTTPS redirect URI (login.public_url). This is the default for a service
+    /// that accepts no other, and after a login with it.
     #[arg(long, conflicts_with_all = ["device", "redirect_uri", "identity_provider", "strategy"])]
     pub(super) hosted: bool,
     /// Print the address of the login page, and do not open a browser.
     #[arg(long)]
     pub(super) no_browser: bool,
-    /// The redirect URI, as registered at the issuer. Without a port, a free one is used. Default: that of the
-    /// last login, or one that the service accepts, usually http://127.0.0.1/.
+    /// The redirect URI, as registered at the issuer. Without a port, a free one is used. Default:
+    /// that of the last login, or one that the service accepts, usually http://127.0.0.1/.
     #[arg(long, value_name = "URI")]
     #[allow(rustdoc::bare_urls, reason = "the text of --help")]
     pub(super) redirect_uri: Option<RedirectUri>,

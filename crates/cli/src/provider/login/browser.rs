@@ -1,5 +1,5 @@
-//! Sends the user's browser to the login page, and receives its redirect: on a port of this computer, or pasted into the
-//! terminal.
+//! Sends the user's browser to the login page, and receives its redirect: on a port of this
+//! computer, or pasted into the terminal.
 
 use std::io::IsTerminal;
 use std::process::Stdio;
@@ -18,7 +18,8 @@ use url::Url;
 
 use super::args::PageOpener;
 
-/// Maximum size of a redirected request in bytes, and the time to read it. Browsers send all cookies of `localhost`.
+/// Maximum size of a redirected request in bytes, and the time to read it. Browsers send all
+/// cookies of `localhost`.
 const REQUEST_MAX: usize = 64 * 1024;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause after a connection could not be accepted.
@@ -101,7 +102,8 @@ impl Redirect {
         })
     }
 
-    /// Like [`open`](Self::open), for a client that the user has registered: says which URI it needs.
+    /// Like [`open`](Self::open), for a client that the user has registered: says which URI it
+    /// needs.
     pub(super) async fn announce(uri: RedirectUri) -> Result<Self> {
         let any_port = if uri.is_local() && uri.url().port().is_none() {
             " (with any port; if the issuer needs a fixed one, add --redirect-uri)"
@@ -114,8 +116,8 @@ impl Redirect {
         Self::open(uri).await
     }
 
-    /// Shows the login page, and waits for the redirect. The local port and the terminal are watched at the same time,
-    /// and the first valid redirect wins.
+    /// Shows the login page, and waits for the redirect. The local port and the terminal are
+    /// watched at the same time, and the first valid redirect wins.
     pub(super) async fn receive<E: PendingLogin>(
         self,
         login: E,
@@ -172,8 +174,8 @@ fn open(page: &Url) {
     let _ = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn();
 }
 
-/// Serves the browser when the issuer redirects it back. Each connection has its own task, because browsers open
-/// several, and send nothing on some of them.
+/// Serves the browser when the issuer redirects it back. Each connection has its own task, because
+/// browsers open several, and send nothing on some of them.
 async fn listen<E: PendingLogin>(
     listener: TcpListener,
     login: Arc<E>,

@@ -1,5 +1,5 @@
-//! The two calls to the cluster in `provider login`. A dry run validates the settings before the user is asked to log
-//! in, and a second call stores the resulting grant.
+//! The two calls to the cluster in `provider login`. A dry run validates the settings before the
+//! user is asked to log in, and a second call stores the resulting grant.
 
 use std::process::ExitCode;
 

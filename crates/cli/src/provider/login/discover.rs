@@ -119,8 +119,8 @@ pub(super) async fn discover(
     })
 }
 
-/// The scopes of the login. A later login keeps the `old` ones (step-up), unless it starts anew with `--discover` and
-/// `--scope`.
+/// The scopes of the login. A later login keeps the `old` ones (step-up), unless it starts anew
+/// with `--discover` and `--scope`.
 fn login_scopes(args: &LoginArgs, listed: &[String], old: &[String]) -> Vec<String> {
     let (old, more) = match (args.discover.is_some(), args.scope.is_empty()) {
         (true, false) => (&[][..], &args.scope[..]),
@@ -137,7 +137,8 @@ fn login_scopes(args: &LoginArgs, listed: &[String], old: &[String]) -> Vec<Stri
     scopes
 }
 
-/// Sets the server and its issuer. The profile says whether the provider also needs the server's URL and host.
+/// Sets the server and its issuer. The profile says whether the provider also needs the server's
+/// URL and host.
 fn describe_server(draft: &mut Draft, server: &Url, found: &Discovered) {
     draft.set(setting::SERVER, server.as_str());
     draft.set(setting::ISSUER, &found.issuer.issuer);
@@ -164,7 +165,8 @@ fn describe_server(draft: &mut Draft, server: &Url, found: &Discovered) {
     }
 }
 
-/// Gives the first login at a known issuer the replay policy and the redirect URI of that issuer's profile.
+/// Gives the first login at a known issuer the replay policy and the redirect URI of that issuer's
+/// profile.
 fn use_defaults_of(login: &RefreshSpec, draft: &mut Draft, flow: Flow) {
     if login.replay == ReplayPolicy::Safe {
         draft.replay = Some(v1::ReplayPolicy {
@@ -215,7 +217,8 @@ fn set_pages(
     Ok(())
 }
 
-/// Selects the client in the order of MCP: a pre-registered one, a metadata document, a dynamic one.
+/// Selects the client in the order of MCP: a pre-registered one, a metadata document, a dynamic
+/// one.
 struct ClientSelection<'a> {
     web: &'a WebClient,
     args: &'a LoginArgs,
@@ -227,8 +230,8 @@ struct ClientSelection<'a> {
 }
 
 impl ClientSelection<'_> {
-    /// Puts a client into the draft. For a dynamically registered one, it returns the redirect that it was registered
-    /// with.
+    /// Puts a client into the draft. For a dynamically registered one, it returns the redirect that
+    /// it was registered with.
     async fn select(&self, draft: &mut Draft) -> Result<Option<Redirect>> {
         let old_id = draft.status.public_material.get(CLIENT_ID).cloned();
         let old_kind = draft.stored(setting::REGISTRATION).map(str::to_owned);
@@ -332,7 +335,8 @@ impl ClientSelection<'_> {
         }
     }
 
-    /// The redirect of the stored dynamic client, if its registration covers this login and its port is free.
+    /// The redirect of the stored dynamic client, if its registration covers this login and its
+    /// port is free.
     async fn keep_dynamic(&self, draft: &Draft) -> Option<Redirect> {
         if has_cause(&draft.status, FailureKind::InvalidClient) {
             note("the issuer no longer knows the stored client, so a new one is registered");
@@ -356,8 +360,8 @@ impl ClientSelection<'_> {
         Some(redirect)
     }
 
-    /// Registers a client (RFC 7591). The local port is opened first, because many issuers match the redirect URI
-    /// exactly.
+    /// Registers a client (RFC 7591). The local port is opened first, because many issuers match
+    /// the redirect URI exactly.
     async fn register(&self, draft: &mut Draft, was_dynamic: bool) -> Result<Option<Redirect>> {
         if self.issuer.registration_endpoint.is_empty() {
             let or_document = if self.issuer.client_id_metadata_document_supported {
@@ -420,7 +424,8 @@ impl ClientSelection<'_> {
     }
 }
 
-/// The settings for requests from this computer. The operator chose the endpoints, and they may be in a private network.
+/// The settings for requests from this computer. The operator chose the endpoints, and they may be
+/// in a private network.
 pub(crate) fn here() -> Result<Config> {
     let everywhere = ["0.0.0.0/0", "::/0"].map(str::parse);
     Ok(Config {

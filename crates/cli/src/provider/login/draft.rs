@@ -1,5 +1,5 @@
-//! The request of a login while it is being filled in by the options, by discovery and by the user. It holds only the
-//! changes; the cluster merges them with the stored provider.
+//! The request of a login while it is being filled in by the options, by discovery and by the user.
+//! It holds only the changes; the cluster merges them with the stored provider.
 
 use std::collections::BTreeMap;
 
@@ -303,8 +303,8 @@ impl Draft {
         }
     }
 
-    /// Takes over settings that the issuer has returned with the login, such as the user's tenant, unless the command
-    /// line has set them.
+    /// Takes over settings that the issuer has returned with the login, such as the user's tenant,
+    /// unless the command line has set them.
     pub(super) fn connect(
         &mut self,
         found: &BTreeMap<String, Vec<String>>,

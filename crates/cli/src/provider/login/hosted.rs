@@ -1,7 +1,8 @@
-//! A *hosted* login: the issuer redirects the browser to the cluster's public HTTPS address instead of this computer.
+//! A *hosted* login: the issuer redirects the browser to the cluster's public HTTPS address instead
+//! of this computer.
 //!
-//! The cluster then sends the browser on to a local port of this program, with a confirmation code. Only this code
-//! completes the login, so somebody else who opens the link cannot complete it.
+//! The cluster then sends the browser on to a local port of this program, with a confirmation code.
+//! Only this code completes the login, so somebody else who opens the link cannot complete it.
 
 use std::process::ExitCode;
 
@@ -39,7 +40,8 @@ pub(super) fn not_hosted() -> anyhow::Error {
     )
 }
 
-/// Uses the cluster's redirect URI if the operator asks for it, the last login had it, or the service accepts no other.
+/// Uses the cluster's redirect URI if the operator asks for it, the last login had it, or the
+/// service accepts no other.
 pub(super) async fn select(
     args: &LoginArgs,
     draft: &mut Draft,

@@ -1,4 +1,5 @@
-//! Cross-App Access: the user logs in at the organization's identity provider, which grants the access to a server.
+//! Cross-App Access: the user logs in at the organization's identity provider, which grants the
+//! access to a server.
 
 use std::collections::BTreeMap;
 
@@ -24,8 +25,8 @@ const ID_TOKEN: &str = "idp_id_token";
 const ID_TOKEN_FILE: &str = "idp_id_token_file";
 const REFRESH_TOKEN: &str = "idp_refresh_token";
 
-/// Reads the metadata of the identity provider `id`, which makes assertions for `audience`. Returns it if the user has
-/// to log in there, because no token of theirs is given.
+/// Reads the metadata of the identity provider `id`, which makes assertions for `audience`. Returns
+/// it if the user has to log in there, because no token of theirs is given.
 pub(super) async fn configure(
     web: &WebClient,
     id: &str,

@@ -1,6 +1,7 @@
 //! The scopes and parameters with which a discovered issuer gives a refresh token for a server.
 //!
-//! Most issuers follow OpenID Connect. For Google and Microsoft Entra, their built-in profiles say what to send.
+//! Most issuers follow OpenID Connect. For Google and Microsoft Entra, their built-in profiles say
+//! what to send.
 
 use evermint_core::profile::RefreshSpec;
 use evermint_core::profile::known_issuer::KnownIssuer;
@@ -71,8 +72,8 @@ impl<'a> IssuerRules<'a> {
 
     /// The parameters of the login page that lead to a refresh token.
     ///
-    /// OpenID Connect requires `prompt=consent`. Entra must not get it: in a tenant whose users may not consent, it
-    /// blocks the login even after an admin has consented.
+    /// OpenID Connect requires `prompt=consent`. Entra must not get it: in a tenant whose users may
+    /// not consent, it blocks the login even after an admin has consented.
     pub(super) fn page_parameters(&self, scopes: &[String]) -> Vec<(String, String)> {
         let query = match &self.login {
             Some(spec) => {
@@ -90,8 +91,8 @@ impl<'a> IssuerRules<'a> {
     }
 }
 
-/// Entra finds the API in the scopes, and takes a scope without one for Microsoft Graph. So each scope has to name the
-/// API, or the server would get a token for Graph.
+/// Entra finds the API in the scopes, and takes a scope without one for Microsoft Graph. So each
+/// scope has to name the API, or the server would get a token for Graph.
 fn entra_scopes(listed: &[String], resource: &str, strategy: Strategy) -> Vec<String> {
     let resource = resource.trim_end_matches('/');
     let (identity, of_api): (Vec<_>, Vec<_>) = listed
@@ -110,7 +111,8 @@ fn entra_scopes(listed: &[String], resource: &str, strategy: Strategy) -> Vec<St
         })
         .collect();
 
-    // `.default` cannot be combined with other scopes of an API, and a client without a user can ask for nothing else.
+    // `.default` cannot be combined with other scopes of an API, and a client without a user can
+    // ask for nothing else.
     let has_user = strategy == Strategy::OAuth2RefreshToken;
     let all_permissions = scopes.iter().find(|scope| scope.ends_with(ALL_PERMISSIONS));
     if all_permissions.is_some() || scopes.is_empty() || !has_user {

@@ -1,9 +1,9 @@
-//! `evermint provider login`: lets the operator authorize a provider at its issuer, and stores the grant in the
-//! cluster.
+//! `evermint provider login`: lets the operator authorize a provider at its issuer, and stores the
+//! grant in the cluster.
 //!
-//! The options fill a `Draft` of the request, and `--discover` completes it from the server's metadata. The cluster
-//! validates the draft, the user logs in with a browser or a device code, and the cluster stores the result. The OAuth
-//! protocols themselves are in `evermint-minter`.
+//! The options fill a `Draft` of the request, and `--discover` completes it from the server's
+//! metadata. The cluster validates the draft, the user logs in with a browser or a device code, and
+//! the cluster stores the result. The OAuth protocols themselves are in `evermint-minter`.
 
 mod app;
 mod args;
@@ -92,7 +92,8 @@ pub async fn login(args: LoginArgs, client: &ClientContext) -> Result<ExitCode> 
     cluster::store(&args.name, &draft, flow, client).await
 }
 
-/// A provider that first logged in with a device code keeps that flow, unless an option asks for a redirect.
+/// A provider that first logged in with a device code keeps that flow, unless an option asks for a
+/// redirect.
 fn choose_flow(args: &LoginArgs, draft: &Draft) -> Flow {
     let wants_redirect = args.browser
         || args.hosted

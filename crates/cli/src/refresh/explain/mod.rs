@@ -1,4 +1,5 @@
-//! `evermint explain`: shows the state of a provider's credentials, their last mints, and what happens next.
+//! `evermint explain`: shows the state of a provider's credentials, their last mints, and what
+//! happens next.
 
 pub mod view;
 
@@ -35,7 +36,8 @@ impl ExplainArgs {
         let key = self.credential_key.as_deref().unwrap_or_default();
         let answer = refresh::statuses(client, &self.provider, key, false).await;
 
-        // The name may be that of a connector. If it is neither, report the error about the provider.
+        // The name may be that of a connector. If it is neither, report the error about the
+        // provider.
         if answer.is_err() || self.user.is_some() {
             match connector::explain::find(&self.provider, client).await {
                 Ok(found) => return connector::explain::show(found, self.user, client).await,

@@ -1,4 +1,5 @@
-//! The output of `evermint explain`: for each credential its state, its upcoming events and its last mints.
+//! The output of `evermint explain`: for each credential its state, its upcoming events and its
+//! last mints.
 
 use evermint_proto::json::Date;
 use evermint_report::explain::Explanation;

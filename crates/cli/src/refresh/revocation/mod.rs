@@ -29,8 +29,8 @@ pub struct CleanupArgs {
     /// Also revoke the grant and the token at the issuer (RFC 7009), and stop serving the token.
     #[arg(long)]
     pub(crate) revoke: bool,
-    /// Wait for the issuer's response, for up to TIME (default 60s). The exit code is 1 if the revocation failed, and
-    /// 3 if its outcome is not known yet.
+    /// Wait for the issuer's response, for up to TIME (default 60s). The exit code is 1 if the
+    /// revocation failed, and 3 if its outcome is not known yet.
     #[arg(
         long,
         value_name = "TIME",
@@ -99,8 +99,8 @@ impl CleanupArgs {
     }
 }
 
-/// The revocations of the newest deletion that `is_meant` selects. A script that repeats a deletion still has to learn
-/// whether the grant is revoked.
+/// The revocations of the newest deletion that `is_meant` selects. A script that repeats a deletion
+/// still has to learn whether the grant is revoked.
 pub(crate) async fn find_for_earlier_deletion(
     provider: &str,
     is_meant: impl Fn(&v1::Revocation) -> bool,
@@ -141,8 +141,8 @@ pub(crate) fn has_failed(revocation: &v1::Revocation) -> bool {
     revocation.state() == State::NotRevoked
 }
 
-/// Returns the revocations that the command at `position` requested: when all of them have ended, when no try
-/// is due within `bound`, or after `bound`.
+/// Returns the revocations that the command at `position` requested: when all of them have ended,
+/// when no try is due within `bound`, or after `bound`.
 pub async fn ended(
     position: u64,
     bound: Duration,

@@ -26,12 +26,12 @@ pub struct IssueArgs {
         default_value = "1h"
     )]
     lifetime: Time,
-    /// Accept the token only from an agent with this client certificate, in PEM. Start the agent with
-    /// --client-cert and --client-key.
+    /// Accept the token only from an agent with this client certificate, in PEM. Start the agent
+    /// with --client-cert and --client-key.
     #[arg(long, value_name = "FILE")]
     certificate: Option<PathBuf>,
-    /// Write the token to this file, readable by its owner only, instead of standard output. An existing file
-    /// is replaced.
+    /// Write the token to this file, readable by its owner only, instead of standard output. An
+    /// existing file is replaced.
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
 }

@@ -11,7 +11,8 @@ use serde::Serialize;
 
 use crate::common::out::Render;
 
-/// The answer of `sandbox token` and `cluster join-token`. It is not `Debug`, because it contains the token.
+/// The answer of `sandbox token` and `cluster join-token`. It is not `Debug`, because it contains
+/// the token.
 #[derive(Serialize)]
 pub struct IssuedToken {
     /// `None` for a join token.

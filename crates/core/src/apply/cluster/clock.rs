@@ -1,8 +1,10 @@
-//! Records [jumps and corrections](crate::clock_changes) of the cluster clock, and moves the deadlines that they affect.
+//! Records [jumps and corrections](crate::clock_changes) of the cluster clock, and moves the
+//! deadlines that they affect.
 //!
-//! A *jump* is an advance of the cluster clock that the leader's monotonic clock did not measure. A *correction* records that the cluster
-//! clock is ahead of real time. Where the two cancel each other, that time never passed, so it is *refunded*: the deadlines of sandboxes,
-//! clients, join tokens and replaced keys move later by that amount.
+//! A *jump* is an advance of the cluster clock that the leader's monotonic clock did not measure. A
+//! *correction* records that the cluster clock is ahead of real time. Where the two cancel each
+//! other, that time never passed, so it is *refunded*: the deadlines of sandboxes, clients, join
+//! tokens and replaced keys move later by that amount.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,9 +24,11 @@ use crate::version::Feature;
 use crate::webhook::Webhook;
 
 impl Tx<'_> {
-    /// Records that the stamp of this command is ahead of the `measured` time. Returns whether that is a new jump.
+    /// Records that the stamp of this command is ahead of the `measured` time. Returns whether that
+    /// is a new jump.
     pub(crate) fn note_clock_jump(&mut self, measured: UnixMs) -> bool {
-        // The leader reports a jump in each entry that it writes before it has applied the first of them.
+        // The leader reports a jump in each entry that it writes before it has applied the first of
+        // them.
         let recorded_until = self.state.meta.clock_changes.last_jump_at();
         let start = measured.max(recorded_until.unwrap_or_default());
         let length = self.stamp.at.since(start);
@@ -37,7 +41,8 @@ impl Tx<'_> {
         true
     }
 
-    /// Records how far the cluster clock is ahead of real time. The cluster clock itself does not change.
+    /// Records how far the cluster clock is ahead of real time. The cluster clock itself does not
+    /// change.
     pub(crate) fn correct_clock(&mut self, command: &CorrectClock) -> Outcome {
         let ahead_ms = command.ahead_ms;
         let before_ms = std::mem::replace(&mut self.state.meta.clock_ahead_ms, ahead_ms);
@@ -58,8 +63,8 @@ impl Tx<'_> {
         changed(true)
     }
 
-    /// Moves each expiry that an operator entered as a date, so that it means the same date after a correction. `corrected` maps the old
-    /// cluster time to the new one.
+    /// Moves each expiry that an operator entered as a date, so that it means the same date after a
+    /// correction. `corrected` maps the old cluster time to the new one.
     fn move_dated_values(&mut self, corrected: impl Fn(UnixMs) -> UnixMs) {
         for stored in self.state.credentials.clone().values() {
             let dated = stored.value.as_ref().filter(|value| value.expires_by_date);
@@ -83,7 +88,8 @@ impl Tx<'_> {
         }
     }
 
-    /// Keeps open revocations from being given up because of a jump. They could not be tried during that time anyway.
+    /// Keeps open revocations from being given up because of a jump. They could not be tried during
+    /// that time anyway.
     fn extend_revocations(&mut self, jump: Duration) {
         for stored in self.state.revocations.clone().values() {
             let mut revocation = Revocation::clone(stored);
@@ -97,7 +103,8 @@ impl Tx<'_> {
         }
     }
 
-    /// Stores a jump or a correction, and extends the deadlines by the time that it shows never to have passed.
+    /// Stores a jump or a correction, and extends the deadlines by the time that it shows never to
+    /// have passed.
     fn record_clock_change(&mut self, kind: ChangeKind, length: Duration) {
         let changes = &mut self.state.meta.clock_changes;
         let before = changes.clone();
@@ -182,20 +189,23 @@ impl Tx<'_> {
     }
 }
 
-/// The recorded clock changes before and after a new one. Their difference is the time by which deadlines are extended.
+/// The recorded clock changes before and after a new one. Their difference is the time by which
+/// deadlines are extended.
 struct Refund {
     before: ClockChanges,
     after: ClockChanges,
 }
 
 impl Refund {
-    /// The extension for a lifetime that began at `start`. It excludes what earlier clock changes have already refunded.
+    /// The extension for a lifetime that began at `start`. It excludes what earlier clock changes
+    /// have already refunded.
     fn since(&self, start: UnixMs) -> Duration {
         let undone = self.after.undone_since(start);
         undone.saturating_sub(self.before.undone_since(start))
     }
 
-    /// Moves a deadline whose start is unknown. If a jump has passed the deadline, its lifetime began before that jump.
+    /// Moves a deadline whose start is unknown. If a jump has passed the deadline, its lifetime
+    /// began before that jump.
     fn moved(&self, deadline: UnixMs) -> UnixMs {
         deadline + self.since(deadline)
     }

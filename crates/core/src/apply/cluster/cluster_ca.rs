@@ -1,5 +1,5 @@
-//! Applies the commands for the [cluster CA](crate::cluster_ca), which signs the certificates of replicas, and for the
-//! single-use join tokens with which new replicas get one.
+//! Applies the commands for the [cluster CA](crate::cluster_ca), which signs the certificates of
+//! replicas, and for the single-use join tokens with which new replicas get one.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -125,7 +125,8 @@ impl Tx<'_> {
         Ok(Done::Ok)
     }
 
-    /// Registers a replica that presents a join token. The same replica may retry until the token expires, unless it was removed.
+    /// Registers a replica that presents a join token. The same replica may retry until the token
+    /// expires, unless it was removed.
     pub(crate) fn admit_replica(&mut self, command: &AdmitReplica) -> Outcome {
         let (id, installation, key) = (command.token, command.installation, command.key);
         let bad = |why| Err(Refusal::BadJoinToken(why));

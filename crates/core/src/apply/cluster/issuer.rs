@@ -1,7 +1,8 @@
-//! Applies changes to the [cluster's OpenID issuer](crate::cluster_issuer): its settings, and the rotation of its keys.
+//! Applies changes to the [cluster's OpenID issuer](crate::cluster_issuer): its settings, and the
+//! rotation of its keys.
 //!
-//! A new key is published before it signs, so that relying parties can fetch it first. If operators export the keys by
-//! hand, the new key waits until an operator activates it.
+//! A new key is published before it signs, so that relying parties can fetch it first. If operators
+//! export the keys by hand, the new key waits until an operator activates it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -4,8 +4,9 @@
 //! KEK. A rotation adds a data key and seals every secret again, or wraps all data keys with
 //! another KEK.
 //!
-//! The leader prepares these commands outside of the log, based on a state that may be outdated. So each command contains the
-//! values that it replaces, and skips those that have changed. Repeated, delayed or concurrent commands are harmless.
+//! The leader prepares these commands outside of the log, based on a state that may be outdated. So
+//! each command contains the values that it replaces, and skips those that have changed. Repeated,
+//! delayed or concurrent commands are harmless.
 
 use std::sync::Arc;
 
@@ -19,8 +20,8 @@ use crate::revocation::Stage;
 use crate::secret::{DataKeyId, Sealed, WrappedKey};
 
 impl Tx<'_> {
-    /// Adds the data key for new secrets. It must have the next id and the same KEK as the newest key, so that every replica that
-    /// can decrypt existing secrets can also decrypt new ones.
+    /// Adds the data key for new secrets. It must have the next id and the same KEK as the newest
+    /// key, so that every replica that can decrypt existing secrets can also decrypt new ones.
     pub(crate) fn add_data_key(&mut self, command: &AddDataKey) -> Outcome {
         let AddDataKey { id, ref wrapped } = *command;
         let (newest, newest_wrapped) = keys::newest(self.state).ok_or(Refusal::KeysChanged)?;
@@ -34,7 +35,8 @@ impl Tx<'_> {
         Ok(Done::Ok)
     }
 
-    /// Replaces all wrappings or none. The logs must then be purged, because they contain the old ones.
+    /// Replaces all wrappings or none. The logs must then be purged, because they contain the old
+    /// ones.
     pub(crate) fn rewrap_data_keys(&mut self, command: &RewrapDataKeys) -> Outcome {
         let RewrapDataKeys { joined, ref keys } = *command;
         let is_unchanged = |rewrapped: &Rewrapped| {
@@ -58,7 +60,8 @@ impl Tx<'_> {
         Ok(Done::Ok)
     }
 
-    /// Replaces secrets with the same secrets under a newer data key, and skips those that have changed since.
+    /// Replaces secrets with the same secrets under a newer data key, and skips those that have
+    /// changed since.
     pub(crate) fn reseal(&mut self, command: &Reseal) -> Outcome {
         let items = &command.items;
         check_count("secrets", items.len(), RESEAL_MAX)?;
@@ -66,7 +69,8 @@ impl Tx<'_> {
         Ok(Done::Resealed(u32::try_from(done).unwrap_or(u32::MAX)))
     }
 
-    /// Replaces one sealed value. Returns `None` if its place no longer holds the value that the command names.
+    /// Replaces one sealed value. Returns `None` if its place no longer holds the value that the
+    /// command names.
     fn reseal_one(&mut self, item: &Resealed) -> Option<()> {
         let is_newer = item.to.key > item.from.key;
         if !is_newer || !self.state.data_keys.contains_key(&item.to.key) {

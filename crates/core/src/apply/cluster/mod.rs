@@ -1,4 +1,5 @@
-//! Applies the commands that concern the cluster as a whole: its bootstrap, its settings, its replicas and voters, and these:
+//! Applies the commands that concern the cluster as a whole: its bootstrap, its settings, its
+//! replicas and voters, and these:
 //! - The feature level decides which commands and fields may be used.
 //! - The assignment of shards says which replica mints a credential. A ticket outlasts a change of
 //!   the assignment.
@@ -24,7 +25,8 @@ use crate::state::Replica;
 use crate::version::{Feature, GROUPED_RECORDS};
 
 impl Tx<'_> {
-    /// Creates the cluster: stores its settings and its first encryption key, and registers the first replica.
+    /// Creates the cluster: stores its settings and its first encryption key, and registers the
+    /// first replica.
     pub(super) fn bootstrap(&mut self, command: &Bootstrap) -> Outcome {
         let (settings, installation) = (&command.settings, command.installation);
         if self.state.meta.settings.is_some() {
@@ -40,7 +42,8 @@ impl Tx<'_> {
         self.put_replica(installation, &command.peer_address, &command.api_address)
     }
 
-    /// Registers a replica or updates its addresses. If the cluster has a CA, a new replica needs a join token instead.
+    /// Registers a replica or updates its addresses. If the cluster has a CA, a new replica needs a
+    /// join token instead.
     pub(super) fn register_replica(&mut self, command: &RegisterReplica) -> Outcome {
         let installation = command.installation;
         let mut replicas = self.state.replicas.values();
@@ -51,7 +54,8 @@ impl Tx<'_> {
         self.put_replica(installation, &command.peer_address, &command.api_address)
     }
 
-    /// Registers the replica with this data directory (`installation`), or updates its addresses if it is already registered.
+    /// Registers the replica with this data directory (`installation`), or updates its addresses if
+    /// it is already registered.
     pub(super) fn put_replica(
         &mut self,
         installation: InstallationId,
@@ -106,7 +110,8 @@ impl Tx<'_> {
         changed(new != old)
     }
 
-    /// Raises the [feature level](crate::version). The caller of `apply` has checked that this build knows the level.
+    /// Raises the [feature level](crate::version). The caller of `apply` has checked that this
+    /// build knows the level.
     pub(super) fn raise_feature_level(&mut self, command: &RaiseFeatureLevel) -> Outcome {
         let level = command.level;
         let is_higher = level > self.state.meta.feature_level;
@@ -114,7 +119,8 @@ impl Tx<'_> {
             let had_retries = self.state.has(Feature::RetriedRefusals);
             self.state.meta.feature_level = level;
 
-            // Earlier releases stopped a credential after a refusal. Those credentials get their retries now.
+            // Earlier releases stopped a credential after a refusal. Those credentials get their
+            // retries now.
             if !had_retries && self.state.has(Feature::RetriedRefusals) {
                 self.resume_refused_refreshes();
             }
@@ -131,8 +137,8 @@ impl Tx<'_> {
         changed(is_higher)
     }
 
-    /// Stops granting tickets to a replica that is about to be removed. This expires by itself, so that an interrupted removal
-    /// leaves a working replica.
+    /// Stops granting tickets to a replica that is about to be removed. This expires by itself, so
+    /// that an interrupted removal leaves a working replica.
     pub(super) fn drain_replica(&mut self, command: &DrainReplica) -> Outcome {
         let (replica, now) = (command.replica, self.stamp.at);
         if !self.state.replicas.contains_key(&replica) {
@@ -158,7 +164,8 @@ impl Tx<'_> {
             if self.state.has(Feature::Draining) {
                 self.state.meta.draining.remove(&replica);
 
-                // Responses that only this replica's disk may hold can no longer be committed, so nothing waits for them any more.
+                // Responses that only this replica's disk may hold can no longer be committed, so
+                // nothing waits for them any more.
                 self.give_up_journals_of(replica);
             }
         }
@@ -183,8 +190,9 @@ impl Tx<'_> {
         changed(is_new)
     }
 
-    /// Moves shards to other replicas, either all or none. A ticket of the previous owner stays valid until it is closed or
-    /// expires, and the new owner gets none before that. So two requests for one credential never overlap.
+    /// Moves shards to other replicas, either all or none. A ticket of the previous owner stays
+    /// valid until it is closed or expires, and the new owner gets none before that. So two
+    /// requests for one credential never overlap.
     pub(super) fn assign_shards(&mut self, command: &AssignShards) -> Outcome {
         let current = self.state.meta.placement_version;
         if command.based_on != current {

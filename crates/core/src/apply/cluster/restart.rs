@@ -1,8 +1,8 @@
 //! Creates a new cluster from a saved state: from a backup, or from one remaining data directory.
 //!
-//! The old cluster may have continued after the state was saved. So the log positions that it may have used since are skipped. And
-//! a credential with a single-use refresh token is stopped until an operator allows it to continue, because that token may be
-//! spent.
+//! The old cluster may have continued after the state was saved. So the log positions that it may
+//! have used since are skipped. And a credential with a single-use refresh token is stopped until
+//! an operator allows it to continue, because that token may be spent.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,8 +19,9 @@ use crate::mint::FailureKind;
 use crate::state::{Replica, State};
 use crate::time::{CalendarMs, Stamp};
 
-/// The number of log positions that a new cluster skips. Sandboxes refuse tokens from a lower position than one that they have
-/// seen, so the new cluster must start beyond any position of the old one.
+/// The number of log positions that a new cluster skips. Sandboxes refuse tokens from a lower
+/// position than one that they have seen, so the new cluster must start beyond any position of the
+/// old one.
 const SKIPPED: u64 = 1 << 40;
 
 /// The only replica of the new cluster.
@@ -32,8 +33,8 @@ pub struct Restart {
     pub peer_address: String,
     /// The URL for clients.
     pub api_address: String,
-    /// The replica whose data directory is used; `None` with a backup. The *journal* in that directory may hold responses of
-    /// issuers that were not committed yet.
+    /// The replica whose data directory is used; `None` with a backup. The *journal* in that
+    /// directory may hold responses of issuers that were not committed yet.
     pub survivor: Option<ReplicaId>,
 }
 
@@ -50,8 +51,8 @@ pub struct Restarted {
     pub keyless: usize,
 }
 
-/// Whether a cluster continues the saved state of another one. A cluster that started empty never reaches the
-/// positions that [`restart`] skips to.
+/// Whether a cluster continues the saved state of another one. A cluster that started empty never
+/// reaches the positions that [`restart`] skips to.
 pub fn is_restarted(state: &State) -> bool {
     state.meta.position.0 >= SKIPPED
 }
@@ -75,7 +76,8 @@ pub fn restart(state: &mut State, restart: &Restart, now: CalendarMs) -> Restart
     tx.note_clock_jump(saved_at);
     let replica = tx.replace_replicas(restart);
 
-    // Join tokens and logins work only once, and the old cluster may have used them after the state was saved.
+    // Join tokens and logins work only once, and the old cluster may have used them after the state
+    // was saved.
     tx.state.join_tokens = OrdMap::new();
     tx.state.logins = OrdMap::new();
 
@@ -125,7 +127,8 @@ impl Tx<'_> {
         let mut credential = credential.clone();
         let at = self.stamp.at;
 
-        // The ticket of a trial is dropped with the trial. An earlier request of the working grant may still be unresolved.
+        // The ticket of a trial is dropped with the trial. An earlier request of the working grant
+        // may still be unresolved.
         let open = match credential.is_on_trial() {
             true => credential.doubt().map(|doubt| doubt.ticket.clone()),
             false => credential.open_ticket().cloned(),

@@ -18,14 +18,16 @@ use crate::credential::Credential;
 use crate::id::CredentialId;
 use crate::shared_grant::GrantToken;
 
-/// The number of connections that are chosen when all testers have left. With several, one user's revoked grant cannot decide the test.
+/// The number of connections that are chosen when all testers have left. With several, one user's
+/// revoked grant cannot decide the test.
 const REPLACEMENT_TESTERS: usize = 3;
 
 impl Tx<'_> {
-    /// Queues the change as an amendment if the command names testers, and otherwise applies it immediately.
+    /// Queues the change as an amendment if the command names testers, and otherwise applies it
+    /// immediately.
     pub(crate) fn amend_connector(&mut self, command: &AmendConnector) -> Outcome {
-        // A refused command must change nothing, but the steps below write before their last check. So run the checks on a copy of the
-        // state first.
+        // A refused command must change nothing, but the steps below write before their last check.
+        // So run the checks on a copy of the state first.
         self.rehearse(|tx| tx.replace_client(command))?;
         let Rollout::TestedBy(testers) = &command.rollout else {
             return self.replace_client(command);
@@ -40,7 +42,8 @@ impl Tx<'_> {
             QUEUE_MAX,
         )?;
 
-        // The amendment stores only the secrets that change. A changed name without a new value is a removal.
+        // The amendment stores only the secrets that change. A changed name without a new value is
+        // a removal.
         let NewRefresh {
             config,
             mut material,
@@ -70,7 +73,8 @@ impl Tx<'_> {
         self.put_credential(template);
         self.audit_change("amend-refresh", &holder);
 
-        // Connections that a restore has stopped cannot test anything, so they are resumed now instead of after the test.
+        // Connections that a restore has stopped cannot test anything, so they are resumed now
+        // instead of after the test.
         if update.resume {
             self.audit_change("resume-connector", &name);
             self.reschedule_connections(update, false);
@@ -80,8 +84,8 @@ impl Tx<'_> {
         Ok(Done::Version(connector.version))
     }
 
-    /// Hands the test of a pending amendment to other users if all of its testers have left. The amendment would
-    /// otherwise stay pending for as long as the stored client works.
+    /// Hands the test of a pending amendment to other users if all of its testers have left. The
+    /// amendment would otherwise stay pending for as long as the stored client works.
     pub(crate) fn replace_lost_testers(&mut self, holder: &CredentialId) {
         if self.state.pending_of(holder).is_none() || self.state.tester_of(holder).is_some() {
             return;
@@ -106,7 +110,8 @@ impl Tx<'_> {
         self.wake_tester(holder);
     }
 
-    /// Whether the next mint of a connection sends a refresh token to the issuer, with the connector's client.
+    /// Whether the next mint of a connection sends a refresh token to the issuer, with the
+    /// connector's client.
     fn can_test(&self, connection: &Credential) -> bool {
         let Some(refresh) = &connection.refresh else {
             return false;
@@ -128,8 +133,8 @@ impl Tx<'_> {
         self.cancel_amendments(refresh);
         refresh.change_at(self.stamp.position).forget_rejection();
 
-        // Evermint has registered a new client itself, because the issuer no longer knows the old one. This is the only case in
-        // which the client id may change while there are connections.
+        // Evermint has registered a new client itself, because the issuer no longer knows the old
+        // one. This is the only case in which the client id may change while there are connections.
         if command.rollout == Rollout::Registered
             && let Some(new) = &update.template
             && new.config.token_url == refresh.config.token_url
@@ -141,14 +146,15 @@ impl Tx<'_> {
         self.write_connector(update)
     }
 
-    /// Applies an accepted amendment to the connector, and thereby to all its users. If it conflicts with a later change, it is recorded as
-    /// rejected.
+    /// Applies an accepted amendment to the connector, and thereby to all its users. If it
+    /// conflicts with a later change, it is recorded as rejected.
     pub(crate) fn apply_connector_amendment(
         &mut self,
         holder: &CredentialId,
         amendment: &Amendment,
     ) -> Option<()> {
-        // The amendments that are still queued were planned without this one. Merge it into them, so that they do not revert it.
+        // The amendments that are still queued were planned without this one. Merge it into them,
+        // so that they do not revert it.
         let stored = self.stored_as_amendment(holder)?;
         self.update_pending(holder, |pending| {
             for later in &mut pending.queue {
@@ -194,7 +200,8 @@ impl Tx<'_> {
         Some(())
     }
 
-    /// The connector's stored configuration in the form of an amendment, for use as one side of a three-way merge.
+    /// The connector's stored configuration in the form of an amendment, for use as one side of a
+    /// three-way merge.
     pub(super) fn stored_as_amendment(&self, holder: &CredentialId) -> Option<Amendment> {
         let provider = self.state.providers.get(&holder.provider)?;
         let refresh = self.state.credentials.get(holder)?.refresh.as_ref()?;

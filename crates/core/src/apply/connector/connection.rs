@@ -38,7 +38,8 @@ impl Tx<'_> {
             return Err(refusal(&connector, rule));
         }
 
-        // The command was prepared for either a new or an existing connection. It is refused if that has changed since.
+        // The command was prepared for either a new or an existing connection. It is refused if
+        // that has changed since.
         let known = self.state.connection(connector.id, &command.user).cloned();
         let (mut provider, mut credential) = match (known, command.is_new) {
             (None, true) if !self.state.providers.contains_key(&command.id) => {
@@ -61,7 +62,8 @@ impl Tx<'_> {
         next.granted.clone_from(&command.granted);
         let epoch = next.epoch;
 
-        // A working grant is replaced only after the new one has minted. Any other grant is replaced immediately.
+        // A working grant is replaced only after the new one has minted. Any other grant is
+        // replaced immediately.
         let is_working = credential.has_working_grant();
         match credential.refresh.as_mut().filter(|_| is_working) {
             Some(refresh) => {
@@ -98,7 +100,8 @@ impl Tx<'_> {
         Ok(Done::Configured(epoch))
     }
 
-    /// Creates connections from refresh tokens that another system obtained. Skips users who are already connected.
+    /// Creates connections from refresh tokens that another system obtained. Skips users who are
+    /// already connected.
     pub(crate) fn import_connections(&mut self, command: &ImportConnections) -> Outcome {
         let connector = self.connector(command.connector)?;
         check_count("grants", command.grants.len(), BATCH_MAX)?;
@@ -110,7 +113,8 @@ impl Tx<'_> {
             if self.state.has(Feature::ConnectionCleanup)
                 && let Some(known) = self.state.connection(connector.id, &grant.user)
             {
-                // A connection whose first login failed has no grant, and must not block the import.
+                // A connection whose first login failed has no grant, and must not block the
+                // import.
                 self.drop_failed_login(known.id);
             }
 
@@ -153,7 +157,8 @@ impl Tx<'_> {
         Ok(Done::Imported(count))
     }
 
-    /// Deletes a user's connection, and opens the revocation of its grant unless the command keeps that.
+    /// Deletes a user's connection, and opens the revocation of its grant unless the command keeps
+    /// that.
     pub(crate) fn delete_connection(&mut self, command: &DeleteConnection) -> Outcome {
         let provider = self.state.providers.get(&command.id).cloned();
         let Some((provider, connection)) = provider.and_then(|provider| {
@@ -185,7 +190,8 @@ impl Tx<'_> {
             audit_description(&provider),
         );
 
-        // This connection was testing a pending change of the connector, so another one has to take over.
+        // This connection was testing a pending change of the connector, so another one has to take
+        // over.
         if was_tester {
             self.update_pending(&holder, Pending::restart);
             self.wake_tester(&holder);
@@ -283,7 +289,8 @@ impl Tx<'_> {
         }
     }
 
-    /// Marks the sandboxes of these users as changed, so that their agents are sent the new state. Scans all sandboxes.
+    /// Marks the sandboxes of these users as changed, so that their agents are sent the new state.
+    /// Scans all sandboxes.
     fn touch_sandboxes(&mut self, connector: ProviderId, users: &BTreeSet<&UserId>) {
         let affected = self.state.sandboxes.values().filter(|sandbox| {
             sandbox
@@ -300,7 +307,8 @@ impl Tx<'_> {
     }
 }
 
-/// Describes a connection for the audit trail. This links the user to the id, which is all that the records of mints contain.
+/// Describes a connection for the audit trail. This links the user to the id, which is all that the
+/// records of mints contain.
 fn audit_description(connection: &Provider) -> String {
     let Provider {
         workspace,

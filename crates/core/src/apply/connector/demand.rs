@@ -1,8 +1,8 @@
 //! Decides when a connection is minted.
 //!
-//! Most users are idle, so their tokens are not kept fresh. A connection is minted *on demand*, when a *reader* (a sandbox or a
-//! client) needs its token. Otherwise it is minted only as a *keep-alive*, often enough that the issuer does not expire an unused
-//! refresh token.
+//! Most users are idle, so their tokens are not kept fresh. A connection is minted *on demand*,
+//! when a *reader* (a sandbox or a client) needs its token. Otherwise it is minted only as a
+//! *keep-alive*, often enough that the issuer does not expire an unused refresh token.
 
 use std::time::Duration;
 
@@ -17,8 +17,8 @@ use crate::time::{UnixMs, millis};
 use crate::version::Feature;
 
 impl Tx<'_> {
-    /// Brings the next mint forward for a reader, or raises its priority. Does nothing if there is a newer token than the reader
-    /// saw.
+    /// Brings the next mint forward for a reader, or raises its priority. Does nothing if there is
+    /// a newer token than the reader saw.
     pub(crate) fn mint_on_demand(&mut self, command: &MintOnDemand) -> Outcome {
         let mut credential = self.credential(&command.credential)?;
         if credential.generation != command.generation {
@@ -42,7 +42,8 @@ impl Tx<'_> {
 
         refresh.is_wanted |= is_promoted || refresh.failures > 0;
         match wanted_from {
-            // Several replicas can ask at once. A late request must not shorten the pause after the next failure too.
+            // Several replicas can ask at once. A late request must not shorten the pause after the
+            // next failure too.
             Some(from) if refresh.failures > 0 => refresh.due_at = from.max(now),
             // The gateway has decided that it is time, and its clock can be ahead of the stamp.
             Some(_) => refresh.due_at = now,
@@ -69,8 +70,8 @@ impl Tx<'_> {
         changed(is_changed)
     }
 
-    /// After a mint, updates a connection's configuration from its connector, and makes it due at its next keep-alive.
-    /// Does nothing for other credentials.
+    /// After a mint, updates a connection's configuration from its connector, and makes it due at
+    /// its next keep-alive. Does nothing for other credentials.
     pub(crate) fn schedule_keep_alive(
         &self,
         credential: &Credential,
@@ -93,8 +94,9 @@ impl Tx<'_> {
         }
     }
 
-    /// Returns when a refresh token that was last used at `used_at` needs a keep-alive: after the connector's interval, or after
-    /// three quarters of the token's remaining lifetime if that is shorter and mints extend it.
+    /// Returns when a refresh token that was last used at `used_at` needs a keep-alive: after the
+    /// connector's interval, or after three quarters of the token's remaining lifetime if that is
+    /// shorter and mints extend it.
     pub(super) fn keep_alive_at(
         &self,
         credential: &Credential,
@@ -117,8 +119,9 @@ impl Tx<'_> {
         used_at + Duration::from_millis(after)
     }
 
-    /// Reschedules the connections that a change of their connector affects: misconfigured ones after a new configuration,
-    /// those that a restore stopped, and idle ones if the keep-alive interval `is_sooner`. Scans all credentials.
+    /// Reschedules the connections that a change of their connector affects: misconfigured ones
+    /// after a new configuration, those that a restore stopped, and idle ones if the keep-alive
+    /// interval `is_sooner`. Scans all credentials.
     pub(super) fn reschedule_connections(&mut self, command: &UpdateConnector, is_sooner: bool) {
         let credentials = self.state.credentials.clone();
         for known in credentials.values() {

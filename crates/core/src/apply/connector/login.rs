@@ -1,4 +1,5 @@
-//! Applies the steps of [hosted logins](crate::connector::login): OAuth logins in a user's browser that the replicas serve.
+//! Applies the steps of [hosted logins](crate::connector::login): OAuth logins in a user's browser
+//! that the replicas serve.
 //!
 //! A login is `Created` with its link, `Opened` when the browser follows the link, and `Returned`
 //! when the issuer redirects back with a code. Each step can reach another replica, so the stage is
@@ -28,7 +29,8 @@ impl Tx<'_> {
             return Err(Refusal::AlreadyExists(Kind::Login));
         }
 
-        // The limit is per workspace. The total is checked first to avoid counting in the usual case.
+        // The limit is per workspace. The total is checked first to avoid counting in the usual
+        // case.
         if logins.len() >= LOGINS_MAX {
             let others = logins.values().filter(|other| {
                 other.workspace == login.workspace && !self.state.has_login_expired(other, now)
@@ -36,7 +38,8 @@ impl Tx<'_> {
             check_count("unfinished logins", others.count() + 1, LOGINS_MAX)?;
         }
 
-        // Remove expired logins. Their ids sort by expiry, so the loop can stop at the first one that may still be valid.
+        // Remove expired logins. Their ids sort by expiry, so the loop can stop at the first one
+        // that may still be valid.
         for id in logins.keys().take(EXPIRIES_MAX) {
             let deadline = id.deadline(LoginStage::Returned);
             if now < deadline + self.state.meta.clock_changes.jumped_since(deadline) {
@@ -53,7 +56,8 @@ impl Tx<'_> {
         Ok(Done::Ok)
     }
 
-    /// Moves a login on from the stage `from`, or removes it if no stage follows. Each step therefore succeeds only once.
+    /// Moves a login on from the stage `from`, or removes it if no stage follows. Each step
+    /// therefore succeeds only once.
     pub(crate) fn advance_login(&mut self, command: &AdvanceLogin) -> Outcome {
         let AdvanceLogin { id, from, .. } = *command;
         let login = self.state.logins.get(&id).cloned();
@@ -80,7 +84,8 @@ impl Tx<'_> {
         Ok(Done::Ok)
     }
 
-    /// Stores in the provider the settings that came with the exchange of a login's code. Does nothing for any other mint.
+    /// Stores in the provider the settings that came with the exchange of a login's code. Does
+    /// nothing for any other mint.
     pub(crate) fn finish_login(
         &mut self,
         credential: &Credential,
@@ -105,8 +110,8 @@ impl Tx<'_> {
         self.put_provider(provider);
     }
 
-    /// Adds settings to a provider or a connection. A connection stores them in a field of its own once all replicas know that
-    /// field.
+    /// Adds settings to a provider or a connection. A connection stores them in a field of its own
+    /// once all replicas know that field.
     pub(super) fn add_settings(&self, provider: &mut Provider, added: &BTreeMap<String, String>) {
         provider.config = provider.user_settings();
         provider.config.extend(added.clone());

@@ -1,7 +1,9 @@
-//! Handles the commands for [connectors](crate::connector): OAuth apps through which many users connect their accounts.
+//! Handles the commands for [connectors](crate::connector): OAuth apps through which many users
+//! connect their accounts.
 //!
-//! A connector is stored as a provider whose only credential, the *template*, holds the app's configuration and secrets. This file creates
-//! and updates connectors. The submodules handle the rest:
+//! A connector is stored as a provider whose only credential, the *template*, holds the app's
+//! configuration and secrets. This file creates and updates connectors. The submodules handle the
+//! rest:
 //! - `amendment`: changes of the OAuth client that a mint has to test first.
 //! - `connection`: the users' grants.
 //! - `demand`: when a connection is due for a mint.
@@ -33,7 +35,8 @@ impl Tx<'_> {
         let addresses = command.connector.return_to.len();
         check_count("return addresses", addresses, RETURN_TO_MAX)?;
 
-        // Create an ordinary provider, then mark it as a connector and its credential as the template.
+        // Create an ordinary provider, then mark it as a connector and its credential as the
+        // template.
         let done = self.create_provider_as("create-connector", new)?;
         let mut provider = self.provider(new.id)?;
         let mut template = self.sole_credential(&provider)?;
@@ -52,7 +55,8 @@ impl Tx<'_> {
         let before = self.stored_as_amendment(&template);
         let done = self.write_connector(command)?;
 
-        // Merge this change into the pending amendments, so that they do not revert it when they are applied.
+        // Merge this change into the pending amendments, so that they do not revert it when they
+        // are applied.
         if let Some((before, after)) = before.zip(self.stored_as_amendment(&template)) {
             self.update_pending(&template, |pending| {
                 for amendment in &mut pending.queue {
@@ -66,8 +70,8 @@ impl Tx<'_> {
         Ok(done)
     }
 
-    /// Stores a connector's new settings and template without a test. If the change affects them, also reschedules its connections
-    /// and retries their failing revocations.
+    /// Stores a connector's new settings and template without a test. If the change affects them,
+    /// also reschedules its connections and retries their failing revocations.
     fn write_connector(&mut self, command: &UpdateConnector) -> Outcome {
         let mut provider = self.connector(command.id)?;
         let expected = Some(command.expected_version);

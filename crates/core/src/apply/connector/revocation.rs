@@ -19,15 +19,16 @@ use crate::version::Feature;
 const NO_ENDPOINT: &str = "the connector has no revocation endpoint";
 
 impl Tx<'_> {
-    /// Opens the revocations of a connection that is about to be deleted. They cover its current grant, a login that is in
-    /// progress, and the grants that earlier logins replaced.
+    /// Opens the revocations of a connection that is about to be deleted. They cover its current
+    /// grant, a login that is in progress, and the grants that earlier logins replaced.
     pub(super) fn revoke_connection(
         &mut self,
         credential: &Credential,
         template: &RefreshConfig,
         command: &DeleteConnection,
     ) -> Result<(), Refusal> {
-        // Earlier releases revoked only the current grant, and recorded nothing if there was no endpoint.
+        // Earlier releases revoked only the current grant, and recorded nothing if there was no
+        // endpoint.
         let is_lasting = self.state.has(Feature::LastingRevocations);
 
         let mut opened = Vec::new();
@@ -39,7 +40,8 @@ impl Tx<'_> {
             );
         }
 
-        // Use the connector's current client and endpoint. It may have got an endpoint only after the user connected.
+        // Use the connector's current client and endpoint. It may have got an endpoint only after
+        // the user connected.
         for work in opened.iter_mut().filter_map(Revocation::work_mut) {
             work.config = work.config.following(template);
             let has_new_endpoint = is_lasting
@@ -70,7 +72,8 @@ impl Tx<'_> {
         opened.extend(known.filter(|r| r.is_running()).cloned());
 
         for mut revocation in opened {
-            // These secrets are sealed for this connection, and the list can include grants of earlier holders.
+            // These secrets are sealed for this connection, and the list can include grants of
+            // earlier holders.
             if revocation.id.credential == credential.id
                 && let Some(work) = revocation.work_mut()
             {
@@ -83,15 +86,16 @@ impl Tx<'_> {
         Ok(())
     }
 
-    /// Builds the revocation for a new login whose code is being exchanged at this moment. It waits for the result of that mint.
+    /// Builds the revocation for a new login whose code is being exchanged at this moment. It waits
+    /// for the result of that mint.
     fn running_login_revocation(&self, credential: &Credential) -> Option<Revocation> {
         let (trial, ticket) = (
             credential.trial()?,
             credential.ticket().filter(|_| credential.is_on_trial())?,
         );
 
-        // The new login is stored beside the working grant, as a *trial*. Its revocation needs an id of its own, so it uses the log
-        // position of that login.
+        // The new login is stored beside the working grant, as a *trial*. Its revocation needs an
+        // id of its own, so it uses the log position of that login.
         let mut revocation = self.revocation_of(&credential.with_trial(trial))?;
         (revocation.id.asked, revocation.resumed) =
             (trial.refresh.revision(), Some(self.stamp.position));
@@ -103,22 +107,24 @@ impl Tx<'_> {
         Some(revocation)
     }
 
-    /// Returns the reason why a user's grant must not be revoked, if there is one. It is checked before each attempt, because the
-    /// user may have connected again.
+    /// Returns the reason why a user's grant must not be revoked, if there is one. It is checked
+    /// before each attempt, because the user may have connected again.
     pub(crate) fn why_kept(&self, revocation: &Revocation) -> Option<String> {
         let (user, work) = (revocation.user.as_ref()?, revocation.work()?);
         if !work.has_endpoint() {
             return Some(NO_ENDPOINT.to_owned());
         }
 
-        // From feature level 5 on, `withhold_revocation` looks at all holders of the account instead.
+        // From feature level 5 on, `withhold_revocation` looks at all holders of the account
+        // instead.
         if self.state.has(Feature::SharedGrants)
             || work.config.revocation.reach != Some(Reach::Account)
         {
             return None;
         }
 
-        // The issuer revokes all of the account's grants for this app, so look for another connection that would lose its grant.
+        // The issuer revokes all of the account's grants for this app, so look for another
+        // connection that would lose its grant.
         let names = self.state.provider_names.iter();
         let mut own = names.filter(|((workspace, _), _)| *workspace == revocation.workspace);
         own.find_map(|((_, name), connector)| {

@@ -1,7 +1,8 @@
 //! Tests [amendments](crate::amendment), and applies or rejects them by the outcome of mints.
 //!
-//! An amendment is a change of the OAuth client or its request, such as a new client secret. A mistake in it must not stop a
-//! working credential, so it is stored beside the working configuration until a mint has succeeded with it.
+//! An amendment is a change of the OAuth client or its request, such as a new client secret. A
+//! mistake in it must not stop a working credential, so it is stored beside the working
+//! configuration until a mint has succeeded with it.
 //!
 //! The *holder* is the credential that stores the amendment, and the *tester* is the credential
 //! whose mints try it. For a plain provider, they are the same. For a connector, the holder stores
@@ -9,8 +10,9 @@
 //! whether it uses the amendment. The tester's tickets alternate between the amendment and the
 //! stored material, and comparing the results shows which of the two is at fault.
 //!
-//! `apply/mint.rs` calls `assign_amendment` when it grants a ticket, `judge_success` and `continue_test` when it commits a mint,
-//! and `judge_failure` when a mint fails. Functions that return `Option<()>` do so only to use `?`; `None` is not an error.
+//! `apply/mint.rs` calls `assign_amendment` when it grants a ticket, `judge_success` and
+//! `continue_test` when it commits a mint, and `judge_failure` when a mint fails. Functions that
+//! return `Option<()>` do so only to use `?`; `None` is not an error.
 
 use crate::amendment::{Amendment, Pending, Turn};
 use crate::apply::Tx;
@@ -53,7 +55,8 @@ impl Tx<'_> {
         changes.forget_rejection();
         changes.begin_amendments(pending);
 
-        // After a restore from a backup, the refresh token may be spent, and is sent only when an operator asks for it.
+        // After a restore from a backup, the refresh token may be spent, and is sent only when an
+        // operator asks for it.
         if !refresh.is_restored() {
             make_due(refresh, self.stamp.at);
         }
@@ -80,7 +83,8 @@ impl Tx<'_> {
         let asked = pending.queue.first()?.asked;
         let is_tester = self.is_tester(credential);
 
-        // `is_needed` means that the issuer refuses the stored client, so all mints use the amendment.
+        // `is_needed` means that the issuer refuses the stored client, so all mints use the
+        // amendment.
         let uses_amendment =
             pending.is_needed || (is_tester && matches!(pending.turn, Turn::Amendment { .. }));
         if is_tester {
@@ -95,8 +99,9 @@ impl Tx<'_> {
         Some(())
     }
 
-    /// Evaluates a successful mint that is about to be committed. If it used the amendment, that is accepted. If it used the stored
-    /// material after the amendment had failed, the amendment is rejected, or gets a *miss* if its failure was no clear refusal.
+    /// Evaluates a successful mint that is about to be committed. If it used the amendment, that is
+    /// accepted. If it used the stored material after the amendment had failed, the amendment is
+    /// rejected, or gets a *miss* if its failure was no clear refusal.
     pub(crate) fn judge_success(
         &mut self,
         id: &CredentialId,
@@ -108,8 +113,8 @@ impl Tx<'_> {
         let pending = self.state.pending_of(&holder)?;
         let ticket = own_ticket(credential, ticket)?;
 
-        // A connection without a refresh token returns the access token of its login, and sends nothing to the issuer. It cannot test
-        // anything, so remove it from the testers.
+        // A connection without a refresh token returns the access token of its login, and sends
+        // nothing to the issuer. It cannot test anything, so remove it from the testers.
         let token = mint.granted.as_ref().and_then(|granted| granted.token);
         let is_login = credential.refresh_of(ticket.epoch)?.is_logging_in();
         if credential.is_connection() && !is_login && matches!(token, Some(GrantToken::Access(_))) {
@@ -125,7 +130,8 @@ impl Tx<'_> {
             return None;
         }
 
-        // The stored material works for the same grant, so the amendment is to blame for its failure.
+        // The stored material works for the same grant, so the amendment is to blame for its
+        // failure.
         match pending.refusal.clone() {
             Some(refusal) => self.reject_amendment(&holder, refusal.cause),
             None if pending.misses + 1 >= TRIES_MAX => {
@@ -138,8 +144,9 @@ impl Tx<'_> {
 
     /// Evaluates a refused mint for the test of an amendment.
     ///
-    /// Returns the time and the reason of the next mint if other material may still work. The caller then passes them to `excuse_failure`.
-    /// Returns `None` if the failure is to be handled like any other.
+    /// Returns the time and the reason of the next mint if other material may still work. The
+    /// caller then passes them to `excuse_failure`. Returns `None` if the failure is to be handled
+    /// like any other.
     pub(crate) fn judge_failure(
         &mut self,
         id: &CredentialId,
@@ -158,7 +165,8 @@ impl Tx<'_> {
         let client = self.state.credentials.get(&holder)?.refresh.as_ref()?;
         let again = Some((self.stamp.at, Reason::Rotate));
 
-        // Another user's mint may have decided the test while this request was in flight. The refusal is then about outdated material.
+        // Another user's mint may have decided the test while this request was in flight. The
+        // refusal is then about outdated material.
         let tested = client.pending().and_then(|pending| pending.queue.first());
         let is_outdated = match ticket.amendment {
             Some(asked) => tested.is_none_or(|tested| tested.asked != asked),
@@ -173,7 +181,8 @@ impl Tx<'_> {
             return again;
         }
 
-        // One user's refusal says nothing about a connector if it may be due to that user's grant or tenant.
+        // One user's refusal says nothing about a connector if it may be due to that user's grant
+        // or tenant.
         let pending = client.pending()?.clone();
         let is_same_tenant =
             credential.refresh_of(ticket.epoch)?.config.token_url == client.config.token_url;
@@ -184,7 +193,8 @@ impl Tx<'_> {
         if blames_client && used_amendment {
             self.reject_amendment(&holder, failure.cause.clone());
 
-            // If this was the first ticket of the test, a healthy provider returns to its previous schedule.
+            // If this was the first ticket of the test, a healthy provider returns to its previous
+            // schedule.
             let is_undisturbed = pending.turn == Turn::FIRST.next();
             return if is_undisturbed {
                 pending.former_due.or(again)
@@ -193,7 +203,8 @@ impl Tx<'_> {
             };
         }
 
-        // The issuer refuses the stored client, so the amendment may be the only secret that still works.
+        // The issuer refuses the stored client, so the amendment may be the only secret that still
+        // works.
         if blames_client {
             self.update_pending(&holder, |pending| pending.is_needed = true);
             return again;
@@ -202,7 +213,8 @@ impl Tx<'_> {
             return None;
         }
 
-        // The refusal may be due to this user's grant. Try the other material, and dismiss the tester once both have been refused.
+        // The refusal may be due to this user's grant. Try the other material, and dismiss the
+        // tester once both have been refused.
         match pending.refusal {
             _ if used_amendment && pending.is_needed => self.dismiss_tester(&credential, failure),
             Some(refusal) if !used_amendment => self.dismiss_tester(&credential, &refusal),
@@ -283,20 +295,21 @@ impl Tx<'_> {
         Some(())
     }
 
-    /// Whether `credential` is the current tester. The mint of a trial does not count, because it tests a new grant.
+    /// Whether `credential` is the current tester. The mint of a trial does not count, because it
+    /// tests a new grant.
     fn is_tester(&self, credential: &Credential) -> bool {
         let tester = self.state.tester_of(&credential.client_holder());
         !credential.is_on_trial() && tester.is_some_and(|tester| tester.id == credential.id)
     }
 
-    /// Whether the credential mints with the OAuth client that its holder stores. False for a connection whose connector has registered
-    /// another client since the user's login.
+    /// Whether the credential mints with the OAuth client that its holder stores. False for a
+    /// connection whose connector has registered another client since the user's login.
     fn shares_client(&self, credential: &Credential) -> bool {
         credential.is_on_trial() || !self.state.has_former_client(credential)
     }
 
-    /// Passes the test on, because this user's grant works neither with the amendment nor without it. If no tester is left, decides
-    /// the test.
+    /// Passes the test on, because this user's grant works neither with the amendment nor without
+    /// it. If no tester is left, decides the test.
     fn dismiss_tester(&mut self, tester: &Credential, refusal: &Failure) {
         let holder = tester.client_holder();
         self.update_pending(&holder, |pending| {
@@ -316,7 +329,8 @@ impl Tx<'_> {
             .filter_map(|connection| self.state.sole_credential(connection))
             .any(|other| other.id != tester.id && other.has_accepted_grant());
         if refusal.class == FailureClass::GrantRefused && !has_working_user {
-            // The issuer refused only the grant, not the client, and no other user has a working grant that a wrong client could cut off.
+            // The issuer refused only the grant, not the client, and no other user has a working
+            // grant that a wrong client could cut off.
             self.accept_amendment(&holder);
         } else {
             self.reject_amendment(&holder, refusal.cause.clone());
@@ -358,7 +372,8 @@ impl Tx<'_> {
     }
 }
 
-/// The credential's open ticket, if it has this id, is still valid, and was not lent to a derived credential.
+/// The credential's open ticket, if it has this id, is still valid, and was not lent to a derived
+/// credential.
 fn own_ticket(credential: &Credential, id: TicketId) -> Option<&Ticket> {
     credential.open_ticket().filter(|ticket| {
         ticket.id == id && ticket.derived.is_none() && credential.refresh_of(ticket.epoch).is_some()

@@ -1,8 +1,8 @@
 //! Applies the [rules for retries](crate::backoff) to failed mints.
 //!
-//! After a failure, a credential has two retry times. `due_at` applies if nobody needs the token. `earliest_retry` is the limit to
-//! which a *reader*, a sandbox or client that asks for the token, can bring the retry forward. `apply/mint.rs` calls
-//! `start_backoff` to set them.
+//! After a failure, a credential has two retry times. `due_at` applies if nobody needs the token.
+//! `earliest_retry` is the limit to which a *reader*, a sandbox or client that asks for the token,
+//! can bring the retry forward. `apply/mint.rs` calls `start_backoff` to set them.
 //!
 //! Even a refusal is retried, with growing pauses, if the material is safe to send again: an issuer
 //! may refuse a key only for a while.
@@ -18,8 +18,8 @@ use crate::time::UnixMs;
 use crate::version::Feature;
 
 impl Tx<'_> {
-    /// Starts the pause after `failure`. The caller has already scheduled the ordinary retry and updated `refresh.health`; `former_health`
-    /// is its value before this failure.
+    /// Starts the pause after `failure`. The caller has already scheduled the ordinary retry and
+    /// updated `refresh.health`; `former_health` is its value before this failure.
     pub(crate) fn start_backoff(
         &self,
         credential: &Credential,
@@ -39,14 +39,14 @@ impl Tx<'_> {
                 let since = refused_since.unwrap_or(self.stamp.at);
                 BackoffCause::Refused { since }
             }
-            // An outage after a refusal says nothing about the material. It must neither hide the refusal in the status, nor cause fast
-            // retries of all refused grants.
+            // An outage after a refusal says nothing about the material. It must neither hide the
+            // refusal in the status, nor cause fast retries of all refused grants.
             (_, Some(since)) => {
                 refresh.health = former_health.clone();
                 BackoffCause::Refused { since }
             }
-            // Without a `Backoff`, readers cannot bring the retry forward. They must not do so if the issuer limits the rate, or if the
-            // retry follows the rules for a lost mint.
+            // Without a `Backoff`, readers cannot bring the retry forward. They must not do so if
+            // the issuer limits the rate, or if the retry follows the rules for a lost mint.
             (FailureClass::Throttled, None) => return,
             (_, None) if refresh.lost.is_some() => return,
             (FailureClass::Unsent, None) => BackoffCause::Unreachable,
@@ -83,7 +83,8 @@ impl Tx<'_> {
         }));
     }
 
-    /// The earliest time to which a reader may bring the retry forward. It respects the issuer's `Retry-After`.
+    /// The earliest time to which a reader may bring the retry forward. It respects the issuer's
+    /// `Retry-After`.
     fn earliest_retry(&self, refresh: &Refresh, cause: BackoffCause, failure: &Failure) -> UnixMs {
         let pause_ms = match cause {
             BackoffCause::Unreachable => URGENT_RETRY_MS,

@@ -1,18 +1,18 @@
-//! Applies the commands that change how a credential gets its tokens, without risking its working grant (guarantee G13 in
-//! `docs/internals/invariants.md`).
+//! Applies the commands that change how a credential gets its tokens, without risking its working
+//! grant (guarantee G13 in `docs/internals/invariants.md`).
 //!
 //! A mistake in new material shows only in a mint, and nobody can read the old material back. So
 //! the old material is kept until the new one has minted:
-//! - [`ReplaceGrant`] stores a new grant beside the working one, as a *trial*. This module also handles the outcome of the trial's
-//!   mint.
-//! - [`AmendRefresh`] keeps the grant, and changes its client, request or timing. A change of the client or the request is stored
-//!   as an *amendment*, which `amendment.rs` tests.
+//! - [`ReplaceGrant`] stores a new grant beside the working one, as a *trial*. This module also
+//!   handles the outcome of the trial's mint.
+//! - [`AmendRefresh`] keeps the grant, and changes its client, request or timing. A change of the
+//!   client or the request is stored as an *amendment*, which `amendment.rs` tests.
 //!
 //! A mint stays in doubt until the journal of the replica that sent it supplies the response, or
 //! the mint is retried.
 //!
-//! The API server decrypts the stored material to prepare these commands. Each names the [revision](Refresh::revision) that it saw,
-//! and is refused as stale for another one.
+//! The API server decrypts the stored material to prepare these commands. Each names the
+//! [revision](Refresh::revision) that it saw, and is refused as stale for another one.
 
 use std::time::Duration;
 
@@ -68,7 +68,8 @@ pub(crate) enum Testing {
 }
 
 impl Tx<'_> {
-    /// Starts a trial of the new grant, or configures it directly if there is no working grant to protect.
+    /// Starts a trial of the new grant, or configures it directly if there is no working grant to
+    /// protect.
     pub(crate) fn replace_grant(&mut self, command: &ReplaceGrant, testing: Testing) -> Outcome {
         let ReplaceGrant {
             ref configure,
@@ -105,7 +106,8 @@ impl Tx<'_> {
         let ConfigureRefresh {
             config, material, ..
         } = configure;
-        // Pushed values have no mint, and the names of further outputs could be taken before the trial ends.
+        // Pushed values have no mint, and the names of further outputs could be taken before the
+        // trial ends.
         let has_outputs = is_tested && refresh.is_some_and(|r| r.config.outputs == config.outputs);
         if config.strategy.is_pushed() || !(config.outputs.is_empty() || has_outputs) {
             return Err(Refusal::RefreshManaged(id.key.clone()));
@@ -132,10 +134,11 @@ impl Tx<'_> {
         Ok(Done::Configured(epoch))
     }
 
-    /// Changes a refresh, but keeps its grant, so that the result of a running or lost mint can still be committed.
+    /// Changes a refresh, but keeps its grant, so that the result of a running or lost mint can
+    /// still be committed.
     ///
-    /// A change of the request to the issuer becomes an amendment if the stored refresh is worth keeping. Any other change, such as
-    /// one of the timing, applies immediately.
+    /// A change of the request to the issuer becomes an amendment if the stored refresh is worth
+    /// keeping. Any other change, such as one of the timing, applies immediately.
     pub(crate) fn amend_refresh(&mut self, command: &AmendRefresh, testing: Testing) -> Outcome {
         let (id, config) = (&command.credential, &command.config);
         let mut credential = self.credential(id)?;
@@ -170,7 +173,8 @@ impl Tx<'_> {
             return changed(false);
         }
 
-        // Whether the stored refresh is worth keeping as a fallback, in case the issuer rejects the change.
+        // Whether the stored refresh is worth keeping as a fallback, in case the issuer rejects the
+        // change.
         let has_fallback = testing == Testing::Always
             || (is_working && refresh.health.verdict != Verdict::Misconfigured);
 
@@ -203,7 +207,8 @@ impl Tx<'_> {
             }
         }
 
-        // Before amendments existed, a change was tested in place and undone on failure; see `earlier_releases.rs`.
+        // Before amendments existed, a change was tested in place and undone on failure; see
+        // `earlier_releases.rs`.
         if changes_request {
             self.keep_undo(&credential, &mut refresh, has_fallback);
         } else {
@@ -270,7 +275,8 @@ impl Tx<'_> {
         };
         let trial = old.changes.as_mut().and_then(|changes| changes.end_trial());
 
-        // The new refresh inherits limits and history from the old one, and the edits that were waiting for this trial.
+        // The new refresh inherits limits and history from the old one, and the edits that were
+        // waiting for this trial.
         credential.refresh = Some(match trial {
             Some(trial) => Refresh {
                 early_from: old.early_from,
@@ -293,7 +299,8 @@ impl Tx<'_> {
         self.require_log_purge();
     }
 
-    /// Remembers the token that a committed mint has spent, and confirms the change that it has tested.
+    /// Remembers the token that a committed mint has spent, and confirms the change that it has
+    /// tested.
     pub(crate) fn after_commit(
         &mut self,
         refresh: &mut Refresh,
@@ -309,7 +316,8 @@ impl Tx<'_> {
             }
         }
 
-        // If the issuer did not replace the token, it is reusable, and other credentials may hold it too.
+        // If the issuer did not replace the token, it is reusable, and other credentials may hold
+        // it too.
         if let Some(tokens) = &mut refresh.spent {
             tokens.unused = mint.unused;
         }
@@ -326,7 +334,8 @@ impl Tx<'_> {
         self.confirm_undo(changes, ticket);
     }
 
-    /// Ends the ticket of a trial without a value. The working grant continues as if there had been no ticket.
+    /// Ends the ticket of a trial without a value. The working grant continues as if there had been
+    /// no ticket.
     pub(crate) fn end_trial_mint(&mut self, mut credential: Credential, end: &TrialEnd) -> Outcome {
         let ticket = credential.ticket().cloned();
         let ticket = ticket.ok_or(Refusal::TicketNotCurrent)?;
@@ -371,7 +380,8 @@ impl Tx<'_> {
             self.reject_trial(refresh, cause);
         }
 
-        // No journal could settle the doubt during the trial's ticket, so a replica that has returned gets some time for that.
+        // No journal could settle the doubt during the trial's ticket, so a replica that has
+        // returned gets some time for that.
         if let Phase::InDoubt(doubt) = &credential.phase
             && doubt.waits()
             && !doubt.is_lost()
@@ -397,7 +407,8 @@ impl Tx<'_> {
         Some(*trial)
     }
 
-    /// Records that the change that was requested at `asked` was rejected, so that the status can report it.
+    /// Records that the change that was requested at `asked` was rejected, so that the status can
+    /// report it.
     pub(crate) fn reject(&mut self, refresh: &mut Refresh, asked: Position, cause: String) {
         let at = self.stamp.at;
         refresh

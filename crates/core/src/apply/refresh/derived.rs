@@ -1,4 +1,5 @@
-//! Creates and removes [derived credentials](crate::derived), and records the results of their requests to the issuer.
+//! Creates and removes [derived credentials](crate::derived), and records the results of their
+//! requests to the issuer.
 //!
 //! A sandbox or a client can ask for a narrowed token. Its derived credential, the *child*, is
 //! minted with the secret material of its *parent*, the unrestricted credential.
@@ -6,7 +7,8 @@
 //! - A *borrower* is a child that is minted with the parent's refresh token. That token may be
 //!   single-use, so only one mint of the family may run at a time. The parent therefore *lends* its
 //!   ticket.
-//! - A *spare* is a child that nobody uses, but whose token is kept for the next sandbox with the same narrowing.
+//! - A *spare* is a child that nobody uses, but whose token is kept for the next sandbox with the
+//!   same narrowing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -61,7 +63,8 @@ impl Tx<'_> {
         check_count(what, others.count() + 1, NARROWINGS_MAX)
     }
 
-    /// Finds or creates the derived credential for a [checked](Self::check_narrowed) narrowing, and stores its key in `wanted`.
+    /// Finds or creates the derived credential for a [checked](Self::check_narrowed) narrowing, and
+    /// stores its key in `wanted`.
     pub(crate) fn acquire_derived(
         &mut self,
         provider: ProviderId,
@@ -92,7 +95,8 @@ impl Tx<'_> {
         let id = child.id.clone();
         self.put_credential(child);
 
-        // The new child needs a token now, so the parent must not postpone the retry of a lost response any longer.
+        // The new child needs a token now, so the parent must not postpone the retry of a lost
+        // response any longer.
         self.hasten_retry(&id);
 
         if refresh.is_some_and(Refresh::shrinks) {
@@ -101,8 +105,8 @@ impl Tx<'_> {
         Ok(())
     }
 
-    /// Releases a derived credential that a sandbox or a client no longer uses. Without other users, it becomes a spare, or is
-    /// revoked and removed.
+    /// Releases a derived credential that a sandbox or a client no longer uses. Without other
+    /// users, it becomes a spare, or is revoked and removed.
     pub(crate) fn release_derived(&mut self, provider: ProviderId, ended: Option<&Narrowed>) {
         let child = ended.and_then(|ended| derived::used(self.state, provider, ended));
         let unused = child.filter(|child| !derived::is_needed(self.state, &child.id));
@@ -122,8 +126,9 @@ impl Tx<'_> {
         }
     }
 
-    /// Like [`release_derived`](Self::release_derived). The token of a sandbox whose login was revoked may have leaked, so no later
-    /// task gets it. A `token_epoch` above 1 means that the sandbox's login has been revoked at some time.
+    /// Like [`release_derived`](Self::release_derived). The token of a sandbox whose login was
+    /// revoked may have leaked, so no later task gets it. A `token_epoch` above 1 means that the
+    /// sandbox's login has been revoked at some time.
     pub(crate) fn release_attachment(
         &mut self,
         provider: ProviderId,
@@ -153,7 +158,8 @@ impl Tx<'_> {
         let parent = derived::parent(self.state, &child.id).cloned();
         self.put_credential(child);
 
-        // A mint in doubt is retried before the first token in use expires, and this token now counts as one.
+        // A mint in doubt is retried before the first token in use expires, and this token now
+        // counts as one.
         if let Some(parent) = parent.filter(|p| !is_spare && p.doubt().is_some_and(|d| d.waits())) {
             let mut parent = Credential::clone(&parent);
             self.reconsider_doubt(&mut parent);
@@ -161,8 +167,8 @@ impl Tx<'_> {
         }
     }
 
-    /// Removes the spare tokens of a family that are due for replacement, and all but the newest `kept`.
-    /// Those of suspended sandboxes stay.
+    /// Removes the spare tokens of a family that are due for replacement, and all but the newest
+    /// `kept`. Those of suspended sandboxes stay.
     pub(crate) fn drop_spares(&mut self, parent: &CredentialId, kept: usize) {
         let spares = derived::children(self.state, parent).filter(|child| child.is_spare());
         let mut spares = Vec::from_iter(spares.cloned());
@@ -182,7 +188,8 @@ impl Tx<'_> {
         }
     }
 
-    /// Revokes the tokens that are derived from a grant that is being revoked, and stops serving them.
+    /// Revokes the tokens that are derived from a grant that is being revoked, and stops serving
+    /// them.
     pub(crate) fn revoke_family(&mut self, parent: &CredentialId) {
         for revocation in self.family_revocations(parent) {
             self.put_revocation(revocation);
@@ -226,8 +233,8 @@ impl Tx<'_> {
         }
     }
 
-    /// Stops the borrowers of a parent whose issuer *shrinks* grants: a narrowed mint there also takes scopes away from the
-    /// parent's refresh token. Their status gives the reason.
+    /// Stops the borrowers of a parent whose issuer *shrinks* grants: a narrowed mint there also
+    /// takes scopes away from the parent's refresh token. Their status gives the reason.
     fn stop_borrowers(&mut self, parent: &CredentialId) {
         let running = derived::borrowers(self.state, parent).filter(|child| child.due().is_some());
         for mut child in Vec::from_iter(running.map(|child| child.as_ref().clone())) {
@@ -243,7 +250,8 @@ impl Tx<'_> {
         }
     }
 
-    /// Gives a derived credential the configuration of its parent. Its value stays, as the parent's does.
+    /// Gives a derived credential the configuration of its parent. Its value stays, as the parent's
+    /// does.
     fn follow_parent(
         &mut self,
         mut child: Credential,
@@ -280,7 +288,8 @@ impl Tx<'_> {
         self.put_credential(child);
     }
 
-    /// Retries the failing children after their parent has minted, because the cause of their failures may be gone.
+    /// Retries the failing children after their parent has minted, because the cause of their
+    /// failures may be gone.
     fn retry_children(&mut self, parent: &Credential) {
         let strategy = parent.refresh.as_ref().map(|r| r.config.strategy);
         let failing = derived::children(self.state, &parent.id)
@@ -318,7 +327,8 @@ impl Tx<'_> {
         children.cloned().collect()
     }
 
-    /// Checks that the child `key` may use the parent's next ticket, and moves it to the back of the queue of borrowers.
+    /// Checks that the child `key` may use the parent's next ticket, and moves it to the back of
+    /// the queue of borrowers.
     pub(crate) fn lend_ticket(
         &mut self,
         parent: &Credential,
@@ -339,8 +349,9 @@ impl Tx<'_> {
         Ok(())
     }
 
-    /// Commits a mint that ran for a child under its parent's ticket. The parent stores the new material even if the child is
-    /// gone or its token is rejected, because the old refresh token may be spent.
+    /// Commits a mint that ran for a child under its parent's ticket. The parent stores the new
+    /// material even if the child is gone or its token is rejected, because the old refresh token
+    /// may be spent.
     pub(crate) fn commit_lent(
         &mut self,
         parent: Credential,
@@ -360,7 +371,8 @@ impl Tx<'_> {
             return Ok(Done::Settled);
         };
 
-        // The issuer returned a token with more access than the narrowing allows. For the child, that is a failure.
+        // The issuer returned a token with more access than the narrowing allows. For the child,
+        // that is a failure.
         if let Some(cause) = &mint.excess {
             return self.fail_mint(&FailMint {
                 credential,
@@ -381,7 +393,8 @@ impl Tx<'_> {
         })
     }
 
-    /// Records the failure of a mint under a lent ticket against the child. The parent's material was not used up.
+    /// Records the failure of a mint under a lent ticket against the child. The parent's material
+    /// was not used up.
     pub(crate) fn fail_lent(
         &mut self,
         parent: Credential,
@@ -393,7 +406,8 @@ impl Tx<'_> {
         let child = self.state.credentials.get(&ticket.subject(&parent.id));
         let has_failed = child.is_some_and(|c| c.refresh.iter().any(|r| r.failures > 0));
 
-        // Some issuers refuse a scope with `invalid_grant`. A mint of the parent tells whether the grant has ended.
+        // Some issuers refuse a scope with `invalid_grant`. A mint of the parent tells whether the
+        // grant has ended.
         if failure.class == FailureClass::GrantRefused {
             failure.class = FailureClass::ConfigRefused;
             if !has_failed {
@@ -413,8 +427,8 @@ impl Tx<'_> {
         }
     }
 
-    /// Closes a lent ticket in the parent, and stores the parent. `end` builds the outcome from the generation that the child's
-    /// token would get.
+    /// Closes a lent ticket in the parent, and stores the parent. `end` builds the outcome from the
+    /// generation that the child's token would get.
     fn return_ticket(
         &mut self,
         mut parent: Credential,
@@ -440,8 +454,9 @@ impl Tx<'_> {
         self.put_credential(parent);
     }
 
-    /// Moves a returned ticket to its derived credential, which settles it in the same command as if it were its own.
-    /// Returns `None` if that credential was removed, or if `mint` is not for it.
+    /// Moves a returned ticket to its derived credential, which settles it in the same command as
+    /// if it were its own. Returns `None` if that credential was removed, or if `mint` is not for
+    /// it.
     fn pass_ticket_to_child(
         &mut self,
         parent: &CredentialId,
@@ -468,8 +483,8 @@ impl Tx<'_> {
     }
 }
 
-/// Whether the token of a derived credential can become a spare: it is not revoked when its last user leaves, is not tied to
-/// a session name, and is not due yet.
+/// Whether the token of a derived credential can become a spare: it is not revoked when its last
+/// user leaves, is not tied to a session name, and is not due yet.
 fn is_reusable(child: &Credential, now: UnixMs) -> bool {
     let both = child.refresh.as_ref().zip(child.value.as_ref());
     both.is_some_and(|(refresh, value)| {

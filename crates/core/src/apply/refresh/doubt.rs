@@ -6,8 +6,8 @@
 //! sent the request, which saves each response in its journal. The doubt's [`Prospect`] says
 //! whether that journal may still have the response.
 //!
-//! The retry also depends on the issuer's *replay policy*: whether it accepts a spent refresh token again, for example during a
-//! short *grace period*.
+//! The retry also depends on the issuer's *replay policy*: whether it accepts a spent refresh token
+//! again, for example during a short *grace period*.
 
 use std::time::Duration;
 
@@ -27,8 +27,9 @@ use crate::version::Feature;
 const NO_JOURNAL: &str = "wait: the old refresh token is tried once more before the access token expires, or at once after a `rotate`; if the issuer has replaced it, authorize again";
 
 impl Tx<'_> {
-    /// Records that the outcome of a mint is unknown, and sets the time of the retry and the status. `failure` is what the minting
-    /// replica reported. It is `None` if the `ticket`, that replica's time-limited right to mint, expired without a report.
+    /// Records that the outcome of a mint is unknown, and sets the time of the retry and the
+    /// status. `failure` is what the minting replica reported. It is `None` if the `ticket`, that
+    /// replica's time-limited right to mint, expired without a report.
     pub(crate) fn enter_doubt(
         &mut self,
         mut credential: Credential,
@@ -39,14 +40,16 @@ impl Tx<'_> {
         let consumes = refresh.config.strategy.consumes_material();
         let is_member = self.state.replicas.contains_key(&ticket.owner);
 
-        // A replica that has not reported may still have the response. One that has reported a failure, or was removed, has not.
+        // A replica that has not reported may still have the response. One that has reported a
+        // failure, or was removed, has not.
         let prospect = match failure {
             _ if !self.state.has(Feature::DoubtProspects) || !consumes => Prospect::Unknown,
             None if is_member => Prospect::Awaited,
             None | Some(_) => self.lost_prospect(failure),
         };
 
-        // Earlier releases counted only expired tickets as failures here, and all replicas must count alike during an upgrade.
+        // Earlier releases counted only expired tickets as failures here, and all replicas must
+        // count alike during an upgrade.
         if failure.is_none() || self.state.has(Feature::DoubtProspects) {
             refresh.failures = refresh.failures.saturating_add(1);
         }
@@ -93,7 +96,8 @@ impl Tx<'_> {
         self.audit_mint(&id, &ticket, MintEnd::InDoubt);
     }
 
-    /// The prospect of a doubt whose response no journal has. It respects the issuer's `Retry-After`.
+    /// The prospect of a doubt whose response no journal has. It respects the issuer's
+    /// `Retry-After`.
     fn lost_prospect(&self, failure: Option<&Failure>) -> Prospect {
         let wait_ms = failure.and_then(|f| f.retry_after_ms);
         let after = |ms: u64| self.stamp.at + Duration::from_millis(ms.min(RETRY_AFTER_MAX_MS));
@@ -102,8 +106,8 @@ impl Tx<'_> {
         }
     }
 
-    /// Sets the time of the retry: the end of the wait if a retry could harm the grant, and otherwise after the usual backoff,
-    /// within the grace period if possible.
+    /// Sets the time of the retry: the end of the wait if a retry could harm the grant, and
+    /// otherwise after the usual backoff, within the grace period if possible.
     fn plan_retry(&self, credential: &Credential, refresh: &mut Refresh, doubt: &mut Doubt) {
         let now = self.stamp.at;
         doubt.until = doubt::until(self.state, credential, refresh, doubt, now);
@@ -139,8 +143,8 @@ impl Tx<'_> {
         }
     }
 
-    /// Records that somebody needs a new token of `id`. A doubt of its grant then waits only for a journal, and no longer for the
-    /// current token to run out. Returns whether that is a change.
+    /// Records that somebody needs a new token of `id`. A doubt of its grant then waits only for a
+    /// journal, and no longer for the current token to run out. Returns whether that is a change.
     pub(crate) fn hasten_retry(&mut self, id: &CredentialId) -> bool {
         let Some(mut holder) = doubt::deferred_retry(self.state, id).cloned() else {
             return false;
@@ -155,7 +159,8 @@ impl Tx<'_> {
         true
     }
 
-    /// Stops waiting for the journal of a mint in doubt, because it has no response or its replica was removed.
+    /// Stops waiting for the journal of a mint in doubt, because it has no response or its replica
+    /// was removed.
     pub(crate) fn give_up_journal(
         &mut self,
         mut credential: Credential,
@@ -200,8 +205,8 @@ impl Tx<'_> {
         }
     }
 
-    /// Reschedules the next mint after a failed retry: within the issuer's grace period if that is still possible, and otherwise
-    /// shortly before the access token expires.
+    /// Reschedules the next mint after a failed retry: within the issuer's grace period if that is
+    /// still possible, and otherwise shortly before the access token expires.
     pub(crate) fn keep_to_grace(&self, credential: &Credential, refresh: &mut Refresh) {
         let Some(window) = GraceWindow::after_lost_mint(self.state, refresh) else {
             return;

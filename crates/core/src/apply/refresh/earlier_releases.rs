@@ -1,11 +1,13 @@
-//! How a cluster of an earlier release tests a change of the OAuth client or its request, such as a new client secret.
+//! How a cluster of an earlier release tests a change of the OAuth client or its request, such as a
+//! new client secret.
 //!
 //! It stores the change in place, and keeps the previous configuration as an [`Undo`]. If the next
 //! mint succeeds, the undo is dropped. If the issuer refuses it, the undo is restored. Once all
 //! replicas support feature level 5, `amendment.rs` replaces this mechanism.
 //!
-//! This code applies the log entries of such clusters, and finishes the tests that were running during an upgrade. Mints are
-//! numbered by their `attempt`, so one with a higher number than the undo's has used the changed request.
+//! This code applies the log entries of such clusters, and finishes the tests that were running
+//! during an upgrade. Mints are numbered by their `attempt`, so one with a higher number than the
+//! undo's has used the changed request.
 
 use std::collections::BTreeMap;
 
@@ -18,8 +20,8 @@ use crate::spent::REFRESH_TOKEN;
 use crate::stored_changes::Undo;
 
 impl Tx<'_> {
-    /// Saves an undo before the request of `refresh` is changed in place, if `can_return` is set. An existing undo is kept instead, because
-    /// it has the last configuration that minted.
+    /// Saves an undo before the request of `refresh` is changed in place, if `can_return` is set.
+    /// An existing undo is kept instead, because it has the last configuration that minted.
     pub(super) fn keep_undo(
         &self,
         credential: &Credential,
@@ -36,7 +38,8 @@ impl Tx<'_> {
         }
     }
 
-    /// The current configuration as an undo. It omits the refresh token, because a mint may replace that in the meantime.
+    /// The current configuration as an undo. It omits the refresh token, because a mint may replace
+    /// that in the meantime.
     fn undo_of(&self, credential: &Credential, refresh: &Refresh) -> Box<Undo> {
         let mut material = refresh.material.clone();
         material.retain(|name, _| name != REFRESH_TOKEN);
@@ -61,14 +64,16 @@ impl Tx<'_> {
         }
     }
 
-    /// Restores the previous configuration if the issuer has refused a mint with the changed one. Returns whether it did.
+    /// Restores the previous configuration if the issuer has refused a mint with the changed one.
+    /// Returns whether it did.
     pub(crate) fn undo_amendment(
         &mut self,
         refresh: &mut Refresh,
         ticket: &Ticket,
         failure: &Failure,
     ) -> bool {
-        // A user's connection tests the change of its connector only once, so any failure ends its test.
+        // A user's connection tests the change of its connector only once, so any failure ends its
+        // test.
         let ends = failure.class.is_refusal() || refresh.connector().is_some();
         let is_tested = |undo: &mut Box<Undo>| ends && undo.attempt < ticket.attempt;
         let changes = refresh.changes.as_mut();

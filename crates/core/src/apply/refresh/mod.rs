@@ -2,8 +2,8 @@
 //!
 //! The result of a mint becomes the credential's *value*.
 //!
-//! The submodules handle what else can happen to a refresh, such as changes that need a test, mints in doubt, backoff and
-//! revocation.
+//! The submodules handle what else can happen to a refresh, such as changes that need a test, mints
+//! in doubt, backoff and revocation.
 
 mod amendment;
 mod backoff;
@@ -40,10 +40,12 @@ use crate::time::{UnixMs, millis};
 use crate::version::Feature;
 
 impl Tx<'_> {
-    /// Sets or replaces the refresh of a credential without a test, and creates the credential if necessary.
+    /// Sets or replaces the refresh of a credential without a test, and creates the credential if
+    /// necessary.
     ///
-    /// The new refresh has a new *epoch*, so the results of earlier mints are discarded. The current value stays, and so does a
-    /// current ticket: its request may still be running, and the next one must not overlap with it.
+    /// The new refresh has a new *epoch*, so the results of earlier mints are discarded. The
+    /// current value stays, and so does a current ticket: its request may still be running, and the
+    /// next one must not overlap with it.
     pub(super) fn configure_refresh(&mut self, command: &ConfigureRefresh) -> Outcome {
         let ConfigureRefresh {
             credential: ref id,
@@ -81,8 +83,8 @@ impl Tx<'_> {
             self.expire_by_date(value, end);
         }
 
-        // Test a new configuration with an immediate mint, unless the operator has confirmed the current value by
-        // giving its expiry.
+        // Test a new configuration with an immediate mint, unless the operator has confirmed the
+        // current value by giving its expiry.
         let due = match (&credential.value, expires_at) {
             (Some(_), Some(Some(end))) => {
                 let left = millis(end.since(self.date()));
@@ -95,7 +97,8 @@ impl Tx<'_> {
         let epoch = refresh.epoch;
         credential.refresh = Some(refresh);
 
-        // The credential and its additional outputs each need a variable name that nothing else uses.
+        // The credential and its additional outputs each need a variable name that nothing else
+        // uses.
         let mut distinct = BTreeSet::from([&id.key]);
         if let Some(key) = config.outputs.values().find(|key| !distinct.insert(key)) {
             return Err(Refusal::OutputOf {
@@ -118,7 +121,8 @@ impl Tx<'_> {
         Ok(Done::Configured(epoch))
     }
 
-    /// Returns the refresh that `command` configures. It inherits the limits and history that must outlast the `old` one.
+    /// Returns the refresh that `command` configures. It inherits the limits and history that must
+    /// outlast the `old` one.
     pub(super) fn new_refresh(
         &self,
         command: &ConfigureRefresh,
@@ -160,7 +164,8 @@ impl Tx<'_> {
         }
     }
 
-    /// Replaces the named entries of the secret material, keeps the others, and makes the next mint due.
+    /// Replaces the named entries of the secret material, keeps the others, and makes the next mint
+    /// due.
     pub(super) fn replace_material(&mut self, command: &ReplaceMaterial) -> Outcome {
         let ReplaceMaterial {
             credential: id,
@@ -196,8 +201,9 @@ impl Tx<'_> {
         Ok(Done::Ok)
     }
 
-    /// Makes the next mint due immediately, and drops the unused restricted tokens that are derived from this credential. A stopped
-    /// refresh is tried once more. A mint in doubt still waits for the replica that may have the issuer's response on its disk.
+    /// Makes the next mint due immediately, and drops the unused restricted tokens that are derived
+    /// from this credential. A stopped refresh is tried once more. A mint in doubt still waits for
+    /// the replica that may have the issuer's response on its disk.
     pub(super) fn rotate_credential(&mut self, command: &RotateCredential) -> Outcome {
         let id = &command.credential;
         let mut credential = self.credential(id)?;
@@ -220,8 +226,8 @@ impl Tx<'_> {
         Ok(Done::Ok)
     }
 
-    /// Makes the next mint due immediately at the request of a sandbox. The frequency is limited, and the
-    /// sandbox must have the newest value.
+    /// Makes the next mint due immediately at the request of a sandbox. The frequency is limited,
+    /// and the sandbox must have the newest value.
     pub(super) fn mint_early(&mut self, command: &MintEarly) -> Outcome {
         let MintEarly {
             credential: ref id,
@@ -231,8 +237,8 @@ impl Tx<'_> {
         let mut credential = self.credential(id)?;
         let now = self.stamp.at;
         if credential.check_early_mint(generation, early, now).is_err() {
-            // No new mint is allowed. But if an API rejects the current token, the retry of a mint in doubt should not wait for
-            // that token to expire.
+            // No new mint is allowed. But if an API rejects the current token, the retry of a mint
+            // in doubt should not wait for that token to expire.
             let is_useless = early == Early::Rejected && generation == credential.generation;
             return changed(is_useless && self.hasten_retry(id));
         }
@@ -261,8 +267,8 @@ impl Tx<'_> {
         changed(true)
     }
 
-    /// Whether a requested mint is marked as wanted. That matters for the users of a connector: it queues the mint ahead of those
-    /// that only keep idle grants from expiring.
+    /// Whether a requested mint is marked as wanted. That matters for the users of a connector: it
+    /// queues the mint ahead of those that only keep idle grants from expiring.
     fn marks_demand(&self, refresh: &Refresh) -> bool {
         refresh.connector().is_some() && self.state.has(Feature::FairQueues)
     }
@@ -301,8 +307,8 @@ pub(super) fn make_due(refresh: &mut Refresh, at: UnixMs) {
     refresh.backoff = None;
 }
 
-/// Gives up a mint in doubt when its refresh is replaced or deleted. The request is over, because its ticket has expired,
-/// and nothing depends on the outcome any more.
+/// Gives up a mint in doubt when its refresh is replaced or deleted. The request is over, because
+/// its ticket has expired, and nothing depends on the outcome any more.
 pub(super) fn drop_doubt(credential: &mut Credential) {
     if let Phase::InDoubt(doubt) = &credential.phase {
         credential.settled = Some(Settled {

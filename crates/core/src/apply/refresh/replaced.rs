@@ -1,11 +1,12 @@
 //! Keeps a grant that a later login has replaced, so that it can still be revoked.
 //!
-//! The old grant stays valid at the issuer. But many issuers revoke all grants of an account or a session together, which would
-//! include the new one. So unless the two are known to be independent, the revocation of the old grant is *held*: it is stored with
-//! its secrets, and sent only when the new grant is revoked.
+//! The old grant stays valid at the issuer. But many issuers revoke all grants of an account or a
+//! session together, which would include the new one. So unless the two are known to be
+//! independent, the revocation of the old grant is *held*: it is stored with its secrets, and sent
+//! only when the new grant is revoked.
 //!
-//! A *deferred* revocation is held for another reason: a different credential shares its grant (see `shared_grant.rs`). It is
-//! released here if that credential gets a new grant.
+//! A *deferred* revocation is held for another reason: a different credential shares its grant (see
+//! `shared_grant.rs`). It is released here if that credential gets a new grant.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,8 +25,8 @@ const TOO_MANY_HELD: &str =
     "later logins have replaced it, and its revocation could have ended the newest one";
 
 impl Tx<'_> {
-    /// Handles the change of a credential from `was` to `is`: prepares the revocation of a grant that it replaces, or drops the
-    /// held revocations if it deletes the refresh.
+    /// Handles the change of a credential from `was` to `is`: prepares the revocation of a grant
+    /// that it replaces, or drops the held revocations if it deletes the refresh.
     pub(crate) fn track_replaced(&mut self, was: Option<&Credential>, is: Option<&Credential>) {
         let Some((was, old)) = was.and_then(|was| Some((was, was.refresh.as_ref()?))) else {
             return;
@@ -50,7 +51,8 @@ impl Tx<'_> {
     /// Releases the revocations that waited for a grant that a login has replaced.
     fn pass_on_deferred(&mut self, was: &Credential, new: &Refresh) {
         for mut revocation in self.released_by(was, None) {
-            // The login may be for the same account. Its mint shows that before the first attempt checks again.
+            // The login may be for the same account. Its mint shows that before the first attempt
+            // checks again.
             if new.account().is_none()
                 && let Some(work) = revocation.work_mut()
             {
@@ -60,8 +62,8 @@ impl Tx<'_> {
         }
     }
 
-    /// Stores the revocation of the replaced grant `old`, and holds it back unless it cannot affect `new`. Returns `None` if there
-    /// is nothing to revoke.
+    /// Stores the revocation of the replaced grant `old`, and holds it back unless it cannot affect
+    /// `new`. Returns `None` if there is nothing to revoke.
     fn hold_replaced_grant(
         &mut self,
         was: &Credential,
@@ -106,8 +108,9 @@ impl Tx<'_> {
         .collect()
     }
 
-    /// Returns the revocations that were waiting for a credential whose current grant is being revoked: its own held ones, and the
-    /// deferred ones of other credentials. They are changed so that they are due immediately, and the caller stores them.
+    /// Returns the revocations that were waiting for a credential whose current grant is being
+    /// revoked: its own held ones, and the deferred ones of other credentials. They are changed so
+    /// that they are due immediately, and the caller stores them.
     pub(crate) fn replaced_grant_revocations(&self, credential: &Credential) -> Vec<Revocation> {
         let mut all = self.held_revocations(&credential.id);
         for revocation in &mut all {
@@ -143,8 +146,9 @@ impl Tx<'_> {
     }
 }
 
-/// Whether the revocation of `old` certainly leaves `new` valid. The profile's *reach* says whether the issuer revokes one login or
-/// a whole account. Without it, the two must be known to belong to different accounts.
+/// Whether the revocation of `old` certainly leaves `new` valid. The profile's *reach* says whether
+/// the issuer revokes one login or a whole account. Without it, the two must be known to belong to
+/// different accounts.
 fn are_independent(old: &Refresh, new: &Refresh) -> bool {
     match new.config.revocation.reach.or(old.config.revocation.reach) {
         Some(Reach::Login) => true,

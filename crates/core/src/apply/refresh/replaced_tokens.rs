@@ -1,11 +1,13 @@
-//! Keeps the last token that was issued for a replaced secret, such as a client secret, so that it can still be revoked.
+//! Keeps the last token that was issued for a replaced secret, such as a client secret, so that it
+//! can still be revoked.
 //!
 //! A secret is often replaced because it has leaked, and then its last token may have leaked too.
 //! The first mint with the new secret would drop that token, although it is still valid. So a
 //! revocation for it is *held*: it is stored until the token expires, and sent only if an operator
 //! uses `--revoke` before then.
 //!
-//! Tokens that come from a refresh token are revoked with their grant, which [`replaced`](super::replaced) keeps.
+//! Tokens that come from a refresh token are revoked with their grant, which
+//! [`replaced`](super::replaced) keeps.
 
 use std::time::Duration;
 
@@ -19,8 +21,8 @@ use crate::revocation::{HELD_MAX, Revocation, RevocationId, Target, Work};
 use crate::version::Feature;
 
 impl Tx<'_> {
-    /// Stores a held revocation for the token of `was`, whose configuration is being replaced by `new`. Returns `None` if there is
-    /// no token that could be revoked later.
+    /// Stores a held revocation for the token of `was`, whose configuration is being replaced by
+    /// `new`. Returns `None` if there is no token that could be revoked later.
     pub(super) fn hold_token_of(&mut self, was: &Credential, new: &Refresh) -> Option<()> {
         let old = was.refresh.as_ref()?;
         let is_revocable =
@@ -40,7 +42,8 @@ impl Tx<'_> {
             is_held: true,
             ..self.new_work(&was.id, old, self.stamp.at)
         };
-        // The old secret must not stay. The revocation gets the client's current one when it becomes due.
+        // The old secret must not stay. The revocation gets the client's current one when it
+        // becomes due.
         work.material.clear();
         work.pending_material.clear();
 
@@ -55,8 +58,8 @@ impl Tx<'_> {
         Some(())
     }
 
-    /// After a credential without a lasting grant got new secrets, makes the restricted tokens that are derived from it due,
-    /// because the new secrets may belong to another account.
+    /// After a credential without a lasting grant got new secrets, makes the restricted tokens that
+    /// are derived from it due, because the new secrets may belong to another account.
     pub(super) fn renew_derived(&mut self, parent: &Credential) {
         let has_grant = parent
             .refresh
@@ -98,8 +101,9 @@ impl Tx<'_> {
         }
     }
 
-    /// Makes the held revocations due after the grace period of a rotation with `--revoke`. The one for the token of generation
-    /// `superseded` is dropped instead, because the rotation revokes that token itself.
+    /// Makes the held revocations due after the grace period of a rotation with `--revoke`. The one
+    /// for the token of generation `superseded` is dropped instead, because the rotation revokes
+    /// that token itself.
     pub(super) fn release_tokens(
         &mut self,
         id: &CredentialId,

@@ -1,8 +1,10 @@
-//! Keeps a revocation from cutting off other credentials that [depend on the same grant](crate::shared_grant).
+//! Keeps a revocation from cutting off other credentials that
+//! [depend on the same grant](crate::shared_grant).
 //!
-//! For example, two users can connect the same account, and revoking the grant of one may disconnect the other. Such a credential
-//! is another *holder* of the grant. If the last holder's revocation is known to cover this grant, this one ends without a request.
-//! Otherwise it is *deferred*: stored until the last holder is deleted.
+//! For example, two users can connect the same account, and revoking the grant of one may
+//! disconnect the other. Such a credential is another *holder* of the grant. If the last holder's
+//! revocation is known to cover this grant, this one ends without a request. Otherwise it is
+//! *deferred*: stored until the last holder is deleted.
 
 use crate::apply::Tx;
 use crate::command::Refusal;
@@ -13,8 +15,8 @@ use crate::revocation::{End, RUNNING_MAX, Revocation};
 use crate::version::Feature;
 
 impl Tx<'_> {
-    /// Ends or defers a revocation that must not be sent now, and returns whether it did. `leaving` is the credential
-    /// that this command deletes.
+    /// Ends or defers a revocation that must not be sent now, and returns whether it did. `leaving`
+    /// is the credential that this command deletes.
     pub(crate) fn withhold_revocation(
         &mut self,
         revocation: &Revocation,
@@ -36,7 +38,8 @@ impl Tx<'_> {
             "{holder} uses the same account or token; the grant is revoked when its last holder leaves"
         );
 
-        // If the last holder's revocation is known to cover this grant, its tokens need not be stored.
+        // If the last holder's revocation is known to cover this grant, its tokens need not be
+        // stored.
         let is_same_token = work.token.is_some() && work.token == other.lasting_token();
         if is_same_token || work.config.revocation.reach == Some(Reach::Account) {
             self.end_revocation(revocation.clone(), work, End::Kept(cause))?;
@@ -63,7 +66,8 @@ impl Tx<'_> {
         Ok(true)
     }
 
-    /// Returns the deferred revocations that were waiting only for `holder`, changed so that they are due immediately.
+    /// Returns the deferred revocations that were waiting only for `holder`, changed so that they
+    /// are due immediately.
     pub(super) fn released_by(
         &self,
         holder: &Credential,
@@ -87,7 +91,8 @@ impl Tx<'_> {
         released
     }
 
-    /// Cuts the backoff of a connector's failing revocations short, because its client may have been corrected.
+    /// Cuts the backoff of a connector's failing revocations short, because its client may have
+    /// been corrected.
     pub(crate) fn retry_revocations(&mut self, connector: ProviderId) {
         if !self.state.has(Feature::SharedGrants) {
             return;
@@ -109,7 +114,8 @@ impl Tx<'_> {
         }
     }
 
-    /// Returns a credential, other than `leaving`, that would lose its grant through this revocation.
+    /// Returns a credential, other than `leaving`, that would lose its grant through this
+    /// revocation.
     pub(super) fn dependent_credential(
         &self,
         revocation: &Revocation,
@@ -130,7 +136,8 @@ impl Tx<'_> {
         all.filter(|revocation| revocation.work().is_some_and(|work| work.is_deferred))
     }
 
-    /// Describes the credential that shares a grant, without revealing other users or the objects of other workspaces.
+    /// Describes the credential that shares a grant, without revealing other users or the objects
+    /// of other workspaces.
     fn describe_holder(&self, holder: &Credential, revocation: &Revocation) -> String {
         let provider = self.state.providers.get(&holder.id.provider);
         match provider.filter(|provider| provider.workspace == revocation.workspace) {

@@ -1,5 +1,5 @@
-//! Detects issuers that *shrink* a grant: asked for an access token with fewer scopes, they also return a refresh token with fewer
-//! scopes.
+//! Detects issuers that *shrink* a grant: asked for an access token with fewer scopes, they also
+//! return a refresh token with fewer scopes.
 //!
 //! Evermint makes such a narrowed request for a *child* credential, with the refresh token of its
 //! *parent*. At such an issuer, that takes scopes away from the parent for good. Only a request
@@ -29,7 +29,8 @@ impl Tx<'_> {
         child: &CredentialId,
         mint: &SealedMint,
     ) {
-        // `narrowed` records what is known about the issuer, so only the first narrowed mint causes a check.
+        // `narrowed` records what is known about the issuer, so only the first narrowed mint causes
+        // a check.
         let is_at_risk = parent.narrowed.is_none() && mint.new_material.contains_key(REFRESH_TOKEN);
         if !is_at_risk || !self.state.has(Feature::SparedGrants) {
             return;
@@ -51,7 +52,8 @@ impl Tx<'_> {
             return;
         };
 
-        // The grant's scopes are those that the issuer reported, or else the configured ones, or else those of the login.
+        // The grant's scopes are those that the issuer reported, or else the configured ones, or
+        // else those of the login.
         let configured = parent.config.scopes.join(" ");
         let login_scopes = parent
             .config
@@ -72,7 +74,8 @@ impl Tx<'_> {
         }
     }
 
-    /// Compares the outcome of a mint with all scopes with the scopes that a narrowed mint left out, and reports any that are lost.
+    /// Compares the outcome of a mint with all scopes with the scopes that a narrowed mint left
+    /// out, and reports any that are lost.
     pub(crate) fn check_shrinking(
         &self,
         refresh: &mut Refresh,

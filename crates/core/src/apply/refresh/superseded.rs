@@ -12,7 +12,8 @@ use crate::version::Feature;
 impl Tx<'_> {
     /// Remembers a mint in doubt that is about to be retried, if a journal may have its response.
     pub(crate) fn supersede(&self, refresh: &mut Refresh, doubt: &Doubt) {
-        // A login whose retry is refused is reported as failed, and must not connect its user later.
+        // A login whose retry is refused is reported as failed, and must not connect its user
+        // later.
         let may_have_token = refresh.config.strategy.consumes_material()
             && refresh.epoch == doubt.ticket.epoch
             && !refresh.is_logging_in()

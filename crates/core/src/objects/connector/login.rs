@@ -1,8 +1,10 @@
-//! The stored form of a *hosted login*: the OAuth authorization code flow on pages that the cluster serves.
+//! The stored form of a *hosted login*: the OAuth authorization code flow on pages that the cluster
+//! serves.
 //!
-//! An app creates a login link. The user's browser opens it and signs in at the issuer, which redirects back with a code. The app then
-//! confirms the user, and a mint exchanges the code. Each step can reach a different replica and must work only once, so the progress is
-//! part of the replicated state.
+//! An app creates a login link. The user's browser opens it and signs in at the issuer, which
+//! redirects back with a code. The app then confirms the user, and a mint exchanges the code. Each
+//! step can reach a different replica and must work only once, so the progress is part of the
+//! replicated state.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,8 +22,8 @@ pub const LOGIN_TIME: Duration = Duration::from_secs(900);
 /// Maximum number of unfinished logins of one workspace.
 pub const LOGINS_MAX: usize = 20_000;
 
-/// The name of the [`LoginValues`] in the secret material. Only a refresh that has them sends a code, and no strategy
-/// takes them from an operator. The commit of its first mint removes them.
+/// The name of the [`LoginValues`] in the secret material. Only a refresh that has them sends a
+/// code, and no strategy takes them from an operator. The commit of its first mint removes them.
 pub const LOGIN_VALUES: &str = "login_values";
 
 /// Why a login with [`LoginValues::needs_refresh_token`] has failed.
@@ -66,7 +68,8 @@ pub struct Login {
     pub target: Name,
     /// The last step that was taken.
     pub stage: LoginStage,
-    /// The rest of the login's data, encrypted with a key from the secret of the next step. The cluster does not store that secret.
+    /// The rest of the login's data, encrypted with a key from the secret of the next step. The
+    /// cluster does not store that secret.
     #[serde(with = "serde_bytes")]
     pub sealed: Vec<u8>,
 }
@@ -82,14 +85,16 @@ pub enum LoginStage {
     Returned,
 }
 
-/// Instructions for the mint that exchanges a login's authorization code: the settings that it has to store for the connection.
+/// Instructions for the mint that exchanges a login's authorization code: the settings that it has
+/// to store for the connection.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LoginValues {
     /// The settings from the issuer's redirect.
     pub known: BTreeMap<String, String>,
     /// The values to extract from the token response or from an API of the issuer.
     pub wanted: Vec<WantedValue>,
-    /// Whether the login would replace a working refresh token. It then fails unless the issuer returns a new one.
+    /// Whether the login would replace a working refresh token. It then fails unless the issuer
+    /// returns a new one.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub needs_refresh_token: bool,
 }

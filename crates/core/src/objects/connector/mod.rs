@@ -1,7 +1,9 @@
 //! Connectors: one OAuth app, and the grants of its many users.
 //!
-//! Connectors and their connections are both stored as providers, so that the mint protocol needs no special case for them:
-//! - A *connector* has one credential, its *template*. The template has the app's configuration and secrets, and is never minted.
+//! Connectors and their connections are both stored as providers, so that the mint protocol needs
+//! no special case for them:
+//! - A *connector* has one credential, its *template*. The template has the app's configuration and
+//!   secrets, and is never minted.
 //! - A connection has the name of its connector and one ordinary credential, whose only material is
 //!   the user's refresh token.
 //!
@@ -80,12 +82,14 @@ pub struct Connector {
 }
 
 impl Connector {
-    /// Whether it has settings that need [`ConnectionDetails`](crate::version::Feature::ConnectionDetails).
+    /// Whether it has settings that need
+    /// [`ConnectionDetails`](crate::version::Feature::ConnectionDetails).
     pub(crate) fn has_details(&self) -> bool {
         !self.app_name.is_empty()
     }
 
-    /// Whether both have the same app name and addresses, that is, whether they differ at most in their keep-alive.
+    /// Whether both have the same app name and addresses, that is, whether they differ at most in
+    /// their keep-alive.
     pub fn looks_like(&self, other: &Self) -> bool {
         *self
             == Self {
@@ -118,8 +122,8 @@ pub struct Connection {
     pub user: UserId,
     /// The date of the newest login or import.
     pub connected_at: CalendarMs,
-    /// The user's settings from feature level 4 on. They are not in the provider's `config`, because a `BTreeMap` allocates 550 bytes for
-    /// its first entry.
+    /// The user's settings from feature level 4 on. They are not in the provider's `config`,
+    /// because a `BTreeMap` allocates 550 bytes for its first entry.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) settings: Option<SmallMap<String, String>>,
 }
@@ -133,8 +137,8 @@ pub enum Usage {
     Connection {
         /// The connector whose template it uses.
         connector: ProviderId,
-        /// The date at which the login ends, if the profile knows it. It is not part of the configuration, which all
-        /// connections share in memory.
+        /// The date at which the login ends, if the profile knows it. It is not part of the
+        /// configuration, which all connections share in memory.
         login_ends_at: Option<CalendarMs>,
     },
 }

@@ -1,7 +1,9 @@
-//! Groups the failing connections of each connector by cause, for `doctor`, the console and the alerts.
+//! Groups the failing connections of each connector by cause, for `doctor`, the console and the
+//! alerts.
 //!
-//! A connector can have very many users, and some of them always have a revoked grant. Operators therefore see counts and one example per
-//! cause, and `Summary::is_serious` decides whether they have to act.
+//! A connector can have very many users, and some of them always have a revoked grant. Operators
+//! therefore see counts and one example per cause, and `Summary::is_serious` decides whether they
+//! have to act.
 
 use std::collections::BTreeMap;
 
@@ -72,13 +74,15 @@ impl<'a> Summary<'a> {
         all
     }
 
-    /// Whether an operator has to act on a problem. It is normal for some users to revoke their grants.
+    /// Whether an operator has to act on a problem. It is normal for some users to revoke their
+    /// grants.
     pub fn is_serious(&self, Problem { refresh, .. }: &Problem<'_>) -> bool {
         match refresh.health.verdict {
             _ if refresh.is_restored() => true,
             Verdict::Misconfigured => true,
             Verdict::NeedsReauthorization => self.ended >= USERS_MIN && self.ended * 2 >= self.all,
-            // Idle connections are not minted and so cannot fail. Compare with a fixed number instead of a share of all users.
+            // Idle connections are not minted and so cannot fail. Compare with a fixed number
+            // instead of a share of all users.
             _ => self.lasting >= USERS_MIN.min(self.all),
         }
     }
@@ -104,8 +108,8 @@ impl<'a> Summary<'a> {
     }
 }
 
-/// The beginning of the cause, without the details, which often contain a request id. `None` for a mint in doubt, so that all of those form
-/// one group.
+/// The beginning of the cause, without the details, which often contain a request id. `None` for a
+/// mint in doubt, so that all of those form one group.
 fn headline(refresh: &Refresh) -> Option<&str> {
     let is_doubt = refresh.health.verdict == Verdict::InDoubt;
     refresh

@@ -1,7 +1,8 @@
 //! Read-only queries about connectors and connections, for `apply`, the actors and the gateway.
 //!
-//! The parent module defines connectors, templates and connections. A *reader* is a sandbox or client that asks for a token. A connection
-//! is *wanted* if a reader should cause a mint, because its token is missing or due for replacement.
+//! The parent module defines connectors, templates and connections. A *reader* is a sandbox or
+//! client that asks for a token. A connection is *wanted* if a reader should cause a mint, because
+//! its token is missing or due for replacement.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -18,7 +19,8 @@ use crate::refresh;
 use crate::state::State;
 use crate::time::{UnixMs, millis};
 
-/// Readers cause no mint within this time after the previous one, however short the token's lifetime is.
+/// Readers cause no mint within this time after the previous one, however short the token's
+/// lifetime is.
 const DEMAND_GAP: Duration = Duration::from_secs(1);
 
 impl Provider {
@@ -48,8 +50,8 @@ impl OAuthClient {
 }
 
 impl RefreshConfig {
-    /// This configuration of a connection, updated from its connector's current `template`. The token endpoint and the scopes stay those of
-    /// the user's login.
+    /// This configuration of a connection, updated from its connector's current `template`. The
+    /// token endpoint and the scopes stay those of the user's login.
     #[must_use]
     pub fn following(&self, template: &Self) -> Self {
         // A grant belongs to its client, even after the connector has registered another one.
@@ -102,8 +104,9 @@ impl Credential {
         is_healthy && self.value.iter().all(|value| value.is_expired(now)) && self.is_wanted_at(now)
     }
 
-    /// The time from which a reader brings the next mint forward: that of a connection, or the retry of a failed mint.
-    /// `None` if readers have no influence, or if the mint is due before that anyway.
+    /// The time from which a reader brings the next mint forward: that of a connection, or the
+    /// retry of a failed mint. `None` if readers have no influence, or if the mint is due before
+    /// that anyway.
     pub fn wanted_from(&self) -> Option<UnixMs> {
         let refresh = self.refresh.as_ref()?;
         if self.phase != Phase::Idle || refresh.health.is_final {
@@ -138,8 +141,8 @@ impl Credential {
             && self.refresh.iter().all(|refresh| now < refresh.due_at)
     }
 
-    /// Whether it is a connection whose next mint nobody waits for. The result is meaningful only once the cluster has
-    /// [`FairQueues`](crate::version::Feature::FairQueues).
+    /// Whether it is a connection whose next mint nobody waits for. The result is meaningful only
+    /// once the cluster has [`FairQueues`](crate::version::Feature::FairQueues).
     pub fn is_keep_alive(&self) -> bool {
         self.refresh.as_ref().is_some_and(|refresh| {
             refresh.connector().is_some()
@@ -152,8 +155,9 @@ impl Credential {
         })
     }
 
-    /// Why the user has to log in before a reader can get a token; `None` if no login is needed. The access token of a refused grant is not
-    /// served, because the issuer has usually revoked it with the grant.
+    /// Why the user has to log in before a reader can get a token; `None` if no login is needed.
+    /// The access token of a refused grant is not served, because the issuer has usually revoked it
+    /// with the grant.
     pub fn missing_grant(&self, now: UnixMs) -> Option<MissingGrant> {
         if self.is_template() {
             return Some(MissingGrant::Missing);
@@ -171,7 +175,8 @@ impl Credential {
         has_ended.then_some(MissingGrant::Ended)
     }
 
-    /// Whether it is a connection that has never had a grant, because the issuer refused its first login.
+    /// Whether it is a connection that has never had a grant, because the issuer refused its first
+    /// login.
     pub fn is_failed_login(&self) -> bool {
         let is_refused = self.refresh.as_ref().is_some_and(|refresh| {
             refresh.is_logging_in()
@@ -220,7 +225,8 @@ impl State {
         self.providers.get(id)
     }
 
-    /// The connections of a connector, ordered by user id and starting at `from`. An empty `from` returns all of them.
+    /// The connections of a connector, ordered by user id and starting at `from`. An empty `from`
+    /// returns all of them.
     pub fn connections_of<'a>(
         &'a self,
         connector: ProviderId,
@@ -253,7 +259,8 @@ impl State {
         })
     }
 
-    /// The credential that a reader for `user` gets from a connector: the template if there is no connection.
+    /// The credential that a reader for `user` gets from a connector: the template if there is no
+    /// connection.
     pub fn credential_for(
         &self,
         connector: &Provider,

@@ -58,7 +58,8 @@ pub(super) fn invalid_client() -> Failure {
     }
 }
 
-/// Runs one mint of a user. `issuer` gets the client secret that the ticket selects, and may refuse it.
+/// Runs one mint of a user. `issuer` gets the client secret that the ticket selects, and may refuse
+/// it.
 pub(super) fn mint_at(w: &mut World, user: u128, issuer: impl Fn(&str) -> Option<Failure>) {
     w.wait(1);
     let own = credential(w, user).clone();

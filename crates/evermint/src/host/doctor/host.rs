@@ -1,4 +1,5 @@
-//! The part of `evermint doctor` that checks a replica's host: settings, disk, backup directory, certificates and peers.
+//! The part of `evermint doctor` that checks a replica's host: settings, disk, backup directory,
+//! certificates and peers.
 
 use std::io::Write as _;
 use std::path::Path;
@@ -70,7 +71,8 @@ fn disk(settings: &Settings, findings: &mut CheckResults) {
         }
         Err(error) => findings.error("disk", &error.into(), "check the data directory"),
     }
-    // A leader misses heartbeats if a write takes longer than a tenth of the shortest election timeout.
+    // A leader misses heartbeats if a write takes longer than a tenth of the shortest election
+    // timeout.
     let longest = settings.raft_election.get() / 10;
     match slowest_write(dir) {
         Ok(slowest) => {
@@ -93,8 +95,8 @@ fn disk(settings: &Settings, findings: &mut CheckResults) {
     }
 }
 
-/// Checks that the directory for scheduled backups exists. A running replica reports this too, but only for the settings with which
-/// it started, and these may be newer.
+/// Checks that the directory for scheduled backups exists. A running replica reports this too, but
+/// only for the settings with which it started, and these may be newer.
 fn backup_directory(settings: &Settings, findings: &mut CheckResults) {
     let Some(dir) = &settings.backup_directory else {
         return;

@@ -1,5 +1,6 @@
-//! `evermint doctor`: looks for problems and names a remedy for each. It checks the cluster and its credentials through the API
-//! and, if it is given a replica's settings, that replica's host and store.
+//! `evermint doctor`: looks for problems and names a remedy for each. It checks the cluster and its
+//! credentials through the API and, if it is given a replica's settings, that replica's host and
+//! store.
 
 mod host;
 mod store;
@@ -58,8 +59,8 @@ impl DoctorArgs {
     }
 }
 
-/// Runs all checks: of this machine, of the cluster and, if that can be reached, of the credentials. An error in `settings` becomes
-/// a finding.
+/// Runs all checks: of this machine, of the cluster and, if that can be reached, of the
+/// credentials. An error in `settings` becomes a finding.
 pub(crate) async fn examine(
     settings: Result<Settings>,
     workspaces: &ListArgs,
@@ -67,7 +68,8 @@ pub(crate) async fn examine(
 ) -> CheckResults {
     let mut findings = CheckResults::default();
 
-    // If the replica's settings are known, issuers are checked through its proxies and endpoint overrides.
+    // If the replica's settings are known, issuers are checked through its proxies and endpoint
+    // overrides.
     let mut proxies = proxies::from_environment();
     let mut overrides = Vec::new();
 
@@ -108,7 +110,8 @@ fn has_key(settings: &Settings) -> bool {
         || std::env::var_os(KEK_VARIABLE).is_some()
 }
 
-/// Checks that this machine can confine a command in namespaces. Only `agent run --isolate` needs this, so a failure is a warning.
+/// Checks that this machine can confine a command in namespaces. Only `agent run --isolate` needs
+/// this, so a failure is a warning.
 fn check_isolation(findings: &mut CheckResults) {
     match evermint_isolation::check_isolation() {
         Ok(()) => findings.ok("isolation", "`agent run --isolate` works on this machine"),
@@ -123,7 +126,8 @@ fn check_isolation(findings: &mut CheckResults) {
     }
 }
 
-/// Whether no setting of a replica was given. The admin token does not count, because every client has that option too.
+/// Whether no setting of a replica was given. The admin token does not count, because every client
+/// has that option too.
 fn is_default(settings: &Settings) -> bool {
     let client = Settings {
         admin_token_file: settings.admin_token_file.clone(),

@@ -1,4 +1,5 @@
-//! The part of `evermint doctor` that checks whether a replica would start: its store opens, and it has the right key.
+//! The part of `evermint doctor` that checks whether a replica would start: its store opens, and it
+//! has the right key.
 //!
 //! Secrets in the store are encrypted with *data keys*, and those with the KEK, which the replica's
 //! settings supply.
@@ -20,8 +21,8 @@ const WRONG_KEY: &str = "give this replica the key of the cluster: copy it from 
 const NO_KEY: &str = "give doctor the same key and data directory as the replica; if its service \
                       passes --kek-file and --data-dir, add both to the settings file";
 
-/// Checks the store, and tries the key on its data keys. If they cannot be read, as while the replica runs, it asks the cluster
-/// which key it uses.
+/// Checks the store, and tries the key on its data keys. If they cannot be read, as while the
+/// replica runs, it asks the cluster which key it uses.
 pub(super) async fn check(
     settings: &Settings,
     client: &ClientContext,
@@ -86,7 +87,8 @@ fn remedy(error: &anyhow::Error, settings: &Settings) -> String {
     }
 }
 
-/// Checks by name that the settings supply every KEK that encrypts a data key of the running cluster.
+/// Checks by name that the settings supply every KEK that encrypts a data key of the running
+/// cluster.
 async fn compare_with_cluster(
     keyring: &Keyring,
     client: &ClientContext,

@@ -6,7 +6,8 @@ use super::personal::{FREE_PORTS, User};
 
 const CREATE: &str = "PATH=$HOME/bin:$PATH evermint provider create work --type azure-openai --config resource=r --from-existing";
 
-/// Prints a token of the tenant in `--tenant`, or else of the selected one, if the user is logged in there.
+/// Prints a token of the tenant in `--tenant`, or else of the selected one, if the user is logged
+/// in there.
 const AZ: &str = r#"#!/bin/sh
 tenant=$(cat ~/selected)
 while [ $# -gt 0 ]; do [ "$1" != --tenant ] || tenant=$2; shift; done

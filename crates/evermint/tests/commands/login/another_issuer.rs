@@ -1,4 +1,5 @@
-//! A second `provider login` at another issuer, with two token endpoints that record what they receive.
+//! A second `provider login` at another issuer, with two token endpoints that record what they
+//! receive.
 
 use std::io::{BufRead as _, BufReader, Read as _};
 use std::process::Stdio;

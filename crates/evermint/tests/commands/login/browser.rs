@@ -28,7 +28,8 @@ impl Browser {
         Ok(page.join(next.to_str().unwrap()).unwrap())
     }
 
-    /// Follows redirects on this machine. Returns the first address elsewhere, or the status of the last page.
+    /// Follows redirects on this machine. Returns the first address elsewhere, or the status of the
+    /// last page.
     pub(super) async fn follow(&mut self, page: &Url) -> Result<Url, StatusCode> {
         let mut page = page.clone();
         for _ in 0..10 {

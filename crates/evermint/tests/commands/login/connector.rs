@@ -42,7 +42,8 @@ impl App {
         app
     }
 
-    /// `URL/` in `line` stands for the issuer. Without the slash, the placeholder could occur in a random confirmation.
+    /// `URL/` in `line` stands for the issuer. Without the slash, the placeholder could occur in a
+    /// random confirmation.
     pub(super) fn run(&self, line: &str) -> CommandResult {
         let line = line.replace("URL/", &format!("{}/", self.service.url));
         self.env.run(&line.split_whitespace().collect::<Vec<_>>())

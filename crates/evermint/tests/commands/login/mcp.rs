@@ -31,7 +31,8 @@ async fn a_dynamic_client_is_registered_with_its_port_and_kept_until_a_step_up()
     env.stop().await;
 }
 
-/// Entra refuses a refresh without scopes (punkpeye/mcp-remote#357), Salesforce one with them (danny-avila/LibreChat#13412).
+/// Entra refuses a refresh without scopes (punkpeye/mcp-remote#357), Salesforce one with them
+/// (danny-avila/LibreChat#13412).
 #[tokio::test(flavor = "multi_thread")]
 async fn a_refresh_has_the_scopes_of_the_login_only_if_the_issuer_needs_them() {
     let entra = Service::start(|r| {

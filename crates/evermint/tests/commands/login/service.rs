@@ -139,8 +139,8 @@ impl Service {
         requests.iter().map(|r| r.get(name).to_owned()).collect()
     }
 
-    /// Runs `provider login p`, and opens the login page. `URL` in `options` stands for this service. Returns standard
-    /// error, as `Err` if the command failed.
+    /// Runs `provider login p`, and opens the login page. `URL` in `options` stands for this
+    /// service. Returns standard error, as `Err` if the command failed.
     pub(super) async fn log_in(&self, env: &TestEnv, options: &str) -> Result<String, String> {
         let options = options.replace("URL", &self.url);
         let line = format!("provider login p --no-browser --timeout=1m {options}");

@@ -30,7 +30,8 @@ async fn an_outage_ends_nothing_and_the_ttl_needs_no_cluster() {
     let place = Place::start().await;
     let (_lasting_agent, lasting) = place.run("--sandbox a", &[]);
 
-    // On a busy machine, the start of the agent can use up the sandbox's whole lifetime. Then try a longer one.
+    // On a busy machine, the start of the agent can use up the sandbox's whole lifetime. Then try a
+    // longer one.
     let mut ttl = 5;
     let (_short_agent, short, stream) = loop {
         let began = Instant::now();

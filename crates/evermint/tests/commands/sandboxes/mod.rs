@@ -17,7 +17,8 @@ use crate::test_env::{CommandResult, TIMEOUT, TestEnv};
 
 type Variables = BTreeMap<String, String>;
 
-/// A test environment with the sandboxes `a` and `b`, whose providers of the same names have the keys `key-of-a` and `key-of-b`.
+/// A test environment with the sandboxes `a` and `b`, whose providers of the same names have the
+/// keys `key-of-a` and `key-of-b`.
 struct Place {
     env: TestEnv,
     api: String,

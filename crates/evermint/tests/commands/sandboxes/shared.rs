@@ -340,7 +340,8 @@ async fn a_stream_outlives_a_retired_secret_only_if_the_agent_has_a_newer_one() 
     let mut stream = place.call(&program, "/stream").await;
     stream.chunk().await.unwrap();
 
-    // The second rotation retires the first secret. The agent has reconnected when it knows the new key.
+    // The second rotation retires the first secret. The agent has reconnected when it knows the new
+    // key.
     place.run_ok("client rotate agents --out second");
     std::fs::rename(
         place.env.path().join("second"),

@@ -1,4 +1,5 @@
-//! The gRPC service `evermint.v1.Clients`, which manages the OAuth clients that read tokens from the cluster.
+//! The gRPC service `evermint.v1.Clients`, which manages the OAuth clients that read tokens from
+//! the cluster.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -34,7 +35,8 @@ impl Clients for Services {
         fields.labels(&request.labels);
         let connector = fields.optional("connector", &request.connector);
 
-        // A client is exactly one of: a reader of providers, the app of a connector, or a shared agent.
+        // A client is exactly one of: a reader of providers, the app of a connector, or a shared
+        // agent.
         let reads_providers = !(request.credentials.is_empty() && request.labels.is_empty());
         match (reads_providers, request.connector.is_empty()) {
             (false, true) if request.agent => {}

@@ -1,4 +1,5 @@
-//! Decodes and encodes the messages about the cluster's own OpenID issuer, which `evermint.v1.Keys` manages.
+//! Decodes and encodes the messages about the cluster's own OpenID issuer, which `evermint.v1.Keys`
+//! manages.
 
 use evermint_core::cluster_issuer::ALL_WORKSPACES;
 use evermint_core::id::Workspace;
@@ -69,7 +70,8 @@ pub(super) fn rotation(request: v1::RotateIdentityKeyRequest) -> Result<Rotation
     }
 }
 
-/// Encodes the issuer. With `only_workspace`, the names of the other allowed workspaces are left out.
+/// Encodes the issuer. With `only_workspace`, the names of the other allowed workspaces are left
+/// out.
 pub(super) fn encode(
     state: &State,
     now: UnixMs,

@@ -1,5 +1,5 @@
-//! The gRPC service `evermint.v1.Inference`, which manages routes. A route tells agents which provider and model serve a
-//! sandbox's calls to a host such as `inference.local`.
+//! The gRPC service `evermint.v1.Inference`, which manages routes. A route tells agents which
+//! provider and model serve a sandbox's calls to a host such as `inference.local`.
 
 use evermint_core::id::Name;
 use evermint_core::provider::limit;

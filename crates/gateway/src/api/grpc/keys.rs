@@ -1,5 +1,5 @@
-//! The gRPC service `evermint.v1.Keys`: status and rotation of the data keys, the signing keys, the cluster's OpenID
-//! identity and its certificate authority.
+//! The gRPC service `evermint.v1.Keys`: status and rotation of the data keys, the signing keys, the
+//! cluster's OpenID identity and its certificate authority.
 
 use std::sync::Arc;
 

@@ -27,7 +27,8 @@ pub(super) fn request(
     fields.finish(|| Some((workspace?, PageRequest::new(after?, size))))
 }
 
-/// Decodes which workspace to list. The inner `None` means all of them, and the outer one that the field is invalid.
+/// Decodes which workspace to list. The inner `None` means all of them, and the outer one that the
+/// field is invalid.
 pub(super) fn workspaces(
     fields: &mut RequestValidator,
     workspace: &str,
@@ -45,7 +46,8 @@ pub(super) fn workspaces(
 
 /// Returns a page of a short list whose entries have unique keys, and the token of the next page.
 ///
-/// Without a size, the page has all entries, because clients of release 0.1.2 do not ask for a second one.
+/// Without a size, the page has all entries, because clients of release 0.1.2 do not ask for a
+/// second one.
 pub(super) fn by_key<T>(
     entries: impl Iterator<Item = (String, T)>,
     token: &str,

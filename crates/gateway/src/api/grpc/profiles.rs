@@ -1,4 +1,5 @@
-//! The gRPC service `evermint.v1.Profiles`, which lists, lints, imports, updates and deletes provider profiles.
+//! The gRPC service `evermint.v1.Profiles`, which lists, lints, imports, updates and deletes
+//! provider profiles.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -155,7 +155,8 @@ impl Providers for Services {
 }
 
 impl Services {
-    /// Encodes the provider after a change, and the status of the refreshes that the change affected.
+    /// Encodes the provider after a change, and the status of the refreshes that the change
+    /// affected.
     pub(super) fn encode_changed(
         &self,
         written: &Written<Planned>,

@@ -11,8 +11,8 @@ use super::response;
 use crate::operations::cluster::identity::{discovery, jwks};
 use crate::transport::http::HttpServer;
 
-/// Serves the discovery document and the key set, both at the root and below the path of the issuer's URL, because a proxy
-/// may keep or remove that path. Any other path gets a 404.
+/// Serves the discovery document and the key set, both at the root and below the path of the
+/// issuer's URL, because a proxy may keep or remove that path. Any other path gets a 404.
 pub(super) async fn document(State(server): State<Arc<HttpServer>>, request: Request) -> Response {
     let replica = &server.operations.replica;
     let state = replica.latest();

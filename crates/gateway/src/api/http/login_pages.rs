@@ -1,4 +1,5 @@
-//! The requests of [hosted logins](crate::operations::login): `/connect/LINK` and `/connect/callback`.
+//! The requests of [hosted logins](crate::operations::login): `/connect/LINK` and
+//! `/connect/callback`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -120,8 +121,9 @@ struct Visit<'a> {
     set_cookie: Option<String>,
 }
 
-/// The least [`StartPage`] setting for which this request gets the start page instead of the redirect, or `None` if it
-/// never does. Opening a link consumes it, which the preview of a chat program must not do.
+/// The least [`StartPage`] setting for which this request gets the start page instead of the
+/// redirect, or `None` if it never does. Opening a link consumes it, which the preview of a chat
+/// program must not do.
 fn stops_at(head: &Parts) -> Option<StartPage> {
     let text = |name| {
         head.headers
@@ -158,8 +160,8 @@ async fn open(visit: &mut Visit<'_>, link: &str) -> Result<Response, Error> {
     let opened = with_leader(|| operations.open_link(&link, &*browser, stops_at(head))).await;
     visit.view.app = App::for_login(&operations.replica.latest(), link.id);
 
-    // The link may have been opened although the answer of the leader is lost. The start page sets the cookie too, so
-    // that its button can be pressed twice.
+    // The link may have been opened although the answer of the leader is lost. The start page sets
+    // the cookie too, so that its button can be pressed twice.
     if opened.as_ref().err().is_none_or(is_temporary) {
         visit.set_cookie = Some(cookie.header(&*browser, LINK_TTL_MAX + LOGIN_TIME));
     }

@@ -18,7 +18,8 @@ use crate::reason::Reason;
 
 const STYLE: &str = include_str!("login_view.css");
 
-/// The content security policy. It has no `form-action`, which browsers would apply to each redirect of the issuer.
+/// The content security policy. It has no `form-action`, which browsers would apply to each
+/// redirect of the issuer.
 const POLICY: &str =
     "default-src 'none'; style-src 'unsafe-inline'; frame-ancestors 'none'; base-uri 'none'";
 

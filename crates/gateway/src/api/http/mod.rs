@@ -1,4 +1,5 @@
-//! The HTTP API, on the same port as gRPC: OAuth 2.0, reads of single tokens, and the pages of logins.
+//! The HTTP API, on the same port as gRPC: OAuth 2.0, reads of single tokens, and the pages of
+//! logins.
 
 mod issuer;
 pub(crate) mod login_pages;
@@ -15,8 +16,8 @@ use crate::api::{json, oauth};
 use crate::auth::client::TOKEN_PATH;
 use crate::transport::http::HttpServer;
 
-/// Routes the paths of OAuth, of token reads and of the OpenAPI document. Other paths can be documents of the cluster's
-/// OpenID issuer.
+/// Routes the paths of OAuth, of token reads and of the OpenAPI document. Other paths can be
+/// documents of the cluster's OpenID issuer.
 pub(crate) fn router(server: Arc<HttpServer>) -> Router {
     Router::new()
         .route(TOKEN_PATH, post(oauth::token))

@@ -185,8 +185,8 @@ async fn answer(
     }
 }
 
-/// The value that the client has, by `if-none-match`. Its tag consists of generation and position; the
-/// generation alone is accepted too.
+/// The value that the client has, by `if-none-match`. Its tag consists of generation and position;
+/// the generation alone is accepted too.
 fn known_value(headers: &HeaderMap) -> Option<(HeaderValue, Known)> {
     let tag = headers.get(header::IF_NONE_MATCH)?;
     Some((tag.clone(), parse_tag(tag.to_str().ok()?.trim())?))
@@ -227,7 +227,8 @@ fn encode(token: &LiveToken, headers: &HeaderMap) -> Result<Response, Error> {
         response::secret(StatusCode::OK, text, value.clone())
     };
 
-    // The generation alone does not identify a value: a new provider with an old name starts again at 1.
+    // The generation alone does not identify a value: a new provider with an old name starts again
+    // at 1.
     let tag = format!("\"{}.{}\"", token.generation, token.position);
     if let Ok(tag) = HeaderValue::try_from(tag) {
         response.headers_mut().insert(header::ETAG, tag);

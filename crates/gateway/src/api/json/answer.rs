@@ -22,10 +22,12 @@ use crate::transport::message::PREFIX_LENGTH;
 /// Marks the answer to a request whose idempotency key was used before.
 pub(super) const REPLAYED: &str = "idempotent-replayed";
 
-/// Maximum wait within a call. A connection of HTTP/1.1 is closed when its client was silent for 30 seconds.
+/// Maximum wait within a call. A connection of HTTP/1.1 is closed when its client was silent for 30
+/// seconds.
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(25);
 
-/// All fields without presence are written, with the names of the protos. Numbers are numbers, as in `-o json`.
+/// All fields without presence are written, with the names of the protos. Numbers are numbers, as
+/// in `-o json`.
 const JSON_OPTIONS: SerializeOptions = SerializeOptions::new()
     .use_proto_field_name(true)
     .skip_default_fields(false)
@@ -125,7 +127,8 @@ async fn convert_messages(binding: &Binding, grpc: Response) -> Result<Response,
     };
     let mut message = decode(messages.one().await?)?;
 
-    // A watch is a long poll. If it starts with a heartbeat, the answer is the next change or heartbeat.
+    // A watch is a long poll. If it starts with a heartbeat, the answer is the next change or
+    // heartbeat.
     if binding.method.is_server_streaming()
         && !message.has_field_by_name("bundle")
         && let Ok(next) = tokio::time::timeout(WAIT_MAX, messages.one()).await
@@ -135,7 +138,8 @@ async fn convert_messages(binding: &Binding, grpc: Response) -> Result<Response,
     Ok(response::json(StatusCode::OK, &to_json(&message)))
 }
 
-/// Sends one field of each message. An error aborts the answer, so that the client does not take a part for the whole.
+/// Sends one field of each message. An error aborts the answer, so that the client does not take a
+/// part for the whole.
 fn download(field: FieldDescriptor, first: Bytes, rest: Messages) -> Response {
     let parts = futures::stream::try_unfold((Some(first), rest), move |(first, mut rest)| {
         let field = field.clone();
@@ -174,7 +178,8 @@ pub(super) fn refuse(status: &Status) -> Response {
             .collect();
     }
 
-    // The request has a condition that this replica does not meet; nothing is wrong with the replica.
+    // The request has a condition that this replica does not meet; nothing is wrong with the
+    // replica.
     let code = if reason == Reason::Behind.as_str() {
         StatusCode::PRECONDITION_FAILED
     } else {

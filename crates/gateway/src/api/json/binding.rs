@@ -71,7 +71,8 @@ impl Binding {
     /// The decoded values of the fields in `path`; `None` if it is not a path of this method.
     pub(super) fn values(&self, path: &str) -> Option<Vec<(String, String)>> {
         let (template, verb) = split_verb(&self.template);
-        // The id of a user may have a colon, which many URL libraries leave as it is. No action follows such an id.
+        // The id of a user may have a colon, which many URL libraries leave as it is. No action
+        // follows such an id.
         let (path, given_verb) = if self.template.ends_with("{user}") {
             (path, None)
         } else {

@@ -1,7 +1,8 @@
 //! Builds the message of a request from its path, its query and its body.
 //!
-//! The form is that of [ProtoJSON](https://protobuf.dev/programming-guides/json/). The parser of prost-reflect is not
-//! used, because its errors name no field and repeat the wrong value, which may be a secret.
+//! The form is that of [ProtoJSON](https://protobuf.dev/programming-guides/json/). The parser of
+//! prost-reflect is not used, because its errors name no field and repeat the wrong value, which
+//! may be a secret.
 
 use std::collections::HashMap;
 
@@ -76,7 +77,8 @@ fn count_entries(json: &[u8]) -> usize {
     count
 }
 
-/// The parameter for one entry of a map, as in `label=team=sales`. curl and some generated clients cannot send brackets.
+/// The parameter for one entry of a map, as in `label=team=sales`. curl and some generated clients
+/// cannot send brackets.
 pub(super) fn entry_parameter(field: &FieldDescriptor) -> Option<&str> {
     if field.is_map() {
         field.name().strip_suffix('s')
@@ -85,7 +87,8 @@ pub(super) fn entry_parameter(field: &FieldDescriptor) -> Option<&str> {
     }
 }
 
-/// The parameters as JSON. A list repeats its parameter. An entry of a map is `FIELD[KEY]=VALUE`, or an [`entry_parameter`].
+/// The parameters as JSON. A list repeats its parameter. An entry of a map is `FIELD[KEY]=VALUE`,
+/// or an [`entry_parameter`].
 fn parameters_as_json(
     fields: &mut RequestValidator,
     input: &MessageDescriptor,
@@ -163,7 +166,8 @@ fn echo(name: &str) -> String {
     short.flat_map(char::escape_debug).collect()
 }
 
-/// Decodes a JSON object as a message. `prefix` is the path of the object, for the names of invalid fields.
+/// Decodes a JSON object as a message. `prefix` is the path of the object, for the names of invalid
+/// fields.
 fn decode_message(
     fields: &mut RequestValidator,
     prefix: &str,
@@ -178,7 +182,8 @@ fn decode_message(
         };
         let path = format!("{prefix}{}", field.name());
 
-        // Protobuf cannot tell an empty list from a missing one, so the strictest-looking request would have no limit.
+        // Protobuf cannot tell an empty list from a missing one, so the strictest-looking request
+        // would have no limit.
         if field.full_name() == "evermint.v1.CreateSandboxRequest.allowed_hosts"
             && json.as_array().is_some_and(Vec::is_empty)
         {

@@ -43,7 +43,8 @@ pub(super) async fn call(
     ended.unwrap_or_else(|status| status.into_http::<Body>())
 }
 
-/// Claims the key, runs the call and stores its response, or repeats the response that is stored already.
+/// Claims the key, runs the call and stores its response, or repeats the response that is stored
+/// already.
 async fn call_once(
     operations: Arc<Operations>,
     binding: &'static Binding,
@@ -99,8 +100,8 @@ async fn call_once(
     Ok(respond(&result?))
 }
 
-/// Whether the caller may use an idempotency key. One who lacks the role must neither get a stored response nor use up
-/// storage, and the calls of sandboxes are safe to repeat without a key.
+/// Whether the caller may use an idempotency key. One who lacks the role must neither get a stored
+/// response nor use up storage, and the calls of sandboxes are safe to repeat without a key.
 fn may_claim(caller: &Caller, binding: &Binding, message: &DynamicMessage) -> bool {
     let named = message.get_field_by_name("workspace");
     let workspace = match named.as_deref().and_then(|value| value.as_str()) {

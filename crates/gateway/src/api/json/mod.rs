@@ -1,5 +1,6 @@
-//! The API as JSON over HTTP. A request becomes a gRPC call of the same process, so it passes the same middleware and
-//! the same method. The protos define the paths and the messages; no method has code here.
+//! The API as JSON over HTTP. A request becomes a gRPC call of the same process, so it passes the
+//! same middleware and the same method. The protos define the paths and the messages; no method has
+//! code here.
 
 mod answer;
 mod binding;

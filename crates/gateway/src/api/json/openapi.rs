@@ -1,4 +1,5 @@
-//! The [OpenAPI 3.0](https://spec.openapis.org/oas/v3.0.3) document: the methods of the protos, and reads of tokens.
+//! The [OpenAPI 3.0](https://spec.openapis.org/oas/v3.0.3) document: the methods of the protos, and
+//! reads of tokens.
 
 use std::sync::LazyLock;
 

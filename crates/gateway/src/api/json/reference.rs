@@ -90,7 +90,8 @@ fn fields(schema: &Json) -> impl Iterator<Item = Field<'_>> {
         .map(|(name, field)| (name.as_str(), field, &field["description"]))
 }
 
-/// One method. The fields of its body and its answer stand in its table, and their types are added to `shown`.
+/// One method. The fields of its body and its answer stand in its table, and their types are added
+/// to `shown`.
 fn method(operation: &Json, line: &str, schemas: &Json, shown: &mut BTreeSet<String>) -> String {
     let name = text(&operation["summary"]);
     let callers = text(&operation["x-callers"]);

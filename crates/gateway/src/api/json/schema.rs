@@ -38,7 +38,8 @@ pub(super) enum Direction {
     Answer,
 }
 
-/// The named schemas. Add all requests first: a message that occurs in both directions has no required fields.
+/// The named schemas. Add all requests first: a message that occurs in both directions has no
+/// required fields.
 #[derive(Default)]
 pub(super) struct Schemas(pub(super) BTreeMap<String, Json>);
 

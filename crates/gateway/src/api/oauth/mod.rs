@@ -1,8 +1,8 @@
-//! The OAuth 2.0 token endpoint ([RFC 6749](https://www.rfc-editor.org/rfc/rfc6749)) and its metadata
-//! ([RFC 8414](https://www.rfc-editor.org/rfc/rfc8414)).
+//! The OAuth 2.0 token endpoint ([RFC 6749](https://www.rfc-editor.org/rfc/rfc6749)) and its
+//! metadata ([RFC 8414](https://www.rfc-editor.org/rfc/rfc8414)).
 //!
-//! A client gets the current token of a credential, with its remaining lifetime. A request does not mint,
-//! unless the client needs a longer lifetime, or the token is that of an idle connection.
+//! A client gets the current token of a credential, with its remaining lifetime. A request does not
+//! mint, unless the client needs a longer lifetime, or the token is that of an idle connection.
 
 mod request;
 
@@ -37,7 +37,8 @@ struct TokenResponse<'a> {
     expires_in: Option<u64>,
     /// `PROVIDER/KEY`.
     scope: String,
-    /// Only for token exchange ([RFC 8693 §2.2.1](https://www.rfc-editor.org/rfc/rfc8693#section-2.2.1)).
+    /// Only for token exchange
+    /// ([RFC 8693 §2.2.1](https://www.rfc-editor.org/rfc/rfc8693#section-2.2.1)).
     #[serde(skip_serializing_if = "Option::is_none")]
     issued_token_type: Option<&'static str>,
 }
@@ -124,8 +125,9 @@ fn is_about_name(error: &Error) -> bool {
     ) || error.fields.iter().any(|problem| is_name(&problem.field))
 }
 
-/// Answers `GET /.well-known/oauth-authorization-server`. The issuer is the address that the client used,
-/// because a client compares them ([RFC 8414 §3.3](https://www.rfc-editor.org/rfc/rfc8414#section-3.3)).
+/// Answers `GET /.well-known/oauth-authorization-server`. The issuer is the address that the client
+/// used, because a client compares them
+/// ([RFC 8414 §3.3](https://www.rfc-editor.org/rfc/rfc8414#section-3.3)).
 pub(crate) async fn metadata(State(server): State<Arc<HttpServer>>, request: Request) -> Response {
     let exchange = server.begin("GET /.well-known/oauth-authorization-server", &request);
     let authority = request.uri().authority().map(ToString::to_string);

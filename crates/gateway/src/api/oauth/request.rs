@@ -81,8 +81,8 @@ impl Form {
         fields.finish(|| Some(form))
     }
 
-    /// Takes a missing `client_id` or `user` from the query of the token URL: some programs send no id with an identity
-    /// token, and many cannot add a parameter to the form.
+    /// Takes a missing `client_id` or `user` from the query of the token URL: some programs send no
+    /// id with an identity token, and many cannot add a parameter to the form.
     pub(super) fn complete(&mut self, query: &str) {
         for wanted in ["client_id", "user"] {
             let found = parameters(query.as_bytes()).find(|(name, _)| name == wanted);
@@ -140,7 +140,8 @@ fn shortened(name: &str) -> String {
 pub(super) struct TokenRequest {
     pub(super) login: ClientLogin,
     pub(super) name: TokenName,
-    /// The credential in `scope`. It counts if `resource` or `audience` name an API, and not a credential of the client.
+    /// The credential in `scope`. It counts if `resource` or `audience` name an API, and not a
+    /// credential of the client.
     pub(super) by_scope: Option<TokenName>,
 }
 

@@ -15,7 +15,8 @@ use crate::error::{self, Error};
 /// Longest remaining lifetime of an assertion. Authlib signs for an hour by default.
 const LIFETIME_MAX: Duration = Duration::from_secs(3_600);
 
-/// Verifies that the client `id` signed `token` with one of `keys`, for one of `audiences`. `None` if it did not.
+/// Verifies that the client `id` signed `token` with one of `keys`, for one of `audiences`. `None`
+/// if it did not.
 ///
 /// # Errors
 /// `UNAUTHENTICATED` if it did, for too long a time.
@@ -49,7 +50,8 @@ pub(crate) fn verify(
         ));
     }
 
-    // The id against replays never includes the signature: anybody can turn an ECDSA signature into a second valid one.
+    // The id against replays never includes the signature: anybody can turn an ECDSA signature into
+    // a second valid one.
     let id = match claims.values("jti", false).first() {
         Some(jti) => xxh3_64(jti.as_bytes()),
         None => xxh3_64(token.split(|byte| *byte == b'.').nth(1).unwrap_or(token)),

@@ -1,9 +1,11 @@
-//! The identity rules of all clients and sandboxes, and the checks that keep those of different workspaces apart.
+//! The identity rules of all clients and sandboxes, and the checks that keep those of different
+//! workspaces apart.
 //!
-//! An identity rule lets a workload log in with an identity token that has a given issuer, audience and claims. All
-//! workspaces share the issuers, so rules of several workspaces could accept the same token. A request that names a
-//! workspace or a client is matched only against the rules there. For other requests the token has to identify the
-//! workspace, so [`check_new`] refuses a rule that could share a token with a rule of another workspace.
+//! An identity rule lets a workload log in with an identity token that has a given issuer, audience
+//! and claims. All workspaces share the issuers, so rules of several workspaces could accept the
+//! same token. A request that names a workspace or a client is matched only against the rules
+//! there. For other requests the token has to identify the workspace, so [`check_new`] refuses a
+//! rule that could share a token with a rule of another workspace.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -56,11 +58,12 @@ pub(crate) fn all(state: &State) -> impl Iterator<Item = Rule<'_>> {
     clients.chain(sandboxes)
 }
 
-/// Of the rules that accept a token, keeps those for a request that names neither a workspace nor a client. If an editor
-/// of several workspaces gave the token a rule in each, the oldest one counts.
+/// Of the rules that accept a token, keeps those for a request that names neither a workspace nor a
+/// client. If an editor of several workspaces gave the token a rule in each, the oldest one counts.
 ///
 /// # Errors
-/// `UNAUTHENTICATED` for rules that [`check_new`] would refuse to any editor. Release 0.1.1 stored such rules.
+/// `UNAUTHENTICATED` for rules that [`check_new`] would refuse to any editor. Release 0.1.1 stored
+/// such rules.
 pub(crate) fn keep_one_workspace(accepting: &mut Vec<Rule<'_>>) -> Result<(), Error> {
     accepting.retain(|rule| !rule.identity.require_workspace);
     let oldest = accepting.iter().min_by_key(|r| (r.created, r.workspace));
@@ -82,8 +85,9 @@ pub(crate) fn keep_one_workspace(accepting: &mut Vec<Rule<'_>>) -> Result<(), Er
 
 /// Whether `rule` and the rule `new` of `workspace` could accept the same token.
 ///
-/// `can_edit` tells whether the caller is an editor of a workspace. An editor of both may repeat a rule exactly, and may
-/// keep two rules apart only by their audiences or by claims that can be lists.
+/// `can_edit` tells whether the caller is an editor of a workspace. An editor of both may repeat a
+/// rule exactly, and may keep two rules apart only by their audiences or by claims that can be
+/// lists.
 fn conflicts(
     rule: &Rule<'_>,
     workspace: &Workspace,
@@ -101,11 +105,12 @@ fn conflicts(
     }
 }
 
-/// Checks a new rule of `workspace`, so that no workload gets the tokens of another workspace unnoticed.
+/// Checks a new rule of `workspace`, so that no workload gets the tokens of another workspace
+/// unnoticed.
 ///
 /// # Errors
-/// `FAILED_PRECONDITION` if a token could also satisfy a rule of another workspace; `RESOURCE_EXHAUSTED` if
-/// the workspace has too many issuers.
+/// `FAILED_PRECONDITION` if a token could also satisfy a rule of another workspace;
+/// `RESOURCE_EXHAUSTED` if the workspace has too many issuers.
 pub(crate) fn check_new(
     state: &State,
     workspace: &Workspace,
@@ -125,8 +130,8 @@ pub(crate) fn check_new(
     check_against(all(state), workspace, new, can_edit)
 }
 
-/// Checks a rule again after it was stored. Two replicas may have checked conflicting rules at the same time:
-/// the later rule fails here.
+/// Checks a rule again after it was stored. Two replicas may have checked conflicting rules at the
+/// same time: the later rule fails here.
 ///
 /// # Errors
 /// `FAILED_PRECONDITION`, as for [`check_new`].

@@ -51,8 +51,8 @@ impl VerifiedClaims {
         )))
     }
 
-    /// The values of a claim, which has a name or a path such as `realm_access.roles`. With `split`, a
-    /// text is a list of words.
+    /// The values of a claim, which has a name or a path such as `realm_access.roles`. With
+    /// `split`, a text is a list of words.
     pub(crate) fn values(&self, path: &str, split: bool) -> Vec<String> {
         words(claim(&self.all, path), split)
     }
@@ -179,7 +179,8 @@ fn claim<'a>(claims: &'a Map<String, Value>, path: &str) -> Option<&'a Value> {
     })
 }
 
-/// The values of a claim: those of a list, or a single one. With `split`, a text is a list of words.
+/// The values of a claim: those of a list, or a single one. With `split`, a text is a list of
+/// words.
 fn words(value: Option<&Value>, split: bool) -> Vec<String> {
     match value {
         Some(Value::Array(all)) => all

@@ -1,5 +1,6 @@
-//! Caches the keys of an OpenID provider ([RFC 7517 §5](https://www.rfc-editor.org/rfc/rfc7517#section-5)).
-//! They are fetched regularly, and when a token names an unknown key.
+//! Caches the keys of an OpenID provider
+//! ([RFC 7517 §5](https://www.rfc-editor.org/rfc/rfc7517#section-5)). They are fetched regularly,
+//! and when a token names an unknown key.
 //!
 //! While the provider is down, cached keys stay valid for [`KEEP`] after the last successful fetch.
 
@@ -23,8 +24,8 @@ pub(crate) const RETRY_AFTER: Duration = Duration::from_secs(10);
 /// Maximum number of cached keys per provider.
 const KEYS_MAX: usize = 100;
 
-/// Accepted algorithms ([RFC 7518 §3.1](https://www.rfc-editor.org/rfc/rfc7518#section-3.1)). HMAC is
-/// excluded: the public key would be the signing key.
+/// Accepted algorithms ([RFC 7518 §3.1](https://www.rfc-editor.org/rfc/rfc7518#section-3.1)). HMAC
+/// is excluded: the public key would be the signing key.
 const ALGORITHMS: [Algorithm; 9] = [
     Algorithm::RS256,
     Algorithm::RS384,
@@ -118,7 +119,8 @@ pub(crate) struct Keys {
     web: Arc<dyn Web>,
     issuer: String,
     cache: RwLock<KeyCache>,
-    /// The last fetch. One fetch runs at a time; other callers wait for it and check the cache again.
+    /// The last fetch. One fetch runs at a time; other callers wait for it and check the cache
+    /// again.
     last_fetch: Mutex<Option<Fetch>>,
     ttl: Duration,
 }
@@ -146,7 +148,8 @@ impl Keys {
         }
     }
 
-    /// Returns the key with this id. An unknown one causes a fetch, at most once in [`RETRY_AFTER`].
+    /// Returns the key with this id. An unknown one causes a fetch, at most once in
+    /// [`RETRY_AFTER`].
     pub(crate) async fn find(&self, kid: &str) -> Result<Arc<PublicKey>, NoKey> {
         if let Some(key) = self.cached(kid) {
             return Ok(key);
@@ -239,9 +242,9 @@ impl Keys {
         fetch
     }
 
-    /// Reads the provider configuration ([OpenID Connect Discovery 1.0
-    /// §4](https://openid.net/specs/openid-connect-discovery-1_0.html#ProviderConfig)), and then the key set
-    /// at its URL.
+    /// Reads the provider configuration
+    /// ([OpenID Connect Discovery 1.0 §4](https://openid.net/specs/openid-connect-discovery-1_0.html#ProviderConfig)),
+    /// and then the key set at its URL.
     async fn discover(&self) -> Result<Vec<u8>, KeyFetchError> {
         let issuer = self.issuer.trim_end_matches('/');
         let url = format!("{issuer}/.well-known/openid-configuration");

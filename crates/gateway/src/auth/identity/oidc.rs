@@ -12,7 +12,8 @@ use crate::auth::roles::{RoleRule, Roles};
 use crate::error::{self, Error};
 use crate::ports::Web;
 
-/// The claims that name a person, best first (OpenID Connect Core §5.1). Microsoft Entra uses `upn` instead.
+/// The claims that name a person, best first (OpenID Connect Core §5.1). Microsoft Entra uses `upn`
+/// instead.
 const NAME_CLAIMS: [&str; 4] = ["email", "preferred_username", "upn", "name"];
 
 /// The OpenID provider, and how its claims grant roles.
@@ -67,8 +68,9 @@ impl OidcVerifier {
         })
     }
 
-    /// Verifies the ID token of a login, and returns its user. The token belongs to the client `client_id` and to the
-    /// login with this `nonce`. Scopes do not limit the user, because the client is a part of this replica.
+    /// Verifies the ID token of a login, and returns its user. The token belongs to the client
+    /// `client_id` and to the login with this `nonce`. Scopes do not limit the user, because the
+    /// client is a part of this replica.
     ///
     /// # Errors
     /// See [`operator`](Self::operator).

@@ -5,7 +5,8 @@ use evermint_core::client::{IdentityRule, matches};
 /// The claim with the namespace of a Kubernetes service account.
 const NAMESPACE: &str = "kubernetes.io.namespace";
 
-/// Claims of which a token has one value. Any other claim may be a list, such as `groups` and `aud`.
+/// Claims of which a token has one value. Any other claim may be a list, such as `groups` and
+/// `aud`.
 const SINGLE_VALUED: [&str; 20] = [
     // RFC 7519 §4.1, RFC 9068 §2.2, OpenID Connect Core 1.0 §2 and §5.1
     "sub",

@@ -34,7 +34,8 @@ pub(crate) struct Wanted {
     pub(crate) client_id: Option<String>,
 }
 
-/// What a request asks for. It decides whether a workload is identified as a client or as a sandbox.
+/// What a request asks for. It decides whether a workload is identified as a client or as a
+/// sandbox.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Purpose {
     /// No tokens.
@@ -62,11 +63,12 @@ impl Issuers {
         }
     }
 
-    /// The client or sandbox that logs in with an identity token. `None` if no rule that the request can meet names the
-    /// token's issuer.
+    /// The client or sandbox that logs in with an identity token. `None` if no rule that the
+    /// request can meet names the token's issuer.
     ///
     /// # Errors
-    /// See [`Keys::verify`]; also `UNAUTHENTICATED` if none or several accept it, or if it was revoked.
+    /// See [`Keys::verify`]; also `UNAUTHENTICATED` if none or several accept it, or if it was
+    /// revoked.
     pub(crate) async fn identify(
         &self,
         view: &dyn StateView,
@@ -150,8 +152,8 @@ impl Issuers {
         Ok(Some(caller))
     }
 
-    /// Returns the key cache of an issuer. That of an issuer which a rule names is never dropped, because its keys are
-    /// needed while the issuer is down.
+    /// Returns the key cache of an issuer. That of an issuer which a rule names is never dropped,
+    /// because its keys are needed while the issuer is down.
     fn keys(&self, state: &State, name: &str) -> Arc<Keys> {
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         if known.len() >= ISSUERS_KEPT && !known.contains_key(name) {

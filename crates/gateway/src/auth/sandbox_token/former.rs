@@ -1,4 +1,5 @@
-//! Sandbox tokens of release 0.1.0, which a migrated cluster has signed. An agent renews its token and gets a current one.
+//! Sandbox tokens of release 0.1.0, which a migrated cluster has signed. An agent renews its token
+//! and gets a current one.
 
 use evermint_core::id::SandboxTokenId;
 use jsonwebtoken::{Algorithm, DecodingKey, Validation};
@@ -16,7 +17,8 @@ struct FormerClaims {
     epoch: u64,
 }
 
-/// The claims of a token that `key` has signed, in their current form. The caller checks expiry and revocation.
+/// The claims of a token that `key` has signed, in their current form. The caller checks expiry and
+/// revocation.
 pub(super) fn claims(token: &[u8], key: &DecodingKey) -> Option<JwtClaims> {
     let mut validation = Validation::new(Algorithm::EdDSA);
     validation.set_issuer(&[ISSUER_AND_AUDIENCE]);

@@ -1,9 +1,10 @@
-//! Sandbox tokens: JWTs signed with Ed25519 ([RFC 8037 §3.1](https://www.rfc-editor.org/rfc/rfc8037#section-3.1))
-//! by a replicated key, so that every replica accepts the tokens of every other one.
+//! Sandbox tokens: JWTs signed with Ed25519
+//! ([RFC 8037 §3.1](https://www.rfc-editor.org/rfc/rfc8037#section-3.1)) by a replicated key, so
+//! that every replica accepts the tokens of every other one.
 //!
 //! A token names its sandbox and the sandbox's token epoch. It is refused once the sandbox is
-//! deleted or its tokens are revoked, which increments the epoch. Its times are dates, by the corrected
-//! cluster clock.
+//! deleted or its tokens are revoked, which increments the epoch. Its times are dates, by the
+//! corrected cluster clock.
 
 mod former;
 
@@ -111,7 +112,8 @@ impl SandboxClaims {
     /// The claims of an identity token that `sandbox` accepts, at the date `now`.
     ///
     /// # Errors
-    /// `UNAUTHENTICATED` if the sandbox's tokens were revoked, and this one is not known to be newer.
+    /// `UNAUTHENTICATED` if the sandbox's tokens were revoked, and this one is not known to be
+    /// newer.
     pub(crate) fn from_identity(
         sandbox: &Sandbox,
         now: CalendarMs,

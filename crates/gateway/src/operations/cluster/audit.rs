@@ -1,4 +1,5 @@
-//! Reads the audit trail, and records the events that are no change of the state: reads of secrets and denied calls.
+//! Reads the audit trail, and records the events that are no change of the state: reads of secrets
+//! and denied calls.
 
 use std::sync::Arc;
 
@@ -110,8 +111,9 @@ impl Operations {
 
     /// Records that an operator received a secret.
     ///
-    /// If the audit export is required, this waits until the record is exported. Otherwise it records in the background,
-    /// so that operators can read tokens while the cluster has no leader.
+    /// If the audit export is required, this waits until the record is exported. Otherwise it
+    /// records in the background, so that operators can read tokens while the cluster has no
+    /// leader.
     pub(crate) async fn record_access(
         self: &Arc<Self>,
         permit: &Permit,
@@ -140,7 +142,8 @@ impl Operations {
         Ok(())
     }
 
-    /// Waits until all audit records up to `position` are exported, if the audit export is required.
+    /// Waits until all audit records up to `position` are exported, if the audit export is
+    /// required.
     pub(crate) async fn audit_exported(&self, position: Position) -> Result<(), Error> {
         let Some(export) = &self.ports.audit_export else {
             return Ok(());

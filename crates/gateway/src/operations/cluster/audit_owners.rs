@@ -1,7 +1,7 @@
 //! Finds the workspace, the provider and the user of an audit record.
 //!
-//! Records about a credential have only the id of its provider. The state explains that id, or after
-//! a deletion, the record of the deletion does.
+//! Records about a credential have only the id of its provider. The state explains that id, or
+//! after a deletion, the record of the deletion does.
 
 use std::borrow::Cow;
 use std::cell::OnceCell;

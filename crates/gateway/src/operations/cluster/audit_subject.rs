@@ -65,7 +65,8 @@ impl AuditSubject {
         }
     }
 
-    /// Whether an event with this `owner` is about the provider, and if given, about its credential `key`.
+    /// Whether an event with this `owner` is about the provider, and if given, about its credential
+    /// `key`.
     pub(super) fn matches(
         &self,
         event: &AuditEvent,
@@ -106,7 +107,8 @@ impl AuditSubject {
     }
 }
 
-/// The ids of the providers that have had this name, as far as the trail and the revocations still show them.
+/// The ids of the providers that have had this name, as far as the trail and the revocations still
+/// show them.
 fn former_ids(state: &State, workspace: &Workspace, name: &Name) -> Vec<ProviderId> {
     let revoked = state
         .revocations
@@ -141,7 +143,8 @@ fn former_ids(state: &State, workspace: &Workspace, name: &Name) -> Vec<Provider
                 named.remove(object);
                 created = Some((record.position, object));
             }
-            // The command that creates a provider also configures its refreshes, and their records have its id.
+            // The command that creates a provider also configures its refreshes, and their records
+            // have its id.
             "configure-refresh" => {
                 if let Some((_, name)) =
                     created.filter(|(position, _)| *position == record.position)

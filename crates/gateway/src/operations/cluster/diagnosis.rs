@@ -31,7 +31,8 @@ pub(crate) struct IdentityIssuer {
 }
 
 impl Operations {
-    /// Lists the credentials of one workspace, or with `None` of all, by id. All pages together read each credential once.
+    /// Lists the credentials of one workspace, or with `None` of all, by id. All pages together
+    /// read each credential once.
     pub(crate) async fn list_credentials(
         &self,
         call: &Call,
@@ -55,7 +56,8 @@ impl Operations {
         Ok(List { items, next, state })
     }
 
-    /// Fetches the keys of each issuer of identity rules. Also returns the number of issuers that were not tested.
+    /// Fetches the keys of each issuer of identity rules. Also returns the number of issuers that
+    /// were not tested.
     pub(crate) async fn test_identity_issuers(
         &self,
         call: &Call,

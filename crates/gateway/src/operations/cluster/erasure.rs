@@ -1,6 +1,7 @@
 //! Speeds up the erasure of deleted secrets for a caller who waits for it.
 //!
-//! A deleted secret stays in the Raft log and in snapshots until the replicas erase it, which they normally do in batches.
+//! A deleted secret stays in the Raft log and in snapshots until the replicas erase it, which they
+//! normally do in batches.
 
 use std::time::Duration;
 
@@ -9,12 +10,14 @@ use evermint_core::id::Position;
 
 use crate::operations::Operations;
 
-/// Up to release 0.1.2, `--wait-erased` does not name a position and only polls the cluster's status. A status call within
-/// this time after a deletion therefore counts as waiting for its erasure.
+/// Up to release 0.1.2, `--wait-erased` does not name a position and only polls the cluster's
+/// status. A status call within this time after a deletion therefore counts as waiting for its
+/// erasure.
 const POLLED_WITHIN: Duration = Duration::from_secs(2);
 
 impl Operations {
-    /// Asks the replicas to erase now what was deleted up to the position `asked`, or up to a very recent deletion.
+    /// Asks the replicas to erase now what was deleted up to the position `asked`, or up to a very
+    /// recent deletion.
     pub(crate) fn hasten_erasure(&self, asked: Position) {
         let state = self.replica.latest();
         let now = self.replica.date();

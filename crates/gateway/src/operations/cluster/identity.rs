@@ -28,8 +28,8 @@ use crate::error::{self, Error};
 use crate::operations::{Operations, Written};
 use crate::reason::Reason;
 
-/// Default time between publishing a key and signing with it. Anthropic needs a key 15 minutes before its use, and other
-/// verifiers cache keys for about as long.
+/// Default time between publishing a key and signing with it. Anthropic needs a key 15 minutes
+/// before its use, and other verifiers cache keys for about as long.
 const DEFAULT_GRACE_MS: u64 = 3_600_000;
 
 /// The fields of the issuer to change.
@@ -160,7 +160,8 @@ impl Operations {
     }
 }
 
-/// The issuer's metadata ([OpenID Connect Discovery §3](https://openid.net/specs/openid-connect-discovery-1_0.html#ProviderMetadata)).
+/// The issuer's metadata
+/// ([OpenID Connect Discovery §3](https://openid.net/specs/openid-connect-discovery-1_0.html#ProviderMetadata)).
 pub(crate) fn discovery(issuer: &ClusterIssuer) -> Value {
     json!({
         "issuer": issuer.url,

@@ -1,4 +1,5 @@
-//! Shows and rotates the cluster's keys. Data keys encrypt the secrets, and key-encryption keys (KEKs) encrypt the data keys.
+//! Shows and rotates the cluster's keys. Data keys encrypt the secrets, and key-encryption keys
+//! (KEKs) encrypt the data keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -109,7 +110,8 @@ fn keks(state: &State, peers: &MemberStatuses) -> Vec<KekStatus> {
     names.into_iter().map(status).collect()
 }
 
-/// The replicas that have not applied the newest step of the change to another certificate authority.
+/// The replicas that have not applied the newest step of the change to another certificate
+/// authority.
 fn ca_change_waits_for(state: &State, peers: &MemberStatuses) -> Option<String> {
     let change = state.cluster_ca.as_ref()?.change.as_ref()?;
     let (_, behind) = partition(state, peers, |peer| peer.applied >= Some(change.position));

@@ -35,7 +35,8 @@ const JOIN_TOKEN_LIFETIME: Duration = Duration::from_secs(15 * 60);
 pub(crate) struct ClusterStatus {
     pub(crate) raft: RaftStatus,
     pub(crate) state: Arc<State>,
-    /// The hash of the state, which is equal on all replicas at the same position; only if requested.
+    /// The hash of the state, which is equal on all replicas at the same position; only if
+    /// requested.
     pub(crate) state_hash: Option<u64>,
 }
 

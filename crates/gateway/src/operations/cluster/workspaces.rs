@@ -1,4 +1,5 @@
-//! Lists the workspaces. They have no record of their own: a workspace exists while it contains an object.
+//! Lists the workspaces. They have no record of their own: a workspace exists while it contains an
+//! object.
 
 use std::collections::BTreeMap;
 

@@ -27,7 +27,8 @@ use crate::reason::Reason;
 /// Maximum wait for a token. After it the change is made without the issuer's answer.
 const PROBE_WAIT: Duration = Duration::from_secs(10);
 
-/// Maximum wait for the exchange of an authorization code, including retries after temporary errors.
+/// Maximum wait for the exchange of an authorization code, including retries after temporary
+/// errors.
 const LOGIN_WAIT: Duration = Duration::from_secs(15);
 
 const PROJECT: &str = "project_id";
@@ -78,7 +79,8 @@ impl Operations {
                 Probe::Never => false,
             };
 
-            // `evermint integrate` makes the trust from the stored provider, whose first mint reports a missing one.
+            // `evermint integrate` makes the trust from the stored provider, whose first mint
+            // reports a missing one.
             let is_untrusted = planned.is_new && config.cluster_subject().is_some();
             if !is_wanted || is_untrusted || refresh.token != Token::New {
                 continue;
@@ -129,8 +131,8 @@ impl Operations {
         Ok(Check::Amended)
     }
 
-    /// Asks for a token and discards it, if that does not use up the material. An issuer that is busy or cannot be
-    /// reached is no reason to refuse a change.
+    /// Asks for a token and discards it, if that does not use up the material. An issuer that is
+    /// busy or cannot be reached is no reason to refuse a change.
     async fn probe(
         &self,
         refresh: &PlannedRefresh,
@@ -155,7 +157,8 @@ impl Operations {
         })
     }
 
-    /// The setting for the Google project, if it is not given and the replica's host can supply it, as a key file would.
+    /// The setting for the Google project, if it is not given and the replica's host can supply it,
+    /// as a key file would.
     fn missing_project(&self, planned: &Planned, config: &RefreshConfig) -> Option<ConfigKey> {
         let is_at_google = config.identity() == Some(Identity::Host)
             && config.strategy == Strategy::GoogleExternalAccount;
@@ -169,7 +172,8 @@ impl Operations {
     }
 }
 
-/// Describes a failed probe that is a reason to refuse the change. `None` if the failure may be temporary.
+/// Describes a failed probe that is a reason to refuse the change. `None` if the failure may be
+/// temporary.
 fn refusal(config: &RefreshConfig, failure: &Failure) -> Option<&'static str> {
     let is_host_failure = failure.kind == FailureKind::HostIdentity;
     match failure.class {

@@ -1,5 +1,5 @@
-//! Carries out a [plan](super::plan): checks the caller's role, probes new material at the issuer, proposes the command,
-//! and waits for the mint that tests the change.
+//! Carries out a [plan](super::plan): checks the caller's role, probes new material at the issuer,
+//! proposes the command, and waits for the mint that tests the change.
 
 pub(super) mod issuer;
 mod older_clusters;
@@ -181,7 +181,8 @@ impl Operations {
         Ok(self.propose(permit, command).await?.position)
     }
 
-    /// Plans from the local state, which saves a round trip to the leader if the plan does not depend on that state.
+    /// Plans from the local state, which saves a round trip to the leader if the plan does not
+    /// depend on that state.
     async fn first_plan(
         &self,
         call: &Call,
@@ -210,7 +211,8 @@ impl Operations {
     }
 }
 
-/// Waits before a refused change is planned again. Returns the error if another attempt cannot help.
+/// Waits before a refused change is planned again. Returns the error if another attempt cannot
+/// help.
 async fn pause_before_retry(error: Error, conflicts: u32, until: Instant) -> Result<(), Error> {
     let pause = match error.reason {
         _ if Instant::now() >= until => return Err(error),

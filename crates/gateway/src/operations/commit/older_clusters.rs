@@ -1,7 +1,8 @@
-//! Carries a plan out one command at a time, while a replica without [`Feature::Plans`] may be in the cluster.
+//! Carries a plan out one command at a time, while a replica without [`Feature::Plans`] may be in
+//! the cluster.
 //!
-//! New material for a stored refresh goes first, and the edits follow once it has minted. A replica that dies in between
-//! leaves the change half done, and the caller has to repeat it.
+//! New material for a stored refresh goes first, and the edits follow once it has minted. A replica
+//! that dies in between leaves the change half done, and the caller has to repeat it.
 
 use evermint_core::command::{ApplyPlan, Command, Refusal, ReplaceMaterial};
 use evermint_core::id::Position;
@@ -73,8 +74,9 @@ impl Operations {
         Ok(refreshed.unwrap_or(position))
     }
 
-    /// Whether the connection that rejected a connector's change fails without the change too, so that another one
-    /// should test it. With [`Feature::PendingAmendments`], the state machine has checked that already.
+    /// Whether the connection that rejected a connector's change fails without the change too, so
+    /// that another one should test it. With [`Feature::PendingAmendments`], the state machine has
+    /// checked that already.
     pub(super) async fn is_tester_broken(
         &self,
         call: &Call,

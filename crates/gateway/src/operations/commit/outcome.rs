@@ -46,7 +46,8 @@ impl Operations {
             .await_tests(&planned.command.awaits, asked, until)
             .await
         {
-            // A caller who does not wait reads the outcome from the status, however fast the issuer was.
+            // A caller who does not wait reads the outcome from the status, however fast the issuer
+            // was.
             TestOutcome::Rejected(_) if !waits => TestOutcome::Pending,
             outcome => outcome,
         }
@@ -97,7 +98,8 @@ fn has_amendment(credential: &Credential, asked: Position) -> bool {
         .any(|amendment| amendment.asked == asked)
 }
 
-/// The outcome of a new grant, or of any change that is no pending amendment. `None` while it is open.
+/// The outcome of a new grant, or of any change that is no pending amendment. `None` while it is
+/// open.
 fn trial_outcome(credential: &Credential, asked: Position) -> Option<TestOutcome> {
     if credential.pending_change().is_some() && credential.amendments().is_empty() {
         return None;

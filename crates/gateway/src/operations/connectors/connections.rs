@@ -1,4 +1,5 @@
-//! Reads, lists, imports and rotates the connections of a connector. A connection holds the grant of one user.
+//! Reads, lists, imports and rotates the connections of a connector. A connection holds the grant
+//! of one user.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! Mints on demand, and the waits for them.
 //!
-//! The connection of a user who is idle is not kept minted, so a read has to request its mint and wait for it. A read also
-//! brings forward the retry of a failed mint.
+//! The connection of a user who is idle is not kept minted, so a read has to request its mint and
+//! wait for it. A read also brings forward the retry of a failed mint.
 
 use std::collections::HashSet;
 use std::sync::{Arc, MutexGuard, PoisonError};
@@ -22,7 +22,8 @@ use crate::operations::Operations;
 /// Maximum time for which a reader waits for a mint.
 const MINT_WAIT: Duration = Duration::from_secs(10);
 
-/// A reader waits this long after the replica began to stop, which leaves time to answer before connections are closed.
+/// A reader waits this long after the replica began to stop, which leaves time to answer before
+/// connections are closed.
 const STOP_WAIT: Duration = Duration::from_secs(4);
 
 /// A replica that has had no leader for this long does not let readers wait.
@@ -43,9 +44,11 @@ impl Operations {
         self.demands.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Requests the next mint of a credential, if a read at this time should cause one. Does not wait for the log.
+    /// Requests the next mint of a credential, if a read at this time should cause one. Does not
+    /// wait for the log.
     ///
-    /// Returns the time after which a reader who keeps waiting has to call this again, unless the credential changes first.
+    /// Returns the time after which a reader who keeps waiting has to call this again, unless the
+    /// credential changes first.
     pub(crate) fn demand(self: &Arc<Self>, credential: &Credential) -> Option<Duration> {
         let parent = self.blocking_parent(credential);
         let credential = parent.as_deref().unwrap_or(credential);
@@ -134,8 +137,8 @@ impl Operations {
         futures::future::join_all(waits).await;
     }
 
-    /// Lets the connections of a sandbox mint if it is time, and waits for the tokens that are about
-    /// to be minted.
+    /// Lets the connections of a sandbox mint if it is time, and waits for the tokens that are
+    /// about to be minted.
     pub(crate) async fn await_tokens(self: &Arc<Self>, sandbox: &Sandbox) {
         self.await_backlog(sandbox.id).await;
         if sandbox.user.is_none() {
@@ -151,7 +154,8 @@ impl Operations {
         futures::future::join_all(lacking.iter().map(|c| self.await_token(c))).await;
     }
 
-    /// Waits until a credential has minted since it was `old`, as long as the next attempt is [worth it](is_worth_waiting).
+    /// Waits until a credential has minted since it was `old`, as long as the next attempt is
+    /// [worth it](is_worth_waiting).
     pub(crate) async fn await_token(self: &Arc<Self>, old: &Credential) {
         let view = &self.replica.view;
         let until = Instant::now() + MINT_WAIT;
@@ -187,7 +191,8 @@ impl Operations {
         loop {
             tokio::time::sleep(DROP_EVERY).await;
             let (state, (me, _)) = (self.state(), self.replica.view.identity());
-            // Only the owner of the first shard does this, so that the replicas do not repeat each other's commands.
+            // Only the owner of the first shard does this, so that the replicas do not repeat each
+            // other's commands.
             let owner = state.shards.get(&ShardId(0));
             if state.connection_count() == 0 || owner.is_none_or(|owner| owner.replica != me) {
                 continue;
@@ -210,10 +215,12 @@ impl Operations {
     }
 }
 
-/// Whether a reader that has found `old` without a token keeps waiting, now that the credential is `current`.
+/// Whether a reader that has found `old` without a token keeps waiting, now that the credential is
+/// `current`.
 ///
-/// A reader waits for a first attempt, but not for the retries during an outage. It also waits for one retry of refused
-/// material, because an app that is told to send its user to a login will not ask again.
+/// A reader waits for a first attempt, but not for the retries during an outage. It also waits for
+/// one retry of refused material, because an app that is told to send its user to a login will not
+/// ask again.
 fn is_worth_waiting(old: &Credential, current: &Credential, now: UnixMs) -> bool {
     let Some((before, refresh)) = old.refresh.as_ref().zip(current.refresh.as_ref()) else {
         return false;

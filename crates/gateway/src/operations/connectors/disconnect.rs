@@ -26,7 +26,8 @@ pub(crate) struct Disconnected {
 }
 
 impl Operations {
-    /// Deletes a user's connection, and revokes its grant at the issuer unless `keeps_grant` is set.
+    /// Deletes a user's connection, and revokes its grant at the issuer unless `keeps_grant` is
+    /// set.
     pub(crate) async fn delete_connection(
         &self,
         call: &Call,
@@ -69,7 +70,8 @@ impl Operations {
         }))
     }
 
-    /// Proposes the deletion. The command carries a copy of the connector's secrets, which the revocation needs.
+    /// Proposes the deletion. The command carries a copy of the connector's secrets, which the
+    /// revocation needs.
     pub(super) async fn disconnect(
         &self,
         permit: &Permit,

@@ -49,7 +49,8 @@ pub(crate) struct LinkRequest {
 }
 
 impl Operations {
-    /// Creates the link of a user. Also returns whether its return address was added to the connector.
+    /// Creates the link of a user. Also returns whether its return address was added to the
+    /// connector.
     pub(crate) async fn create_link(
         &self,
         call: &Call,
@@ -92,7 +93,8 @@ impl Operations {
         Ok((link, is_added))
     }
 
-    /// The content of a user's login. It keeps the tenant and the granted scopes of the user's earlier link.
+    /// The content of a user's login. It keeps the tenant and the granted scopes of the user's
+    /// earlier link.
     fn pending_user_login(
         &self,
         call: &Call,
@@ -223,8 +225,8 @@ impl Operations {
             .map(drop)
     }
 
-    /// Ends the login whose confirmation the browser of `user` has brought. The result is the connection, and whether
-    /// the issuer has not answered yet.
+    /// Ends the login whose confirmation the browser of `user` has brought. The result is the
+    /// connection, and whether the issuer has not answered yet.
     pub(crate) async fn confirm_link(
         &self,
         call: &Call,
@@ -287,7 +289,8 @@ impl Operations {
         })
     }
 
-    /// Builds the command that gives the code of a confirmed login to the user's connection, which it creates if needed.
+    /// Builds the command that gives the code of a confirmed login to the user's connection, which
+    /// it creates if needed.
     fn connect_command(
         &self,
         connector: &Provider,

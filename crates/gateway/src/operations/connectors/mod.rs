@@ -1,8 +1,8 @@
 //! Operations on connectors.
 //!
-//! A connector holds the OAuth client of an app at one service. Each user of the app who logs in gets a connection, which
-//! holds that user's grant. `connections` reads and imports them, `links` has their logins, `demand` their mints and
-//! `disconnect` their deletion.
+//! A connector holds the OAuth client of an app at one service. Each user of the app who logs in
+//! gets a connection, which holds that user's grant. `connections` reads and imports them, `links`
+//! has their logins, `demand` their mints and `disconnect` their deletion.
 
 pub(crate) mod connections;
 pub(crate) mod demand;
@@ -44,7 +44,8 @@ pub(crate) enum ConnectionPolicy {
 }
 
 impl Operations {
-    /// Deletes a connector. The result is whether it did, and the number of connections that remain.
+    /// Deletes a connector. The result is whether it did, and the number of connections that
+    /// remain.
     pub(crate) async fn delete_connector(
         &self,
         call: &Call,
@@ -83,7 +84,8 @@ impl Operations {
         Ok(written.map(|is_deleted, _| (is_deleted, 0)))
     }
 
-    /// Deletes connections for [`DELETE_TIME`] at most, as fast as the issuer takes their revocations.
+    /// Deletes connections for [`DELETE_TIME`] at most, as fast as the issuer takes their
+    /// revocations.
     async fn delete_connections(
         &self,
         permit: &Permit,
@@ -189,7 +191,8 @@ impl Operations {
     }
 }
 
-/// The connector that a request names. Without a workspace, it is that of the calling client, or the default one.
+/// The connector that a request names. Without a workspace, it is that of the calling client, or
+/// the default one.
 pub(crate) struct ConnectorName {
     pub(crate) workspace: Option<Workspace>,
     pub(crate) name: Name,

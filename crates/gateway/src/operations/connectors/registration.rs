@@ -1,4 +1,5 @@
-//! Registers a connector's client again after its issuer has deleted it, as MCP issuers do with dynamic clients.
+//! Registers a connector's client again after its issuer has deleted it, as MCP issuers do with
+//! dynamic clients.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,7 +29,8 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 const INSPECTED_CONNECTIONS_MAX: usize = 1_000;
 
 impl Operations {
-    /// Returns the connector, with a new client if the issuer has deleted the one that Evermint registered.
+    /// Returns the connector, with a new client if the issuer has deleted the one that Evermint
+    /// registered.
     pub(super) async fn with_registered_client(
         &self,
         call: &Call,

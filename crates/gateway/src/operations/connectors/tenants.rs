@@ -1,6 +1,8 @@
-//! The settings that differ between the users of a connector, such as the subdomain of their tenant.
+//! The settings that differ between the users of a connector, such as the subdomain of their
+//! tenant.
 //!
-//! A link or an import gives these settings, and they can select the endpoints of the user's connection.
+//! A link or an import gives these settings, and they can select the endpoints of the user's
+//! connection.
 
 use std::collections::BTreeMap;
 
@@ -72,8 +74,8 @@ impl<'a> UserSettings<'a> {
         }
     }
 
-    /// Validates the `given` settings, and adds them to the `known` ones under their declared names. `field` is the name of
-    /// the map in the request.
+    /// Validates the `given` settings, and adds them to the `known` ones under their declared
+    /// names. `field` is the name of the map in the request.
     pub(super) fn check(
         &self,
         fields: &mut RequestValidator,
@@ -161,7 +163,8 @@ impl<'a> UserSettings<'a> {
 }
 
 impl Operations {
-    /// The configuration of a connection with these settings, which can select the issuer's tenant or region.
+    /// The configuration of a connection with these settings, which can select the issuer's tenant
+    /// or region.
     pub(super) fn connection_config(
         &self,
         connector: &Provider,

@@ -1,4 +1,5 @@
-//! The addresses of a hosted login: where browsers reach its pages, and where they return afterwards.
+//! The addresses of a hosted login: where browsers reach its pages, and where they return
+//! afterwards.
 
 use evermint_core::network;
 use url::Url;
@@ -15,7 +16,8 @@ pub struct LoginConfig {
     pub return_to: Vec<String>,
 }
 
-/// Why browsers cannot be sent to an address. The message follows the name of the field, and does not repeat the address.
+/// Why browsers cannot be sent to an address. The message follows the name of the field, and does
+/// not repeat the address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidAddress {
     /// It exceeds the maximum length.

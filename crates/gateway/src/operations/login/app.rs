@@ -1,7 +1,8 @@
-//! Finds the app to which a hosted login belongs, so that the login pages can name it and link back to it.
+//! Finds the app to which a hosted login belongs, so that the login pages can name it and link back
+//! to it.
 //!
-//! The id of a login contains the first 32 bits of its connector's id. The pages can therefore find the app even after
-//! the login has expired and was removed.
+//! The id of a login contains the first 32 bits of its connector's id. The pages can therefore find
+//! the app even after the login has expired and was removed.
 
 use evermint_core::connector::login::LoginId;
 use evermint_core::id::ProviderId;
@@ -20,13 +21,15 @@ pub(crate) struct App {
     pub(crate) home: Option<Url>,
 }
 
-/// Combines a random number with the first bits of a connector's id, as the input of [`LoginId::random`].
+/// Combines a random number with the first bits of a connector's id, as the input of
+/// [`LoginId::random`].
 pub(super) fn tag_with_connector(random: u32, connector: ProviderId) -> u64 {
     (u64::from(random) << 32) | u64::try_from(connector.0 >> OMITTED_BITS).unwrap_or_default()
 }
 
 impl App {
-    /// Finds the app of a login. `None` for the login of an operator, and if no connector or several match the id.
+    /// Finds the app of a login. `None` for the login of an operator, and if no connector or
+    /// several match the id.
     pub(crate) fn for_login(state: &State, login: LoginId) -> Option<Self> {
         let first = u128::from(login.random) << OMITTED_BITS;
         let matching = state

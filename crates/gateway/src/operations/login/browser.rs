@@ -1,7 +1,7 @@
 //! The steps that a browser takes: it opens the link, and returns from the issuer.
 //!
-//! A browser proves with a cookie that it has opened the link. If an answer is lost, the same browser gets it again;
-//! any other one is refused.
+//! A browser proves with a cookie that it has opened the link. If an answer is lost, the same
+//! browser gets it again; any other one is refused.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,7 +28,8 @@ use crate::error::{self, Error};
 use crate::operations::Operations;
 use crate::reason::Reason;
 
-/// Maximum length of an authorization code, in bytes. With the other parameters, it has to fit into one item of material.
+/// Maximum length of an authorization code, in bytes. With the other parameters, it has to fit into
+/// one item of material.
 const CODE_MAX: usize = 6_000;
 
 /// The parameters of the issuer's redirect.
@@ -84,7 +85,8 @@ impl Operations {
 
     /// Opens a link in the browser whose cookie is `browser`, and returns the issuer's page.
     ///
-    /// `stops_at` is the least [`StartPage`] setting for which this request gets the start page instead.
+    /// `stops_at` is the least [`StartPage`] setting for which this request gets the start page
+    /// instead.
     pub(crate) async fn open_link(
         &self,
         link: &StepToken,
@@ -203,7 +205,8 @@ fn next_token(token: &StepToken, key: &LoginKey) -> StepToken {
     }
 }
 
-/// The PKCE verifier of an opened login. The issuer gets it, so it must not reveal the confirmation.
+/// The PKCE verifier of an opened login. The issuer gets it, so it must not reveal the
+/// confirmation.
 fn verifier(opened: &LoginKey) -> Zeroizing<String> {
     let input = Zeroizing::new([&b"verifier"[..], &opened.next_secret()[..]].concat());
     Zeroizing::new(URL_SAFE_NO_PAD.encode(digest(&SHA256, &input)))
@@ -218,7 +221,8 @@ enum UnusableRedirect {
     InvalidValue(#[from] RefusedValue),
 }
 
-/// Stores the parameters of the token request, and the values of the connection that the redirect has.
+/// Stores the parameters of the token request, and the values of the connection that the redirect
+/// has.
 fn take_code(
     pending: &mut Pending,
     redirect: &Redirect,
@@ -267,7 +271,8 @@ enum LoginResult {
     IssuerError(String),
 }
 
-/// Decides where the browser goes with `result`: to the login's return address, or else to a page that shows it.
+/// Decides where the browser goes with `result`: to the login's return address, or else to a page
+/// that shows it.
 fn ending(login: &Login, pending: &Pending, result: LoginResult) -> Result<Ending, Error> {
     let Some(address) = &pending.return_to else {
         return Ok(match result {

@@ -1,7 +1,7 @@
 //! Hands the authorization code of a hosted login over to the first mint.
 //!
-//! The gateway does not exchange the code itself. It stores the code in place of the refresh token, together with the
-//! values that the exchange needs, and the credential's first mint exchanges it.
+//! The gateway does not exchange the code itself. It stores the code in place of the refresh token,
+//! together with the values that the exchange needs, and the credential's first mint exchanges it.
 
 use evermint_core::connector::login::{LOGIN_VALUES, LoginValues};
 use evermint_core::credential::RefreshConfig;

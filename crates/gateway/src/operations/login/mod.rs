@@ -7,7 +7,8 @@
 //! confirms ◀────────── RETURN_TO?confirmation=…           removed; the code goes to the credential, which mints
 //! ```
 //!
-//! The code is not exchanged before the confirmation, so a link in the wrong hands creates no grant.
+//! The code is not exchanged before the confirmation, so a link in the wrong hands creates no
+//! grant.
 
 pub(crate) mod address;
 pub(crate) mod app;

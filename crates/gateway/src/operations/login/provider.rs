@@ -1,4 +1,5 @@
-//! The login of an operator for a provider. Nothing of the provider changes before the operator has confirmed it.
+//! The login of an operator for a provider. Nothing of the provider changes before the operator has
+//! confirmed it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -29,7 +30,8 @@ pub(crate) struct ReturnTo {
 }
 
 impl Operations {
-    /// Validates or completes a local login, which is one whose redirect the caller receives itself.
+    /// Validates or completes a local login, which is one whose redirect the caller receives
+    /// itself.
     pub(crate) async fn log_in(
         &self,
         call: &Call,
@@ -86,8 +88,8 @@ impl Operations {
             .await
     }
 
-    /// Completes a hosted login. `decode` parses the stored request that created its link. The flag in the result is set if
-    /// the issuer has not answered yet.
+    /// Completes a hosted login. `decode` parses the stored request that created its link. The flag
+    /// in the result is set if the issuer has not answered yet.
     pub(crate) async fn confirm_provider_link(
         &self,
         call: &Call,
@@ -130,7 +132,8 @@ impl Operations {
         change.credentials.insert(REFRESH_TOKEN.to_owned(), code);
         (change.mode, change.deferred) = (Mode::Login, Some(pending.deferred.clone()));
 
-        // The code is for the endpoint of this version. Only values of its redirect can select another one.
+        // The code is for the endpoint of this version. Only values of its redirect can select
+        // another one.
         change.expected_version = Some(if login.is_new {
             0
         } else {

@@ -1,8 +1,10 @@
-//! The stored content of a hosted login, and the steps that API callers take: creating the link and confirming the result.
+//! The stored content of a hosted login, and the steps that API callers take: creating the link and
+//! confirming the result.
 //!
-//! A login has three stages: the link is created, a browser has opened it, and the browser has returned from the issuer.
-//! At each stage its content is encrypted with a key that depends on a [`StepToken`], which only the party that takes the
-//! next step holds. The steps of the browser are in [`browser`](super::browser).
+//! A login has three stages: the link is created, a browser has opened it, and the browser has
+//! returned from the issuer. At each stage its content is encrypted with a key that depends on a
+//! [`StepToken`], which only the party that takes the next step holds. The steps of the browser are
+//! in [`browser`](super::browser).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -83,7 +85,8 @@ impl LinkChoices {
     }
 }
 
-/// When a link shows a page with a button, in place of the redirect to the issuer. Each includes those before it.
+/// When a link shows a page with a button, in place of the redirect to the issuer. Each includes
+/// those before it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum StartPage {
     #[default]
@@ -162,8 +165,8 @@ fn endpoint_and_client_id(config: &RefreshConfig) -> (String, String) {
     (config.token_url.clone(), id.unwrap_or_default())
 }
 
-/// The secret that authorizes the next step of a login. It is the last part of the link, then the OAuth `state`, and
-/// finally the confirmation.
+/// The secret that authorizes the next step of a login. It is the last part of the link, then the
+/// OAuth `state`, and finally the confirmation.
 pub(crate) struct StepToken {
     pub(crate) id: LoginId,
     pub(super) secret: Zeroizing<[u8; 32]>,
@@ -276,7 +279,8 @@ impl Operations {
         let token = StepToken {
             id: LoginId {
                 link_ends_at: self.replica.now() + ttl.unwrap_or(LINK_TTL),
-                // The text of a token then begins with a letter, so no command line takes it for an option.
+                // The text of a token then begins with a letter, so no command line takes it for an
+                // option.
                 random: app::tag_with_connector(u32::from_be_bytes(*random()?) >> 1, provider.id),
             },
             secret: random()?,
@@ -305,8 +309,8 @@ impl Operations {
         })
     }
 
-    /// Consumes a confirmation, and returns the content of its login. A confirmation for another object than the named one
-    /// is refused and stays valid.
+    /// Consumes a confirmation, and returns the content of its login. A confirmation for another
+    /// object than the named one is refused and stays valid.
     pub(crate) async fn end_login(
         &self,
         permit: &Permit,
@@ -333,8 +337,8 @@ impl Operations {
         }
     }
 
-    /// Waits for the exchange of the code that the command at `position` has given to a credential. Returns whether the
-    /// issuer has not answered yet.
+    /// Waits for the exchange of the code that the command at `position` has given to a credential.
+    /// Returns whether the issuer has not answered yet.
     pub(crate) async fn await_login(
         &self,
         credential: &CredentialId,
@@ -379,7 +383,8 @@ enum LoginFailure {
     Refused { cause: String, remedy: String },
 }
 
-/// How the login that was stored at `position` has ended; `None` while its code can still be exchanged.
+/// How the login that was stored at `position` has ended; `None` while its code can still be
+/// exchanged.
 fn outcome(
     state: &State,
     id: &CredentialId,
@@ -421,7 +426,8 @@ fn outcome(
     }
 }
 
-/// The error for an invalid token. It is the same for every cause, so that guessing reveals nothing.
+/// The error for an invalid token. It is the same for every cause, so that guessing reveals
+/// nothing.
 pub(super) fn invalid() -> Error {
     let message = "the link is not valid: it has expired, was used already, or is incomplete; ask for a new one";
     error::new(Reason::LinkInvalid, message)

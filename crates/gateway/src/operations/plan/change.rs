@@ -1,4 +1,5 @@
-//! The input of the planner: a requested change of a provider or connector, in the same form for every API method.
+//! The input of the planner: a requested change of a provider or connector, in the same form for
+//! every API method.
 
 use std::collections::BTreeMap;
 
@@ -44,7 +45,8 @@ pub(crate) enum Mode {
     Configure,
     /// Deletes the fields that the request leaves out, except for those that a login has stored.
     Declare,
-    /// Like `Login`, but before the user has logged in. The change is only validated, and yields no command.
+    /// Like `Login`, but before the user has logged in. The change is only validated, and yields no
+    /// command.
     BeginLogin,
     /// Creates or updates. Stored secrets are dropped if the login is at another issuer.
     Login,
@@ -119,7 +121,8 @@ impl PlainValue {
 }
 
 impl Change {
-    /// Turns a decoded request into a declaration. On the wire, an empty secret stands for the stored one.
+    /// Turns a decoded request into a declaration. On the wire, an empty secret stands for the
+    /// stored one.
     pub(crate) fn into_declaration(mut self) -> Self {
         for value in self.credentials.values_mut() {
             if value.text().is_empty() {

@@ -214,7 +214,8 @@ impl Planner<'_> {
     }
 }
 
-/// Replicas without [`Feature::MaterialForms`] do not take an issuer's own parameters for the strategies of a federation.
+/// Replicas without [`Feature::MaterialForms`] do not take an issuer's own parameters for the
+/// strategies of a federation.
 fn newer_material(plan: &Plan) -> Option<FieldError> {
     let is_federated = matches!(
         plan.config.strategy,

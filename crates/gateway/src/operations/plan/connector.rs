@@ -1,5 +1,5 @@
-//! Plans what only connectors have. Their template is never minted, so the connection of one user tests a new client
-//! secret while all others keep the stored one.
+//! Plans what only connectors have. Their template is never minted, so the connection of one user
+//! tests a new client secret while all others keep the stored one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +24,8 @@ use crate::error::{self, Error};
 
 const DAY_MS: u64 = 86_400_000;
 
-/// The keep-alive if the profile does not know when the issuer ends an unused login. Okta's default is a week.
+/// The keep-alive if the profile does not know when the issuer ends an unused login. Okta's default
+/// is a week.
 const KEEP_ALIVE_MS: u64 = 5 * DAY_MS;
 
 /// The part of a change that only connectors have.
@@ -129,7 +130,8 @@ impl Planner<'_> {
         Some(connector)
     }
 
-    /// Adds the commands that change a stored connector. A new client is first tested by the connections of a few users.
+    /// Adds the commands that change a stored connector. A new client is first tested by the
+    /// connections of a few users.
     pub(super) fn update_connector(
         &self,
         stored: &Provider,
@@ -231,7 +233,8 @@ impl Planner<'_> {
         Ok(steps)
     }
 
-    /// Whether the newest pending amendment has the settings of `update`, and still has a user to test it.
+    /// Whether the newest pending amendment has the settings of `update`, and still has a user to
+    /// test it.
     fn is_being_tested(&self, template: &Credential, update: &UpdateConnector) -> bool {
         let settings = template
             .amendments()
@@ -243,7 +246,8 @@ impl Planner<'_> {
             && self.state.tester_of(&template.id).is_some()
     }
 
-    /// The connections that are most likely to mint, best first. Without any, a wrong secret cuts nobody off.
+    /// The connections that are most likely to mint, best first. Without any, a wrong secret cuts
+    /// nobody off.
     fn testers(&self, connector: &Provider) -> Result<Vec<(&Credential, &Refresh)>, Error> {
         if self.change.skip_check || !self.state.has(Feature::Plans) {
             return Ok(Vec::new());
@@ -283,7 +287,8 @@ impl Planner<'_> {
         Ok(testers)
     }
 
-    /// Copies the new client into one connection, which is how a cluster below feature level 5 tests it.
+    /// Copies the new client into one connection, which is how a cluster below feature level 5
+    /// tests it.
     fn test_in_place(
         &self,
         testers: &[(&Credential, &Refresh)],

@@ -1,5 +1,5 @@
-//! Finds the [destinations](evermint_core::destinations) that changed settings add, and protects the credentials that
-//! routes use.
+//! Finds the [destinations](evermint_core::destinations) that changed settings add, and protects
+//! the credentials that routes use.
 
 use evermint_core::destinations::{ALLOW_VENDOR_HOSTS, ProviderDestinations, listed};
 use evermint_core::id::CredentialKey;
@@ -41,7 +41,8 @@ impl Planner<'_> {
             return Ok(added);
         }
 
-        // To find the destinations that nobody asked for, compare with a provider that keeps the omitted settings.
+        // To find the destinations that nobody asked for, compare with a provider that keeps the
+        // omitted settings.
         let dropped = self.dropped_settings(stored, new);
         let mut restored = new.clone();
         self.set(
@@ -96,10 +97,12 @@ impl Planner<'_> {
             .collect()
     }
 
-    /// Checks that the routes can do without a credential. Returns warnings about those that are affected.
+    /// Checks that the routes can do without a credential. Returns warnings about those that are
+    /// affected.
     ///
     /// # Errors
-    /// If the request deletes it by name. A declaration only gets a warning, because its files may change the route too.
+    /// If the request deletes it by name. A declaration only gets a warning, because its files may
+    /// change the route too.
     pub(super) fn check_removal(
         &self,
         stored: &Provider,

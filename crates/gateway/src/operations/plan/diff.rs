@@ -1,4 +1,5 @@
-//! Describes a change as a list of fields with their old and new values, and marks those that widen access.
+//! Describes a change as a list of fields with their old and new values, and marks those that widen
+//! access.
 
 use std::collections::BTreeMap;
 
@@ -46,7 +47,8 @@ impl Changes {
         self.add(field, if was_set { SECRET } else { "" }, to);
     }
 
-    /// Adds the differences between the JSON forms of two values without secrets. The order of lists does not count.
+    /// Adds the differences between the JSON forms of two values without secrets. The order of
+    /// lists does not count.
     pub(crate) fn compare<T: PartialEq + Serialize>(&mut self, field: &str, from: &T, to: &T) {
         if from == to {
             return;

@@ -96,8 +96,8 @@ impl Planner<'_> {
         Ok(Some(fingerprints[0]))
     }
 
-    /// Adds the command for one refresh of a stored provider, after all its edits. If the same change is being tested
-    /// already, returns its position instead.
+    /// Adds the command for one refresh of a stored provider, after all its edits. If the same
+    /// change is being tested already, returns its position instead.
     pub(super) fn store_refresh(
         &self,
         provider: &Provider,
@@ -172,7 +172,8 @@ impl Planner<'_> {
             && !is_complete
             && self.state.has(Feature::GrantTrials);
         let has_minted = credential.value.is_some();
-        // Without a grant, the stored material mints anew when it is supplied again, unless a mint is awaited anyway.
+        // Without a grant, the stored material mints anew when it is supplied again, unless a mint
+        // is awaited anyway.
         let awaits_mint = old.failures > 0 || old.pending().is_some();
         let is_repeated = is_same_request && self.intent.is_patch() && has_minted && awaits_mint;
         let keeps_client =
@@ -198,7 +199,8 @@ impl Planner<'_> {
         Ok(None)
     }
 
-    /// Whether a refresh without a refresh token keeps its issuer and its outputs, which an amendment cannot change.
+    /// Whether a refresh without a refresh token keeps its issuer and its outputs, which an
+    /// amendment cannot change.
     fn is_amendable_without_grant(&self, old: &Refresh, new: &PlannedRefresh) -> bool {
         let config = &new.plan.config;
         !(config.strategy.has_lasting_grant() || config.strategy.is_pushed() || new.is_moved)
@@ -206,9 +208,11 @@ impl Planner<'_> {
             && self.state.has(Feature::PendingAmendments)
     }
 
-    /// Whether a request for the stored material takes a pending amendment back, which then counts as a change.
+    /// Whether a request for the stored material takes a pending amendment back, which then counts
+    /// as a change.
     ///
-    /// It does if it names a secret that the amendment would replace, or if it is a declaration of another configuration.
+    /// It does if it names a secret that the amendment would replace, or if it is a declaration of
+    /// another configuration.
     pub(super) fn withdraws(
         &self,
         credential: &Credential,
@@ -233,7 +237,8 @@ impl Planner<'_> {
         withdraws
     }
 
-    /// The position of the newest pending amendment, if it has the planned configuration and secrets.
+    /// The position of the newest pending amendment, if it has the planned configuration and
+    /// secrets.
     pub(super) fn repeated_amendment(
         &self,
         credential: &Credential,
@@ -261,7 +266,8 @@ impl Planner<'_> {
         Ok(differing(&self.sealer.open_material(credential)?, &new.plan.secrets).is_empty())
     }
 
-    /// The command that keeps the grant. It writes only the `changed` secrets, because a mint can replace the others.
+    /// The command that keeps the grant. It writes only the `changed` secrets, because a mint can
+    /// replace the others.
     fn amend(
         &self,
         old: &Refresh,
@@ -273,7 +279,8 @@ impl Planner<'_> {
         changed.retain(|name| !material.contains_key(name));
 
         let expires_at = match new.token {
-            // An expiry that comes with a known token is that of a value from before the first mint.
+            // An expiry that comes with a known token is that of a value from before the first
+            // mint.
             Token::Stored | Token::Spent => None,
             Token::Kept | Token::New => new.plan.expires_at.map(Into::into),
         };
@@ -358,8 +365,8 @@ impl Planner<'_> {
         })
     }
 
-    /// Whether new material has to mint first, also without a grant at stake: the stored one works, or its token would
-    /// get the settings that come with the new one.
+    /// Whether new material has to mint first, also without a grant at stake: the stored one works,
+    /// or its token would get the settings that come with the new one.
     fn is_tested(
         &self,
         credential: &Credential,
@@ -472,8 +479,8 @@ pub(super) fn is_accepted(refresh: &Refresh) -> bool {
         )
 }
 
-/// Whether only a login can bring the refresh of a credential back. A discovered server also has logins without a
-/// refresh token of its own, such as Cross-App Access.
+/// Whether only a login can bring the refresh of a credential back. A discovered server also has
+/// logins without a refresh token of its own, such as Cross-App Access.
 pub(crate) fn has_grant(provider: &Provider, credential: &Credential) -> bool {
     let is_discovered = provider.config.contains_key(setting::SERVER);
     credential
@@ -488,7 +495,8 @@ pub(crate) fn has_refresh_token(secrets: &Secrets) -> bool {
         .is_some_and(|token| !matches!(LoginMaterial::parse(&token), LoginMaterial::AccessToken(_)))
 }
 
-/// Why `credential` must not get the token with these fingerprints. Says nothing about other workspaces.
+/// Why `credential` must not get the token with these fingerprints. Says nothing about other
+/// workspaces.
 pub(crate) fn known_elsewhere(
     state: &State,
     workspace: &Workspace,

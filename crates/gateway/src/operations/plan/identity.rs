@@ -1,4 +1,5 @@
-//! Plans keyless refreshes, which authenticate with an identity of the host or of the cluster instead of a stored key.
+//! Plans keyless refreshes, which authenticate with an identity of the host or of the cluster
+//! instead of a stored key.
 //!
 //! Such a refresh gets a subject, which the issuer's trust policy names (guarantee G24).
 
@@ -29,7 +30,8 @@ const IDENTITY_MATERIAL: [&str; 5] = [
 ];
 
 impl Planner<'_> {
-    /// The identity that the change names. The setting `identity` is an ordinary one if the profile declares it.
+    /// The identity that the change names. The setting `identity` is an ordinary one if the profile
+    /// declares it.
     pub(super) fn asked_identity(&self) -> Option<Identity> {
         let in_refresh = self
             .change
@@ -48,7 +50,8 @@ impl Planner<'_> {
             .any(|key| key.is_called(name))
     }
 
-    /// Completes a request for an identity with its credential, which is the minted one if there is any.
+    /// Completes a request for an identity with its credential, which is the minted one if there is
+    /// any.
     pub(super) fn ask_for_identity(&self, request: &mut Option<RefreshRequest>) {
         let minted = match self.intent.omitted {
             Omitted::Removed => None,
@@ -70,7 +73,8 @@ impl Planner<'_> {
         }
     }
 
-    /// What stays of a stored refresh when a change goes from a key to an identity, between identities, or back.
+    /// What stays of a stored refresh when a change goes from a key to an identity, between
+    /// identities, or back.
     pub(super) fn without_former_proof(
         &self,
         base: &Credential,
@@ -138,7 +142,8 @@ impl Planner<'_> {
         }
     }
 
-    /// Chooses the strategy of a request with an identity, and moves its material out of the given `settings`.
+    /// Chooses the strategy of a request with an identity, and moves its material out of the given
+    /// `settings`.
     pub(super) fn sort_identity(
         &self,
         request: &mut RefreshRequest,
@@ -192,7 +197,8 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// Refuses a key beside an identity, which would be served to sandboxes or would select another strategy.
+    /// Refuses a key beside an identity, which would be served to sandboxes or would select another
+    /// strategy.
     pub(super) fn check_no_key(&self, sorted: &Sorted) -> Result<(), Error> {
         let is_lost = !sorted
             .refresh
@@ -273,7 +279,8 @@ impl Planner<'_> {
         ))
     }
 
-    /// Whether the change decides what an identity is used for. Its author needs no secret to get the tokens.
+    /// Whether the change decides what an identity is used for. Its author needs no secret to get
+    /// the tokens.
     pub(super) fn changes_identity(&self, refreshes: &[PlannedRefresh]) -> bool {
         refreshes
             .iter()

@@ -1,11 +1,12 @@
-//! Refuses changes to an identity that would give sandboxes more, or less, than the operator intends.
+//! Refuses changes to an identity that would give sandboxes more, or less, than the operator
+//! intends.
 //!
 //! In place of a key, a refresh can use an *identity*: that of the *host*, which the cloud gives to
 //! the machine of a replica, or that of the cluster. A narrowed token is minted from the same
 //! material as its parent.
 //!
-//! The checks see the request (`change`), the provider and its credentials before it (`stored`, `credentials()`), and the provider and
-//! the changed refreshes after it (`draft`).
+//! The checks see the request (`change`), the provider and its credentials before it (`stored`,
+//! `credentials()`), and the provider and the changed refreshes after it (`draft`).
 
 use evermint_core::derived;
 use evermint_core::identity::Identity;
@@ -19,7 +20,8 @@ use crate::error::{self, Error};
 use crate::reason::Reason;
 use crate::validate::entry;
 
-/// The names of the material that makes a host act as a narrower identity. A profile maps its settings, such as `AWS_ROLE_ARN`, to these.
+/// The names of the material that makes a host act as a narrower identity. A profile maps its
+/// settings, such as `AWS_ROLE_ARN`, to these.
 const SELECTORS: [&str; 6] = [
     "role_arn",
     "service_account_email",
@@ -30,8 +32,9 @@ const SELECTORS: [&str; 6] = [
 ];
 
 impl Planner<'_> {
-    /// Refuses to serve the host's own identity if an unused value looks like an attempt to select a narrower one. An operator who
-    /// writes `ROLE_ARN` for `AWS_ROLE_ARN` would otherwise give sandboxes all of the host's permissions, without an error.
+    /// Refuses to serve the host's own identity if an unused value looks like an attempt to select
+    /// a narrower one. An operator who writes `ROLE_ARN` for `AWS_ROLE_ARN` would otherwise give
+    /// sandboxes all of the host's permissions, without an error.
     pub(super) fn check_host_selection(&self, draft: &Draft) -> Result<(), Error> {
         let Some(profile) = self.profile else {
             return Ok(());
@@ -40,7 +43,8 @@ impl Planner<'_> {
             return Ok(());
         };
 
-        // A setting that was stored beside the host's identity before must not block every later change of the provider.
+        // A setting that was stored beside the host's identity before must not block every later
+        // change of the provider.
         let had_host = self
             .credentials()
             .flat_map(|c| &c.refresh)
@@ -81,9 +85,11 @@ impl Planner<'_> {
         Err(error::invalid_field(&entry(map, name), &problem))
     }
 
-    /// The strategy of the first refresh that, after the change, uses the host's identity without any of the [`SELECTORS`].
+    /// The strategy of the first refresh that, after the change, uses the host's identity without
+    /// any of the [`SELECTORS`].
     fn strategy_with_whole_host_identity(&self, draft: &Draft) -> Option<Strategy> {
-        // A request that only adds a misnamed setting has no refresh in its draft, so the stored refreshes are checked too.
+        // A request that only adds a misnamed setting has no refresh in its draft, so the stored
+        // refreshes are checked too.
         let untouched = self
             .credentials()
             .filter(|c| draft.refreshes.iter().all(|new| new.id != c.id));
@@ -103,7 +109,8 @@ impl Planner<'_> {
         Some(config.strategy)
     }
 
-    /// Refuses a change between a key and an identity that would leave narrowed sandboxes or clients without a token.
+    /// Refuses a change between a key and an identity that would leave narrowed sandboxes or
+    /// clients without a token.
     pub(super) fn check_narrowings(&self, draft: &Draft) -> Result<(), Error> {
         for new in &draft.refreshes {
             let users = self.stranded_users(draft, new).join(", ");
@@ -117,7 +124,8 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// Names the sandboxes and clients whose narrowed tokens the refresh `new` could no longer mint.
+    /// Names the sandboxes and clients whose narrowed tokens the refresh `new` could no longer
+    /// mint.
     fn stranded_users(&self, draft: &Draft, new: &PlannedRefresh) -> Vec<String> {
         let config = &new.plan.config;
         let old = self
@@ -165,7 +173,8 @@ impl Planner<'_> {
     }
 }
 
-/// Whether a setting, by its name or its value, seems to mean a role, a service account or a trusted profile.
+/// Whether a setting, by its name or its value, seems to mean a role, a service account or a
+/// trusted profile.
 fn names_an_identity(name: &str, value: &str) -> bool {
     const WORDS: [&str; 8] = [
         "role",

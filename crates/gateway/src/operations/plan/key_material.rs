@@ -1,5 +1,5 @@
-//! Completes material that contains a private key: selects the client authentication that goes with it, and converts the
-//! key to a form that older replicas can read.
+//! Completes material that contains a private key: selects the client authentication that goes with
+//! it, and converts the key to a form that older replicas can read.
 
 use std::collections::BTreeMap;
 
@@ -13,8 +13,9 @@ const CLIENT_KEY: &str = "client_private_key";
 const CLIENT_AUTH: &str = "client_auth";
 const CERTIFICATE: &str = "client_certificate";
 
-/// Selects the client authentication for a key, and stores keys in a form that every replica of a cluster with
-/// this feature `level` reads. Material that cannot be read stays, for the checks of the strategy.
+/// Selects the client authentication for a key, and stores keys in a form that every replica of a
+/// cluster with this feature `level` reads. Material that cannot be read stays, for the checks of
+/// the strategy.
 pub(crate) fn complete(
     level: u32,
     declared: &[MaterialSpec],
@@ -39,7 +40,8 @@ pub(crate) fn waive_secret(plan: &mut Plan) {
     }
 }
 
-/// Replicas without [`Feature::MaterialForms`] read only strict PEM, and only the first certificate in it.
+/// Replicas without [`Feature::MaterialForms`] read only strict PEM, and only the first certificate
+/// in it.
 fn to_pem(public: &mut BTreeMap<String, String>, secrets: &mut BTreeMap<String, Secret>) {
     for (name, id, algorithm) in [
         (CLIENT_KEY, "client_key_id", "client_key_algorithm"),

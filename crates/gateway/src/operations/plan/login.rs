@@ -52,7 +52,8 @@ pub(crate) struct PlannedLogin {
 pub(crate) struct LoginLookups {
     /// The values of the connection that the login looks for.
     pub(crate) wanted: Vec<ConnectionValue>,
-    /// The APIs that it may ask for them. Only built-in profiles and those of the platform can allow endpoints.
+    /// The APIs that it may ask for them. Only built-in profiles and those of the platform can
+    /// allow endpoints.
     pub(crate) api_urls: Vec<String>,
 }
 
@@ -185,7 +186,8 @@ impl Planner<'_> {
         })
     }
 
-    /// The values that a login has to look for: those of the profile, except for the ones that the operator has given.
+    /// The values that a login has to look for: those of the profile, except for the ones that the
+    /// operator has given.
     fn lookups(
         &self,
         found: &CatalogEntry,
@@ -216,9 +218,9 @@ impl Planner<'_> {
         LoginLookups { wanted, api_urls }
     }
 
-    /// Refuses a change after which the code from one issuer's page would go to the token endpoint of another
-    /// ([RFC 9700 §4.4](https://www.rfc-editor.org/rfc/rfc9700#section-4.4)). If the provider moves, it returns the
-    /// settings that describe the old issuer.
+    /// Refuses a change after which the code from one issuer's page would go to the token endpoint
+    /// of another ([RFC 9700 §4.4](https://www.rfc-editor.org/rfc/rfc9700#section-4.4)). If the
+    /// provider moves, it returns the settings that describe the old issuer.
     pub(super) fn check_issuer(&self, requested: &Requested) -> Result<Vec<&'static str>, Error> {
         let Requested {
             provider,

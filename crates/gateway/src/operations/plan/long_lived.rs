@@ -1,7 +1,7 @@
 //! Detects long-lived secrets: private keys, client secrets, refresh tokens and key files.
 //!
-//! Such a secret can mint tokens, so a sandbox that got it would have access without a time limit. It belongs in the
-//! material of a refresh, not in a static credential or a setting.
+//! Such a secret can mint tokens, so a sandbox that got it would have access without a time limit.
+//! It belongs in the material of a refresh, not in a static credential or a setting.
 
 use std::fmt::Write as _;
 
@@ -33,7 +33,8 @@ pub(crate) enum LongLived {
 }
 
 impl LongLived {
-    /// Returns the kind of a value; `None` for a token, an API key, or other values that may be served.
+    /// Returns the kind of a value; `None` for a token, an API key, or other values that may be
+    /// served.
     pub(crate) fn recognize(value: &str) -> Option<Self> {
         let text = plain_text(value);
         let text = text.trim();
@@ -122,8 +123,8 @@ impl LongLived {
         all.to_vec()
     }
 
-    /// The type that mints with it if the provider's own type does not. `None` if the value only looks like a
-    /// long-lived secret for a profile that can mint with it.
+    /// The type that mints with it if the provider's own type does not. `None` if the value only
+    /// looks like a long-lived secret for a profile that can mint with it.
     fn other_type(self) -> Option<&'static str> {
         match self {
             Self::GoogleFile(_) => Some("google-cloud"),
@@ -133,8 +134,8 @@ impl LongLived {
         }
     }
 
-    /// Returns the command that registers a provider `name` which mints with this secret. `None` if the value
-    /// may be served, because no profile is better.
+    /// Returns the command that registers a provider `name` which mints with this secret. `None` if
+    /// the value may be served, because no profile is better.
     pub(crate) fn advice(
         self,
         name: &str,
@@ -166,7 +167,8 @@ impl LongLived {
         Some(command)
     }
 
-    /// The refresh of `profile` that mints with this kind of secret, and the material that holds it.
+    /// The refresh of `profile` that mints with this kind of secret, and the material that holds
+    /// it.
     fn minting_spec(self, profile: &Profile) -> Option<(&RefreshSpec, &MaterialSpec)> {
         self.strategies().iter().find_map(|(strategy, material)| {
             let spec = profile.refresh_spec(None, *strategy)?;
@@ -223,11 +225,12 @@ fn is_private_key(text: &str) -> bool {
         || text.contains("AGE-SECRET-KEY-")
 }
 
-/// Returns the original text of a file: without a byte order mark, and decoded if it is a JSON object or PEM
-/// in base64, as CI systems store them.
+/// Returns the original text of a file: without a byte order mark, and decoded if it is a JSON
+/// object or PEM in base64, as CI systems store them.
 pub(crate) fn plain_text(value: &str) -> Zeroizing<String> {
     let text = value.trim_start_matches('\u{feff}');
-    // How `-----`, `{` with a following quote or white space, and a byte order mark begin in base64.
+    // How `-----`, `{` with a following quote or white space, and a byte order mark begin in
+    // base64.
     let is_encoded = ["LS0tLS1", "eyI", "eyJ", "eyA", "ewo", "ew0", "77u/"]
         .iter()
         .any(|start| text.trim_start().starts_with(start));
@@ -244,8 +247,8 @@ pub(crate) fn plain_text(value: &str) -> Zeroizing<String> {
     Zeroizing::new(text.to_owned())
 }
 
-/// Returns the text of an item of material. Base64 is decoded only for files, because a token may look like
-/// base64.
+/// Returns the text of an item of material. Base64 is decoded only for files, because a token may
+/// look like base64.
 pub(crate) fn material_text(name: &str, value: &str) -> Zeroizing<String> {
     let is_file = name.ends_with("_json")
         || ["private_key", "certificate"]
@@ -258,8 +261,8 @@ pub(crate) fn material_text(name: &str, value: &str) -> Zeroizing<String> {
     }
 }
 
-/// Checks a value that is stored as plain text and that every reader of the provider can see. From PEM with a
-/// certificate and its private key, only the certificates are kept.
+/// Checks a value that is stored as plain text and that every reader of the provider can see. From
+/// PEM with a certificate and its private key, only the certificates are kept.
 pub(crate) fn public_text(field: &str, value: String) -> Result<String, FieldError> {
     if is_rounded(&value) {
         let problem = "is a number that a template or a spreadsheet has rounded; put it in quotes there, and give all of its digits";
@@ -298,8 +301,8 @@ fn certificates(text: &str) -> String {
         .collect()
 }
 
-/// Whether a text is a number such as `4.47597e+06`: Helm, YAML and spreadsheets convert long ids without
-/// quotes to it.
+/// Whether a text is a number such as `4.47597e+06`: Helm, YAML and spreadsheets convert long ids
+/// without quotes to it.
 fn is_rounded(text: &str) -> bool {
     let is_number = |part: &str| !part.is_empty() && part.bytes().all(|b| b.is_ascii_digit());
     let Some((number, exponent)) = text.trim().split_once(['e', 'E']) else {

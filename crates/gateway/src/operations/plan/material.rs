@@ -1,5 +1,5 @@
-//! Sorts the values for a provider: material that mints a credential becomes part of its refresh; other
-//! values are static credentials or plain settings.
+//! Sorts the values for a provider: material that mints a credential becomes part of its refresh;
+//! other values are static credentials or plain settings.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -44,8 +44,8 @@ pub(crate) struct Sorted {
 }
 
 impl Sorted {
-    /// Sorts the values by the profile; without one, all credentials are static. `refresh` contains separate
-    /// settings of the minted credential.
+    /// Sorts the values by the profile; without one, all credentials are static. `refresh` contains
+    /// separate settings of the minted credential.
     pub(crate) fn new(
         validator: &mut RequestValidator,
         profile: Option<&Profile>,
@@ -105,7 +105,8 @@ impl Sorted {
         }
     }
 
-    /// Moves the credentials that are material into `material`. A Google credential file also supplies its projects.
+    /// Moves the credentials that are material into `material`. A Google credential file also
+    /// supplies its projects.
     fn move_credentials(
         &mut self,
         material: &mut RequestMaterial<'_>,
@@ -140,7 +141,8 @@ impl Sorted {
         profile: &Profile,
     ) {
         for name in material.names(self.settings.keys()) {
-            // If a setting has the same meaning, such as the region, the value also stays a setting.
+            // If a setting has the same meaning, such as the region, the value also stays a
+            // setting.
             if profile.config.iter().any(|key| key.is_called(&name)) {
                 continue;
             }
@@ -211,8 +213,8 @@ impl<'p> RequestMaterial<'p> {
             .collect()
     }
 
-    /// Adds a value for every item that has its name. It replaces an earlier value, and the contents of a
-    /// file replace earlier items with those names.
+    /// Adds a value for every item that has its name. It replaces an earlier value, and the
+    /// contents of a file replace earlier items with those names.
     fn put(
         &mut self,
         validator: &mut RequestValidator,

@@ -1,5 +1,5 @@
-//! Refuses a static credential whose name is another spelling of the provider's own secret material.
-//! Such a value would replace nothing, and would be served to every reader.
+//! Refuses a static credential whose name is another spelling of the provider's own secret
+//! material. Such a value would replace nothing, and would be served to every reader.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,8 @@ use crate::error::{self, Error};
 use crate::validate::entry;
 
 impl Planner<'_> {
-    /// Checks the names of the static credentials that are new, and that the profile does not declare.
+    /// Checks the names of the static credentials that are new, and that the profile does not
+    /// declare.
     pub(super) fn check_static_names(
         &self,
         provider: &Provider,
@@ -80,8 +81,8 @@ impl Planner<'_> {
     }
 }
 
-/// Whether `given` is `material` apart from case and separators. It may also have the provider's type
-/// as a prefix, or a prefix of the variables in `evermint export`.
+/// Whether `given` is `material` apart from case and separators. It may also have the provider's
+/// type as a prefix, or a prefix of the variables in `evermint export`.
 fn is_spelling_of(given: &str, material: &str, provider: &Provider) -> bool {
     let given = fold(given);
     let Some(prefix) = given.strip_suffix(&fold(material)) else {

@@ -1,10 +1,11 @@
-//! The planner, which turns a requested [`Change`] of a provider or a connector into a [`Planned`] command or a refusal.
+//! The planner, which turns a requested [`Change`] of a provider or a connector into a [`Planned`]
+//! command or a refusal.
 //!
-//! Planning is pure: it reads no clock, sends nothing and writes nothing. [`commit`](super::commit) does those things, and
-//! plans again if the state has changed meanwhile.
+//! Planning is pure: it reads no clock, sends nothing and writes nothing. [`commit`](super::commit)
+//! does those things, and plans again if the state has changed meanwhile.
 //!
-//! Start reading at `Planner::plan`, which runs the stages in order. Most other files of this module add the methods for one
-//! subject to `Planner`.
+//! Start reading at `Planner::plan`, which runs the stages in order. Most other files of this
+//! module add the methods for one subject to `Planner`.
 
 pub(crate) mod change;
 mod check;
@@ -298,8 +299,8 @@ impl<'a> Planner<'a> {
         })
     }
 
-    /// Checks the operator's input, and merges it with the stored object. Static values are returned apart, because only
-    /// the command needs them.
+    /// Checks the operator's input, and merges it with the stored object. Static values are
+    /// returned apart, because only the command needs them.
     fn merge(
         &self,
         mut provider: Provider,
@@ -339,8 +340,8 @@ impl<'a> Planner<'a> {
         self.prepare_login(provider, refreshes, lookups)
     }
 
-    /// Makes the checks that need the complete object. Returns the warnings, and for a declaration the changed settings
-    /// and labels.
+    /// Makes the checks that need the complete object. Returns the warnings, and for a declaration
+    /// the changed settings and labels.
     fn review(&self, draft: &Draft, added_destinations: &[Binding]) -> Result<Changes, Error> {
         let unknown_settings = self.check_unknown_settings(&draft.provider)?;
         self.check_host_selection(draft)?;
@@ -409,8 +410,9 @@ impl<'a> Planner<'a> {
         has_all_settings && has_all_labels
     }
 
-    /// Whether the command repeats the requested settings and labels that look unchanged. It then needs no version
-    /// check, so identical updates do not conflict. Only an editor may overwrite what another caller has just written.
+    /// Whether the command repeats the requested settings and labels that look unchanged. It then
+    /// needs no version check, so identical updates do not conflict. Only an editor may overwrite
+    /// what another caller has just written.
     fn restates_settings(&self) -> bool {
         self.permissions.is_editor && self.intent.is_patch()
     }
@@ -439,8 +441,9 @@ impl<'a> Planner<'a> {
             .flat_map(move |stored| state.credentials_of(stored))
     }
 
-    /// The role that the change needs. It takes an editor to change settings and addresses, which decide where live tokens
-    /// and users are sent, or names and labels, which decide who reads the tokens.
+    /// The role that the change needs. It takes an editor to change settings and addresses, which
+    /// decide where live tokens and users are sent, or names and labels, which decide who reads the
+    /// tokens.
     fn role(&self, requested: &Requested) -> Role {
         let new = &requested.provider;
 
@@ -565,7 +568,8 @@ fn set_labels_command(
     (!labels.is_empty()).then_some(Command::SetLabels(SetLabels { provider, labels }))
 }
 
-/// Describes each route that works with a provider and its profile `before` a change, and not `after` it.
+/// Describes each route that works with a provider and its profile `before` a change, and not
+/// `after` it.
 pub(crate) fn broken_routes(
     state: &State,
     before: (&Profile, &Provider),

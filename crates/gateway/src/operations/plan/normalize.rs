@@ -124,7 +124,8 @@ impl<'a> Planner<'a> {
             && self.intent.omitted == Omitted::Removed
         {
             for (name, value) in &stored.config {
-                // The deletion of a route can store this restriction, which only another value lifts.
+                // The deletion of a route can store this restriction, which only another value
+                // lifts.
                 let withholds = name == ALLOW_VENDOR_HOSTS && value == "false";
                 if !withholds && !self.is_discovered(name) {
                     removals.settings.push(name);
@@ -144,7 +145,8 @@ impl<'a> Planner<'a> {
         removals
     }
 
-    /// Whether a setting comes from a login, from the host or from a key file that stays, rather than from the operator.
+    /// Whether a setting comes from a login, from the host or from a key file that stays, rather
+    /// than from the operator.
     fn is_discovered(&self, name: &str) -> bool {
         if self.change.connector.is_some() {
             return false;

@@ -41,7 +41,8 @@ pub(crate) struct PlannedRefresh {
     pub(super) is_unchanged: bool,
 }
 
-/// The request that would configure the refresh of a credential, keeping all of its secrets except for the refresh token.
+/// The request that would configure the refresh of a credential, keeping all of its secrets except
+/// for the refresh token.
 pub(crate) fn stored_request(
     policy: &dyn RefreshPolicy,
     profile: Option<&Profile>,
@@ -87,7 +88,8 @@ pub(super) enum StoredClient {
 }
 
 impl Planner<'_> {
-    /// Sorts the values of the change. Its material goes into the first refresh, on top of the stored one.
+    /// Sorts the values of the change. Its material goes into the first refresh, on top of the
+    /// stored one.
     pub(super) fn sort(
         &self,
         fields: &mut RequestValidator,
@@ -136,7 +138,8 @@ impl Planner<'_> {
         Ok(sorted)
     }
 
-    /// The first refresh of the change, or the one that its login, its settings or its identity imply.
+    /// The first refresh of the change, or the one that its login, its settings or its identity
+    /// imply.
     fn implied_request(&self) -> Result<Option<RefreshRequest>, Error> {
         let change = self.change;
         let mut request = change.refreshes.first().cloned();
@@ -150,7 +153,8 @@ impl Planner<'_> {
             self.check_login(request.get_or_insert_default())?;
         }
 
-        // Without its refresh token, only the login page tells a new app for users from one for client credentials.
+        // Without its refresh token, only the login page tells a new app for users from one for
+        // client credentials.
         let declares_app = self.intent.omitted == Omitted::Removed
             && self.stored.is_none()
             && change.config.contains_key(setting::PAGE);
@@ -163,8 +167,8 @@ impl Planner<'_> {
         Ok(request)
     }
 
-    /// Gives a declaration the stored strategy if it relies on stored secrets. Without its refresh token, for example,
-    /// a client would look like one for client credentials.
+    /// Gives a declaration the stored strategy if it relies on stored secrets. Without its refresh
+    /// token, for example, a client would look like one for client credentials.
     fn keep_strategy(
         &self,
         spec: Option<&RefreshSpec>,
@@ -271,7 +275,8 @@ impl Planner<'_> {
         }
     }
 
-    /// Checks all refreshes of the change. No stored secret goes to another place than before (guarantee G13).
+    /// Checks all refreshes of the change. No stored secret goes to another place than before
+    /// (guarantee G13).
     pub(super) fn refreshes(
         &self,
         provider: &Provider,
@@ -302,8 +307,9 @@ impl Planner<'_> {
         }
     }
 
-    /// Plans the first refresh of the change. `merged` is its request on top of the stored refresh, which is used unless the
-    /// request is complete by itself or a login moves the provider to another client.
+    /// Plans the first refresh of the change. `merged` is its request on top of the stored refresh,
+    /// which is used unless the request is complete by itself or a login moves the provider to
+    /// another client.
     fn first_refresh(
         &self,
         provider: &Provider,
@@ -398,7 +404,8 @@ impl Planner<'_> {
             request.scopes = scopes.map_or(request.scopes, Iterator::collect);
         }
 
-        // An OAuth app may lack its refresh token until somebody logs in, but a working grant never gives way to one.
+        // An OAuth app may lack its refresh token until somebody logs in, but a working grant never
+        // gives way to one.
         let may_await_login = (self.intent.omitted == Omitted::Removed || old_strategy.is_some())
             && self.state.has(Feature::Plans)
             && !known.is_some_and(|credential| credential.has_working_grant());

@@ -14,8 +14,8 @@ use crate::error::{self, Error};
 use crate::validate::entry;
 
 impl Planner<'_> {
-    /// Refuses a new address that no call would use, and returns warnings of other new settings that the profile does not
-    /// know: programs can read those from their route.
+    /// Refuses a new address that no call would use, and returns warnings of other new settings
+    /// that the profile does not know: programs can read those from their route.
     pub(super) fn check_unknown_settings(&self, provider: &Provider) -> Result<Vec<String>, Error> {
         let Some(profile) = self.profile else {
             return Ok(Vec::new());
@@ -62,7 +62,8 @@ impl Planner<'_> {
         Ok(warnings)
     }
 
-    /// Checks new base URLs with a query or plain HTTP, which depend on the replica's settings and on the feature level.
+    /// Checks new base URLs with a query or plain HTTP, which depend on the replica's settings and
+    /// on the feature level.
     fn check_base_urls(&self, provider: &Provider) -> Result<(), Error> {
         for (name, value) in &provider.config {
             let is_new = self
@@ -91,7 +92,8 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// The new default scopes of a refresh, if changed settings select another variant of its profile.
+    /// The new default scopes of a refresh, if changed settings select another variant of its
+    /// profile.
     pub(super) fn rescoped(&self) -> Option<RefreshRequest> {
         let profile = self.profile?;
         let old = self.stored?;

@@ -16,8 +16,9 @@ pub(super) struct Merged {
     pub(super) refreshes: Vec<PlannedRefresh>,
 }
 
-/// Everything that the caller brings about, including the values from a login. The role that a change needs is decided
-/// from this value: it lacks nothing that the caller can influence, and has nothing yet that the planner cleans up.
+/// Everything that the caller brings about, including the values from a login. The role that a
+/// change needs is decided from this value: it lacks nothing that the caller can influence, and has
+/// nothing yet that the planner cleans up.
 pub(super) struct Requested {
     pub(super) provider: Provider,
     pub(super) refreshes: Vec<PlannedRefresh>,

@@ -1,7 +1,8 @@
 //! Decides whether a changed field may widen access.
 //!
-//! A change widens access if it may let somebody do more than before, or sends tokens, users or events to another place.
-//! Any change counts unless [`FIELDS`] says why it does not, so a new field is marked until somebody has described it.
+//! A change widens access if it may let somebody do more than before, or sends tokens, users or
+//! events to another place. Any change counts unless [`FIELDS`] says why it does not, so a new
+//! field is marked until somebody has described it.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,7 +1,9 @@
-//! Replay protection for the assertions with which OAuth clients authenticate: each one is accepted only once.
+//! Replay protection for the assertions with which OAuth clients authenticate: each one is accepted
+//! only once.
 //!
-//! The replicated state records the used assertions for all replicas. Token reads have to work without a leader, so each
-//! replica also remembers those that it accepted itself, and relies on that alone while it cannot write.
+//! The replicated state records the used assertions for all replicas. Token reads have to work
+//! without a leader, so each replica also remembers those that it accepted itself, and relies on
+//! that alone while it cannot write.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
@@ -15,7 +17,8 @@ use crate::auth::caller::Permit;
 use crate::error::{self, Error};
 use crate::operations::Operations;
 
-/// How long a request waits for its assertion to be recorded. A replica that has had no leader for this long does not try.
+/// How long a request waits for its assertion to be recorded. A replica that has had no leader for
+/// this long does not try.
 const LEADER_WAIT: Duration = Duration::from_secs(3);
 
 /// The assertions that this replica has accepted.
@@ -54,7 +57,8 @@ impl Operations {
         }
     }
 
-    /// Records an assertion in this replica's memory. Returns whether it is new, as far as this replica knows.
+    /// Records an assertion in this replica's memory. Returns whether it is new, as far as this
+    /// replica knows.
     fn record_locally(&self, client: ClientId, assertion: Assertion) -> bool {
         let state = self.state();
         if state

@@ -22,9 +22,9 @@ const EARLY_MINT_WAIT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Operations {
-    /// Finds the credential of a request that the caller may read. Without a live one, the replica catches up
-    /// with the leader first: the credential or its token may be new. If the token expires before the lifetime
-    /// that a client needs, one new mint is requested.
+    /// Finds the credential of a request that the caller may read. Without a live one, the replica
+    /// catches up with the leader first: the credential or its token may be new. If the token
+    /// expires before the lifetime that a client needs, one new mint is requested.
     pub(super) async fn current_credential(
         self: &Arc<Self>,
         call: &Call,
@@ -111,8 +111,8 @@ impl Operations {
         Ok(found)
     }
 
-    /// Makes a mint due if the token expires too early, and waits for its result. The command names the
-    /// generation, so any number of clients and replicas cause one mint.
+    /// Makes a mint due if the token expires too early, and waits for its result. The command names
+    /// the generation, so any number of clients and replicas cause one mint.
     async fn renew_for(
         &self,
         call: &Call,

@@ -58,8 +58,8 @@ pub(crate) struct TokenReport {
 }
 
 impl Operations {
-    /// Reads a bundle: a sandbox its own one, an editor that of any sandbox in its workspace. `None`
-    /// stands for the calling sandbox.
+    /// Reads a bundle: a sandbox its own one, an editor that of any sandbox in its workspace.
+    /// `None` stands for the calling sandbox.
     pub(crate) async fn read_bundle(
         self: &Arc<Self>,
         call: &Call,
@@ -97,8 +97,8 @@ impl Operations {
         })
     }
 
-    /// Starts a watch of a bundle. `known_revision` is that of the bundle that the reader has; empty
-    /// if it has none.
+    /// Starts a watch of a bundle. `known_revision` is that of the bundle that the reader has;
+    /// empty if it has none.
     pub(crate) async fn watch_bundle(
         self: &Arc<Self>,
         call: Call,
@@ -162,8 +162,8 @@ impl Operations {
         Ok((credential, outcome))
     }
 
-    /// Resolves the sandbox and checks that the caller may read its tokens. The returned sandbox, not
-    /// the name, is what the caller may read.
+    /// Resolves the sandbox and checks that the caller may read its tokens. The returned sandbox,
+    /// not the name, is what the caller may read.
     pub(crate) async fn readable_sandbox(
         &self,
         call: &Call,
@@ -337,7 +337,8 @@ impl BundleWatcher {
                 });
             }
 
-            // Nothing to send. Sleep until the bundle changes, or until one of the checks above can have another result.
+            // Nothing to send. Sleep until the bundle changes, or until one of the checks above can
+            // have another result.
             let max_staleness = replica.limits.max_staleness;
             let until_stale = max_staleness.saturating_sub(staleness) + Duration::from_millis(1);
             let wait = until_expiry

@@ -1,7 +1,7 @@
 //! Collects the reads of OAuth clients for the audit trail, so that no read waits for a write.
 //!
-//! The first read of a token by a client from an address is written within seconds. Later ones are counted, and
-//! written as one record after [`RECORD_INTERVAL`].
+//! The first read of a token by a client from an address is written within seconds. Later ones are
+//! counted, and written as one record after [`RECORD_INTERVAL`].
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -72,7 +72,8 @@ impl ReadGroups {
         group.reads.count += 1;
     }
 
-    /// Returns as many groups that are due at `by` as fit into one command. Forgets those that had no more reads.
+    /// Returns as many groups that are due at `by` as fit into one command. Forgets those that had
+    /// no more reads.
     fn due(&self, by: UnixMs) -> (Vec<GroupKey>, Vec<(Origin, ClientReads)>) {
         let mut groups = self.lock();
         groups.retain(|_, group| group.due > by || group.reads.count > 0);
@@ -81,7 +82,8 @@ impl ReadGroups {
         due.take(READS_MAX).unzip()
     }
 
-    /// Subtracts the reads that were recorded. Those that arrived during the write stay for the next record.
+    /// Subtracts the reads that were recorded. Those that arrived during the write stay for the
+    /// next record.
     fn written(&self, counts: impl Iterator<Item = (GroupKey, u64)>, now: UnixMs) {
         let mut groups = self.lock();
         for (key, count) in counts {

@@ -1,9 +1,9 @@
 //! Reads of single live tokens, by OAuth clients, sandboxes and operators.
 //!
 //! The caller of these operations has to call
-//! [`ReplicaState::prepare_read`](crate::replica_state::ReplicaState::prepare_read) first. Together with
-//! [`ReplicaState::settle`](crate::replica_state::ReplicaState::settle), no client gets an older token when
-//! it moves between replicas. Login and access are checked again after each wait.
+//! [`ReplicaState::prepare_read`](crate::replica_state::ReplicaState::prepare_read) first. Together
+//! with [`ReplicaState::settle`](crate::replica_state::ReplicaState::settle), no client gets an
+//! older token when it moves between replicas. Login and access are checked again after each wait.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,7 +27,8 @@ use crate::error::{self, Error};
 use crate::operations::Operations;
 use crate::reason::Reason;
 
-/// How often a read waits for a newer value because the one that it waited for was replaced meanwhile.
+/// How often a read waits for a newer value because the one that it waited for was replaced
+/// meanwhile.
 const REPLACEMENTS_MAX: usize = 2;
 
 /// Maximum retry delay in an answer without a live token.
@@ -54,7 +55,8 @@ impl Known {
 pub(crate) struct LiveToken {
     pub(crate) provider: Name,
     pub(crate) key: CredentialKey,
-    /// The values of the credential. Some credentials have several, such as the three of an AWS session.
+    /// The values of the credential. Some credentials have several, such as the three of an AWS
+    /// session.
     pub(crate) values: BTreeMap<CredentialKey, Secret>,
     pub(crate) generation: Generation,
     /// The position of the commit, which is unique among all values.
@@ -161,8 +163,8 @@ impl Operations {
         }
     }
 
-    /// Checks after a wait that the caller may still read the credential, and that it still has a token. Returns it
-    /// as it is now.
+    /// Checks after a wait that the caller may still read the credential, and that it still has a
+    /// token. Returns it as it is now.
     fn check_again(
         &self,
         call: &Call,
@@ -240,7 +242,8 @@ impl Operations {
         error::new(Reason::NoLiveToken, message).retry(retry_after)
     }
 
-    /// The last step before a token is sent: checks that the login has outlasted all waits, and records the read.
+    /// The last step before a token is sent: checks that the login has outlasted all waits, and
+    /// records the read.
     async fn finish_read(
         self: &Arc<Self>,
         call: &Call,

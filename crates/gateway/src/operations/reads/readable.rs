@@ -62,7 +62,8 @@ impl Operations {
             .is_none_or(|e| e.reason == Reason::LoginRequired)
     }
 
-    /// Finds the credential of a request that the caller may read. A user's connection has to have a grant.
+    /// Finds the credential of a request that the caller may read. A user's connection has to have
+    /// a grant.
     pub(super) fn readable_credential(
         &self,
         call: &Call,
@@ -75,7 +76,8 @@ impl Operations {
         }
     }
 
-    /// Like [`readable_credential`](Self::readable_credential), but also returns a connection whose user has to log in.
+    /// Like [`readable_credential`](Self::readable_credential), but also returns a connection whose
+    /// user has to log in.
     pub(super) fn permitted_credential(
         &self,
         call: &Call,
@@ -167,7 +169,8 @@ impl Operations {
     }
 }
 
-/// The providers that a client may read by its labels: the named one, or enough of them to tell that one has to be named.
+/// The providers that a client may read by its labels: the named one, or enough of them to tell
+/// that one has to be named.
 fn selected_by_labels<'s>(
     state: &'s State,
     client: &OAuthClient,
@@ -191,7 +194,8 @@ fn selected_by_labels<'s>(
     }
 }
 
-/// The credentials that a reader gets from a provider. With a narrowing, it gets no other than the derived one.
+/// The credentials that a reader gets from a provider. With a narrowing, it gets no other than the
+/// derived one.
 fn candidates(
     state: &State,
     provider: Option<&Arc<Provider>>,

@@ -1,4 +1,5 @@
-//! Handles reports from agents and apps that an API has rejected a token. A report normally brings the next mint forward.
+//! Handles reports from agents and apps that an API has rejected a token. A report normally brings
+//! the next mint forward.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,11 +19,13 @@ use crate::auth::caller::{Call, Permit};
 use crate::error::Error;
 use crate::operations::Operations;
 
-/// How long a read waits for the replacement of the token that it reports. Clients ask the next replica after 4 seconds.
+/// How long a read waits for the replacement of the token that it reports. Clients ask the next
+/// replica after 4 seconds.
 const REPLACEMENT_WAIT: Duration = Duration::from_secs(3);
 
 impl Operations {
-    /// Handles a report about the current token. The inner error says why the reporter should not wait for a new one.
+    /// Handles a report about the current token. The inner error says why the reporter should not
+    /// wait for a new one.
     pub(super) async fn accept_report(
         &self,
         permit: &Permit,
@@ -63,7 +66,8 @@ impl Operations {
         })
     }
 
-    /// Takes the report of a reader, and waits shortly for its outcome. The read that follows has the result.
+    /// Takes the report of a reader, and waits shortly for its outcome. The read that follows has
+    /// the result.
     pub(crate) async fn report_read_token(
         self: &Arc<Self>,
         call: &Call,

@@ -1,7 +1,7 @@
 //! Reads of tokens that the issuer revokes when it mints the next one.
 //!
-//! Readers are told that such a token expires when its next mint may begin. No reader can bring that mint forward,
-//! because that would revoke the token of the others.
+//! Readers are told that such a token expires when its next mint may begin. No reader can bring
+//! that mint forward, because that would revoke the token of the others.
 
 use std::time::Duration;
 
@@ -11,13 +11,15 @@ use evermint_core::time::UnixMs;
 
 use crate::operations::Operations;
 
-/// The shortest lifetime that is reported to a reader. Clients count in whole seconds, and some take 0 for "never".
+/// The shortest lifetime that is reported to a reader. Clients count in whole seconds, and some
+/// take 0 for "never".
 const LIFETIME_MIN: Duration = Duration::from_secs(1);
 
 /// How long a read waits for the token of a mint that is due.
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(3);
 
-/// Reads do not wait for a mint that is overdue by more than this: the leader or the issuer is unavailable.
+/// Reads do not wait for a mint that is overdue by more than this: the leader or the issuer is
+/// unavailable.
 const OVERDUE_MAX: Duration = Duration::from_secs(5);
 
 impl Operations {
@@ -43,7 +45,8 @@ pub(super) fn reported_expiry(credential: &Credential, end: UnixMs, now: UnixMs)
     next_mint(credential).map_or(end, |at| at.max(now + LIFETIME_MIN).min(end))
 }
 
-/// Whether a first attempt to replace the token has just begun, or begins before a reader could use the token.
+/// Whether a first attempt to replace the token has just begun, or begins before a reader could use
+/// the token.
 pub(super) fn is_imminent(credential: &Credential, now: UnixMs) -> bool {
     let is_first = credential.refresh.as_ref().is_some_and(|r| r.failures == 0)
         && !matches!(credential.phase, Phase::InDoubt(_));

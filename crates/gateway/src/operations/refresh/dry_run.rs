@@ -1,4 +1,5 @@
-//! Dry runs, which check whether a credential can be minted, without a ticket and without changing anything.
+//! Dry runs, which check whether a credential can be minted, without a ticket and without changing
+//! anything.
 //!
 //! Single-use material is never sent to the issuer; see [`Prober`](evermint_core::port::Prober).
 
@@ -203,8 +204,8 @@ impl Operations {
         Ok(())
     }
 
-    /// Checks the material and the configuration, and then contacts the issuer. With `explain`, it describes the request
-    /// instead of sending it.
+    /// Checks the material and the configuration, and then contacts the issuer. With `explain`, it
+    /// describes the request instead of sending it.
     async fn try_refresh(
         &self,
         credential: &Credential,
@@ -288,8 +289,8 @@ impl Operations {
         Ok(Some(secrets))
     }
 
-    /// Decrypts one secret. The inner error means that the secret is damaged. The outer one means that this replica lacks
-    /// the data key, so another replica may succeed.
+    /// Decrypts one secret. The inner error means that the secret is damaged. The outer one means
+    /// that this replica lacks the data key, so another replica may succeed.
     fn try_open(
         &self,
         context: &Context<'_>,

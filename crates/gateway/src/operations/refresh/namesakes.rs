@@ -1,7 +1,7 @@
 //! Tells whether a revocation still speaks for the name of its provider.
 //!
-//! A deletion without `--revoke` leaves no revocation, so only the audit trail shows that a name has
-//! had another grant.
+//! A deletion without `--revoke` leaves no revocation, so only the audit trail shows that a name
+//! has had another grant.
 
 use evermint_core::audit::{AuditEvent, Trail};
 use evermint_core::revocation::Revocation;

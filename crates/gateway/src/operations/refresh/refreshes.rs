@@ -91,7 +91,8 @@ impl Operations {
         self.rotate(call, &permit, credential, request).await
     }
 
-    /// Like [`rotate_credential`](Self::rotate_credential), for a caller whose role is already checked.
+    /// Like [`rotate_credential`](Self::rotate_credential), for a caller whose role is already
+    /// checked.
     pub(crate) async fn rotate(
         &self,
         call: &Call,
@@ -279,8 +280,8 @@ impl Operations {
     }
 }
 
-/// The outcome of a rotation; `None` while it is pending. The first ticket that is granted after the
-/// request and has ended decides.
+/// The outcome of a rotation; `None` while it is pending. The first ticket that is granted after
+/// the request and has ended decides.
 fn rotation(state: &State, id: &CredentialId) -> Option<RotationOutcome> {
     let Some(credential) = state.credentials.get(id) else {
         return Some(RotationOutcome::Failed);

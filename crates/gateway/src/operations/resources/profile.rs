@@ -1,4 +1,5 @@
-//! Applies the declaration of a profile for `evermint apply`, and describes how it differs from the stored one.
+//! Applies the declaration of a profile for `evermint apply`, and describes how it differs from the
+//! stored one.
 
 use evermint_core::destinations::listed;
 use evermint_core::field::FieldError;
@@ -16,7 +17,8 @@ use crate::operations::plan::diff::Changes;
 use crate::operations::profiles::{ProfileFinding, ProfileText};
 
 impl Operations {
-    /// Imports or replaces a profile. One that matches needs no role beyond that of the call. Returns whether it is new.
+    /// Imports or replaces a profile. One that matches needs no role beyond that of the call.
+    /// Returns whether it is new.
     pub(crate) async fn apply_profile(
         &self,
         call: &Call,
@@ -78,7 +80,8 @@ fn fields(profile: &Profile) -> Option<Value> {
         .map(tree)
 }
 
-/// Converts YAML to JSON. A list of named items becomes an object, so that items are compared by name, not by position.
+/// Converts YAML to JSON. A list of named items becomes an object, so that items are compared by
+/// name, not by position.
 fn tree(node: &YamlNode) -> Value {
     let name = |item: &YamlNode| {
         ["host", "name", "strategy"]

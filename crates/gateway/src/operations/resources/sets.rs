@@ -1,7 +1,7 @@
 //! Tracks which set of files an object belongs to.
 //!
-//! `evermint apply` records its set in every object that it creates. `--prune` deletes only the objects of its own set,
-//! and `--adopt` moves existing objects into it.
+//! `evermint apply` records its set in every object that it creates. `--prune` deletes only the
+//! objects of its own set, and `--adopt` moves existing objects into it.
 
 use std::sync::Arc;
 
@@ -29,7 +29,8 @@ pub(crate) struct Set {
 }
 
 impl Set {
-    /// Checks the set of an existing object that the run declares. Returns the command that adopts it, if the run does.
+    /// Checks the set of an existing object that the run declares. Returns the command that adopts
+    /// it, if the run does.
     pub(crate) fn claim(
         &self,
         stored: Stored<'_>,
@@ -67,7 +68,8 @@ impl Set {
     }
 }
 
-/// Whether somebody chose the name. Otherwise it is the paths of the files or their digest, and differs between checkouts.
+/// Whether somebody chose the name. Otherwise it is the paths of the files or their digest, and
+/// differs between checkouts.
 fn is_named(set: &str) -> bool {
     let is_digest = set.len() == 64 && set.bytes().all(|b| b.is_ascii_hexdigit());
     !(set.is_empty() || set.starts_with('/') || is_digest)

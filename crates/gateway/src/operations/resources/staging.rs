@@ -1,7 +1,7 @@
 //! Runs operations on a copy of the state instead of the cluster.
 //!
-//! A dry run of `evermint apply` then makes exactly the checks of a real run, and the commands of several operations can
-//! be collected into one atomic plan.
+//! A dry run of `evermint apply` then makes exactly the checks of a real run, and the commands of
+//! several operations can be collected into one atomic plan.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -55,7 +55,8 @@ impl Operations {
     }
 }
 
-/// A private state machine that stands in for the cluster, and remembers the commands that it accepted.
+/// A private state machine that stands in for the cluster, and remembers the commands that it
+/// accepted.
 pub(crate) struct StateCopy {
     accepted: Mutex<Vec<Command>>,
     state: Mutex<Arc<State>>,

@@ -1,4 +1,5 @@
-//! Attaches providers to sandboxes on terms: with a narrowed token, renamed variables or access rules.
+//! Attaches providers to sandboxes on terms: with a narrowed token, renamed variables or access
+//! rules.
 //!
 //! Clients can have narrowed tokens too, and use the same checks.
 
@@ -52,10 +53,11 @@ pub(crate) struct Attached {
 }
 
 impl Operations {
-    /// Attaches a provider on these terms, and waits at most `wait` for the first mint of a narrowed token.
+    /// Attaches a provider on these terms, and waits at most `wait` for the first mint of a
+    /// narrowed token.
     ///
-    /// If the issuer refuses that mint, the change is rolled back, unless that would give the sandbox the unrestricted
-    /// token again (G17).
+    /// If the issuer refuses that mint, the change is rolled back, unless that would give the
+    /// sandbox the unrestricted token again (G17).
     pub(crate) async fn set_attachment(
         &self,
         call: &Call,
@@ -156,14 +158,16 @@ impl Operations {
         }))
     }
 
-    /// Waits for the first mint of an attachment's narrowed token. Returns the cause if the issuer refuses it.
+    /// Waits for the first mint of an attachment's narrowed token. Returns the cause if the issuer
+    /// refuses it.
     pub(crate) async fn refused_narrowing(
         &self,
         sandbox: SandboxId,
         provider: ProviderId,
         until: Instant,
     ) -> Option<String> {
-        // The health and the number of failures of the narrowed credential, as long as it waits for its first token.
+        // The health and the number of failures of the narrowed credential, as long as it waits for
+        // its first token.
         let first_mint = |state: &State| {
             let attachment = state.sandboxes.get(&sandbox)?.attachments.get(&provider)?;
             let child = derived::used(state, provider, attachment.narrowed.as_ref()?)?;
@@ -207,8 +211,8 @@ impl Operations {
         ))
     }
 
-    /// Checks a narrowing against the profile and the refresh of the provider's credential `key`, or of the only one
-    /// that can be narrowed. `None` if nothing is given.
+    /// Checks a narrowing against the profile and the refresh of the provider's credential `key`,
+    /// or of the only one that can be narrowed. `None` if nothing is given.
     pub(crate) fn narrowed(
         &self,
         provider: &Provider,
@@ -264,7 +268,8 @@ impl Operations {
         Ok(Some(Narrowed { key, narrowing }))
     }
 
-    /// Finds the credential to narrow and what its profile allows: the credential `key`, or the only one that can be.
+    /// Finds the credential to narrow and what its profile allows: the credential `key`, or the
+    /// only one that can be.
     fn narrowable(
         &self,
         provider: &Provider,
@@ -299,7 +304,8 @@ impl Operations {
     }
 }
 
-/// Checks a narrowing against what the profile allows. Returns its method, and its values under their canonical keys.
+/// Checks a narrowing against what the profile allows. Returns its method, and its values under
+/// their canonical keys.
 fn parse_narrowing(
     spec: &NarrowSpec,
     mut given: BTreeMap<String, String>,

@@ -23,7 +23,8 @@ impl Operations {
         url: &AgentUrl,
         files: Option<&str>,
     ) -> Result<v1::IssueSandboxEnvironmentResponse, Error> {
-        // This checks the role and writes the audit record. Afterwards, the replica also has all earlier attachments.
+        // This checks the role and writes the audit record. Afterwards, the replica also has all
+        // earlier attachments.
         let secret = self.issue_sandbox_secret(call, workspace, name).await?;
         let sandbox = self.find::<Sandbox>(workspace, name).await?;
 

@@ -1,6 +1,7 @@
 //! Warns when narrowing a token can damage the grant of its provider.
 //!
-//! One way to narrow a token is to refresh with fewer scopes. Some issuers then reduce the whole grant to those scopes.
+//! One way to narrow a token is to refresh with fewer scopes. Some issuers then reduce the whole
+//! grant to those scopes.
 
 use evermint_core::attachment::{NarrowBy, Narrowed};
 use evermint_core::credential::Verdict;
@@ -16,8 +17,8 @@ use crate::operations::resources::Stored;
 use crate::reason::Reason;
 
 impl Operations {
-    /// Returns a warning if this is the first narrowing that uses a provider's refresh token, and neither the profile nor
-    /// an earlier narrowing tells how the issuer reacts.
+    /// Returns a warning if this is the first narrowing that uses a provider's refresh token, and
+    /// neither the profile nor an earlier narrowing tells how the issuer reacts.
     pub(crate) fn narrowing_risk(
         &self,
         before: &State,
@@ -83,7 +84,8 @@ impl Operations {
         Err(error::new(Reason::FailedPrecondition, message))
     }
 
-    /// Waits for the mint that checks a grant after its first narrowing. Returns cause and remedy if the grant has shrunk.
+    /// Waits for the mint that checks a grant after its first narrowing. Returns cause and remedy
+    /// if the grant has shrunk.
     async fn narrowing_loss(
         &self,
         provider: ProviderId,

@@ -29,8 +29,8 @@ use crate::error::Error;
 /// How often a replica looks for expired sandboxes.
 const EXPIRY_CHECK: Duration = Duration::from_millis(250);
 
-/// The owner of the first shard deletes expired sandboxes. The other replicas wait this long before they do, so that
-/// normally only one proposes the command.
+/// The owner of the first shard deletes expired sandboxes. The other replicas wait this long before
+/// they do, so that normally only one proposes the command.
 const EXPIRY_DELAY: Duration = Duration::from_secs(3);
 
 /// The settings of a new sandbox, as in [`CreateSandbox`].

@@ -1,5 +1,5 @@
-//! Issues, renews and revokes the tokens and secrets with which agents authenticate as a sandbox, and rotates the key that
-//! signs the tokens.
+//! Issues, renews and revokes the tokens and secrets with which agents authenticate as a sandbox,
+//! and rotates the key that signs the tokens.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,7 +29,8 @@ use crate::reason::Reason;
 const FIRST_KEY_ATTEMPTS: usize = 3;
 
 impl Operations {
-    /// Signs a token for a sandbox, and records that in the audit trail. With a `certificate`, the token is bound to it.
+    /// Signs a token for a sandbox, and records that in the audit trail. With a `certificate`, the
+    /// token is bound to it.
     pub(crate) async fn issue_sandbox_token(
         &self,
         call: &Call,
@@ -113,7 +114,8 @@ impl Operations {
         Ok(token)
     }
 
-    /// Records a renewal. It does not wait: sandboxes can renew their tokens while the cluster has no leader.
+    /// Records a renewal. It does not wait: sandboxes can renew their tokens while the cluster has
+    /// no leader.
     fn record_renewal(self: &Arc<Self>, permit: Permit, sandbox: SandboxId, renewal: Renewal) {
         let operations = Arc::clone(self);
         tokio::spawn(async move {
@@ -137,8 +139,8 @@ impl Operations {
         });
     }
 
-    /// Replaces the key that signs sandbox tokens. Tokens of the old key stay valid until they expire; with `revoke`,
-    /// they are invalid at once.
+    /// Replaces the key that signs sandbox tokens. Tokens of the old key stay valid until they
+    /// expire; with `revoke`, they are invalid at once.
     pub(crate) async fn rotate_signing_key(
         &self,
         call: &Call,

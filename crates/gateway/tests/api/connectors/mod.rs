@@ -70,7 +70,8 @@ pub(crate) fn provider_link(name: &str) -> v1::CreateProviderLinkRequest {
     }
 }
 
-/// Stands for the owner and the issuer: mints what is due. Its tokens are `live-N`, and it refuses the code `bad`.
+/// Stands for the owner and the issuer: mints what is due. Its tokens are `live-N`, and it refuses
+/// the code `bad`.
 pub(crate) struct Issuer {
     /// The refresh token or the code of each mint.
     presented: Arc<Mutex<Vec<String>>>,

@@ -354,7 +354,8 @@ pub(super) const ACTS: &[Act] = &[
     cluster_act("Keys/ReplaceAuthority", &[Change], |_| Vec::new()),
 ];
 
-/// The request of each method that needs only the name of an object: the fields of all of them are the same.
+/// The request of each method that needs only the name of an object: the fields of all of them are
+/// the same.
 pub(super) fn named(now: &Now, name: &str) -> Vec<u8> {
     let request = v1::GetProviderRequest {
         workspace: now.workspace(),

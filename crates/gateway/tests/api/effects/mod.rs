@@ -75,8 +75,8 @@ const HARMLESS: [&str; 27] = [
     "Audit/ListAudit",
 ];
 
-/// Parts of all secrets in answers: live tokens, sandbox secrets, client secrets, join tokens, and the response that
-/// the fake cluster could not read.
+/// Parts of all secrets in answers: live tokens, sandbox secrets, client secrets, join tokens, and
+/// the response that the fake cluster could not read.
 const SECRETS: [&[u8]; 6] = [
     b"whsec_",
     b"live-",
@@ -248,14 +248,15 @@ async fn call(
 
 /// Whether a response contains a login link, a JWT, or a value that begins like one of [`SECRETS`].
 ///
-/// Responses also contain random text, such as public keys and the ciphertext of backups, in which a short marker
-/// appears now and then.
+/// Responses also contain random text, such as public keys and the ciphertext of backups, in which
+/// a short marker appears now and then.
 fn has_secret(answer: &[u8]) -> bool {
     let text = String::from_utf8_lossy(answer);
     let has_link = text.replace("/connect/callback", "").contains("/connect/");
     let has_marker = |marker: &&[u8]| answer.windows(marker.len()).any(|part| part == *marker);
 
-    // The header of a JWT is a JSON object, and its payload follows after a dot, which base64 does not have.
+    // The header of a JWT is a JSON object, and its payload follows after a dot, which base64 does
+    // not have.
     let has_jwt = text.match_indices("eyJ").any(|(at, _)| {
         let rest =
             text[at..].trim_start_matches(|c: char| c.is_ascii_alphanumeric() || "-_".contains(c));
@@ -383,7 +384,8 @@ async fn try_all_acts(api: Api) {
     for workspace in WORKSPACES {
         Box::pin(restore(&harness, workspace)).await;
     }
-    // All combinations in a fixed, mixed order: their number has no factor in common with this prime number.
+    // All combinations in a fixed, mixed order: their number has no factor in common with this
+    // prime number.
     let combinations = OPERATORS.len() * ACTS.len() * WORKSPACES.len();
     for n in 0..combinations {
         let mixed = n * 1_009 % combinations;
@@ -437,8 +439,8 @@ async fn try_all_acts(api: Api) {
     }
 }
 
-/// An editor changes the clients or sandboxes of its workspace at random. Returns what it tried, and the rule that it
-/// created.
+/// An editor changes the clients or sandboxes of its workspace at random. Returns what it tried,
+/// and the rule that it created.
 async fn change_identity_rules(
     teams: &Teams,
     workspace: &str,

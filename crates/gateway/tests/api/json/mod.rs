@@ -34,7 +34,8 @@ pub(crate) async fn ok(request: RequestBuilder) -> Value {
     body
 }
 
-/// Makes gRPC calls as the document says. prost-reflect converts the messages, not the gateway's own decoder.
+/// Makes gRPC calls as the document says. prost-reflect converts the messages, not the gateway's
+/// own decoder.
 pub(crate) struct JsonApi {
     document: Value,
     pool: DescriptorPool,

@@ -112,7 +112,8 @@ async fn an_error_names_the_wrong_field_and_repeats_no_value() {
     assert_eq!(harness.cluster.committed().providers.len(), 1);
 }
 
-/// The content types are those that a page sends without CORS (Fetch Standard, "CORS-safelisted request-header").
+/// The content types are those that a page sends without CORS (Fetch Standard, "CORS-safelisted
+/// request-header").
 #[tokio::test]
 async fn a_web_page_reads_and_changes_nothing() {
     let harness = Harness::start().await;

@@ -7,8 +7,8 @@ use serde::Deserialize;
 use super::ErrorBody;
 use crate::failure::remedy::IssuerError;
 
-/// The class and remedy of an error code; `None` if it is not one of AWS. `grant` is the class for a
-/// refused grant.
+/// The class and remedy of an error code; `None` if it is not one of AWS. `grant` is the class for
+/// a refused grant.
 pub(super) fn classify(code: &str, grant: FailureClass) -> Option<(FailureClass, &'static str)> {
     use FailureClass::{ConfigRefused, Throttled, Transient, UnknownRefusal};
     Some(match code {
@@ -90,7 +90,8 @@ pub(super) fn may_be_stale_token(code: &str) -> bool {
     )
 }
 
-/// An error of the Query protocol: a single one, or the first of a list, as in older services and moto.
+/// An error of the Query protocol: a single one, or the first of a list, as in older services and
+/// moto.
 #[derive(Deserialize)]
 struct QueryErrorResponse {
     #[serde(rename = "Error")]

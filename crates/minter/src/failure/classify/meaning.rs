@@ -1,7 +1,9 @@
-//! Recognizes an expired or revoked grant (a *dead* grant) by keywords, for issuers with non-standard errors.
+//! Recognizes an expired or revoked grant (a *dead* grant) by keywords, for issuers with
+//! non-standard errors.
 //!
-//! A false match asks a user to log in again without need. A sentence therefore counts only if it mentions both the
-//! grant and a reason why it is invalid, and nothing else that can expire, such as a client secret.
+//! A false match asks a user to log in again without need. A sentence therefore counts only if it
+//! mentions both the grant and a reason why it is invalid, and nothing else that can expire, such
+//! as a client secret.
 
 use crate::failure::remedy::IssuerError;
 
@@ -76,7 +78,8 @@ const PERMANENTLY_INVALID: &[&str] = &[
     "no longer",
 ];
 
-/// Words that are permanent only when they describe a token. A user or a connection can be "not found" temporarily.
+/// Words that are permanent only when they describe a token. A user or a connection can be "not
+/// found" temporarily.
 const INVALID_TOKEN: &[&str] = &[
     "invalid",
     "not valid",
@@ -136,7 +139,8 @@ const TEMPORARY: &[&str] = &[
 /// How an answer says that the grant is dead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum DeadGrant {
-    /// It names a token, a session or a user. Only a token endpoint's usual statuses make that credible.
+    /// It names a token, a session or a user. Only a token endpoint's usual statuses make that
+    /// credible.
     Implied,
     /// It names the refresh token.
     Named,
@@ -167,7 +171,8 @@ pub(super) fn is_temporary(error: &IssuerError) -> bool {
         || Words::split(&error.code).contains_any(TEMPORARY)
 }
 
-/// A text in lower case, with one space before and after each word. `RefreshToken` and `refresh_token` are two words.
+/// A text in lower case, with one space before and after each word. `RefreshToken` and
+/// `refresh_token` are two words.
 struct Words(String);
 
 impl Words {
@@ -195,7 +200,8 @@ impl Words {
         let token_has_ended =
             self.contains_any(PERMANENTLY_INVALID) || self.contains_any(INVALID_TOKEN);
         if self.contains_any(REFRESH_TOKEN) {
-            // "The client may not use refresh tokens" is about the client; "expired or issued to another client" is not.
+            // "The client may not use refresh tokens" is about the client; "expired or issued to
+            // another client" is not.
             let blames_something_else = self.contains_any(MALFORMED_REQUEST)
                 || self.contains_any(&["secret", "disabled", "scope"]);
             let has_ended = token_has_ended && !blames_something_else;

@@ -1,8 +1,9 @@
 //! Classifies failed mints: retry, wait, or ask an operator. The only place that decides this.
 //!
-//! A refusal is permanent only if the issuer names a permanent reason with a matching status: by a code of
-//! [RFC 6749 §5.2](https://www.rfc-editor.org/rfc/rfc6749#section-5.2), or in its own words. Proxies,
-//! firewalls and load balancers in between also send errors, but know nothing about the grant.
+//! A refusal is permanent only if the issuer names a permanent reason with a matching status: by a
+//! code of [RFC 6749 §5.2](https://www.rfc-editor.org/rfc/rfc6749#section-5.2), or in its own
+//! words. Proxies, firewalls and load balancers in between also send errors, but know nothing about
+//! the grant.
 
 mod aws;
 mod github;
@@ -77,7 +78,8 @@ impl ErrorClassifier<'_> {
         self.response_with_meaning(answer, why, None)
     }
 
-    /// Like [`response`](Self::response), with the meaning of the error code, if the configuration of the refresh has it.
+    /// Like [`response`](Self::response), with the meaning of the error code, if the configuration
+    /// of the refresh has it.
     pub(crate) fn response_with_meaning(
         &self,
         answer: &IssuerResponse,
@@ -88,7 +90,8 @@ impl ErrorClassifier<'_> {
         let body = ErrorBody::from_response(answer);
         let known = self.vendor_error(answer, &body);
 
-        // The first rule that applies decides: the configured meaning, then the vendor's codes, then the standard.
+        // The first rule that applies decides: the configured meaning, then the vendor's codes,
+        // then the standard.
         let mut class = match (status, why) {
             (200..=299, UnusableResponse::Problem(_)) => self
                 .dead_grant(&body.error, DeadGrant::Implied)
@@ -104,7 +107,8 @@ impl ErrorClassifier<'_> {
             (300..=399, _) => FailureClass::ConfigRefused,
             (408 | 425 | 503, _) => FailureClass::Transient,
             (429, _) => FailureClass::Throttled,
-            // With other statuses, permanent error codes do not count, but a text about the refresh token does.
+            // With other statuses, permanent error codes do not count, but a text about the refresh
+            // token does.
             (400..=499, _) => temporary_by_code(&body.error.code)
                 .or_else(|| self.dead_grant(&body.error, DeadGrant::Named))
                 .unwrap_or(FailureClass::UnknownRefusal),
@@ -190,8 +194,8 @@ impl ErrorClassifier<'_> {
         special || matches!(code, "invalid_grant" | "invalid_client" | "invalid_request")
     }
 
-    /// Recognizes a dead grant by the issuer's wording, if the evidence is at least `least`. This applies only to
-    /// strategies that store a grant.
+    /// Recognizes a dead grant by the issuer's wording, if the evidence is at least `least`. This
+    /// applies only to strategies that store a grant.
     fn dead_grant(&self, error: &IssuerError, least: DeadGrant) -> Option<FailureClass> {
         // An assertion or a token file that has expired is replaced for the next mint.
         let is_exchange = self.strategy == Strategy::OAuth2TokenExchange;
@@ -499,8 +503,8 @@ pub(crate) fn requested_delay(answer: &IssuerResponse) -> Option<Duration> {
     }
 }
 
-/// The time until the issuer's rate limit is reset, if it is used up. GitHub and others send these headers without
-/// `Retry-After`.
+/// The time until the issuer's rate limit is reset, if it is used up. GitHub and others send these
+/// headers without `Retry-After`.
 fn rate_limit_reset(answer: &IssuerResponse, now: SystemTime) -> Option<Duration> {
     let headers = ["x-ratelimit", "x-rate-limit", "ratelimit"];
     let text = |prefix: &str, end: &str| {

@@ -1,14 +1,16 @@
 //! The HTTP client for issuers, with all its limits.
 //!
-//! A request goes to a checked endpoint, after the issuer's limiter admits it, over its own connection, at
-//! most once, and before the mint's deadline. The result is a complete [`IssuerResponse`], or a [`NoAnswer`] that
-//! says reliably whether the request was sent.
+//! A request goes to a checked endpoint, after the issuer's limiter admits it, over its own
+//! connection, at most once, and before the mint's deadline. The result is a complete
+//! [`IssuerResponse`], or a [`NoAnswer`] that says reliably whether the request was sent.
 //!
-//! Connections are not reused: an issuer may close an idle connection while the request is written, and then
-//! it is unknown whether the grant was used. Only HTTP/1.1 is used, because it requests the body in the poll
-//! that writes it (see `deadline`). Redirects, cookies, compression and retries are disabled.
+//! Connections are not reused: an issuer may close an idle connection while the request is written,
+//! and then it is unknown whether the grant was used. Only HTTP/1.1 is used, because it requests
+//! the body in the poll that writes it (see `deadline`). Redirects, cookies, compression and
+//! retries are disabled.
 //!
-//! A proxy gets a `CONNECT` request and then forwards bytes, so it sees the issuer's name but not the request.
+//! A proxy gets a `CONNECT` request and then forwards bytes, so it sees the issuer's name but not
+//! the request.
 
 mod explain;
 mod no_answer;
@@ -40,8 +42,8 @@ use crate::http::endpoint::{CheckedEndpoint, EndpointRules};
 use crate::http::resolver::CheckedResolver;
 use crate::limits::issuer_limiter::{IssuerLimiter, IssuerLimiters, IssuerPermit};
 
-/// After the time for the response, time to read one that may already have arrived while the process was
-/// stopped. The response is still useful, and nothing more can be sent.
+/// After the time for the response, time to read one that may already have arrived while the
+/// process was stopped. The response is still useful, and nothing more can be sent.
 const LATE_RESPONSE_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Time for the lookup of an issuer behind a proxy: such networks often know only their own names.
@@ -61,7 +63,8 @@ pub struct Transport {
     pub(crate) limiters: IssuerLimiters,
     /// Separate from `limiters`, so that a revocation endpoint that fails or hangs delays no mint.
     revocation_limiters: IssuerLimiters,
-    /// Set if the transport only explains requests: it then stores a description of the first one here, and sends nothing.
+    /// Set if the transport only explains requests: it then stores a description of the first one
+    /// here, and sends nothing.
     pub(crate) explanation: Option<Mutex<Option<String>>>,
 }
 
@@ -149,11 +152,12 @@ impl Transport {
         kept.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Selects the direct or the proxied client for an endpoint. Also returns how errors should name the destination.
+    /// Selects the direct or the proxied client for an endpoint. Also returns how errors should
+    /// name the destination.
     ///
     /// # Errors
-    /// If the endpoint's name has an address that is not allowed. The proxy resolves the name again, and names that are
-    /// unknown here are left to it.
+    /// If the endpoint's name has an address that is not allowed. The proxy resolves the name
+    /// again, and names that are unknown here are left to it.
     async fn select_client(
         &self,
         endpoint: &CheckedEndpoint,
@@ -183,8 +187,8 @@ impl Transport {
         Some(self.limiters.for_issuer(&endpoint.authority))
     }
 
-    /// Waits until the issuer's limiter admits the request. A scheduled mint already has its permit: it waited for one
-    /// before it got its ticket.
+    /// Waits until the issuer's limiter admits the request. A scheduled mint already has its
+    /// permit: it waited for one before it got its ticket.
     async fn permit(
         deadline: &dyn MintDeadline,
         issuer: &str,
@@ -198,7 +202,8 @@ impl Transport {
             return Ok(*permit);
         }
 
-        // After a longer wait, too little time is left for the response, and a single-use token could be lost.
+        // After a longer wait, too little time is left for the response, and a single-use token
+        // could be lost.
         let max_wait = deadline.remaining() / 2;
         let entering = limiter.enter_after_probe(deadline.requester(), max_wait);
         match within_deadline(deadline, entering).await {
@@ -247,7 +252,8 @@ impl Transport {
         let mut exchange = pin!(exchange(client, endpoint, request, deadline, &right));
         let mut ended = within_deadline(&**deadline, exchange.as_mut()).await;
 
-        // Once the request is sent, its response may hold the only copy of a new refresh token, so wait longer for it.
+        // Once the request is sent, its response may hold the only copy of a new refresh token, so
+        // wait longer for it.
         if ended.is_none() && right.is_taken() {
             let deadline = ResponseDeadline(&**deadline);
             ended = within_deadline(&deadline, exchange.as_mut()).await;
@@ -328,7 +334,8 @@ async fn exchange(
             let body = DeadlineBody::new(body, Arc::clone(deadline), Arc::clone(right));
             wire.body(reqwest::Body::wrap(body))
         }
-        // Without a body, nothing checks the deadline before the write, so count the request as sent.
+        // Without a body, nothing checks the deadline before the write, so count the request as
+        // sent.
         None => {
             right.take();
             wire
@@ -421,8 +428,8 @@ mod tests {
         assert!(futures::poll!(pin!(proxy.accept())).is_pending());
     }
 
-    /// A name server that returns another address for each lookup. The client must connect to the address
-    /// that was checked, so it may look up only once.
+    /// A name server that returns another address for each lookup. The client must connect to the
+    /// address that was checked, so it may look up only once.
     #[tokio::test]
     async fn an_answer_that_changes_is_looked_up_once_and_checked_each_time() {
         let listen = |ip: &'static str, port: u16| tokio::net::TcpListener::bind((ip, port));

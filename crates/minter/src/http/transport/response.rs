@@ -83,8 +83,8 @@ fn is_complete(body: &[u8]) -> bool {
     body.trim_ascii_end().ends_with(b"}") && serde_json::from_slice::<IgnoredAny>(body).is_ok()
 }
 
-/// Decompresses a body. Some issuers compress although the request does not allow it. `None` if the result is longer than
-/// [`ANSWER_MAX`]; a damaged body stays as it is.
+/// Decompresses a body. Some issuers compress although the request does not allow it. `None` if the
+/// result is longer than [`ANSWER_MAX`]; a damaged body stays as it is.
 fn decompress(body: Zeroizing<Vec<u8>>, headers: &HeaderMap) -> Option<Zeroizing<Vec<u8>>> {
     const GZIP: &[u8] = b"\x1f\x8b";
     let encoding = headers.get(CONTENT_ENCODING).map(HeaderValue::as_bytes);

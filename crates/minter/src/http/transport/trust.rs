@@ -1,4 +1,5 @@
-//! Which certificates of issuers are trusted: those of the system's CAs, and those in `issuers.ca_files`.
+//! Which certificates of issuers are trusted: those of the system's CAs, and those in
+//! `issuers.ca_files`.
 
 use std::sync::Arc;
 
@@ -46,8 +47,8 @@ fn verifier(
     Ok(Arc::new(ListedServers::new(Arc::new(chains), listed)))
 }
 
-/// Replaces the names that WebPKI has for an untrusted certificate. They reach this crate only as text.
-/// Also returns the remedy, which is empty for other errors.
+/// Replaces the names that WebPKI has for an untrusted certificate. They reach this crate only as
+/// text. Also returns the remedy, which is empty for other errors.
 pub(super) fn explain(cause: String) -> (String, &'static str) {
     if cause.contains("UnknownIssuer") || cause.contains("CaUsedAsEndEntity") {
         let remedy =

@@ -1,8 +1,8 @@
 //! Gets a session of the AWS role that a pod, task or instance has.
 //!
-//! The sources are tried in the order of botocore: IAM roles for service accounts (IRSA), then EKS Pod Identity and ECS,
-//! then the instance metadata service (IMDSv2). A source that is configured and fails is an error, because falling back
-//! would select the wider role of the node.
+//! The sources are tried in the order of botocore: IAM roles for service accounts (IRSA), then EKS
+//! Pod Identity and ECS, then the instance metadata service (IMDSv2). A source that is configured
+//! and fails is an error, because falling back would select the wider role of the node.
 
 use evermint_core::mint::{Failure, Minted};
 use evermint_core::network::is_loopback;
@@ -153,7 +153,8 @@ fn instance_url(variables: &HostVariables) -> Result<&str, Failure> {
         .trim_end_matches('/'))
 }
 
-/// IMDSv2 needs three requests: for a session token, for the name of the role, and for the role's credentials.
+/// IMDSv2 needs three requests: for a session token, for the name of the role, and for the role's
+/// credentials.
 async fn session_from_imds(base: &str, mut region: Option<String>) -> Result<HostToken, Failure> {
     let put = MetadataRequest {
         method: Method::PUT,

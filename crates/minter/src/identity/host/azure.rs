@@ -1,7 +1,7 @@
 //! Gets the token of an Azure managed identity.
 //!
-//! The sources are tried in the order of `azure-identity`: App Service and Container Apps, Azure ML and Cloud Shell,
-//! AKS workload identity, and finally the instance metadata service (IMDS).
+//! The sources are tried in the order of `azure-identity`: App Service and Container Apps, Azure ML
+//! and Cloud Shell, AKS workload identity, and finally the instance metadata service (IMDS).
 
 use evermint_core::mint::{Failure, Minted};
 
@@ -37,14 +37,16 @@ pub(super) async fn token(
         && let Some(url) = variables.get("MSI_ENDPOINT")
     {
         let secret = variables.get("MSI_SECRET");
-        // Without a client id, a compute instance of Azure ML returns the token of the person who owns it.
+        // Without a client id, a compute instance of Azure ML returns the token of the person who
+        // owns it.
         let default_id = secret.and(variables.get("DEFAULT_IDENTITY_CLIENT_ID"));
         let minted =
             token_from_msi_endpoint(url, secret, resource, client_id.or(default_id)).await?;
         return Ok(HostToken::from_jwt(minted, "oid"));
     }
 
-    // Service Fabric also sets `IDENTITY_HEADER`, but has another protocol. Only it sets a thumbprint.
+    // Service Fabric also sets `IDENTITY_HEADER`, but has another protocol. Only it sets a
+    // thumbprint.
     let secret = match variables.get("IDENTITY_SERVER_THUMBPRINT") {
         Some(_) => None,
         None => variables.get("IDENTITY_HEADER"),

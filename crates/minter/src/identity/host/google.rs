@@ -30,7 +30,8 @@ pub(super) async fn token(
     let query = [("scopes", scopes.as_str())];
     let mut minted = access_token(&call(&query).send(&format!("{account}token")).await?)?;
 
-    // The account and the project are informational, so the token is returned even if these requests fail.
+    // The account and the project are informational, so the token is returned even if these
+    // requests fail.
     let about = call(&[("recursive", "true")])
         .send(&account)
         .await

@@ -1,5 +1,5 @@
-//! Trusted profiles, as `ibm-cloud-sdk-core` gets their tokens: with the compute resource token of a pod, or from the
-//! metadata service of a virtual server.
+//! Trusted profiles, as `ibm-cloud-sdk-core` gets their tokens: with the compute resource token of
+//! a pod, or from the metadata service of a virtual server.
 
 use std::path::Path;
 
@@ -65,7 +65,8 @@ async fn exchange_pod_token(
     Ok(exchange(attempt, request).await?.minted)
 }
 
-/// A virtual server first gets its instance identity token, and then exchanges that for an IAM token.
+/// A virtual server first gets its instance identity token, and then exchanges that for an IAM
+/// token.
 async fn token_from_metadata_service(base: &str, profile: Profile<'_>) -> Result<Minted, Failure> {
     let put = MetadataRequest {
         method: Method::PUT,

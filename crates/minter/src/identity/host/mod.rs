@@ -1,7 +1,7 @@
 //! The identity that a cloud gives to the replica's machine or pod.
 //!
-//! Only the variables of the replica's process decide an address, as in the vendors' SDKs. A refresh chooses a
-//! [`HostRequest`], whose values go into queries and bodies.
+//! Only the variables of the replica's process decide an address, as in the vendors' SDKs. A
+//! refresh chooses a [`HostRequest`], whose values go into queries and bodies.
 
 mod aws;
 mod azure;
@@ -120,7 +120,8 @@ impl HostIdentity {
         })
     }
 
-    /// The cache entry for a request. Also drops the entries that have expired and that no mint is using.
+    /// The cache entry for a request. Also drops the entries that have expired and that no mint is
+    /// using.
     fn slot(&self, request: &HostRequest) -> Slot {
         let mut answers = self.answers.lock().unwrap_or_else(PoisonError::into_inner);
         let is_fresh = |answer: &SharedAnswer| Instant::now() < answer.until;
@@ -159,7 +160,8 @@ impl Attempt<'_> {
 
         let answer = within_deadline(&*self.deadline, Box::pin(self.shared_answer(request))).await;
 
-        // No refusal is final: an operator can assign an identity to the host without changing the refresh.
+        // No refusal is final: an operator can assign an identity to the host without changing the
+        // refresh.
         answer
             .unwrap_or_else(|| Err(failed("it did not answer before the deadline")))
             .map_err(|failure| Failure {
@@ -182,7 +184,8 @@ impl Attempt<'_> {
             })
     }
 
-    /// Returns the cached token, or fetches one. Concurrent mints wait at the lock, so only one of them sends requests.
+    /// Returns the cached token, or fetches one. Concurrent mints wait at the lock, so only one of
+    /// them sends requests.
     async fn shared_answer(&self, request: &HostRequest) -> Result<HostToken, Failure> {
         let slot = self.context.host.slot(request);
         let mut slot = slot.lock().await;

@@ -213,7 +213,8 @@ pub(super) fn secret_field(answer: &Value, name: &str) -> Result<Secret, Failure
     response::token(value, "").map_err(|_| failed(format!("its answer has no valid {name}")))
 }
 
-/// Reads an access token. A host that caches its response may repeat a stale `expires_in`, so the earliest expiry counts.
+/// Reads an access token. A host that caches its response may repeat a stale `expires_in`, so the
+/// earliest expiry counts.
 pub(super) fn access_token(body: &Secret) -> Result<Minted, Failure> {
     let (answer, now) = (json(body), SystemTime::now());
     let seconds = |name: &str| {

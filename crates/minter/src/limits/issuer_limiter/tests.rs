@@ -142,7 +142,8 @@ async fn requests_keep_the_rate_after_a_burst() {
     assert_eq!(began.elapsed().as_millis() / 100, 20);
 }
 
-/// How long a mint waits behind 1,000 more urgent ones of workspace `a`, at an issuer that takes a second.
+/// How long a mint waits behind 1,000 more urgent ones of workspace `a`, at an issuer that takes a
+/// second.
 async fn wait_behind(are_keep_alives: bool, workspace: &str, is_keep_alive: bool) -> Duration {
     let limiter = limiters(|_| ()).for_issuer("issuer");
     let admit = |workspace: &str, is_keep_alive: bool, needed_by| {

@@ -1,6 +1,6 @@
 //! `aws-sts-assume-role`: assumes a role with a key pair or with the host's role
-//! ([AssumeRole](https://docs.aws.amazon.com/STS/latest/APIReference/API_AssumeRole.html)). AWS's own library
-//! signs the request, and this crate's transport sends it.
+//! ([AssumeRole](https://docs.aws.amazon.com/STS/latest/APIReference/API_AssumeRole.html)). AWS's
+//! own library signs the request, and this crate's transport sends it.
 
 use std::collections::BTreeMap;
 use std::time::SystemTime;
@@ -150,7 +150,8 @@ impl AccessKey {
         Self::from_keys(attempt, &Material::new(&public, &secrets), host_region)
     }
 
-    /// Reads the access key from `keys`. A configured region takes precedence over that of the host.
+    /// Reads the access key from `keys`. A configured region takes precedence over that of the
+    /// host.
     fn from_keys(
         setup: &Setup<'_>,
         keys: &Material<'_>,
@@ -186,8 +187,8 @@ impl AccessKey {
     }
 
     /// The headers with the signature of a POST request to STS. `headers` are signed, too. Uses
-    /// [version 4](https://docs.aws.amazon.com/IAM/latest/UserGuide/reference_sigv.html), and AWS's clock if its
-    /// difference is known.
+    /// [version 4](https://docs.aws.amazon.com/IAM/latest/UserGuide/reference_sigv.html), and AWS's
+    /// clock if its difference is known.
     pub(crate) fn signature(
         &self,
         setup: &Setup<'_>,

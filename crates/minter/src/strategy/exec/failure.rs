@@ -12,12 +12,14 @@ use crate::host::saved_login::is_saved_login;
 
 pub(super) const REMEDY: &str = "run the command manually on a replica and correct the error";
 
-/// Exit statuses with a special meaning, from [sysexits](https://man.freebsd.org/cgi/man.cgi?query=sysexits).
+/// Exit statuses with a special meaning, from
+/// [sysexits](https://man.freebsd.org/cgi/man.cgi?query=sysexits).
 const TEMPFAIL: i32 = 75;
 const NOPERM: i32 = 77;
 const CONFIG: i32 = 78;
 
-/// A word of at least this many characters, with letters and digits, is hidden because it could be a token.
+/// A word of at least this many characters, with letters and digits, is hidden because it could be
+/// a token.
 const TOKEN_LENGTH_MIN: usize = 20;
 
 /// Builds the failures of one command.

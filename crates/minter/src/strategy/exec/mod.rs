@@ -1,6 +1,7 @@
 //! `exec`: runs a command on the replica that prints a token.
 //!
-//! [`output`] has the formats that the command may print, and [`failure`] explains a run that gave no token.
+//! [`output`] has the formats that the command may print, and [`failure`] explains a run that gave
+//! no token.
 
 mod failure;
 mod output;
@@ -97,7 +98,8 @@ pub struct TriedCommand {
     pub outputs: Vec<String>,
 }
 
-/// Runs a command in this process as a replica would, and discards its token. `name` appears in errors.
+/// Runs a command in this process as a replica would, and discards its token. `name` appears in
+/// errors.
 ///
 /// # Errors
 /// The failure that a mint would have.

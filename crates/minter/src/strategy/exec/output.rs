@@ -16,7 +16,8 @@ use crate::host::command::CommandLine;
 use crate::login::account::claims;
 use crate::oauth::lifetime;
 
-/// The claims that name an account, the most readable one first. The last two are for accounts without a name.
+/// The claims that name an account, the most readable one first. The last two are for accounts
+/// without a name.
 const ACCOUNT_CLAIMS: [&str; 6] = [
     "upn",
     "email",
@@ -26,8 +27,8 @@ const ACCOUNT_CLAIMS: [&str; 6] = [
     "sub",
 ];
 
-/// How long an AWS session counts as valid if its expiry is unknown, as in `~/.aws/credentials`. The
-/// user may replace it at any time.
+/// How long an AWS session counts as valid if its expiry is unknown, as in `~/.aws/credentials`.
+/// The user may replace it at any time.
 const UNDATED_SESSION_LIFETIME: Duration = Duration::from_secs(300);
 
 /// Whose token a command has printed, as far as its output says.
@@ -35,7 +36,8 @@ const UNDATED_SESSION_LIFETIME: Duration = Duration::from_secs(300);
 pub struct TokenOwner {
     /// The account that calls with this token are made as.
     pub account: Option<String>,
-    /// The account that is logged in to gcloud. It differs from `account` if gcloud impersonates a service account.
+    /// The account that is logged in to gcloud. It differs from `account` if gcloud impersonates a
+    /// service account.
     pub gcloud_account: Option<String>,
     /// The project that is selected in gcloud.
     pub project: Option<String>,
@@ -51,7 +53,8 @@ pub(super) struct PrintedToken {
     pub(super) owner: TokenOwner,
 }
 
-/// Why the output has no usable token. The text completes "the command printed …", and never quotes the output.
+/// Why the output has no usable token. The text completes "the command printed …", and never quotes
+/// the output.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 pub(super) enum UnusableOutput {
     #[error("too much")]
@@ -163,7 +166,8 @@ impl AzureOutput {
     }
 }
 
-/// The output of `aws configure export-credentials`, which is also that of any `credential_process`.
+/// The output of `aws configure export-credentials`, which is also that of any
+/// `credential_process`.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct AwsOutput {

@@ -1,6 +1,6 @@
 //! `google-authorized-user`: a user's Google account, with the refresh token in the file that
-//! `gcloud auth application-default login` creates. Google does not rotate this token; if it sends a new one
-//! anyway, that one is stored.
+//! `gcloud auth application-default login` creates. Google does not rotate this token; if it sends
+//! a new one anyway, that one is stored.
 
 use std::borrow::Cow;
 
@@ -161,7 +161,8 @@ impl CredentialRefresher for GoogleAuthorizedUser {
         token: &Secret,
         hint: &str,
     ) -> Result<RevocationOutcome, Failure> {
-        // The endpoint of Google accounts does not know this grant, and its answer would count as a success.
+        // The endpoint of Google accounts does not know this grant, and its answer would count as a
+        // success.
         if workforce_file(attempt).is_some() {
             return Ok(RevocationOutcome::Unsupported);
         }

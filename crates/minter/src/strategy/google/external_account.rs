@@ -1,11 +1,12 @@
-//! `google-external-account`: Google's workload identity federation. A foreign token is exchanged for a
-//! Google token ([RFC 8693](https://www.rfc-editor.org/rfc/rfc8693)). To impersonate a service account, that
-//! token is exchanged for one of the service account, in the same mint and before the same deadline
-//! ([AIP-4117](https://google.aip.dev/auth/4117)).
+//! `google-external-account`: Google's workload identity federation. A foreign token is exchanged
+//! for a Google token ([RFC 8693](https://www.rfc-editor.org/rfc/rfc8693)). To impersonate a
+//! service account, that token is exchanged for one of the service account, in the same mint and
+//! before the same deadline ([AIP-4117](https://google.aip.dev/auth/4117)).
 //!
-//! The foreign token comes from a file, from material, from an access key of AWS, from an identity, or from a URL that
-//! `issuers.allow_endpoints` lists: an uploaded file must not decide what a replica calls or runs.
-//! A host at Google needs no federation: its own token is used, or impersonates.
+//! The foreign token comes from a file, from material, from an access key of AWS, from an identity,
+//! or from a URL that `issuers.allow_endpoints` lists: an uploaded file must not decide what a
+//! replica calls or runs. A host at Google needs no federation: its own token is used, or
+//! impersonates.
 
 use std::collections::BTreeMap;
 
@@ -282,7 +283,8 @@ impl ExternalAccount {
         Ok(Secret::from(encoded.replace('+', "%20")))
     }
 
-    /// Downloads the foreign token from the URL in the file, if the configuration of the replicas allows it.
+    /// Downloads the foreign token from the URL in the file, if the configuration of the replicas
+    /// allows it.
     async fn download(&self, attempt: &Attempt<'_>, url: &str) -> Result<Secret, Failure> {
         if !attempt.context.transport.rules.is_listed(url) {
             return Err(bad_material(FILE, UNLISTED_URL));
@@ -301,8 +303,8 @@ impl ExternalAccount {
             .await
     }
 
-    /// What to request from the host's metadata service. A URL in the uploaded file only supplies parameters; the
-    /// request never goes to the address in that URL.
+    /// What to request from the host's metadata service. A URL in the uploaded file only supplies
+    /// parameters; the request never goes to the address in that URL.
     fn host_request(&self, setup: &Setup<'_>) -> Option<HostRequest> {
         if !setup.uses(Identity::Host) {
             return None;

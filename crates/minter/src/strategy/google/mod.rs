@@ -58,8 +58,8 @@ pub(crate) fn check_kind(kind: &str, expected: GoogleFileType) -> Result<(), Mat
     )
 }
 
-/// The token endpoint and the field that determines it: the configured one, or the one in an uploaded file,
-/// or the first of `own`, Google's names for it.
+/// The token endpoint and the field that determines it: the configured one, or the one in an
+/// uploaded file, or the first of `own`, Google's names for it.
 pub(crate) fn endpoint(
     setup: &Setup<'_>,
     field: &'static str,
@@ -88,7 +88,8 @@ pub(crate) fn check_endpoint(
 /// Checks the endpoint again before a mint uses it.
 ///
 /// # Errors
-/// [`FailureClass::ConfigRefused`](evermint_core::mint::FailureClass::ConfigRefused) if it is not allowed.
+/// [`FailureClass::ConfigRefused`](evermint_core::mint::FailureClass::ConfigRefused) if it is not
+/// allowed.
 pub(crate) fn allowed_endpoint(
     setup: &Setup<'_>,
     endpoint: (&'static str, String),
@@ -113,7 +114,8 @@ pub(crate) struct Impersonation {
 pub(crate) const DEFAULT_LIFETIME_SECS: u32 = 3_600;
 
 impl Impersonation {
-    /// The endpoint and the field that determines it. Google's own endpoint need not be in the list of allowed ones.
+    /// The endpoint and the field that determines it. Google's own endpoint need not be in the list
+    /// of allowed ones.
     pub(crate) fn endpoint(&self, file: &'static str) -> (&'static str, String) {
         let is_googles = self
             .url
@@ -124,8 +126,8 @@ impl Impersonation {
         (field, self.url.clone())
     }
 
-    /// Exchanges a token with the scope [`CLOUD_PLATFORM`] for one of the service account. The caller checks the
-    /// endpoint with [`checked_impersonation`].
+    /// Exchanges a token with the scope [`CLOUD_PLATFORM`] for one of the service account. The
+    /// caller checks the endpoint with [`checked_impersonation`].
     pub(crate) async fn exchange(
         &self,
         attempt: &Attempt<'_>,
@@ -180,8 +182,8 @@ struct ImpersonatedFile<'t> {
     delegates: Vec<String>,
 }
 
-/// Separates the credentials in a file from the service account that they impersonate. Other files are returned as they
-/// are.
+/// Separates the credentials in a file from the service account that they impersonate. Other files
+/// are returned as they are.
 pub(crate) fn split_impersonation(text: &str) -> (&str, Option<Impersonation>) {
     let Ok(file) = serde_json::from_str::<ImpersonatedFile<'_>>(text) else {
         return (text, None);

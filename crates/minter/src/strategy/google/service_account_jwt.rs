@@ -70,8 +70,8 @@ const SCHEMA: StrategySchema = StrategySchema {
     ]],
 };
 
-/// The used fields of Google's key file. An uploaded file must not decide where assertions are sent, so
-/// `token_uri` is used only if the configuration allows it.
+/// The used fields of Google's key file. An uploaded file must not decide where assertions are
+/// sent, so `token_uri` is used only if the configuration allows it.
 #[derive(Deserialize)]
 struct KeyFile {
     #[serde(rename = "type")]
@@ -102,8 +102,8 @@ struct SigningAccount<'a> {
     signer: AssertionSigner,
     /// Must not appear in an error.
     secret: Secret,
-    /// Whether it belongs to another universe than googleapis.com. These accept assertions as tokens, and do not exchange
-    /// them.
+    /// Whether it belongs to another universe than googleapis.com. These accept assertions as
+    /// tokens, and do not exchange them.
     is_foreign: bool,
 }
 
@@ -132,7 +132,8 @@ impl<'a> SigningAccount<'a> {
     }
 }
 
-/// The audience for a token endpoint: always the same one for Google, the endpoint itself for others.
+/// The audience for a token endpoint: always the same one for Google, the endpoint itself for
+/// others.
 fn audience(token_url: &str) -> &str {
     let url = Url::parse(token_url).ok();
     let host = url.as_ref().and_then(Url::host_str).unwrap_or("");
@@ -233,8 +234,8 @@ impl CredentialRefresher for GoogleServiceAccountJwt {
         };
         let assertion = account.signer.sign(&claims, PRIVATE_KEY)?;
 
-        // Redact only the key: most of the key file is not secret, and redacting all of it would make errors
-        // unreadable.
+        // Redact only the key: most of the key file is not secret, and redacting all of it would
+        // make errors unreadable.
         let redactor = Redactor::new([&account.secret]);
         let mut request = ExchangeRequest::new(url, EncodedForm::new(JWT_BEARER), redactor);
         request.add_secret("assertion", assertion.as_bytes());

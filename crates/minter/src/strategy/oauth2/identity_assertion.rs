@@ -1,4 +1,5 @@
-//! Cross-App Access: gets the assertion for `oauth2-jwt-bearer` from the user's identity provider, by a token exchange
+//! Cross-App Access: gets the assertion for `oauth2-jwt-bearer` from the user's identity provider,
+//! by a token exchange
 //! ([ID-JAG](https://datatracker.ietf.org/doc/draft-ietf-oauth-identity-assertion-authz-grant/)).
 
 use std::time::{Duration, SystemTime};
@@ -54,7 +55,8 @@ pub(super) const FIELDS: &[MaterialField] = &[
     ),
 ];
 
-/// Checks the combination of the fields. `others` is the material of the other sources of an assertion.
+/// Checks the combination of the fields. `others` is the material of the other sources of an
+/// assertion.
 pub(super) fn check(setup: &Setup<'_>, others: &[&str]) -> Vec<FieldError> {
     let material = &setup.material;
     let Some(url) = material.get(TOKEN_URL) else {

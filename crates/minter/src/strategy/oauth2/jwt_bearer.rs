@@ -1,6 +1,6 @@
 //! `oauth2-jwt-bearer`: the grant is an assertion
-//! ([RFC 7523 §2.1](https://www.rfc-editor.org/rfc/rfc7523#section-2.1)) that is signed here, read from a
-//! file, or issued by an identity provider.
+//! ([RFC 7523 §2.1](https://www.rfc-editor.org/rfc/rfc7523#section-2.1)) that is signed here, read
+//! from a file, or issued by an identity provider.
 
 use std::time::Duration;
 

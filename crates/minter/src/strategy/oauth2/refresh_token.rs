@@ -1,6 +1,6 @@
 //! `oauth2-refresh-token`: renews a grant that a user gave once, with its refresh token
-//! ([RFC 6749 §6](https://www.rfc-editor.org/rfc/rfc6749#section-6)). If the response contains a new refresh
-//! token, it replaces the old one; otherwise the old one stays valid.
+//! ([RFC 6749 §6](https://www.rfc-editor.org/rfc/rfc6749#section-6)). If the response contains a
+//! new refresh token, it replaces the old one; otherwise the old one stays valid.
 
 use std::time::SystemTime;
 
@@ -26,7 +26,8 @@ use crate::strategy::interface::CredentialRefresher;
 pub struct OAuth2RefreshToken;
 
 const REFRESH_TOKEN: &str = "refresh_token";
-/// Stores that the issuer needs [`LOGIN_SCOPE`] in each refresh. Written by mints, never by operators.
+/// Stores that the issuer needs [`LOGIN_SCOPE`] in each refresh. Written by mints, never by
+/// operators.
 const NEEDS_SCOPE: &str = "login_scope_in_use";
 
 const SCHEMA: StrategySchema = StrategySchema {
@@ -89,7 +90,8 @@ impl CredentialRefresher for OAuth2RefreshToken {
             return sole_token::mint(access, SystemTime::now());
         }
 
-        // Some issuers refuse a refresh with scopes (Salesforce), and others one without (Microsoft Entra).
+        // Some issuers refuse a refresh with scopes (Salesforce), and others one without (Microsoft
+        // Entra).
         let scope = if attempt.config.scopes.is_empty() {
             attempt.material.get(LOGIN_SCOPE)
         } else {
@@ -128,7 +130,8 @@ impl CredentialRefresher for OAuth2RefreshToken {
             return Err(failure);
         }
 
-        // Retry with the scope. If that works, remember it, so that later mints need only one request.
+        // Retry with the scope. If that works, remember it, so that later mints need only one
+        // request.
         let second = request(attempt, old, scope).await?;
         let tokens = exchange(attempt, second).await?;
         let mut minted = tokens.into_minted(REFRESH_TOKEN, old);

@@ -1,4 +1,5 @@
-//! A minimal issuer on loopback. It records all received bytes and returns the responses of the test.
+//! A minimal issuer on loopback. It records all received bytes and returns the responses of the
+//! test.
 
 #![allow(
     dead_code,
@@ -373,8 +374,8 @@ impl MintDeadline for EndsAtAsk {
     }
 }
 
-/// A deadline that passes directly before the connection writes: at the first check from a spawned task,
-/// which is the task of the connection. The mint itself runs in the test's main future.
+/// A deadline that passes directly before the connection writes: at the first check from a spawned
+/// task, which is the task of the connection. The mint itself runs in the test's main future.
 #[derive(Default)]
 pub struct EndsAtWrite(AtomicBool);
 

@@ -1,6 +1,7 @@
-//! Built-in certificates: each replica has a certificate of the cluster CA, and renews it long before its expiry.
-//! The CA's key is in the replicated state, encrypted, so every member signs its own certificate. An isolated
-//! replica, or one that was down for long, does not depend on other replicas for that.
+//! Built-in certificates: each replica has a certificate of the cluster CA, and renews it long
+//! before its expiry. The CA's key is in the replicated state, encrypted, so every member signs its
+//! own certificate. An isolated replica, or one that was down for long, does not depend on other
+//! replicas for that.
 
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, SystemTime};
@@ -59,7 +60,8 @@ struct CurrentCertificate {
 }
 
 impl CurrentCertificate {
-    /// Whether the certificate has to be renewed. This includes a clock that was set back before its start.
+    /// Whether the certificate has to be renewed. This includes a clock that was set back before
+    /// its start.
     fn is_due(&self, now: SystemTime) -> bool {
         let lifetime = self.ends.duration_since(self.since).unwrap_or_default();
         now + CLOCK_TOLERANCE < self.since || now >= self.since + lifetime / RENEW_AT
@@ -79,7 +81,8 @@ impl BuiltIn {
         let placeholder = identity_of(certificate, None, &join_identity.key)?;
         let server = server_config(placeholder, ClientAuth::None)?;
 
-        // No CA has this digest, so connections to members fail until this replica has its own certificate.
+        // No CA has this digest, so connections to members fail until this replica has its own
+        // certificate.
         let client = client_config(Arc::new(PinnedCaVerifier::new(Some([0; 32]))), None)?;
         let ca = tls
             .join_token
@@ -105,8 +108,8 @@ impl BuiltIn {
         self.me.get().map(|me| CertificateNames::Ids(me.cluster))
     }
 
-    /// Whether this replica can present a certificate: the state has the cluster CA, or the certificate from the
-    /// join has not expired.
+    /// Whether this replica can present a certificate: the state has the cluster CA, or the
+    /// certificate from the join has not expired.
     pub(crate) fn has_certificate(&self, state: &State) -> bool {
         let join_identity = lock(&self.join_identity);
         let admitted = join_identity.admitted.as_ref();
@@ -115,7 +118,8 @@ impl BuiltIn {
         state.cluster_ca.is_some() || admitted.is_some_and(is_good)
     }
 
-    /// Returns the certificate request of a new replica. Its key is on the disk before the request is sent.
+    /// Returns the certificate request of a new replica. Its key is on the disk before the request
+    /// is sent.
     pub(crate) fn certificate_request(&self) -> Result<Vec<u8>, Error> {
         let join_identity = lock(&self.join_identity);
         join_identity.write()?;
@@ -141,8 +145,8 @@ impl BuiltIn {
         join_identity.write().map_err(|e| e.to_string())
     }
 
-    /// Sets the identity of this replica, and installs its certificate. Until the local state has the cluster CA, it uses the certificate
-    /// from the response to its join.
+    /// Sets the identity of this replica, and installs its certificate. Until the local state has
+    /// the cluster CA, it uses the certificate from the response to its join.
     pub(crate) fn set_member(&self, me: Member, state: &State) -> Result<(), Error> {
         self.me.get_or_init(|| me);
         let join_identity = lock(&self.join_identity);
@@ -162,7 +166,8 @@ impl BuiltIn {
         self.renew(state)
     }
 
-    /// Signs a new certificate for this replica, if the cluster has a CA and the current certificate is due.
+    /// Signs a new certificate for this replica, if the cluster has a CA and the current
+    /// certificate is due.
     pub(crate) fn renew(&self, state: &State) -> Result<(), Error> {
         let (Some(me), Some(ca)) = (self.me.get(), &state.cluster_ca) else {
             return Ok(());
@@ -183,7 +188,8 @@ impl BuiltIn {
         self.install(issued.map_err(unusable)?, &trusted_cas, &key)
     }
 
-    /// Uses a certificate for new connections in both directions. The first of `trusted_cas` signed it.
+    /// Uses a certificate for new connections in both directions. The first of `trusted_cas` signed
+    /// it.
     fn install(&self, issued: Issued, trusted_cas: &[&[u8]], key: &KeyPair) -> Result<(), Error> {
         let mut roots = RootCertStore::empty();
         for ca in trusted_cas {

@@ -1,4 +1,5 @@
-//! X.509 operations for the cluster CA: it generates the CA, signs the certificates of replicas, and reads certificate requests.
+//! X.509 operations for the cluster CA: it generates the CA, signs the certificates of replicas,
+//! and reads certificate requests.
 
 use std::time::{Duration, SystemTime};
 
@@ -17,8 +18,8 @@ use crate::storage::identity::ClusterId;
 /// Lifetime of a CA certificate.
 const CA_LIFETIME: Duration = Duration::from_secs(20 * 365 * 24 * 3_600);
 
-/// All certificates are valid from this time after 1970. A later start would protect nothing, and would only lock out
-/// replicas whose clocks are behind.
+/// All certificates are valid from this time after 1970. A later start would protect nothing, and
+/// would only lock out replicas whose clocks are behind.
 const VALID_FROM: Duration = Duration::from_secs(86_400);
 
 /// Generates a CA: its certificate, and its private key.
@@ -72,8 +73,8 @@ impl CaSigner {
     }
 }
 
-/// A request for a certificate: a public key, with a signature as proof of the private one. Other parts of the request are
-/// ignored.
+/// A request for a certificate: a public key, with a signature as proof of the private one. Other
+/// parts of the request are ignored.
 pub(super) struct CertificateRequest(CertificateSigningRequestParams);
 
 impl CertificateRequest {

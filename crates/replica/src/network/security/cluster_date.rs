@@ -1,8 +1,9 @@
 //! Verifies the certificates of peers by the cluster's date as well as by the local clock.
 //!
-//! If a replica relied on its own clock alone, one wrong clock would cut it off as soon as a peer presents a new certificate.
-//! The cluster's date follows the clocks of a majority, but a replica that has just started knows only the date of its newest
-//! entry. So a certificate is accepted if it is valid by either of the two.
+//! If a replica relied on its own clock alone, one wrong clock would cut it off as soon as a peer
+//! presents a new certificate. The cluster's date follows the clocks of a majority, but a replica
+//! that has just started knows only the date of its newest entry. So a certificate is accepted if
+//! it is valid by either of the two.
 
 use std::fmt;
 use std::sync::Arc;
@@ -32,7 +33,8 @@ pub(crate) struct ClusterDate {
     views: Arc<Views>,
 }
 
-/// Whether a peer may connect without a certificate, as a new replica does to ask for its first one.
+/// Whether a peer may connect without a certificate, as a new replica does to ask for its first
+/// one.
 #[derive(Clone, Copy)]
 pub(super) enum PeerCertificate {
     Optional,
@@ -44,14 +46,15 @@ impl ClusterDate {
         Self { clock, views }
     }
 
-    /// The later of the local clock and the cluster's date. Peers would reject a certificate whose lifetime was counted from
-    /// a clock that is behind.
+    /// The later of the local clock and the cluster's date. Peers would reject a certificate whose
+    /// lifetime was counted from a clock that is behind.
     pub(super) fn latest(&self) -> SystemTime {
         let by_cluster = SystemTime::UNIX_EPOCH + self.since_epoch().unwrap_or_default();
         by_cluster.max(SystemTime::now())
     }
 
-    /// The configurations of mutual TLS with the peers whose certificates one of the `roots` has signed.
+    /// The configurations of mutual TLS with the peers whose certificates one of the `roots` has
+    /// signed.
     pub(super) fn tls_configs(
         &self,
         identity: Arc<CertifiedKey>,
@@ -83,7 +86,8 @@ impl ClusterDate {
         })
     }
 
-    /// Runs `verify` at the local time, and if that fails, at the cluster's date. Returns the first error.
+    /// Runs `verify` at the local time, and if that fails, at the cluster's date. Returns the first
+    /// error.
     fn verify_at_either<T>(
         &self,
         local_time: UnixTime,
@@ -214,7 +218,8 @@ mod tests {
     use crate::storage::identity::ClusterId;
     use crate::time::clock::SystemClock;
 
-    /// Whether a replica accepts a peer's certificate that expires on day 20,000. A cluster date of 0 means no entries.
+    /// Whether a replica accepts a peer's certificate that expires on day 20,000. A cluster date of
+    /// 0 means no entries.
     fn accepts(local_day: u32, cluster_day: u32) -> bool {
         let day = |number| Duration::from_secs(86_400) * number;
         let (cluster, peer) = (ClusterId(1), ReplicaId(2));

@@ -1,5 +1,5 @@
-//! Mutual TLS between replicas with certificates that the operator provides as files, for example through cert-manager. The files are read
-//! again when they change.
+//! Mutual TLS between replicas with certificates that the operator provides as files, for example
+//! through cert-manager. The files are read again when they change.
 
 use std::sync::Arc;
 
@@ -75,8 +75,8 @@ impl Watched {
         })
     }
 
-    /// Checks that a replica at `address` may join: its host has to be listed, or to be the host of a replica
-    /// in `state`, whose disk may have been replaced.
+    /// Checks that a replica at `address` may join: its host has to be listed, or to be the host of
+    /// a replica in `state`, whose disk may have been replaced.
     ///
     /// # Errors
     /// `PERMISSION_DENIED`; `INVALID_ARGUMENT` if no certificate can contain the host.

@@ -1,5 +1,6 @@
-//! The key and the certificate of a replica that does not have the cluster's state yet. They are on the disk, so that a
-//! replica that crashes while it joins continues with them. The key is encrypted with the key-encryption key.
+//! The key and the certificate of a replica that does not have the cluster's state yet. They are on
+//! the disk, so that a replica that crashes while it joins continues with them. The key is
+//! encrypted with the key-encryption key.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -22,7 +23,8 @@ const FILE: &str = "newcomer";
 /// Id of the data key of the file, which is used for nothing else.
 const DATA_KEY: DataKeyId = DataKeyId(0);
 
-/// The private key of a joining replica, and its first certificate once the cluster has admitted it.
+/// The private key of a joining replica, and its first certificate once the cluster has admitted
+/// it.
 pub(crate) struct JoinIdentity {
     path: PathBuf,
     keyring: Arc<Keyring>,
@@ -51,8 +53,8 @@ struct StoredJoinKey {
 }
 
 impl JoinIdentity {
-    /// Reads the file, or creates a key. The caller has to call [`write`](Self::write) before it uses the
-    /// key.
+    /// Reads the file, or creates a key. The caller has to call [`write`](Self::write) before it
+    /// uses the key.
     pub(crate) fn open(
         data_dir: &Path,
         keyring: &Arc<Keyring>,

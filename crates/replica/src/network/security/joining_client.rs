@@ -1,7 +1,7 @@
 //! Verifies servers for a replica that is joining a cluster and does not have its CA yet.
 //!
-//! The join token contains the digest of the CA certificate, so the replica accepts only servers of that cluster. Without a token, it
-//! accepts any server, but then only calls `Hello`.
+//! The join token contains the digest of the CA certificate, so the replica accepts only servers of
+//! that cluster. Without a token, it accepts any server, but then only calls `Hello`.
 
 use std::sync::Arc;
 

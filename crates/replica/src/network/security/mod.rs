@@ -9,8 +9,8 @@
 //! Every message proves that its sender holds the cluster's key-encryption key (`proof`). With TLS,
 //! the certificate of its connection also has to name the replica that the message is from.
 //!
-//! A new replica proves the same. With built-in certificates it also needs a join token; with certificates
-//! from files, its host has to be on the list of the replica that it asks.
+//! A new replica proves the same. With built-in certificates it also needs a join token; with
+//! certificates from files, its host has to be on the list of the replica that it asks.
 
 mod built_in;
 mod cluster_ca;
@@ -36,8 +36,8 @@ use crate::config::{Config, Tls};
 use crate::error::Error;
 use crate::storage::identity::DiskIdentity;
 
-/// Maximum duration of a connection with certificates from files, so that connections with old certificates
-/// end.
+/// Maximum duration of a connection with certificates from files, so that connections with old
+/// certificates end.
 const FILES_CONNECTION: Duration = Duration::from_secs(3_600);
 
 /// The authentication between replicas.
@@ -122,7 +122,8 @@ impl Security {
     }
 }
 
-/// Checks that the certificate of a call contains `name`. Without a known name, any certificate is accepted.
+/// Checks that the certificate of a call contains `name`. Without a known name, any certificate is
+/// accepted.
 ///
 /// # Errors
 /// `UNAUTHENTICATED` without a certificate, `PERMISSION_DENIED` with that of another replica.

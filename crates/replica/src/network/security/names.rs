@@ -29,8 +29,8 @@ pub(crate) enum CertificateNames {
 }
 
 impl CertificateNames {
-    /// Returns the name of a replica at an address. With hosts as names, a replica without a known address
-    /// has none.
+    /// Returns the name of a replica at an address. With hosts as names, a replica without a known
+    /// address has none.
     ///
     /// # Errors
     /// If no certificate can contain the host of its address.

@@ -1,8 +1,9 @@
-//! Proof that a replica has the cluster's key-encryption key (KEK), in every TLS mode: a certificate alone is
-//! not enough.
+//! Proof that a replica has the cluster's key-encryption key (KEK), in every TLS mode: a
+//! certificate alone is not enough.
 //!
-//! A call between members has a [`Proof`](wire::Proof) in its metadata, so that a server refuses others
-//! before it reads their messages. A new replica proves the same in its request to join, with a challenge.
+//! A call between members has a [`Proof`](wire::Proof) in its metadata, so that a server refuses
+//! others before it reads their messages. A new replica proves the same in its request to join,
+//! with a challenge.
 
 use std::sync::Arc;
 
@@ -47,8 +48,8 @@ impl Interceptor for ProofSigner {
     }
 }
 
-/// Refuses calls without a proof that the sender has the KEK. Adds valid proofs to the extensions of the
-/// request.
+/// Refuses calls without a proof that the sender has the KEK. Adds valid proofs to the extensions
+/// of the request.
 #[derive(Clone)]
 pub(crate) struct ProofVerifier(pub(crate) Arc<Keyring>);
 
@@ -75,8 +76,8 @@ pub(crate) fn sign_join(keyring: &Keyring, challenge: &[u8], join: &mut wire::Jo
 /// Checks that a new replica has the KEK, and uses the current `challenge`.
 ///
 /// # Errors
-/// `UNAVAILABLE` if the request has the challenge of an earlier session of this replica; `UNAUTHENTICATED`
-/// without a valid proof.
+/// `UNAVAILABLE` if the request has the challenge of an earlier session of this replica;
+/// `UNAUTHENTICATED` without a valid proof.
 pub(crate) fn check_join(
     keyring: &Keyring,
     challenge: &[u8],

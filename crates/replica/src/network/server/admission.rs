@@ -1,8 +1,9 @@
 //! Handles the calls of replicas that are in no cluster yet.
 //!
-//! `Hello` tells anybody which replica and cluster is at this address. `Join` admits the caller, if its release supports the cluster's
-//! feature level and it proves that it has the key-encryption key. With built-in certificates, it also needs a join token, and receives its
-//! first certificate. With certificates from files, its host has to be allowed.
+//! `Hello` tells anybody which replica and cluster is at this address. `Join` admits the caller, if
+//! its release supports the cluster's feature level and it proves that it has the key-encryption
+//! key. With built-in certificates, it also needs a join token, and receives its first certificate.
+//! With certificates from files, its host has to be allowed.
 
 use std::collections::BTreeSet;
 
@@ -105,7 +106,8 @@ impl ServerState {
             Security::Plain => None,
         };
 
-        // The proof needs the right key-encryption key. Compare the names first, so that the replica learns which key it lacks.
+        // The proof needs the right key-encryption key. Compare the names first, so that the
+        // replica learns which key it lacks.
         if let Some(refused) = missing_kek_response(local, &request) {
             return Ok(refused);
         }
@@ -138,8 +140,9 @@ impl ServerState {
         })
     }
 
-    /// Checks that a join token is known, so that callers without one cannot cause log entries. A token may be too new for this replica's
-    /// state, so it catches up with the leader before it refuses one.
+    /// Checks that a join token is known, so that callers without one cannot cause log entries. A
+    /// token may be too new for this replica's state, so it catches up with the leader before it
+    /// refuses one.
     async fn check_token_known(&self, local: &Local, checked: &CheckedJoin) -> Result<(), Status> {
         let known = || local.views.state().join_tokens.contains_key(&checked.token);
         if known() {

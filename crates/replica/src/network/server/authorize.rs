@@ -1,7 +1,8 @@
 //! Checks the sender and the receiver of a call between members.
 //!
-//! Every handler in `members` calls `authorize` first. A message's *envelope* names its cluster, sender and receiver. The *proof* in the
-//! call's metadata shows that the sender has the cluster's key-encryption key, and has already been verified.
+//! Every handler in `members` calls `authorize` first. A message's *envelope* names its cluster,
+//! sender and receiver. The *proof* in the call's metadata shows that the sender has the cluster's
+//! key-encryption key, and has already been verified.
 
 use std::sync::Arc;
 
@@ -15,9 +16,9 @@ use crate::membership::callers;
 use crate::network::security::{self, Security};
 
 impl ServerState {
-    /// Returns the running replica if it is the receiver of the message, and the sender is authenticated.
-    /// Another replica may have used this address before. Only heartbeats and surveys are accepted from a removed member:
-    /// their response reports the removal.
+    /// Returns the running replica if it is the receiver of the message, and the sender is
+    /// authenticated. Another replica may have used this address before. Only heartbeats and
+    /// surveys are accepted from a removed member: their response reports the removal.
     pub(super) fn authorize(
         &self,
         extensions: &Extensions,
@@ -67,7 +68,8 @@ impl ServerState {
         if callers::note_call(local, from) {
             self.remember_address(local, extensions, envelope);
 
-            // Raft would adopt the unknown caller's term and then elect this replica again, which deposes the majority's leader.
+            // Raft would adopt the unknown caller's term and then elect this replica again, which
+            // deposes the majority's leader.
             if local.leads() && !matches!(sent, MessageKind::Survey) {
                 return Err(conflicting_history());
             }
@@ -92,8 +94,8 @@ impl ServerState {
         }
     }
 
-    /// Whether the certificate of a call is valid for a replica at `address`: if certificates contain hosts,
-    /// a replica must not claim the address of another one.
+    /// Whether the certificate of a call is valid for a replica at `address`: if certificates
+    /// contain hosts, a replica must not claim the address of another one.
     fn certificate_matches(&self, extensions: &Extensions, from: ReplicaId, address: &str) -> bool {
         let Some(names) = self.security.names() else {
             return true;

@@ -1,8 +1,10 @@
 //! Handles the calls of other members: Raft's messages, forwarded proposals, heartbeats and reads.
 //!
-//! Each handler first authorizes the sender. Raft's messages get further checks before openraft sees them, because a disk may have lost
-//! data or been restored from an older snapshot. `check_history` refuses a leader that would overwrite committed entries. `check_leader`
-//! and `answer_vote` keep a replica that has lost data out of quorums. `proto/replica/v1/replica.proto` documents each call.
+//! Each handler first authorizes the sender. Raft's messages get further checks before openraft
+//! sees them, because a disk may have lost data or been restored from an older snapshot.
+//! `check_history` refuses a leader that would overwrite committed entries. `check_leader` and
+//! `answer_vote` keep a replica that has lost data out of quorums. `proto/replica/v1/replica.proto`
+//! documents each call.
 
 use std::sync::atomic::Ordering;
 
@@ -63,7 +65,8 @@ impl Replica for ServerState {
             .ok_or_else(|| stopped("the replica is stopping"))?;
         let ended = tokio::time::timeout(STREAM_AGE * 2, self.stop.clone().cancelled_owned());
 
-        // The first message that is refused ends the stream with its status, after the responses to those before it.
+        // The first message that is refused ends the stream with its status, after the responses to
+        // those before it.
         let (refuse, mut refusal) = oneshot::channel::<Status>();
         let mut refuse = Some(refuse);
         let accepted = messages.take_until(ended).scan((), move |_, message| {
@@ -163,7 +166,8 @@ impl Replica for ServerState {
             snapshot: data,
         };
 
-        // While the log is being flushed, openraft can postpone the installation, and apply later entries before it.
+        // While the log is being flushed, openraft can postpone the installation, and apply later
+        // entries before it.
         wait_until_flushed(local).await?;
         let installed = local.raft.install_full_snapshot(vote, snapshot).await;
         let installed = installed.map_err(stopped)?;
@@ -232,8 +236,8 @@ impl Replica for ServerState {
         let (_, extensions, request) = request.into_parts();
         let envelope = request.envelope.as_ref();
 
-        // A copy of this replica asks whether the original runs. A replica that has just joined has to respond too,
-        // although its own state does not list it as a member yet.
+        // A copy of this replica asks whether the original runs. A replica that has just joined has
+        // to respond too, although its own state does not list it as a member yet.
         let kind = if envelope.is_some_and(|envelope| envelope.from == envelope.to) {
             MessageKind::Survey
         } else {
@@ -335,8 +339,9 @@ impl ServerState {
         };
         check_history(local, message.vote, ids.flatten(), history)?;
         if local.staleness().is_none() {
-            // This replica has not caught up since its start, so its disk may be an older copy. Remember what the leader has committed, so
-            // that it does not vote for a candidate with less.
+            // This replica has not caught up since its start, so its disk may be an older copy.
+            // Remember what the leader has committed, so that it does not vote for a candidate with
+            // less.
             local
                 .trust
                 .learn_committed(message.committed.map(from_wire));
@@ -399,7 +404,8 @@ async fn wait_until_flushed(local: &Local) -> Result<(), Status> {
     flushed.await.map_err(appends::late)
 }
 
-/// Refuses a leader that would overwrite what this replica has committed. `ids` are entries in the leader's log.
+/// Refuses a leader that would overwrite what this replica has committed. `ids` are entries in the
+/// leader's log.
 fn check_history(
     local: &Local,
     ballot: Option<wire::Ballot>,
@@ -421,10 +427,12 @@ fn check_history(
     Ok(())
 }
 
-/// Removes the uncommitted entries that come before the `end` of a snapshot, but are from a later term.
+/// Removes the uncommitted entries that come before the `end` of a snapshot, but are from a later
+/// term.
 ///
-/// A leader that was deposed before it could commit leaves such entries. openraft truncates the log only if it reaches the
-/// snapshot's index, but both openraft and our log store assume that a snapshot never lowers the last log id.
+/// A leader that was deposed before it could commit leaves such entries. openraft truncates the log
+/// only if it reaches the snapshot's index, but both openraft and our log store assume that a
+/// snapshot never lowers the last log id.
 async fn discard_superseded_entries(local: &Local, vote: Vote, end: LogId) -> Result<(), Status> {
     let log = &local.trust.log;
     let is_superseded = |id: &LogId| id.index < end.index && id.leader_id > end.leader_id;
@@ -440,7 +448,8 @@ async fn discard_superseded_entries(local: &Local, vote: Vote, end: LogId) -> Re
     })
     .map_err(stopped)?;
 
-    // An append whose previous entry does not match makes Raft truncate the log there, provided that the vote is current.
+    // An append whose previous entry does not match makes Raft truncate the log there, provided
+    // that the vote is current.
     let mismatch = AppendEntriesRequest {
         vote,
         prev_log_id: Some(LogId::new(end.leader_id, first.index)),
@@ -451,7 +460,8 @@ async fn discard_superseded_entries(local: &Local, vote: Vote, end: LogId) -> Re
     Ok(())
 }
 
-/// Records the leader, and refuses it while this replica has lost data and must not count for its quorum.
+/// Records the leader, and refuses it while this replica has lost data and must not count for its
+/// quorum.
 fn check_leader(
     local: &Local,
     ballot: Option<wire::Ballot>,

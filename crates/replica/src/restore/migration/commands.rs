@@ -1,4 +1,5 @@
-//! The log entries of release 0.1.0. These types must never change; [`records`](super::records) explains their conventions.
+//! The log entries of release 0.1.0. These types must never change; [`records`](super::records)
+//! explains their conventions.
 
 use super::records::{
     CredentialId, Map, Notes, Origin, Profile, Reason, RefreshConfig, RefusedCalls, RevocationId,

@@ -14,8 +14,8 @@ use crate::storage::durable::{self, Hold, Store, slots};
 use crate::storage::format::{GUARD, IDENTITY, STORE, check_format};
 use crate::storage::identity::{DiskIdentity, Member};
 
-/// The name of a temporary copy of the old sled database, in the new data directory. Only the copy is opened, because sled writes to every
-/// database that it opens.
+/// The name of a temporary copy of the old sled database, in the new data directory. Only the copy
+/// is opened, because sled writes to every database that it opens.
 const COPY: &str = "migration";
 const JOURNAL: &str = "journal";
 const JOURNAL_MAGIC: &[u8] = b"EVMINTJ1";
@@ -159,8 +159,8 @@ fn lock(store: &Path) -> Result<File, Error> {
     }
 }
 
-/// Reads every entry of the mint journal. A missing journal is an error and not an empty one, because a missing entry would be taken as
-/// proof that no request was sent.
+/// Reads every entry of the mint journal. A missing journal is an error and not an empty one,
+/// because a missing entry would be taken as proof that no request was sent.
 fn read_journal(data_dir: &Path) -> Result<Vec<JournalEntry>, Error> {
     let dir = data_dir.join(JOURNAL);
     let failed = || Error::io(format!("read the mint journal {}", dir.display()));

@@ -1,8 +1,9 @@
-//! Creates a new cluster from the data directories of release 0.1.0, which stored everything in postcard.
+//! Creates a new cluster from the data directories of release 0.1.0, which stored everything in
+//! postcard.
 //!
-//! postcard has no names of fields, so [`records`] and [`commands`] repeat the types of that release and never change.
-//! They are read as postcard and written as MessagePack of feature level 1, which every later version reads. So a change
-//! of the current types needs no change here.
+//! postcard has no names of fields, so [`records`] and [`commands`] repeat the types of that
+//! release and never change. They are read as postcard and written as MessagePack of feature level
+//! 1, which every later version reads. So a change of the current types needs no change here.
 
 mod commands;
 mod directory;
@@ -47,15 +48,16 @@ pub struct Migrated {
     pub warnings: Vec<String>,
 }
 
-/// Creates the data directory `config.data_dir` of a new cluster with one replica from data directories of one stopped
-/// cluster of release 0.1.0. They do not change.
+/// Creates the data directory `config.data_dir` of a new cluster with one replica from data
+/// directories of one stopped cluster of release 0.1.0. They do not change.
 ///
-/// With the directories of all replicas, the newest state and every journal are known, and all refreshes continue.
-/// Otherwise, single-use refresh tokens wait for an operator, as after [`Survivor::recover`](crate::Survivor::recover).
+/// With the directories of all replicas, the newest state and every journal are known, and all
+/// refreshes continue. Otherwise, single-use refresh tokens wait for an operator, as after
+/// [`Survivor::recover`](crate::Survivor::recover).
 ///
 /// # Errors
-/// [`Error::InUse`] if one of the replicas runs, [`Error::Config`] for directories that do not belong together or a wrong
-/// key, and errors of the disk.
+/// [`Error::InUse`] if one of the replicas runs, [`Error::Config`] for directories that do not
+/// belong together or a wrong key, and errors of the disk.
 pub async fn migrate(config: &Config, directories: &[PathBuf]) -> Result<Migrated, Error> {
     let mut old = Vec::new();
     for path in directories {
@@ -84,8 +86,8 @@ pub async fn migrate(config: &Config, directories: &[PathBuf]) -> Result<Migrate
         ));
     }
 
-    // Starting a new cluster stops all single-use refresh tokens, in case they were spent. With all directories given, the state is known
-    // to be current, so undo that.
+    // Starting a new cluster stops all single-use refresh tokens, in case they were spent. With all
+    // directories given, the state is known to be current, so undo that.
     let credentials = state.credentials.clone();
     let keep_refreshing = |state: &mut State, restarted: &mut Restarted| {
         if missing.is_empty() {
@@ -103,7 +105,8 @@ pub async fn migrate(config: &Config, directories: &[PathBuf]) -> Result<Migrate
     })
 }
 
-/// The directory whose log would win an election: it has every entry that any of the others knows to be committed.
+/// The directory whose log would win an election: it has every entry that any of the others knows
+/// to be committed.
 fn newest(old: &[OldDirectory]) -> Result<&OldDirectory, Error> {
     let newest = old.iter().max_by_key(|dir| dir.last);
     let newest = newest.ok_or_else(|| Error::Config("no data directory is given".to_owned()))?;
@@ -193,7 +196,8 @@ impl Migration {
         !is_forbidden(key)
     }
 
-    /// Applies the entries after the state, since each of them may have been acknowledged. Returns their number.
+    /// Applies the entries after the state, since each of them may have been acknowledged. Returns
+    /// their number.
     fn replay(&mut self, dir: &OldDirectory) -> Result<usize, Error> {
         let rest = dir.batches.iter().filter(|(at, _)| Some(*at) > dir.applied);
         let mut count = 0;
@@ -244,8 +248,9 @@ impl Migration {
         Ok(())
     }
 
-    /// Settles all tickets as their owners would after a restart: a response in a journal is committed, and a ticket without an entry in
-    /// its owner's journal was not used. The remaining mints end in doubt.
+    /// Settles all tickets as their owners would after a restart: a response in a journal is
+    /// committed, and a ticket without an entry in its owner's journal was not used. The remaining
+    /// mints end in doubt.
     fn settle_mints(&mut self, old: &[OldDirectory]) -> Result<(), Error> {
         for dir in old {
             let entries = dir.journal.iter();

@@ -1,10 +1,10 @@
 //! The stored types of release 0.1.0, which must never change.
 //!
-//! They are read as postcard, so the order and the types of their fields are those of that release. They are written as MessagePack, so
-//! their names are those of feature level 1.
+//! They are read as postcard, so the order and the types of their fields are those of that release.
+//! They are written as MessagePack, so their names are those of feature level 1.
 //!
-//! Ids are `u128`; counters, positions and times are `u64`; names are strings. `skip_serializing` marks what feature level 1 does not have,
-//! and `skip_deserializing` what it added.
+//! Ids are `u128`; counters, positions and times are `u64`; names are strings. `skip_serializing`
+//! marks what feature level 1 does not have, and `skip_deserializing` what it added.
 
 use std::collections::{BTreeMap, BTreeSet};
 

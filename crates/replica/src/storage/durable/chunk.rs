@@ -1,7 +1,7 @@
 //! Storage format of a record: chunks of at most 4 KiB, each with a checksum.
 //!
-//! sled moves pages beyond about 128 KiB into files that it never syncs; small values avoid this. The
-//! checksum covers table, key and value, so a damaged or misplaced chunk is detected.
+//! sled moves pages beyond about 128 KiB into files that it never syncs; small values avoid this.
+//! The checksum covers table, key and value, so a damaged or misplaced chunk is detected.
 //!
 //! A chunk's key is the record's key followed by the chunk's number (`u16`, big endian); its value
 //! is the checksum (`u32`), the record's number of chunks (`u16`), both big endian, and the bytes.

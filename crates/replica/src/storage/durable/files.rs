@@ -22,8 +22,8 @@ pub(crate) fn sync_log_file(file: &File) -> io::Result<()> {
     file.sync_data()
 }
 
-/// The exclusive lock on a data directory. Everything that writes to the directory keeps a clone, so the lock lasts until the last writer
-/// has finished.
+/// The exclusive lock on a data directory. Everything that writes to the directory keeps a clone,
+/// so the lock lasts until the last writer has finished.
 #[derive(Clone, Default)]
 pub(crate) struct Hold {
     // Declared first, so that the lock is released before `released` returns.
@@ -50,7 +50,8 @@ impl Hold {
     }
 }
 
-/// Takes a shared lock on a file or a directory, so that no replica can start on it meanwhile. Blocks.
+/// Takes a shared lock on a file or a directory, so that no replica can start on it meanwhile.
+/// Blocks.
 ///
 /// # Errors
 /// [`StoreError::InUse`] if there is one.
@@ -116,7 +117,8 @@ pub(crate) fn remove(path: &Path) -> Result<(), StoreError> {
     }
 }
 
-/// Copies a file or a directory, without permissions: the source may be read-only. A missing one stays missing.
+/// Copies a file or a directory, without permissions: the source may be read-only. A missing one
+/// stays missing.
 pub(crate) fn copy(from: &Path, to: &Path) -> Result<(), StoreError> {
     let what = format!("copy {} to {}", from.display(), to.display());
     try_copy(from, to).map_err(StoreError::io(what))

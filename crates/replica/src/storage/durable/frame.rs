@@ -1,7 +1,7 @@
 //! A *frame* is the checksummed unit in which the log and checkpoints are written.
 //!
-//! It consists of a length (`u32`), a CRC-32C of length and body (`u32`), both big endian, and the body. A run of zeros is not a valid
-//! frame, so preallocated space is never mistaken for data.
+//! It consists of a length (`u32`), a CRC-32C of length and body (`u32`), both big endian, and the
+//! body. A run of zeros is not a valid frame, so preallocated space is never mistaken for data.
 
 use std::io::{self, Read};
 

@@ -1,7 +1,7 @@
 //! A small value in a file that is overwritten in place, with one sync.
 //!
-//! The file has two numbered slots of one block, each with a checksum, which are written in turn. After an
-//! incomplete write, the other slot has the previous value.
+//! The file has two numbered slots of one block, each with a checksum, which are written in turn.
+//! After an incomplete write, the other slot has the previous value.
 
 use std::fs::File;
 use std::io;

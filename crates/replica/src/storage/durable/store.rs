@@ -1,8 +1,9 @@
 //! Opens and closes sled, the embedded database that holds a copy of the replicated state.
 //!
-//! sled overwrites old pages before their new copies are on the disk, so a power cut can leave anything in its file. A store therefore gets
-//! a *mark*, an empty file in its directory, once it is closed and synced. Opening it removes the mark. Nothing may depend on a store
-//! without the mark.
+//! sled overwrites old pages before their new copies are on the disk, so a power cut can leave
+//! anything in its file. A store therefore gets a *mark*, an empty file in its directory, once it
+//! is closed and synced. Opening it removes the mark. Nothing may depend on a store without the
+//! mark.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -79,8 +80,8 @@ impl Store {
         Ok(store)
     }
 
-    /// Sets whether the store's content is consistent, so that it gets its mark when it is closed. A newly opened store does not count as
-    /// sound.
+    /// Sets whether the store's content is consistent, so that it gets its mark when it is closed.
+    /// A newly opened store does not count as sound.
     pub(crate) fn set_sound(&self, is_sound: bool) {
         self.0.closing.is_sound.store(is_sound, Ordering::Relaxed);
     }
@@ -117,7 +118,8 @@ impl Store {
         Ok(true)
     }
 
-    /// The table with the store's own metadata, such as its format and the pointer to the current table of the state.
+    /// The table with the store's own metadata, such as its format and the pointer to the current
+    /// table of the state.
     pub(crate) fn meta(&self) -> Result<Table, StoreError> {
         self.table(META)
     }
@@ -161,7 +163,8 @@ impl Store {
 impl Drop for StoreInner {
     fn drop(&mut self) {
         if thread::panicking() {
-            // Closing would run the code that has panicked again, and a second panic ends the process.
+            // Closing would run the code that has panicked again, and a second panic ends the
+            // process.
             std::mem::forget(self.db.clone());
         }
         if thread::panicking() || self.db.flush().is_err() {
@@ -191,8 +194,8 @@ fn sync_all(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
 }
 
-/// Opens sled. Tries once more without sled's own snapshot files: they only shorten recovery, and sled fails if one is
-/// incomplete.
+/// Opens sled. Tries once more without sled's own snapshot files: they only shorten recovery, and
+/// sled fails if one is incomplete.
 fn open_sled(path: &Path, cache: u64) -> Result<sled::Db, StoreError> {
     let config = sled::Config::new()
         .path(path)

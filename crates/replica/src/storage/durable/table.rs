@@ -1,7 +1,7 @@
 //! Tables: ordered maps of records with atomic changes and checked reads.
 //!
-//! A table is one sled tree. Each record is stored as one or more checksummed chunks (see `chunk`), so damage is reported as an error when
-//! the record is read.
+//! A table is one sled tree. Each record is stored as one or more checksummed chunks (see `chunk`),
+//! so damage is reported as an error when the record is read.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -18,8 +18,8 @@ pub(crate) type TableChange = (Vec<u8>, Option<Vec<u8>>);
 pub(crate) struct Table {
     tree: sled::Tree,
     name: Arc<str>,
-    /// The part of the name that checksums cover. All numbered copies of a table share it, so that equal records
-    /// have equal digests on all replicas.
+    /// The part of the name that checksums cover. All numbered copies of a table share it, so that
+    /// equal records have equal digests on all replicas.
     label: Arc<str>,
     // Keeps the store open; dropped after the tree.
     _store: Store,
@@ -201,8 +201,8 @@ impl Records<'_> {
         if number != 0 {
             return Err(damaged(self.table));
         }
-        // sled evicts pages only after about 16,000 accesses, and a scan counts as one access for each page. Without
-        // this lookup, a scan leaves hundreds of MiB in a cache of any capacity.
+        // sled evicts pages only after about 16,000 accesses, and a scan counts as one access for
+        // each page. Without this lookup, a scan leaves hundreds of MiB in a cache of any capacity.
         drop(self.table.tree.get(&chunk_key));
 
         let mut value = Vec::new();

@@ -1,7 +1,8 @@
-//! The part of the log that is in memory: the lengths of all entries, and the newest entries themselves.
+//! The part of the log that is in memory: the lengths of all entries, and the newest entries
+//! themselves.
 //!
-//! Raft reads each entry again to send it to each follower, and to apply it. The cache serves these reads without the disk. Entries that
-//! are not on the disk yet are never evicted.
+//! Raft reads each entry again to send it to each follower, and to apply it. The cache serves these
+//! reads without the disk. Entries that are not on the disk yet are never evicted.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
@@ -100,8 +101,8 @@ impl LogCache {
         }
     }
 
-    /// Entries from `start` on and before `end`: at least one, and then as many as have at most `bytes_max` together.
-    /// `None` if the first one is not in memory.
+    /// Entries from `start` on and before `end`: at least one, and then as many as have at most
+    /// `bytes_max` together. `None` if the first one is not in memory.
     pub(crate) fn read(&self, start: u64, end: u64, bytes_max: usize) -> Option<Vec<Entry>> {
         let cache = lock(&self.0);
         let first = cache.next - cache.newest.len() as u64;
@@ -122,7 +123,8 @@ impl LogCache {
         (!read.is_empty()).then_some(read)
     }
 
-    /// Returns the last entry to purge from a log with more than `max` bytes, so that half of `max` is left.
+    /// Returns the last entry to purge from a log with more than `max` bytes, so that half of `max`
+    /// is left.
     pub(crate) fn excess(&self, max: u64) -> Option<u64> {
         let cache = lock(&self.0);
         if cache.bytes <= max {

@@ -1,13 +1,16 @@
 //! The guard record: a separate file that states what the log must at least contain.
 //!
-//! A log that lost its newest entries looks like a shorter log, and a replica that votes with it may lose acknowledged writes. So this file
-//! contains *claims*: the vote and the last entry that are durable. A log with less is damaged.
+//! A log that lost its newest entries looks like a shorter log, and a replica that votes with it
+//! may lose acknowledged writes. So this file contains *claims*: the vote and the last entry that
+//! are durable. A log with less is damaged.
 //!
-//! *Order of writes.* The guard never claims data that is not durable: a claim grows only after the sync that covers it, and is reduced
-//! durably before entries are removed. So a crash at any point is safe.
+//! *Order of writes.* The guard never claims data that is not durable: a claim grows only after the
+//! sync that covers it, and is reduced durably before entries are removed. So a crash at any point
+//! is safe.
 //!
-//! *Cost.* Only truncations wait for the file. Other claims are written every 100 ms, so that a commit and a vote need one sync instead of
-//! two. If a disk loses the last 100 ms in spite of a successful sync, the guard does not detect it.
+//! *Cost.* Only truncations wait for the file. Other claims are written every 100 ms, so that a
+//! commit and a vote need one sync instead of two. If a disk loses the last 100 ms in spite of a
+//! successful sync, the guard does not detect it.
 
 use std::io;
 use std::path::Path;
@@ -38,7 +41,8 @@ pub(crate) struct GuardClaims {
     pub(crate) last: Option<StoredLogId>,
     /// The last purged entry.
     pub(crate) purged: Option<StoredLogId>,
-    /// Entries up to this index are committed, so a start may apply them. Not a claim: the log may end before it.
+    /// Entries up to this index are committed, so a start may apply them. Not a claim: the log may
+    /// end before it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) committed: Option<u64>,
 }
@@ -65,7 +69,8 @@ struct Shared {
 }
 
 impl Guard {
-    /// Opens the file at `path`, and starts the thread that writes `claims` and their later changes to it.
+    /// Opens the file at `path`, and starts the thread that writes `claims` and their later changes
+    /// to it.
     pub(crate) fn open(path: &Path, claims: GuardClaims, hold: Hold) -> Result<Self, StoreError> {
         let shared = Arc::new(Shared {
             claims: Mutex::new(claims),
@@ -122,7 +127,8 @@ impl Shared {
         }
         *written = None;
         file.write(&claims).inspect_err(|error| {
-            // A copy-on-write file system needs space even to overwrite. The next write tries again.
+            // A copy-on-write file system needs space even to overwrite. The next write tries
+            // again.
             if !is_full(error) {
                 tracing::error!(%error, "cannot write the guard record");
                 self.has_failed.store(true, Ordering::Release);

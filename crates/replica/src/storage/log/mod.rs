@@ -1,10 +1,11 @@
 //! The Raft log and the vote, as openraft's `RaftLogStorage`.
 //!
-//! Entries are stored in append-only `segments`, and the vote and the last purged entry in the file `head`. One thread, the `writer`, makes
-//! all changes, and `scan` checks the log at startup.
+//! Entries are stored in append-only `segments`, and the vote and the last purged entry in the file
+//! `head`. One thread, the `writer`, makes all changes, and `scan` checks the log at startup.
 //!
-//! Acknowledged data is on the disk: an append reports its success after the sync; a vote and a truncation return after it. The [guard] is
-//! updated afterwards. Entries can be read from the `cache`, and so sent to followers, while they are being written.
+//! Acknowledged data is on the disk: an append reports its success after the sync; a vote and a
+//! truncation return after it. The [guard] is updated afterwards. Entries can be read from the
+//! `cache`, and so sent to followers, while they are being written.
 
 pub(crate) mod cache;
 pub(crate) mod guard;
@@ -65,10 +66,12 @@ pub(crate) struct LogReader {
 }
 
 impl LogStore {
-    /// Reads the log in `dir`, checks it against the guard record at `guard`, and removes what a crash has left. Blocks.
+    /// Reads the log in `dir`, checks it against the guard record at `guard`, and removes what a
+    /// crash has left. Blocks.
     ///
     /// # Errors
-    /// [`StoreError::Damaged`] names the first record that is damaged or missing. Nothing is changed then.
+    /// [`StoreError::Damaged`] names the first record that is damaged or missing. Nothing is
+    /// changed then.
     pub(crate) fn open(dir: &Path, guard: &Path, hold: Hold) -> Result<Self, StoreError> {
         let guarded = GuardClaims::read(guard)?;
         let cache = LogCache::default();
@@ -126,7 +129,8 @@ impl LogStore {
         *lock(&self.reader.head)
     }
 
-    /// From now on, a purge waits until the checkpoint covers its entries. Otherwise, a crash would lose them.
+    /// From now on, a purge waits until the checkpoint covers its entries. Otherwise, a crash would
+    /// lose them.
     pub(crate) fn follow(&mut self, checkpoint: watch::Receiver<Option<u64>>) {
         self.checkpoint = Some(checkpoint);
     }
@@ -149,7 +153,8 @@ impl LogReader {
         *committed = id.max(*committed);
     }
 
-    /// Whether the entry `id` conflicts with this replica's committed entries, that is, whether no log can contain both.
+    /// Whether the entry `id` conflicts with this replica's committed entries, that is, whether no
+    /// log can contain both.
     pub(crate) fn rules_out(&self, id: LogId) -> bool {
         let Some(committed) = self.committed() else {
             return false;
@@ -180,7 +185,8 @@ impl LogReader {
         stored.is_some_and(|stored| Vote::from(stored).leader_id > vote.leader_id)
     }
 
-    /// The first entries from `start` on and before `end`, of at most `bytes_max` unless it is only one.
+    /// The first entries from `start` on and before `end`, of at most `bytes_max` unless it is only
+    /// one.
     pub(crate) fn read(
         &self,
         start: u64,
@@ -245,8 +251,8 @@ impl RaftLogReader<TypeConfig> for LogReader {
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         let mut entries = self.read(start, end, READ_BYTES_MAX)?;
 
-        // A purge has removed entries that a replication stream still wanted. Return nothing, or the stream would send later entries in
-        // their place.
+        // A purge has removed entries that a replication stream still wanted. Return nothing, or
+        // the stream would send later entries in their place.
         if has_gap(start.checked_sub(1), &entries) {
             entries.clear();
         }
@@ -309,7 +315,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
-        // `DiskTrust` refuses the messages that lead here. Stopping is better than losing an acknowledged write.
+        // `DiskTrust` refuses the messages that lead here. Stopping is better than losing an
+        // acknowledged write.
         let committed = lock(&self.reader.committed).map(|id| id.index);
         let kept = last.map(|id| id.index);
         let removes_entries = kept < self.reader.last().map(|id| id.index);
@@ -329,7 +336,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         Ok(())
     }
 
-    /// Purges without waiting for the disk, because Raft would send no heartbeats meanwhile. If the purge fails, all later changes fail.
+    /// Purges without waiting for the disk, because Raft would send no heartbeats meanwhile. If the
+    /// purge fails, all later changes fail.
     async fn purge(&mut self, up_to: LogId) -> io::Result<()> {
         if let Some(checkpoint) = &mut self.checkpoint {
             let has = checkpoint.wait_for(|index| *index >= Some(up_to.index));

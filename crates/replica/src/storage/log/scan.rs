@@ -1,7 +1,8 @@
 //! Creates the directory of a log, and reads and checks a whole log at startup.
 //!
-//! The directory has the segments with the entries, and the file `head` with the vote and the last purged entry. The check compares them
-//! with the claims of the guard record, to detect that synced data was lost.
+//! The directory has the segments with the entries, and the file `head` with the vote and the last
+//! purged entry. The check compares them with the claims of the guard record, to detect that synced
+//! data was lost.
 
 use std::path::Path;
 
@@ -109,7 +110,8 @@ pub(crate) fn scan(
     })
 }
 
-/// Checks that the log has at least the vote, the purge and the last entry that the guard record claims.
+/// Checks that the log has at least the vote, the purge and the last entry that the guard record
+/// claims.
 fn check_guard(
     guarded: &GuardClaims,
     head: &Head,

@@ -1,8 +1,9 @@
 //! The files with the entries of the log.
 //!
-//! A segment is named after the index of its first entry. Each entry is a [frame]: term, leader and index (`u64`, big
-//! endian), and the payload. Entries are added to the newest segment only; the others are complete and synced. So a power
-//! cut can only leave an incomplete end, which [`Segments::repair`] removes.
+//! A segment is named after the index of its first entry. Each entry is a [frame]: term, leader and
+//! index (`u64`, big endian), and the payload. Entries are added to the newest segment only; the
+//! others are complete and synced. So a power cut can only leave an incomplete end, which
+//! [`Segments::repair`] removes.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -20,11 +21,12 @@ use crate::raft::stored::{StoredLogId, entry, payload_bytes};
 use crate::storage::durable::{Damage, StoreError, frame, sync_log_file};
 use crate::storage::probe::is_full;
 
-/// A segment of this length gets no more entries. This bounds the cost of a purge, which copies at most one segment.
+/// A segment of this length gets no more entries. This bounds the cost of a purge, which copies at
+/// most one segment.
 const SEGMENT_BYTES: u64 = 4 * 1024 * 1024;
 
-/// A segment is preallocated with zeros in steps of this size. Syncing blocks that the file already has is faster, because it needs no
-/// commit of the file system's journal.
+/// A segment is preallocated with zeros in steps of this size. Syncing blocks that the file already
+/// has is faster, because it needs no commit of the file system's journal.
 const GROWTH_BYTES: u64 = 256 * 1024;
 
 /// The segments of one log. Clones share them; only one may write.
@@ -71,8 +73,8 @@ impl Segment {
 }
 
 impl Segments {
-    /// Reads the segments in `dir` without changing them, and passes their intact entries to `found` in order. Segments
-    /// that were purged up to `purged` are left out. Blocks.
+    /// Reads the segments in `dir` without changing them, and passes their intact entries to
+    /// `found` in order. Segments that were purged up to `purged` are left out. Blocks.
     pub(super) fn scan(
         dir: &Path,
         purged: Option<u64>,
@@ -94,8 +96,8 @@ impl Segments {
                 len: 0,
             };
 
-            // A segment that ends before the first unpurged entry was left by an interrupted purge. It is not read, and `repair` removes
-            // it.
+            // A segment that ends before the first unpurged entry was left by an interrupted purge.
+            // It is not read, and `repair` removes it.
             let is_replaced = firsts
                 .get(n + 1)
                 .is_some_and(|next| Some(next - 1) <= purged);
@@ -114,7 +116,8 @@ impl Segments {
         Ok(this)
     }
 
-    /// Removes what a crash has left: an incomplete end, empty segments, and the rest of a purge up to `purged`.
+    /// Removes what a crash has left: an incomplete end, empty segments, and the rest of a purge up
+    /// to `purged`.
     pub(super) fn repair(&self, purged: Option<u64>) -> io::Result<()> {
         let empty: Vec<_> = lock(&self.list)
             .extract_if(.., |s| s.ends.is_empty())
@@ -124,13 +127,14 @@ impl Segments {
         }
         self.sync_dir()?;
 
-        // Frames after the incomplete one may be intact. They must not reappear behind later entries.
+        // Frames after the incomplete one may be intact. They must not reappear behind later
+        // entries.
         self.truncate(u64::MAX)?;
         purged.map_or(Ok(()), |index| self.purge(index))
     }
 
-    /// Entries of one segment from `start` on and before `end`: at least one if there is any, and then as many as have
-    /// at most `bytes_max` together.
+    /// Entries of one segment from `start` on and before `end`: at least one if there is any, and
+    /// then as many as have at most `bytes_max` together.
     pub(super) fn read(
         &self,
         start: u64,
@@ -199,7 +203,8 @@ impl Segments {
         Ok(())
     }
 
-    /// The file, the offset and the file's length for the entry at `index`, if the newest segment takes it.
+    /// The file, the offset and the file's length for the entry at `index`, if the newest segment
+    /// takes it.
     fn open_end(&self, index: u64) -> Option<(Arc<File>, u64, u64)> {
         let list = lock(&self.list);
         let last = list.last().filter(|last| last.next() == index)?;
@@ -237,8 +242,8 @@ impl Segments {
         })
     }
 
-    /// Removes every byte of the entries up to `index`: they may contain deleted secrets. The caller has stored `index`
-    /// durably, so that a start completes the work.
+    /// Removes every byte of the entries up to `index`: they may contain deleted secrets. The
+    /// caller has stored `index` durably, so that a start completes the work.
     pub(super) fn purge(&self, index: u64) -> io::Result<()> {
         let first = index + 1;
 
@@ -287,8 +292,9 @@ impl Segments {
     }
 }
 
-/// Keeps at least [`GROWTH_BYTES`] of zeros behind the offset `end` in a file of length `len`, and returns the new length.
-/// When the disk fills up, these zeros are what the log has left for elections and for the results of running mints.
+/// Keeps at least [`GROWTH_BYTES`] of zeros behind the offset `end` in a file of length `len`, and
+/// returns the new length. When the disk fills up, these zeros are what the log has left for
+/// elections and for the results of running mints.
 fn reserve(file: &File, len: u64, end: u64) -> io::Result<u64> {
     if len >= end + GROWTH_BYTES {
         return Ok(len);
@@ -319,9 +325,11 @@ fn firsts(dir: &Path) -> io::Result<Vec<u64>> {
     Ok(firsts)
 }
 
-/// Every entry in `dir` with a valid checksum, by index, including those after a damaged part. Blocks.
+/// Every entry in `dir` with a valid checksum, by index, including those after a damaged part.
+/// Blocks.
 pub(crate) fn intact_entries(dir: &Path) -> Result<BTreeMap<u64, Entry>, StoreError> {
-    /// The offset of the entry's index in a frame: after the length, the checksum, the term and the leader.
+    /// The offset of the entry's index in a frame: after the length, the checksum, the term and the
+    /// leader.
     const INDEX_AT: usize = 24;
     let mut entries = BTreeMap::new();
     for first in firsts(dir).unwrap_or_default() {
@@ -330,8 +338,8 @@ pub(crate) fn intact_entries(dir: &Path) -> Result<BTreeMap<u64, Entry>, StoreEr
         while let Some(index) = rest.get(INDEX_AT..).and_then(<[u8]>::first_chunk) {
             let (index, mut after) = (u64::from_be_bytes(*index), rest);
 
-            // After damage, the next frame is searched byte by byte. Check the index first, because a checksum at every offset would take
-            // minutes.
+            // After damage, the next frame is searched byte by byte. Check the index first, because
+            // a checksum at every offset would take minutes.
             let is_plausible = index >= next && index - first < bytes.len() as u64;
             let body = is_plausible.then(|| frame::read(&mut after).ok().flatten());
             match body.flatten().map(|body| parse(index, body)) {

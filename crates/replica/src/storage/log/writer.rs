@@ -91,8 +91,8 @@ impl Writer {
     }
 
     async fn run(mut self, mut queue: Jobs) {
-        // After a failed sync, the kernel may have dropped the pages that it could not write, and the next
-        // sync does not report that. So after one failure, all jobs fail.
+        // After a failed sync, the kernel may have dropped the pages that it could not write, and
+        // the next sync does not report that. So after one failure, all jobs fail.
         let mut result: Result<(), String> = Ok(());
         while let Some(first) = queue.recv().await {
             evermint_runtime::disk_latency().await;
@@ -122,7 +122,8 @@ impl Writer {
         }
     }
 
-    /// Retries a job for as long as the disk is full. Raft stops for good after an error, and reads would stop with it.
+    /// Retries a job for as long as the disk is full. Raft stops for good after an error, and reads
+    /// would stop with it.
     ///
     /// Unlike a repeated sync, this is safe: each attempt writes all of the job's bytes again.
     async fn write_when_there_is_room(&mut self, job: &Job, queue: &Jobs) -> io::Result<()> {

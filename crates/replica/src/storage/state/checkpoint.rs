@@ -1,7 +1,8 @@
 //! The checkpoint: the whole state at one log entry, in a file that is replaced as a whole.
 //!
-//! The log is purged only up to the checkpoint, so both together always have the state. The file consists of
-//! [frames](frame): a [`Header`], one for the key and one for the value of each record, and an empty one.
+//! The log is purged only up to the checkpoint, so both together always have the state. The file
+//! consists of [frames](frame): a [`Header`], one for the key and one for the value of each record,
+//! and an empty one.
 
 use std::fs::{self, File};
 use std::io::{self, BufReader, Write as _};
@@ -21,7 +22,8 @@ use crate::raft::stored::{Members, StoredLogId};
 use crate::raft::{LogId, SnapshotMeta};
 use crate::storage::durable::{Damage, Hold, StoreError, frame, remove, sync_dir};
 
-/// A checkpoint is synced in parts of this length, so that syncs of the log do not wait for all of it.
+/// A checkpoint is synced in parts of this length, so that syncs of the log do not wait for all of
+/// it.
 const PART_BYTES: usize = 4 * 1024 * 1024;
 
 /// The checkpoint of one data directory. Clones share it.

@@ -1,8 +1,10 @@
 //! Maps the records of the state to the rows of its table in sled.
 //!
-//! Most commands add an audit record and an *answer* (their stored outcome), and remove an old one of each. sled's CPU time depends on the
-//! number of changed rows, so consecutive audit records share a row, and so do consecutive answers. Records from before
-//! [`Meta::grouped_since`](evermint_core::state::Meta::grouped_since) keep their own rows until they are removed.
+//! Most commands add an audit record and an *answer* (their stored outcome), and remove an old one
+//! of each. sled's CPU time depends on the number of changed rows, so consecutive audit records
+//! share a row, and so do consecutive answers. Records from before
+//! [`Meta::grouped_since`](evermint_core::state::Meta::grouped_since) keep their own rows until
+//! they are removed.
 //!
 //! The rows depend only on the state, so replicas with equal states have equal digests.
 
@@ -16,13 +18,14 @@ use serde_bytes::ByteBuf;
 
 use crate::storage::durable::TableChange;
 
-/// First byte of the key of a row with one record. Groups sort after these rows, so that the feature level is read first.
+/// First byte of the key of a row with one record. Groups sort after these rows, so that the
+/// feature level is read first.
 pub(crate) const SINGLE: u8 = b'r';
 const AUDIT: u8 = b's';
 const ANSWERS: u8 = b't';
 
-/// The number of consecutive audit numbers or positions in one group. That many audit records fill about one chunk. This is part of the
-/// stored format.
+/// The number of consecutive audit numbers or positions in one group. That many audit records fill
+/// about one chunk. This is part of the stored format.
 const GROUP_LEN: u64 = 16;
 
 /// Identifies a row. A group is named by its first audit number or position.
@@ -80,7 +83,8 @@ impl TableRow {
     }
 }
 
-/// The changes that turn the rows of `old` into those of `new`. `keys` has to contain each record that differs.
+/// The changes that turn the rows of `old` into those of `new`. `keys` has to contain each record
+/// that differs.
 pub(crate) fn changes<'a>(
     old: &State,
     new: &'a State,
@@ -148,7 +152,8 @@ mod tests {
             mirror
         }
 
-        /// Applies `command` once for each request, checks the table, and returns the number of changed rows.
+        /// Applies `command` once for each request, checks the table, and returns the number of
+        /// changed rows.
         fn apply(&mut self, requests: impl IntoIterator<Item = u128>, command: &Command) -> usize {
             let propose = |n| Proposal {
                 request: RequestId(n),

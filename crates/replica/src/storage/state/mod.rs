@@ -1,4 +1,5 @@
-//! The replicated state on the disk: its records in sled, and the checkpoint from which they can be rebuilt.
+//! The replicated state on the disk: its records in sled, and the checkpoint from which they can be
+//! rebuilt.
 
 pub(crate) mod checkpoint;
 mod layout;

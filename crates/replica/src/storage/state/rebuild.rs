@@ -1,7 +1,8 @@
 //! Opens the state store, or rebuilds it from the checkpoint.
 //!
-//! The sled database is not opened after a crash, because a power cut can leave a file on which sled hangs, aborts the
-//! process, or fails only later. It is tried after a crash only as a last resort, if the checkpoint is damaged.
+//! The sled database is not opened after a crash, because a power cut can leave a file on which
+//! sled hangs, aborts the process, or fails only later. It is tried after a crash only as a last
+//! resort, if the checkpoint is damaged.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
@@ -24,8 +25,9 @@ pub(crate) struct StorePlace<'a> {
 }
 
 impl StorePlace<'_> {
-    /// Returns the state from which the log with `head` continues: that of the store if it was closed cleanly, and otherwise that
-    /// of the checkpoint. Rewrites a damaged checkpoint from the store. Blocks.
+    /// Returns the state from which the log with `head` continues: that of the store if it was
+    /// closed cleanly, and otherwise that of the checkpoint. Rewrites a damaged checkpoint from the
+    /// store. Blocks.
     ///
     /// # Errors
     /// The [`Damage`] of the checkpoint, if the store cannot replace it.

@@ -1,10 +1,12 @@
-//! Copies the changed records of the state into the *store*, the sled database, on a background thread.
+//! Copies the changed records of the state into the *store*, the sled database, on a background
+//! thread.
 //!
-//! Nothing waits for these writes: after a crash, the log is applied again from the checkpoint. So the changes of many entries are written
-//! together, each record once. After each write, the digest of the store is published, so that replicas can compare their states.
+//! Nothing waits for these writes: after a crash, the log is applied again from the checkpoint. So
+//! the changes of many entries are written together, each record once. After each write, the digest
+//! of the store is published, so that replicas can compare their states.
 //!
-//! A failure of the store does not stop the replica either. The store is deleted, which leaves the space on a full disk to the log, and it
-//! is written again from memory when there is room.
+//! A failure of the store does not stop the replica either. The store is deleted, which leaves the
+//! space on a full disk to the log, and it is written again from memory when there is room.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
@@ -31,16 +33,17 @@ use crate::storage::view::Views;
 /// Minimum time between a failure of the store and the attempt to write it again.
 const REBUILD_DELAY: Duration = Duration::from_secs(5);
 
-/// Minimum time between two writes. A record that changes several times in this time is written once. The store is also
-/// synced at this interval, so that its dirty pages do not pile up in front of a sync of the log.
+/// Minimum time between two writes. A record that changes several times in this time is written
+/// once. The store is also synced at this interval, so that its dirty pages do not pile up in front
+/// of a sync of the log.
 const WRITE_EVERY: Duration = Duration::from_secs(1);
 
-/// Interval at which the writer checks whether a pending write has to start early. A thread that waited for changes instead would be woken
-/// for each entry.
+/// Interval at which the writer checks whether a pending write has to start early. A thread that
+/// waited for changes instead would be woken for each entry.
 const NAP: Duration = Duration::from_millis(20);
 
-/// The records are also written when the index of the newest entry is a multiple of this: replicas can compare only
-/// digests of the same state.
+/// The records are also written when the index of the newest entry is a multiple of this: replicas
+/// can compare only digests of the same state.
 const DIGEST_EVERY: u64 = 64;
 
 /// The newest state, and the records that changed since the last write.
@@ -50,14 +53,15 @@ pub(crate) struct RecordChanges {
     pub(crate) meta: SnapshotMeta,
 }
 
-/// The changes of one write, until the writer takes them. Newer changes are added, so the states between two writes do not
-/// stay in memory while the writer is behind.
+/// The changes of one write, until the writer takes them. Newer changes are added, so the states
+/// between two writes do not stay in memory while the writer is behind.
 type PendingWrite = Arc<Mutex<Option<RecordChanges>>>;
 
 /// Interval at which an idle writer checks for a [`Rewrite`].
 const IDLE_POLL: Duration = Duration::from_millis(250);
 
-/// A request to rebuild the store in new files, which erases deleted secrets, once the writer has the entry at `index`.
+/// A request to rebuild the store in new files, which erases deleted secrets, once the writer has
+/// the entry at `index`.
 pub(crate) struct Rewrite {
     pub(crate) index: u64,
     pub(crate) done: oneshot::Sender<()>,
@@ -74,7 +78,8 @@ pub(crate) struct StoreHome {
     pub(crate) hold: Hold,
 }
 
-/// The handle of the thread that writes the store. The thread exits when this is dropped, after all changes are written.
+/// The handle of the thread that writes the store. The thread exits when this is dropped, after all
+/// changes are written.
 pub(crate) struct Recorder {
     queue: mpsc::UnboundedSender<PendingWrite>,
     /// The last write in the queue, while newer changes may still be added to it.
@@ -111,7 +116,8 @@ impl Recorder {
         Ok(Self { queue, open: None })
     }
 
-    /// Queues changes for the writer, and merges them into the last queued write if that is still open.
+    /// Queues changes for the writer, and merges them into the last queued write if that is still
+    /// open.
     pub(crate) fn write(&mut self, changes: RecordChanges) {
         let pending = self.open.take().unwrap_or_default();
         if !changes.are_compared() {
@@ -150,7 +156,8 @@ impl Writer {
         self.publish_digest();
         let mut next_write = Instant::now();
         loop {
-            // sled keeps removed records in its free space, so only new files are free of deleted secrets.
+            // sled keeps removed records in its free space, so only new files are free of deleted
+            // secrets.
             let index = self.meta.last_log_id.map(|id| id.index);
             let rewrite = lock(&rewrites).take_if(|rewrite| Some(rewrite.index) <= index);
             if rewrite.is_some() {
@@ -238,8 +245,8 @@ impl Writer {
             return Ok(());
         };
 
-        // The store counts as unsound during the write. After an error, it is dropped without the mark of a clean close, so it is never
-        // trusted again.
+        // The store counts as unsound during the write. After an error, it is dropped without the
+        // mark of a clean close, so it is never trusted again.
         let Some(mut stored) = self.stored.take() else {
             return Ok(());
         };

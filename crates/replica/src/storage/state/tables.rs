@@ -1,8 +1,9 @@
 //! Reads and writes the records of the state in sled.
 //!
-//! All records are in one table. Writing the whole state creates a new table with the next number, and a pointer is switched
-//! to that table once it is complete. The table has a summary with the position in the log, the membership and a [`Digest`] of all records,
-//! so that missing and outdated ones are noticed when the table is read.
+//! All records are in one table. Writing the whole state creates a new table with the next number,
+//! and a pointer is switched to that table once it is complete. The table has a summary with the
+//! position in the log, the membership and a [`Digest`] of all records, so that missing and
+//! outdated ones are noticed when the table is read.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -18,10 +19,12 @@ use crate::raft::stored::{Members, StoredLogId};
 use crate::raft::{LogId, SnapshotMeta};
 use crate::storage::durable::{Damage, Digest, Store, StoreError, Table, TableChange};
 
-/// Maximum number of rows in one batch. sled copies a page for each row, and frees no copy before the batch ends.
+/// Maximum number of rows in one batch. sled copies a page for each row, and frees no copy before
+/// the batch ends.
 const BATCH_ROWS: usize = 256;
 
-/// A long write is synced after this many bytes, so that syncs of the log do not wait for all of it.
+/// A long write is synced after this many bytes, so that syncs of the log do not wait for all of
+/// it.
 const SYNC_BYTES: usize = 2 * 1024 * 1024;
 
 const TABLE_NUMBER: &[u8] = b"machine";
@@ -43,7 +46,8 @@ pub(crate) struct StoredState {
 pub(crate) enum FirstState {
     /// The store has it.
     Stored(StoredState),
-    /// Only the checkpoint has it. Writing it into the store takes several times as long as reading it.
+    /// Only the checkpoint has it. Writing it into the store takes several times as long as reading
+    /// it.
     Unwritten {
         meta: SnapshotMeta,
         state: Arc<State>,
@@ -173,7 +177,8 @@ fn encode_summary(meta: &SnapshotMeta, digest: Digest) -> Vec<u8> {
     })
 }
 
-/// Writes rows, and then their summary. After an interruption, the table does not match its summary.
+/// Writes rows, and then their summary. After an interruption, the table does not match its
+/// summary.
 pub(super) fn write_rows(
     store: &Store,
     table: &Table,

@@ -1,5 +1,6 @@
-//! Builds a new revocation from a credential: it chooses the tokens to revoke, and copies the secrets that the requests to the issuer
-//! will need after the credential is gone. The [parent module](super) explains the terms, and decides when to store the result.
+//! Builds a new revocation from a credential: it chooses the tokens to revoke, and copies the
+//! secrets that the requests to the issuer will need after the credential is gone. The
+//! [parent module](super) explains the terms, and decides when to store the result.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,10 +17,11 @@ use crate::time::UnixMs;
 use crate::version::Feature;
 
 impl Tx<'_> {
-    /// Builds the revocations for the tokens of all credentials that are derived from `parent`, whose grant is being revoked. Not
-    /// every issuer revokes them together with the grant.
+    /// Builds the revocations for the tokens of all credentials that are derived from `parent`,
+    /// whose grant is being revoked. Not every issuer revokes them together with the grant.
     pub(crate) fn family_revocations(&self, parent: &CredentialId) -> Vec<Revocation> {
-        // Revoking a derived token may revoke the whole grant (RFC 7009 §2.1), so send none while another credential depends on it.
+        // Revoking a derived token may revoke the whole grant (RFC 7009 §2.1), so send none while
+        // another credential depends on it.
         let grant = self
             .state
             .credentials
@@ -29,7 +31,8 @@ impl Tx<'_> {
             return Vec::new();
         }
 
-        // The grant ends anyway, so derived tokens may use the parent's endpoint, unless that takes only refresh tokens.
+        // The grant ends anyway, so derived tokens may use the parent's endpoint, unless that takes
+        // only refresh tokens.
         let refresh = self
             .state
             .credentials
@@ -46,8 +49,8 @@ impl Tx<'_> {
             .collect()
     }
 
-    /// Builds the revocation of a derived credential's token; `None` without a token or an endpoint. With `parent`, the token is
-    /// sent to the parent's revocation endpoint.
+    /// Builds the revocation of a derived credential's token; `None` without a token or an
+    /// endpoint. With `parent`, the token is sent to the parent's revocation endpoint.
     pub(super) fn derived_revocation(
         &self,
         child: &Credential,
@@ -63,7 +66,8 @@ impl Tx<'_> {
         (has_token && work.has_endpoint()).then_some(revocation)
     }
 
-    /// The material with which a token is revoked: for a derived credential, that of its parent's client.
+    /// The material with which a token is revoked: for a derived credential, that of its parent's
+    /// client.
     pub(super) fn revocation_material(
         &self,
         id: &CredentialId,
@@ -82,21 +86,23 @@ impl Tx<'_> {
             .unwrap_or_default()
     }
 
-    /// Builds the revocation of a credential's grant; `None` if its issuer has no revocation endpoint.
+    /// Builds the revocation of a credential's grant; `None` if its issuer has no revocation
+    /// endpoint.
     pub(crate) fn grant_revocation(&self, credential: &Credential) -> Option<Revocation> {
         self.revocation_of(credential)
             .filter(|r| r.work().is_some_and(Work::has_endpoint))
     }
 
-    /// Builds the revocation of a credential's grant and current token, whether or not there is an endpoint, and without storing
-    /// it. `None` if the credential has no refresh.
+    /// Builds the revocation of a credential's grant and current token, whether or not there is an
+    /// endpoint, and without storing it. `None` if the credential has no refresh.
     pub(crate) fn revocation_of(&self, credential: &Credential) -> Option<Revocation> {
         let refresh = credential.refresh.as_ref()?;
         let now = self.stamp.at;
         let token = minted_value(credential).filter(|v| !v.is_expired(now));
         let token = token.and_then(|v| v.outputs.get(&credential.id.key));
 
-        // If a mint is unfinished, the revocation `awaits` its ticket, so that `revoke_late` can add the tokens that it returns.
+        // If a mint is unfinished, the revocation `awaits` its ticket, so that `revoke_late` can
+        // add the tokens that it returns.
         let (awaits, due_at) = match &credential.phase {
             Phase::Idle => (None, now),
             // A trial tests a newly supplied grant, so its result does not belong to this one.
@@ -111,8 +117,9 @@ impl Tx<'_> {
             Phase::InDoubt(doubt) => (Some(doubt.ticket.id), now),
         };
 
-        // With this feature, the result says when a valid token could not be included (`lacks_token`), and no request is sent if
-        // nothing valid is left to revoke (`needless_from`).
+        // With this feature, the result says when a valid token could not be included
+        // (`lacks_token`), and no request is sent if nothing valid is left to revoke
+        // (`needless_from`).
         let counts_values = self.state.has(Feature::RevocationOfValues);
         let is_live = credential.value.as_ref().map(|v| !v.is_expired(now));
         // Without a lasting grant, only the token can be revoked.
@@ -133,8 +140,8 @@ impl Tx<'_> {
             work.token = credential.lasting_token();
         }
 
-        // Retries can outlast the access token, so its expiry is recorded. A derived credential has nothing else to revoke after
-        // that.
+        // Retries can outlast the access token, so its expiry is recorded. A derived credential has
+        // nothing else to revoke after that.
         if work.is_lasting && token.is_some() {
             work.token_ends_at = credential.value.as_ref().and_then(|v| v.expires_at);
             work.needless_from = work
@@ -160,8 +167,8 @@ impl Tx<'_> {
         refresh: &Refresh,
         due_at: UnixMs,
     ) -> Work {
-        // A *lasting* revocation is retried for days, whereas earlier releases gave up after a few attempts. This is unrelated to a
-        // lasting grant.
+        // A *lasting* revocation is retried for days, whereas earlier releases gave up after a few
+        // attempts. This is unrelated to a lasting grant.
         let is_lasting = self.state.has(Feature::LastingRevocations);
         let mut work = Work {
             config: refresh.config.as_ref().clone(),
@@ -188,7 +195,8 @@ impl Tx<'_> {
         work
     }
 
-    /// Builds an open revocation without storing it; `None` if the credential's provider does not exist.
+    /// Builds an open revocation without storing it; `None` if the credential's provider does not
+    /// exist.
     pub(in crate::apply::refresh) fn new_revocation(
         &self,
         id: RevocationId,
@@ -212,8 +220,8 @@ impl Tx<'_> {
     }
 }
 
-/// The credential's value, if its current refresh minted it. Any other value may come from another issuer, and must not be sent to
-/// this one.
+/// The credential's value, if its current refresh minted it. Any other value may come from another
+/// issuer, and must not be sent to this one.
 pub(in crate::apply::refresh) fn minted_value(credential: &Credential) -> Option<&Value> {
     let refresh = credential.refresh.as_ref()?;
     let value = credential.value.as_ref();
@@ -222,8 +230,8 @@ pub(in crate::apply::refresh) fn minted_value(credential: &Credential) -> Option
     value.filter(|v| v.position.0 > refresh.epoch.0)
 }
 
-/// The secrets of the newest *amendment*, a change of the OAuth client that no mint has tested yet. The issuer may already expect
-/// them. Empty if they are meant for another client or endpoint.
+/// The secrets of the newest *amendment*, a change of the OAuth client that no mint has tested yet.
+/// The issuer may already expect them. Empty if they are meant for another client or endpoint.
 fn pending_material(refresh: &Refresh) -> BTreeMap<String, Sealed> {
     let amendment = refresh.pending().and_then(|pending| pending.queue.last());
     amendment

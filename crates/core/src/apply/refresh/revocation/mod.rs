@@ -1,24 +1,27 @@
-//! Applies the commands that start and run [revocations](crate::revocation): requests to an issuer to invalidate a token or a whole
-//! grant (RFC 7009).
+//! Applies the commands that start and run [revocations](crate::revocation): requests to an issuer
+//! to invalidate a token or a whole grant (RFC 7009).
 //!
-//! Deleting a credential removes its secrets from Evermint, but the issuer still accepts any copy of them. Revoking them takes
-//! those same secrets, and may need many attempts. So a revocation is a record of its own in the replicated state:
+//! Deleting a credential removes its secrets from Evermint, but the issuer still accepts any copy
+//! of them. Revoking them takes those same secrets, and may need many attempts. So a revocation is
+//! a record of its own in the replicated state:
 //! - A deletion or a rotation *opens* it, and copies the tokens and the material into its `Work`.
-//! - The replica that is responsible for the credential *claims* an attempt in the log, so that no other replica makes one, and
-//!   sends the request.
-//! - That replica *settles* the attempt by reporting the result. A success or a final failure *ends* the revocation, which then
-//!   keeps only its result. Any other failure schedules a retry.
+//! - The replica that is responsible for the credential *claims* an attempt in the log, so that no
+//!   other replica makes one, and sends the request.
+//! - That replica *settles* the attempt by reporting the result. A success or a final failure
+//!   *ends* the revocation, which then keeps only its result. Any other failure schedules a retry.
 //!
 //! Other terms in this module:
 //! - A credential's *value* is the token that it currently serves.
 //! - A derived credential is minted with the material of its *parent*.
-//! - A revocation is *held* while it must not be sent yet, for example because it could also revoke a newer login.
+//! - A revocation is *held* while it must not be sent yet, for example because it could also revoke
+//!   a newer login.
 //!
-//! This file has the commands. `build` makes a revocation from a credential, and `records` stores and ends it.
+//! This file has the commands. `build` makes a revocation from a credential, and `records` stores
+//! and ends it.
 //!
-//! Every replica must apply a log entry in the same way, also during an upgrade. So each rule that a later release added depends on
-//! a `Feature`, which the cluster enables once all replicas know it. Without the feature, the code behaves as the earlier release
-//! did.
+//! Every replica must apply a log entry in the same way, also during an upgrade. So each rule that
+//! a later release added depends on a `Feature`, which the cluster enables once all replicas know
+//! it. Without the feature, the code behaves as the earlier release did.
 
 mod build;
 mod records;
@@ -42,8 +45,8 @@ use crate::revocation::{
 use crate::version::Feature;
 
 impl Tx<'_> {
-    /// Deletes a provider, and opens revocations for its grants and for the tokens that depend on them. Refuses if the provider has
-    /// credentials, but none with a revocation endpoint.
+    /// Deletes a provider, and opens revocations for its grants and for the tokens that depend on
+    /// them. Refuses if the provider has credentials, but none with a revocation endpoint.
     pub(crate) fn revoke_provider(&mut self, command: &RevokeProvider) -> Outcome {
         let id = command.id;
         let Ok(provider) = self.provider(id) else {
@@ -62,7 +65,8 @@ impl Tx<'_> {
         }
         self.check_revocation_limit(&opened[0].id.credential, opened.len())?;
 
-        // Also revoke what was held back from earlier logins and secrets, and the tokens of derived credentials.
+        // Also revoke what was held back from earlier logins and secrets, and the tokens of derived
+        // credentials.
         for credential in self.state.credentials_of(&provider) {
             opened.extend(self.replaced_grant_revocations(credential));
             opened.extend(self.family_revocations(&credential.id));
@@ -76,8 +80,8 @@ impl Tx<'_> {
         Ok(done)
     }
 
-    /// Deletes a credential's refresh and stops serving its value. Opens revocations for its grant, for the grants that this one
-    /// replaced, and for the tokens of its derived credentials.
+    /// Deletes a credential's refresh and stops serving its value. Opens revocations for its grant,
+    /// for the grants that this one replaced, and for the tokens of its derived credentials.
     pub(crate) fn revoke_refresh(&mut self, command: &RevokeRefresh) -> Outcome {
         let id = &command.credential;
         let known = self.state.credentials.get(id);
@@ -112,8 +116,9 @@ impl Tx<'_> {
         Ok(done)
     }
 
-    /// Handles `rotate --revoke`: makes the next mint due immediately, and notes that the current value is to be revoked.
-    /// `revoke_superseded` opens that revocation once there is a new value, so that programs always have a valid token.
+    /// Handles `rotate --revoke`: makes the next mint due immediately, and notes that the current
+    /// value is to be revoked. `revoke_superseded` opens that revocation once there is a new value,
+    /// so that programs always have a valid token.
     pub(crate) fn revoke_value(&mut self, command: &RevokeValue) -> Outcome {
         let RevokeValue {
             credential: ref id,
@@ -125,7 +130,8 @@ impl Tx<'_> {
             return Err(Refusal::NotRevocable(id.key.clone()));
         }
 
-        // If all tokens come from one grant, an issuer may revoke the grant together with any of them (RFC 7009 §2.1).
+        // If all tokens come from one grant, an issuer may revoke the grant together with any of
+        // them (RFC 7009 §2.1).
         if refresh.config.strategy.has_lasting_grant() {
             return Err(Refusal::GrantAtStake(id.key.clone()));
         }
@@ -150,8 +156,9 @@ impl Tx<'_> {
         Ok(done)
     }
 
-    /// Runs when a mint has replaced the value `old`. If `revoke_value` asked for it, opens the revocation of `old`, and releases
-    /// the held revocations of earlier tokens. They become due after the operator's grace period.
+    /// Runs when a mint has replaced the value `old`. If `revoke_value` asked for it, opens the
+    /// revocation of `old`, and releases the held revocations of earlier tokens. They become due
+    /// after the operator's grace period.
     ///
     /// In any case, it drops the held revocations of tokens that have expired.
     pub(crate) fn revoke_superseded(
@@ -166,7 +173,8 @@ impl Tx<'_> {
         };
 
         let old =
-            // Only the value that the operator meant, and only if this refresh minted it, as in `minted_value`.
+            // Only the value that the operator meant, and only if this refresh minted it, as in
+            // `minted_value`.
             old.filter(|v| v.generation == pending.generation && v.position.0 > refresh.epoch.0);
         self.release_tokens(
             &credential.id,
@@ -201,8 +209,9 @@ impl Tx<'_> {
         }
     }
 
-    /// Gives the replica that owns the revocation's shard the right to make one attempt. Instead, the revocation ends if its tokens
-    /// have expired or it has run out of time, and it ends or is held if it would cut off another holder of the grant.
+    /// Gives the replica that owns the revocation's shard the right to make one attempt. Instead,
+    /// the revocation ends if its tokens have expired or it has run out of time, and it ends or is
+    /// held if it would cut off another holder of the grant.
     pub(crate) fn claim_revocation(&mut self, command: &ClaimRevocation) -> Outcome {
         let ClaimRevocation {
             revocation: ref id,
@@ -224,7 +233,8 @@ impl Tx<'_> {
 
         let now = self.stamp.at;
 
-        // Refuse a duplicate claim, and one that comes during a backoff or while an earlier claim is still valid.
+        // Refuse a duplicate claim, and one that comes during a backoff or while an earlier claim
+        // is still valid.
         if work.tries != expected_tries || now < work.next_at() {
             return Err(Refusal::RevocationNotDue);
         }
@@ -253,7 +263,8 @@ impl Tx<'_> {
         Ok(Done::Granted { attempt })
     }
 
-    /// Records the result of an attempt, and either ends the revocation or schedules the next attempt.
+    /// Records the result of an attempt, and either ends the revocation or schedules the next
+    /// attempt.
     pub(crate) fn settle_revocation(&mut self, command: &SettleRevocation) -> Outcome {
         let SettleRevocation {
             revocation: ref id,
@@ -273,7 +284,8 @@ impl Tx<'_> {
         let now = self.stamp.at;
         let Some(failure) = failure else {
             if !claim.is_outdated {
-                // The issuer accepted the request, but that is no success if the token that programs were using was not part of it.
+                // The issuer accepted the request, but that is no success if the token that
+                // programs were using was not part of it.
                 let end = match work.lacks_token {
                     true => End::NotRevoked(FOREIGN_TOKEN.to_owned()),
                     false => End::Revoked,
@@ -281,7 +293,8 @@ impl Tx<'_> {
                 return self.end_revocation(revocation, &work, end);
             }
 
-            // A late mint has added a token that this attempt did not cover, so another attempt follows.
+            // A late mint has added a token that this attempt did not cover, so another attempt
+            // follows.
             work.claim = None;
             work.due_at = now.min(work.until);
             revocation.stage = Stage::Open(work);
@@ -308,7 +321,8 @@ impl Tx<'_> {
         Ok(Done::Settled)
     }
 
-    /// Stores the token that an attempt has minted, for an issuer that revokes a grant only with a live access token.
+    /// Stores the token that an attempt has minted, for an issuer that revokes a grant only with a
+    /// live access token.
     pub(crate) fn renew_revocation(&mut self, command: &RenewRevocation) -> Outcome {
         let (mut revocation, mut work) = self.load_open_revocation(&command.revocation)?;
         let lifetime =
@@ -321,9 +335,9 @@ impl Tx<'_> {
         Ok(Done::Ok)
     }
 
-    /// Handles the end of a mint that was still running when its credential was deleted. Its new tokens have to be revoked too, so
-    /// `result` is added to the revocation that waits for `ticket`, which becomes due. `result` is `None` if the mint returned no
-    /// token.
+    /// Handles the end of a mint that was still running when its credential was deleted. Its new
+    /// tokens have to be revoked too, so `result` is added to the revocation that waits for
+    /// `ticket`, which becomes due. `result` is `None` if the mint returned no token.
     ///
     /// Returns whether there is such a revocation.
     pub(crate) fn revoke_late(
@@ -361,8 +375,9 @@ impl Tx<'_> {
         true
     }
 
-    /// Opens a revocation for the token of a derived credential. Does nothing if the parent has a lasting grant, which could be
-    /// revoked with it: such a derived credential has no revocation endpoint.
+    /// Opens a revocation for the token of a derived credential. Does nothing if the parent has a
+    /// lasting grant, which could be revoked with it: such a derived credential has no revocation
+    /// endpoint.
     pub(crate) fn revoke_derived(&mut self, child: &Credential) {
         if let Some(revocation) = self.derived_revocation(child, None) {
             self.put_revocation(revocation);
@@ -374,8 +389,9 @@ impl Tx<'_> {
 fn is_final(class: FailureClass, work: &Work) -> bool {
     match class {
         FailureClass::GrantRefused | FailureClass::ConfigRefused => true,
-        // The refusal may come from a proxy in front of an issuer that is down. An operator can follow up on a provider, but nobody
-        // would for a user of a connector, so that revocation keeps trying.
+        // The refusal may come from a proxy in front of an issuer that is down. An operator can
+        // follow up on a provider, but nobody would for a user of a connector, so that revocation
+        // keeps trying.
         FailureClass::UnknownRefusal => work.connector.is_none(),
         FailureClass::Unsent
         | FailureClass::Transient

@@ -1,5 +1,5 @@
-//! Stores revocations in the state, ends them, and limits how many open and ended ones are kept. The [parent module](super) explains
-//! the terms.
+//! Stores revocations in the state, ends them, and limits how many open and ended ones are kept.
+//! The [parent module](super) explains the terms.
 
 use std::sync::Arc;
 
@@ -16,8 +16,8 @@ use crate::revocation::{
 use crate::secret::Sealed;
 use crate::version::Feature;
 
-/// A class of ended revocations. Each has its own limit on stored results, so that successes do not displace a failure before
-/// somebody has seen it.
+/// A class of ended revocations. Each has its own limit on stored results, so that successes do not
+/// displace a failure before somebody has seen it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ResultGroup {
     /// The tokens were revoked, or had expired anyway.
@@ -42,15 +42,16 @@ impl Tx<'_> {
         }
     }
 
-    /// Ends a revocation: drops its secrets, writes an audit record, and stores the result in place of the work. The result for a
-    /// derived credential is stored only if it is a failure.
+    /// Ends a revocation: drops its secrets, writes an audit record, and stores the result in place
+    /// of the work. The result for a derived credential is stored only if it is a failure.
     pub(crate) fn end_revocation(
         &mut self,
         mut revocation: Revocation,
         work: &Work,
         end: End,
     ) -> Outcome {
-        // Older log entries still contain the material, so the log must be purged, unless a parent still stores the same material.
+        // Older log entries still contain the material, so the log must be purged, unless a parent
+        // still stores the same material.
         let credential = &revocation.id.credential;
         let is_derived = credential.key.is_derived();
         let parent = derived::parent(self.state, credential).and_then(|p| p.refresh.as_ref());
@@ -69,8 +70,8 @@ impl Tx<'_> {
             end: end.clone(),
         });
 
-        // Each short-lived sandbox can cause the revocation of a derived token. Storing these successes would displace the results
-        // that operators look for.
+        // Each short-lived sandbox can cause the revocation of a derived token. Storing these
+        // successes would displace the results that operators look for.
         if is_derived && !matches!(end, End::NotRevoked(_)) {
             self.remove_revocation(&revocation.id);
             return Ok(Done::Settled);
@@ -90,7 +91,8 @@ impl Tx<'_> {
         Ok(Done::Settled)
     }
 
-    /// The group in which a result is counted. Earlier releases counted failures together with successes.
+    /// The group in which a result is counted. Earlier releases counted failures together with
+    /// successes.
     fn result_group(&self, end: &End) -> ResultGroup {
         match end {
             End::NotRevoked(_) if self.state.has(Feature::LastingRevocations) => {
@@ -125,9 +127,9 @@ impl Tx<'_> {
         }
     }
 
-    /// Refuses a command if `more` revocations would exceed the limit on running ones. The limit applies to the provider or
-    /// connector of `id`, and in earlier releases to the whole cluster. Held revocations and those of derived credentials do not
-    /// count.
+    /// Refuses a command if `more` revocations would exceed the limit on running ones. The limit
+    /// applies to the provider or connector of `id`, and in earlier releases to the whole cluster.
+    /// Held revocations and those of derived credentials do not count.
     pub(crate) fn check_revocation_limit(
         &self,
         id: &CredentialId,

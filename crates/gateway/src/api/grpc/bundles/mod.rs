@@ -1,4 +1,5 @@
-//! The gRPC service `evermint.v1.Bundles`, from which agents get the tokens, routes and rules of a sandbox.
+//! The gRPC service `evermint.v1.Bundles`, from which agents get the tokens, routes and rules of a
+//! sandbox.
 
 use std::pin::Pin;
 use std::time::Duration;

@@ -38,7 +38,8 @@ pub(super) fn connector(
     })
 }
 
-/// Decodes a connector and a user as the last fields of a request, and fails with all problems that `fields` has found.
+/// Decodes a connector and a user as the last fields of a request, and fails with all problems that
+/// `fields` has found.
 pub(super) fn user(
     mut fields: RequestValidator,
     workspace: &str,

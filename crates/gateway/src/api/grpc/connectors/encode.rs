@@ -29,7 +29,8 @@ struct Login {
 }
 
 impl Services {
-    /// Encodes connectors with the counts of their connections. Counting scans all credentials, once per call.
+    /// Encodes connectors with the counts of their connections. Counting scans all credentials,
+    /// once per call.
     pub(super) fn connectors(&self, state: &State, all: &[Arc<Provider>]) -> Vec<v1::Connector> {
         let mut summaries = Summary::of_all(state);
         let encoded = all.iter().filter_map(|connector| {
@@ -42,7 +43,8 @@ impl Services {
         encoded.collect()
     }
 
-    /// The login settings of a connector: those of its profile, unless the connector overrides them.
+    /// The login settings of a connector: those of its profile, unless the connector overrides
+    /// them.
     fn login_settings(&self, state: &State, connector: &Provider) -> Login {
         let found =
             self.operations
@@ -191,8 +193,8 @@ fn words(text: &str) -> Vec<String> {
     text.split_whitespace().map(str::to_owned).collect()
 }
 
-/// The remedy for a failing connection. Stored remedies name the commands for providers, so this replaces them where a
-/// connector needs other ones.
+/// The remedy for a failing connection. Stored remedies name the commands for providers, so this
+/// replaces them where a connector needs other ones.
 fn remedy(connector: &Provider, refresh: &Refresh) -> String {
     let name = provider_arguments(connector);
     match refresh.health.verdict {
@@ -209,7 +211,8 @@ fn remedy(connector: &Provider, refresh: &Refresh) -> String {
     }
 }
 
-/// Why a connection fails, or else the warning that its material expires soon. Empty if there is neither.
+/// Why a connection fails, or else the warning that its material expires soon. Empty if there is
+/// neither.
 fn cause(refresh: &Refresh, date: CalendarMs) -> String {
     if !refresh.health.cause.is_empty() {
         return refresh.health.cause.clone();

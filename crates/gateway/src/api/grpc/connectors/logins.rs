@@ -1,4 +1,5 @@
-//! The gRPC service `evermint.v1.Logins`, with which an operator logs in to an issuer to give a provider its grant.
+//! The gRPC service `evermint.v1.Logins`, with which an operator logs in to an issuer to give a
+//! provider its grant.
 
 use std::sync::Arc;
 
@@ -118,8 +119,8 @@ impl Logins for Services {
     }
 }
 
-/// Runs a confirmation to its end even if the caller disconnects. Its first write consumes the login, so it cannot be
-/// repeated.
+/// Runs a confirmation to its end even if the caller disconnects. Its first write consumes the
+/// login, so it cannot be repeated.
 pub(super) async fn uninterrupted<T: Send + 'static>(
     confirmation: impl Future<Output = Result<T, Error>> + Send + 'static,
 ) -> Result<T, Error> {

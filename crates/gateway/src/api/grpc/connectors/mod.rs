@@ -1,5 +1,5 @@
-//! The gRPC service `evermint.v1.Connectors`: connectors, the links with which their users log in, and the resulting
-//! connections.
+//! The gRPC service `evermint.v1.Connectors`: connectors, the links with which their users log in,
+//! and the resulting connections.
 
 mod decode;
 mod encode;

@@ -1,4 +1,5 @@
-//! Converts the settings of a connector between API messages and the planner. A new setting touches each function here.
+//! Converts the settings of a connector between API messages and the planner. A new setting touches
+//! each function here.
 
 use std::ops::RangeInclusive;
 

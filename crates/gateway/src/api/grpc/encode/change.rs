@@ -1,4 +1,5 @@
-//! Adds to the status of a refresh what is known about its pending or rejected change, and about a mint in doubt.
+//! Adds to the status of a refresh what is known about its pending or rejected change, and about a
+//! mint in doubt.
 
 use evermint_core::change::ChangeState;
 use evermint_core::credential::{Credential, Doubt, Phase, Refresh, Verdict};
@@ -49,7 +50,8 @@ pub(crate) fn complete(
         at_ms: state.date(rejected.at).0,
         cause: rejected.cause.clone(),
     });
-    // Until the next mint, the newest one is that of the change. Callers read its outcome from these fields.
+    // Until the next mint, the newest one is that of the change. Callers read its outcome from
+    // these fields.
     if refresh.last_mint_at < Some(rejected.at) && refresh.failures == 0 {
         status.failures = 1;
         if status.cause.is_empty() {

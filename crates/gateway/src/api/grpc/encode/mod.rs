@@ -1,6 +1,7 @@
 //! Encodes core types as messages of `evermint.v1`.
 //!
-//! The state has times of the cluster clock, which can differ from real time. Operators get them as calendar dates.
+//! The state has times of the cluster clock, which can differ from real time. Operators get them as
+//! calendar dates.
 
 pub(crate) mod change;
 mod replay;
@@ -229,7 +230,8 @@ pub(crate) fn refresh(
         None if health.cause.is_empty() => material_expiry::warning(&deadlines, state.date(now))
             .map(|(cause, remedy)| (cause, remedy.to_owned()))
             .unwrap_or_default(),
-        // The stored remedy is part of the replicated state, so it cannot change, and it does not name the provider.
+        // The stored remedy is part of the replicated state, so it cannot change, and it does not
+        // name the provider.
         None if refresh.is_restored() => (
             health.cause.clone(),
             format!(

@@ -8,8 +8,8 @@ use evermint_proto::v1;
 
 use crate::suggestion::provider_arguments;
 
-/// Appends the warning to the cause and the remedy of `status`. A failure is more urgent, so it stays first. Returns
-/// `None` if there is nothing to warn about.
+/// Appends the warning to the cause and the remedy of `status`. A failure is more urgent, so it
+/// stays first. Returns `None` if there is nothing to warn about.
 pub(super) fn warn(
     state: &State,
     catalog: &Catalog,

@@ -1,5 +1,5 @@
-//! The gRPC service `evermint.v1.Refreshes`. A refresh is the configuration with which a credential is minted; the
-//! service configures, shows, rotates, tests and deletes it.
+//! The gRPC service `evermint.v1.Refreshes`. A refresh is the configuration with which a credential
+//! is minted; the service configures, shows, rotates, tests and deletes it.
 
 pub(crate) mod list;
 

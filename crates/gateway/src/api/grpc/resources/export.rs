@@ -1,4 +1,5 @@
-//! `ExportResources`: encodes stored objects as the declarations that `evermint apply` reads, without their secrets.
+//! `ExportResources`: encodes stored objects as the declarations that `evermint apply` reads,
+//! without their secrets.
 
 use std::collections::BTreeMap;
 
@@ -55,7 +56,8 @@ pub(super) fn page(
         .collect();
     rest.sort_unstable_by_key(|stored| stored.place());
 
-    // An older client cannot write all kinds. The first page names the objects that it does not get.
+    // An older client cannot write all kinds. The first page names the objects that it does not
+    // get.
     let omitted = rest.extract_if(.., |stored| {
         !(request.all_kinds || stored.is_known_to_release_0_1_2(&state))
     });
@@ -151,8 +153,8 @@ fn exported(
     })
 }
 
-/// Warns if a provider was renamed and kept the subject of its assertions. A declaration cannot express that, because only
-/// the cluster sets subjects.
+/// Warns if a provider was renamed and kept the subject of its assertions. A declaration cannot
+/// express that, because only the cluster sets subjects.
 fn lost_subject(state: &State, stored: Stored<'_>) -> Option<String> {
     let Stored::Provider(provider) = stored else {
         return None;

@@ -1,5 +1,5 @@
-//! The gRPC service `evermint.v1.Resources`, behind `evermint apply`: it makes stored objects match their declarations, and
-//! exports them as declarations.
+//! The gRPC service `evermint.v1.Resources`, behind `evermint apply`: it makes stored objects match
+//! their declarations, and exports them as declarations.
 
 mod export;
 mod objects;
@@ -98,7 +98,8 @@ impl Resources for Services {
                     results[i].client_id.clear();
                     results[i].client_secret.clear();
                 }
-                // An unchanged object never awaits, so many of them would block the reads of tokens on this thread.
+                // An unchanged object never awaits, so many of them would block the reads of tokens
+                // on this thread.
                 tokio::task::yield_now().await;
             }
         }
@@ -126,7 +127,8 @@ impl Resources for Services {
     }
 }
 
-/// The stage in which an object is written. It comes after the stages of the objects that it can depend on.
+/// The stage in which an object is written. It comes after the stages of the objects that it can
+/// depend on.
 fn stage_of(resource: &v1::Resource) -> usize {
     if resource.profile.is_some() || resource.platform_profile.is_some() {
         0

@@ -1,7 +1,8 @@
-//! Makes routes, sandboxes, clients and webhooks match their declarations, by the methods that change them one at a time.
+//! Makes routes, sandboxes, clients and webhooks match their declarations, by the methods that
+//! change them one at a time.
 //!
-//! Each declaration is written to a copy of the state. That shows its stored form, in which it is compared, and the
-//! commands, which are then committed as one plan.
+//! Each declaration is written to a copy of the state. That shows its stored form, in which it is
+//! compared, and the commands, which are then committed as one plan.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -53,7 +54,8 @@ pub(super) trait Declared: Clone + Send + Sync {
     /// Adds what its fields do not show about a change from `stored`.
     fn describe(&self, _stored: &Self, _: &mut Changes) {}
 
-    /// Waits for what an issuer has to accept after the write, and takes the write back if it does not.
+    /// Waits for what an issuer has to accept after the write, and takes the write back if it does
+    /// not.
     async fn confirm(&self, _stored: Option<&Self>, _: &Run<'_>) -> Result<(), Status> {
         Ok(())
     }
@@ -67,7 +69,8 @@ pub(super) trait Declared: Clone + Send + Sync {
 }
 
 impl Run<'_> {
-    /// Builds an internal request with the caller's identity, after checking that the caller may call its method.
+    /// Builds an internal request with the caller's identity, after checking that the caller may
+    /// call its method.
     fn request<M: evermint_proto::Method>(&self, message: M) -> Result<Request<M>, Status> {
         allow::<M>(self.call)?;
         let mut request = Request::new(message);

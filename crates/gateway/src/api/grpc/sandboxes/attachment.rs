@@ -1,5 +1,6 @@
-//! Converts between `evermint.v1.Attachment` and the terms on which a sandbox has a provider: the narrowing of its token,
-//! renamed variables and access rules. Clients use the same form of a narrowing.
+//! Converts between `evermint.v1.Attachment` and the terms on which a sandbox has a provider: the
+//! narrowing of its token, renamed variables and access rules. Clients use the same form of a
+//! narrowing.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! The gRPC service `evermint.v1.Calls`: agents report the API calls of their sandboxes, and operators list them.
+//! The gRPC service `evermint.v1.Calls`: agents report the API calls of their sandboxes, and
+//! operators list them.
 
 use evermint_proto::v1;
 use evermint_proto::v1::calls_server::Calls;

@@ -1,5 +1,5 @@
-//! The gRPC service `evermint.v1.Sandboxes`: sandboxes, the providers that are attached to them, and their secrets for a
-//! shared agent.
+//! The gRPC service `evermint.v1.Sandboxes`: sandboxes, the providers that are attached to them,
+//! and their secrets for a shared agent.
 
 pub(crate) mod attachment;
 pub(crate) mod calls;

@@ -1,5 +1,5 @@
-//! The gRPC service `evermint.v1.SandboxTokens`, which issues, renews and revokes the tokens with which agents
-//! authenticate as a sandbox.
+//! The gRPC service `evermint.v1.SandboxTokens`, which issues, renews and revokes the tokens with
+//! which agents authenticate as a sandbox.
 
 use std::time::Duration;
 

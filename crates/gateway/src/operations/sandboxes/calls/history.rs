@@ -41,7 +41,8 @@ impl CallHistory {
         }
     }
 
-    /// Adds the calls of `other`. The history of a later sandbox with the same name replaces this one.
+    /// Adds the calls of `other`. The history of a later sandbox with the same name replaces this
+    /// one.
     pub(super) fn merge(&mut self, other: Self) {
         if other.id != self.id {
             if (other.created_at, &other.id) > (self.created_at, &self.id) {
@@ -69,7 +70,8 @@ impl CallHistory {
             totals -= size(&self.agents.remove(0));
         }
 
-        // Only the oldest calls of an agent are removed, because their numbers follow from its count.
+        // Only the oldest calls of an agent are removed, because their numbers follow from its
+        // count.
         let calls: usize = self.agents.iter().map(|agent| agent.calls.len()).sum();
         let mut removed = vec![0_usize; self.agents.len()];
         for _ in CALLS_MAX..calls {
@@ -129,7 +131,8 @@ impl CallHistory {
     }
 }
 
-/// Joins two reports of one agent. The calls of the earlier one stay, unless there is a gap after them.
+/// Joins two reports of one agent. The calls of the earlier one stay, unless there is a gap after
+/// them.
 fn joined(a: v1::CallReport, b: v1::CallReport) -> v1::CallReport {
     let (mut earlier, mut later) = if a.count <= b.count { (a, b) } else { (b, a) };
     let before_later = later.count.saturating_sub(later.calls.len() as u64);

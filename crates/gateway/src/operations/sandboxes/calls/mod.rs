@@ -1,7 +1,8 @@
 //! The record of the calls that programs make through agents.
 //!
-//! It is in memory, outside of the replicated state. A replica passes each report on to the others, so that it survives
-//! the loss of a replica, and asks them when it lists calls, since it may have missed reports.
+//! It is in memory, outside of the replicated state. A replica passes each report on to the others,
+//! so that it survives the loss of a replica, and asks them when it lists calls, since it may have
+//! missed reports.
 
 pub(crate) mod history;
 pub(crate) mod records;
@@ -31,7 +32,8 @@ const AHEAD_MAX_MS: u64 = 60_000;
 /// How long a check-in waits for the other replicas to have its reports. One of them may be down.
 const SHARING_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// A replica counts as cut off after this long without contact to a leader. An election takes much less.
+/// A replica counts as cut off after this long without contact to a leader. An election takes much
+/// less.
 const STALENESS_MAX: Duration = Duration::from_secs(10);
 
 /// The calls of a sandbox.
@@ -55,7 +57,8 @@ impl Operations {
         Ok(())
     }
 
-    /// Records the reports of a shared agent, and tells it whether this replica can admit new sandboxes.
+    /// Records the reports of a shared agent, and tells it whether this replica can admit new
+    /// sandboxes.
     pub(crate) async fn check_in(
         &self,
         call: &Call,
@@ -85,7 +88,8 @@ impl Operations {
             }
         }
 
-        // The agent forgets these calls when it has the response, so they should survive a crash of this replica by then.
+        // The agent forgets these calls when it has the response, so they should survive a crash of
+        // this replica by then.
         let _ = tokio::time::timeout(SHARING_TIMEOUT, futures::future::join_all(sharing)).await;
 
         let staleness = self.replica.check_staleness();
@@ -95,7 +99,8 @@ impl Operations {
         }
     }
 
-    /// Stores a report. Returns the task that passes it on to the other replicas, unless too many of them are running.
+    /// Stores a report. Returns the task that passes it on to the other replicas, unless too many
+    /// of them are running.
     fn record_calls(&self, mut history: CallHistory) -> Option<JoinHandle<()>> {
         let latest = self.replica.view.wall().0 + AHEAD_MAX_MS;
         for reported in history

@@ -9,7 +9,8 @@ use super::history::CallHistory;
 use super::store::CallStore;
 use crate::ports::ClusterControl;
 
-/// Maximum number of reports that are being sent to other replicas. Further ones are stored only at this replica.
+/// Maximum number of reports that are being sent to other replicas. Further ones are stored only at
+/// this replica.
 const SHARING_MAX: usize = 1_024;
 
 /// The calls that one replica knows.

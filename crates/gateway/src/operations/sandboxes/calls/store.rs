@@ -22,7 +22,8 @@ pub(super) struct CallStore {
 }
 
 impl CallStore {
-    /// Merges a report into the history of its sandbox, and drops old histories if the store is then too large.
+    /// Merges a report into the history of its sandbox, and drops old histories if the store is
+    /// then too large.
     pub(super) fn add(&mut self, report: CallHistory) {
         self.reports += 1;
         let before = self.keys.insert(name(&report), self.reports);
