@@ -121,22 +121,6 @@ pub(crate) struct TestResults {
 }
 
 impl Test {
-    pub(crate) fn from_parts(trial: Option<Box<Trial>>, pending: Option<Box<Pending>>) -> Self {
-        match (trial, pending) {
-            (Some(trial), suspended) => Self::Trial { trial, suspended },
-            (None, Some(pending)) => Self::Amendments(pending),
-            (None, None) => Self::None,
-        }
-    }
-
-    pub(crate) fn into_parts(self) -> (Option<Box<Trial>>, Option<Box<Pending>>) {
-        match self {
-            Self::None => (None, None),
-            Self::Trial { trial, suspended } => (Some(trial), suspended),
-            Self::Amendments(pending) => (None, Some(pending)),
-        }
-    }
-
     pub(crate) fn trial(&self) -> Option<&Trial> {
         match self {
             Self::Trial { trial, .. } => Some(trial),
@@ -160,26 +144,38 @@ impl Changes {
         refresh: Refresh,
         token: Option<Fingerprint>,
     ) -> Option<Box<Trial>> {
-        let (replaced, pending) = std::mem::take(&mut self.test).into_parts();
+        let replaced = self.end_trial();
+        let suspended = self.take_pending();
         let trial = Box::new(Trial {
             refresh,
             token,
             doubt: None,
         });
-        self.test = Test::from_parts(Some(trial), pending);
+        self.test = Test::Trial { trial, suspended };
         self.forget_rejection();
         replaced
     }
 
     pub(crate) fn end_trial(&mut self) -> Option<Box<Trial>> {
-        let (trial, pending) = std::mem::take(&mut self.test).into_parts();
-        self.test = Test::from_parts(None, pending);
-        trial
+        match std::mem::take(&mut self.test) {
+            Test::Trial { trial, suspended } => {
+                self.test = suspended.map_or(Test::None, Test::Amendments);
+                Some(trial)
+            }
+            unchanged @ (Test::None | Test::Amendments(_)) => {
+                self.test = unchanged;
+                None
+            }
+        }
     }
 
     /// Starts the test of `pending`, in place of any earlier amendments.
     pub(crate) fn begin_amendments(&mut self, pending: Pending) {
-        self.replace_pending(Some(pending));
+        let pending = Box::new(pending);
+        match &mut self.test {
+            Test::Trial { suspended, .. } => *suspended = Some(pending),
+            Test::None | Test::Amendments(_) => self.test = Test::Amendments(pending),
+        }
     }
 
     /// Removes the amendment that was under test, and starts the test of the next one.
@@ -189,7 +185,7 @@ impl Changes {
             testers,
             is_needed,
             ..
-        } = *self.replace_pending(None)?;
+        } = *self.take_pending()?;
         let (first, rest) = queue.split_first()?;
 
         if !rest.is_empty() {
@@ -205,17 +201,25 @@ impl Changes {
 
     /// Discards the amendments with the edits that wait for them. Returns whether there were any.
     pub(crate) fn cancel_amendments(&mut self) -> bool {
-        let had_amendments = self.replace_pending(None).is_some();
+        let had_amendments = self.take_pending().is_some();
         if had_amendments {
             self.waiting = None;
         }
         had_amendments
     }
 
-    fn replace_pending(&mut self, new: Option<Pending>) -> Option<Box<Pending>> {
-        let (trial, old) = std::mem::take(&mut self.test).into_parts();
-        self.test = Test::from_parts(trial, new.map(Box::new));
-        old
+    fn take_pending(&mut self) -> Option<Box<Pending>> {
+        match std::mem::take(&mut self.test) {
+            Test::None => None,
+            Test::Amendments(pending) => Some(pending),
+            Test::Trial { trial, suspended } => {
+                self.test = Test::Trial {
+                    trial,
+                    suspended: None,
+                };
+                suspended
+            }
+        }
     }
 
     /// Records that a change was given up, and drops the edits that waited for it.

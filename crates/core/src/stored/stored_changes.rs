@@ -60,7 +60,11 @@ impl From<StoredChanges> for Changes {
         } = stored;
         Self {
             position,
-            test: Test::from_parts(trial, pending),
+            test: match (trial, pending) {
+                (Some(trial), suspended) => Test::Trial { trial, suspended },
+                (None, Some(pending)) => Test::Amendments(pending),
+                (None, None) => Test::None,
+            },
             waiting,
             results: TestResults { rejected, amended },
             legacy_undo: undo,
@@ -77,7 +81,11 @@ impl From<Changes> for StoredChanges {
             results,
             legacy_undo,
         } = changes;
-        let (trial, pending) = test.into_parts();
+        let (trial, pending) = match test {
+            Test::None => (None, None),
+            Test::Trial { trial, suspended } => (Some(trial), suspended),
+            Test::Amendments(pending) => (None, Some(pending)),
+        };
         Self {
             position,
             trial,
