@@ -14,8 +14,9 @@ use evermint_proto::v1::clients_server::Clients;
 use evermint_proto::v1::create_client_request::Login as NewLogin;
 use tonic::{Request, Response, Status};
 
+use super::encode::identity_login;
 use super::sandboxes::attachment;
-use super::{Services, duration, named, page, split_request};
+use super::{Services, duration, expiry, named, page, split_request};
 use crate::auth::identity::identity_rules::check_issuer;
 use crate::auth::identity::jwks::PublicKey;
 use crate::operations::clients::{ClientChanges, ClientWithSecret, NewClient};
@@ -69,7 +70,7 @@ impl Clients for Services {
                 networks,
                 min_lifetime: duration(request.min_lifetime_ms),
                 lifetime: duration(request.lifetime_ms),
-                expires_at: request.expires_at_ms.and_then(super::providers::expiry),
+                expires_at: request.expires_at_ms.and_then(expiry),
             })
         })?;
         let before = self.operations.replica.latest();
@@ -359,15 +360,6 @@ pub(super) fn identity(fields: &mut RequestValidator, given: v1::IdentityLogin) 
     }
 }
 
-pub(super) fn encode_identity(identity: &IdentityRule) -> v1::IdentityLogin {
-    v1::IdentityLogin {
-        issuer: identity.issuer.clone(),
-        audience: identity.audience.clone(),
-        claims: identity.claims.clone(),
-        require_workspace: identity.require_workspace,
-    }
-}
-
 pub(super) fn encode(state: &State, client: &OAuthClient, now: UnixMs) -> v1::Client {
     let config = &client.config;
     let credential = |binding: &ClientBinding| {
@@ -400,7 +392,7 @@ pub(super) fn encode(state: &State, client: &OAuthClient, now: UnixMs) -> v1::Cl
         ClientAuthMethod::Certificate(name) => {
             client::Login::Certificate(v1::CertificateLogin { name: name.clone() })
         }
-        ClientAuthMethod::Identity(identity) => client::Login::Identity(encode_identity(identity)),
+        ClientAuthMethod::Identity(identity) => client::Login::Identity(identity_login(identity)),
     };
 
     v1::Client {

@@ -23,6 +23,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use evermint_core::id::{Name, Workspace};
+use evermint_core::time::CalendarMs;
 use tonic::{Request, Status};
 
 use crate::auth::caller::Call;
@@ -46,6 +47,11 @@ fn split_request<T>(mut request: Request<T>) -> Result<(Call, T), Status> {
 /// Decodes a duration for which 0 means the default.
 fn duration(ms: u64) -> Option<Duration> {
     (ms != 0).then(|| Duration::from_millis(ms))
+}
+
+/// Decodes a time for which 0 means that a value does not expire.
+fn expiry(at_ms: u64) -> Option<CalendarMs> {
+    (at_ms != 0).then_some(CalendarMs(at_ms))
 }
 
 /// Decodes the workspace and the name of an object.

@@ -15,7 +15,7 @@ use evermint_proto::v1::providers_server::Providers;
 use tonic::{Request, Response, Status};
 
 use super::refreshes::refresh_request;
-use super::{Services, encode, named, page, split_request};
+use super::{Services, encode, expiry, named, page, split_request};
 use crate::error;
 use crate::operations::Written;
 use crate::operations::commit::{PENDING, Probe, Verification, Wait};
@@ -277,9 +277,4 @@ fn expiry_changes(
             Some((key, expiry(*at)))
         })
         .collect()
-}
-
-/// 0 means that a value does not expire.
-pub(super) fn expiry(at_ms: u64) -> Option<CalendarMs> {
-    (at_ms != 0).then_some(CalendarMs(at_ms))
 }

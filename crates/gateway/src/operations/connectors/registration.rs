@@ -18,8 +18,7 @@ use crate::auth::caller::{Call, Caller, Permit};
 use crate::error::{self, Error};
 use crate::operations::Operations;
 use crate::operations::commit::issuer::order;
-use crate::operations::plan::change::{Change, PlainValue, SecretSource, Subject};
-use crate::operations::plan::connector::ConnectorChange;
+use crate::operations::plan::change::{Change, ConnectorChange, PlainValue, SecretSource, Subject};
 use crate::reason::Reason;
 
 /// Maximum wait for the issuer to confirm that the client is gone.

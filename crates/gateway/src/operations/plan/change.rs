@@ -10,7 +10,6 @@ use evermint_core::secret::Secret;
 use evermint_core::time::CalendarMs;
 use uuid::Uuid;
 
-use super::connector::ConnectorChange;
 use crate::operations::login::deferred::DeferredLogin;
 use crate::validate::RequestValidator;
 
@@ -151,4 +150,20 @@ impl Change {
     pub(super) fn deleted(&self) -> impl Iterator<Item = &String> {
         self.delete_config.iter().chain(&self.delete_credentials)
     }
+}
+
+/// The part of a change that only connectors have.
+#[derive(Default)]
+pub(crate) struct ConnectorChange {
+    pub(crate) add_return_to: Vec<String>,
+    pub(crate) remove_return_to: Vec<String>,
+    pub(crate) connect_url: Option<String>,
+    /// 0 for the default.
+    pub(crate) keep_alive_ms: Option<u64>,
+    pub(crate) resume: bool,
+    /// The issuer has just registered the client of this change.
+    pub(crate) is_registration: bool,
+    pub(crate) app_name: Option<String>,
+    /// The checked tenant of the user whose login is planned.
+    pub(crate) tenant: BTreeMap<String, String>,
 }

@@ -14,7 +14,7 @@ use evermint_core::strategy::Strategy;
 use evermint_core::version::Feature;
 
 use super::long_lived::{material_text, public_text};
-use super::refresh::declared_name;
+use super::material::declared_name;
 use super::{Planner, key_material};
 use crate::validate::{RequestValidator, entry};
 

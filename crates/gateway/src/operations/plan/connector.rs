@@ -28,22 +28,6 @@ const DAY_MS: u64 = 86_400_000;
 /// is a week.
 const KEEP_ALIVE_MS: u64 = 5 * DAY_MS;
 
-/// The part of a change that only connectors have.
-#[derive(Default)]
-pub(crate) struct ConnectorChange {
-    pub(crate) add_return_to: Vec<String>,
-    pub(crate) remove_return_to: Vec<String>,
-    pub(crate) connect_url: Option<String>,
-    /// 0 for the default.
-    pub(crate) keep_alive_ms: Option<u64>,
-    pub(crate) resume: bool,
-    /// The issuer has just registered the client of this change.
-    pub(crate) is_registration: bool,
-    pub(crate) app_name: Option<String>,
-    /// The checked tenant of the user whose login is planned.
-    pub(crate) tenant: BTreeMap<String, String>,
-}
-
 impl Planner<'_> {
     /// What a connector with these settings leaves to its users; nothing for a provider.
     pub(super) fn tenancy(

@@ -14,10 +14,9 @@ use evermint_core::strategy::Strategy;
 use evermint_core::version::Feature;
 
 use super::Planner;
-use super::material::{Sorted, is_material};
+use super::material::{Sorted, declared_name, is_material};
 use super::normalize::Omitted;
 use super::refresh::PlannedRefresh;
-use super::refresh::declared_name;
 use crate::error::{self, Error};
 
 /// The material that means nothing without an identity.

@@ -7,7 +7,7 @@ use evermint_core::connector::LOGIN_SCOPE;
 use evermint_core::connector::login::NO_REFRESH_TOKEN;
 use evermint_core::profile::RefreshSpec;
 use evermint_core::profile::catalog::CatalogEntry;
-use evermint_core::profile::login::{ConnectionValue, ValueSource, is_same_origin, setting};
+use evermint_core::profile::login::{ValueSource, is_same_origin, setting};
 use evermint_core::profile::refresh::RefreshRequest;
 use evermint_core::provider::Provider;
 use evermint_core::spent::REFRESH_TOKEN;
@@ -16,9 +16,10 @@ use evermint_core::version::Feature;
 
 use super::Planner;
 use super::grant::has_refresh_token;
+use super::material::declared_name;
 use super::normalize::LoginStep;
-use super::refresh::{PlannedRefresh, declared_name};
-use super::stages::{Draft, Merged, Requested};
+use super::refresh::PlannedRefresh;
+use super::stages::{Draft, LoginLookups, Merged, PlannedLogin, Requested};
 use crate::error::{self, Error};
 use crate::operations::login::address::web_address;
 use crate::reason::Reason;
@@ -35,27 +36,6 @@ const ISSUER_SETTINGS: [&str; 4] = [
     setting::RESPONSE_ISS,
     setting::REGISTRATION,
 ];
-
-/// How a user logs in.
-#[derive(Default)]
-pub(crate) struct PlannedLogin {
-    /// The login page, or the endpoint of the device flow.
-    pub(crate) page: String,
-    pub(crate) scopes: Vec<String>,
-    pub(crate) lookups: LoginLookups,
-    /// The days after which the issuer ends a login.
-    pub(crate) lifetime_days: Option<u16>,
-}
-
-/// What a login finds out besides its tokens.
-#[derive(Default)]
-pub(crate) struct LoginLookups {
-    /// The values of the connection that the login looks for.
-    pub(crate) wanted: Vec<ConnectionValue>,
-    /// The APIs that it may ask for them. Only built-in profiles and those of the platform can
-    /// allow endpoints.
-    pub(crate) api_urls: Vec<String>,
-}
 
 impl Planner<'_> {
     /// Checks that the profile has a login, and gives the request its strategy.

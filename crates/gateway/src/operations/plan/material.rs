@@ -17,6 +17,12 @@ use super::change::PlainValue;
 use super::long_lived::{GoogleFile, material_text, plain_text};
 use crate::validate::{RequestValidator, entry};
 
+/// The name of an item of material in its strategy. The profile can declare others for it.
+pub(super) fn declared_name<'n>(spec: Option<&'n RefreshSpec>, name: &'n str) -> &'n str {
+    let known = spec.and_then(|spec| spec.material.iter().find(|m| m.is_called(name)));
+    known.map_or(name, |material| &material.name)
+}
+
 /// The name under which a profile declares an item of material. Profiles do not declare the second
 /// client secret, because each refresh with a client secret takes one.
 fn declared(name: &str) -> &str {

@@ -48,11 +48,10 @@ use evermint_core::time::CalendarMs;
 
 use self::change::{Change, Subject};
 use self::diff::{Changes, difference};
-use self::login::PlannedLogin;
 use self::normalize::{Intent, LoginStep, Removals, Target, Unchanged};
 use self::refresh::PlannedRefresh;
 use self::refresh::StoredClient;
-use self::stages::{Draft, Merged, Requested, Steps};
+use self::stages::{Draft, Merged, PlannedLogin, Requested, Steps};
 use self::values::StaticValues;
 use super::objects::missing;
 use super::secrets::Sealer;

@@ -17,7 +17,7 @@ use evermint_seal::refresh_token::USER_FILE;
 use super::Planner;
 use super::check::RefreshToken;
 use super::grant::{Token, moved};
-use super::material::{Sorted, is_material};
+use super::material::{Sorted, declared_name, is_material};
 use super::normalize::{LoginStep, Omitted};
 use crate::error::{self, Error};
 use crate::operations::secrets::Secrets;
@@ -495,10 +495,4 @@ fn keep_login_facts(old: &Refresh, kept: &BTreeSet<String>, plan: &mut Plan) {
             .entry(name.clone())
             .or_insert(*end);
     }
-}
-
-/// The name of an item of material in its strategy. The profile can declare others for it.
-pub(super) fn declared_name<'n>(spec: Option<&'n RefreshSpec>, name: &'n str) -> &'n str {
-    let known = spec.and_then(|spec| spec.material.iter().find(|m| m.is_called(name)));
-    known.map_or(name, |material| &material.name)
 }

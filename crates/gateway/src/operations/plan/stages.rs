@@ -4,10 +4,10 @@
 
 use evermint_core::command::ApplyPlan;
 use evermint_core::id::Position;
+use evermint_core::profile::login::ConnectionValue;
 use evermint_core::provider::Provider;
 
 use super::diff::Changes;
-use super::login::{LoginLookups, PlannedLogin};
 use super::refresh::PlannedRefresh;
 
 /// The stored object with the operator's input.
@@ -31,6 +31,27 @@ pub(super) struct Draft {
     pub(super) refreshes: Vec<PlannedRefresh>,
     pub(super) login: PlannedLogin,
     pub(super) warnings: Vec<String>,
+}
+
+/// How a user logs in.
+#[derive(Default)]
+pub(crate) struct PlannedLogin {
+    /// The login page, or the endpoint of the device flow.
+    pub(crate) page: String,
+    pub(crate) scopes: Vec<String>,
+    pub(crate) lookups: LoginLookups,
+    /// The days after which the issuer ends a login.
+    pub(crate) lifetime_days: Option<u16>,
+}
+
+/// What a login finds out besides its tokens.
+#[derive(Default)]
+pub(crate) struct LoginLookups {
+    /// The values of the connection that the login looks for.
+    pub(crate) wanted: Vec<ConnectionValue>,
+    /// The APIs that it may ask for them. Only built-in profiles and those of the platform can
+    /// allow endpoints.
+    pub(crate) api_urls: Vec<String>,
 }
 
 /// The command that stores a draft, and its effects.

@@ -12,8 +12,7 @@ use super::decode;
 use crate::api::grpc::providers::{new_provider, values};
 use crate::error::Error;
 use crate::operations::login::address::web_address;
-use crate::operations::plan::change::{Change, Subject};
-use crate::operations::plan::connector::ConnectorChange;
+use crate::operations::plan::change::{Change, ConnectorChange, Subject};
 use crate::validate::RequestValidator;
 
 /// Maximum length of the name of an app, in bytes.

@@ -10,6 +10,7 @@ use std::cell::LazyCell;
 
 use evermint_core::audit::{AuditEvent, AuditRecord, Link, MintEnd};
 use evermint_core::change::ChangeState;
+use evermint_core::client::IdentityRule;
 use evermint_core::credential::{
     Credential, Doubt, LostMint, Phase, Reason, Refresh, Ticket, Verdict,
 };
@@ -28,7 +29,6 @@ use evermint_core::time::UnixMs;
 use evermint_proto::v1;
 use evermint_protocol::voters::VoterHealth;
 
-use super::clients::encode_identity;
 use super::sandboxes::attachment;
 use crate::bundle::encode::verdict;
 use crate::login_advice;
@@ -172,7 +172,7 @@ pub(crate) fn sandbox(
             .collect(),
         version: sandbox.version,
         created_at_ms: sandbox.created_at.0,
-        identity: sandbox.identity.as_ref().map(encode_identity),
+        identity: sandbox.identity.as_ref().map(identity_login),
         attachments: attachments.collect(),
         expires_at_ms: sandbox.expires_at.map(date(state)),
         user: text(sandbox.user.as_ref()),
@@ -181,6 +181,15 @@ pub(crate) fn sandbox(
             .iter()
             .map(ToString::to_string)
             .collect(),
+    }
+}
+
+pub(super) fn identity_login(identity: &IdentityRule) -> v1::IdentityLogin {
+    v1::IdentityLogin {
+        issuer: identity.issuer.clone(),
+        audience: identity.audience.clone(),
+        claims: identity.claims.clone(),
+        require_workspace: identity.require_workspace,
     }
 }
 

@@ -19,8 +19,7 @@ use evermint_proto::v1::replay_policy::Kind as ReplayKind;
 use evermint_proto::v1::{rotate_credential_response, test_step};
 use tonic::{Request, Response, Status};
 
-use super::providers::expiry;
-use super::{Services, duration, encode, split_request};
+use super::{Services, duration, encode, expiry, split_request};
 use crate::error::Error;
 use crate::operations::commit::{Probe, Verification, Wait};
 use crate::operations::plan::change::{Change, Mode, Subject};
