@@ -9,9 +9,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::host::allowed_workspaces::{AllowedWorkspace, TokenDirectory};
 use crate::host::command::CommandLine;
-use crate::http::endpoint::EndpointPattern;
 use crate::http::endpoint_override::EndpointOverride;
-use crate::identity::host::HostVariables;
+use crate::http::endpoint_pattern::EndpointPattern;
+use crate::identity::host::variables::HostVariables;
 
 /// The section `issuers` of a replica's configuration. By default, a replica reaches only public
 /// issuers over https whose endpoints are fixed by a built-in or platform profile.

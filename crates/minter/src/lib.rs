@@ -45,8 +45,9 @@ pub use host::allowed_workspaces::{AllowedWorkspace, NotAWorkspace, TokenDirecto
 pub use host::cloud_tool::CloudTool;
 pub use host::command::{CommandLine, InvalidCommand};
 pub use host::token_file::{PathRefused, TokenFiles};
-pub use http::endpoint::{EndpointPattern, EndpointProblem, EndpointRefused};
+pub use http::endpoint::{EndpointProblem, EndpointRefused};
 pub use http::endpoint_override::{EndpointOverride, NotAnEndpointOverride};
+pub use http::endpoint_pattern::EndpointPattern;
 pub use http::form::EncodedForm;
 pub use http::kubernetes::{KubernetesApi, KubernetesError};
 pub use http::transport::{ANSWER_MAX, IssuerRequest, IssuerResponse, NoAnswer, Transport};

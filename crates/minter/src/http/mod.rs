@@ -4,6 +4,7 @@ pub(crate) mod address;
 pub(crate) mod deadline;
 pub(crate) mod endpoint;
 pub(crate) mod endpoint_override;
+pub(crate) mod endpoint_pattern;
 pub(crate) mod form;
 pub(crate) mod kubernetes;
 pub(crate) mod resolver;

@@ -11,9 +11,9 @@ use serde_json::Value;
 use url::Url;
 
 use super::service::{
-    HostToken, HostVariables, LINK_LOCAL, MetadataRequest, failed, json, read_file, secret_field,
-    text, time_until,
+    HostToken, LINK_LOCAL, MetadataRequest, failed, json, read_file, secret_field, text, time_until,
 };
+use super::variables::HostVariables;
 use crate::context::Attempt;
 use crate::failure::redact::Redactor;
 use crate::http::form::EncodedForm;

@@ -5,9 +5,8 @@
 
 use evermint_core::mint::{Failure, Minted};
 
-use super::service::{
-    HostToken, HostVariables, LINK_LOCAL, MetadataRequest, access_token, failed, read_file,
-};
+use super::service::{HostToken, LINK_LOCAL, MetadataRequest, access_token, failed, read_file};
+use super::variables::HostVariables;
 use crate::context::Attempt;
 use crate::failure::redact::Redactor;
 use crate::http::form::EncodedForm;

@@ -8,8 +8,9 @@ use http::Method;
 use serde_json::json;
 
 use super::service::{
-    HostToken, HostVariables, LINK_LOCAL, MetadataRequest, access_token, failed, read_file, text,
+    HostToken, LINK_LOCAL, MetadataRequest, access_token, failed, read_file, text,
 };
+use super::variables::HostVariables;
 use crate::context::Attempt;
 use crate::failure::redact::Redactor;
 use crate::http::form::EncodedForm;

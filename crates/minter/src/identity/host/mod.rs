@@ -8,6 +8,7 @@ mod azure;
 mod google;
 mod ibm;
 mod service;
+pub(crate) mod variables;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -19,8 +20,8 @@ use evermint_core::mint::FailureKind;
 use evermint_core::mint::{Failure, FailureClass, Minted};
 use tokio::time::{Instant, timeout};
 
-pub use self::service::HostVariables;
 use self::service::{HostToken, failed};
+pub use self::variables::HostVariables;
 use super::unsent;
 use crate::config::Config;
 use crate::context::Attempt;
