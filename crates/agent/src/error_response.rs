@@ -15,6 +15,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
 use crate::model_api::call::Dialect;
+use crate::quota::QuotaExceeded;
 use crate::upstream::body;
 use crate::upstream::body::Body;
 
@@ -46,6 +47,16 @@ pub(crate) struct ErrorResponse {
     login: Option<Box<LoginRequired>>,
     /// Whether the call fails until a person logs in again or corrects the provider.
     needs_person: bool,
+}
+
+impl From<QuotaExceeded> for ErrorResponse {
+    fn from(error: QuotaExceeded) -> Self {
+        Self::new(
+            StatusCode::TOO_MANY_REQUESTS,
+            "sandbox-busy",
+            error.to_string(),
+        )
+    }
 }
 
 impl ErrorResponse {

@@ -4,10 +4,6 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use http::StatusCode;
-
-use crate::error_response::ErrorResponse;
-
 /// Maximum number of connections, tunnels and running calls of a sandbox together.
 const SLOTS_MAX: usize = 512;
 /// Maximum size of the request bodies that the agent buffers for the running calls of a sandbox.
@@ -30,16 +26,16 @@ pub(crate) struct Slot {
     bytes: AtomicUsize,
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the sandbox has reached its limit of {SLOTS_MAX} connections and calls at this agent; close some"
+)]
+pub(crate) struct QuotaExceeded;
+
 impl Quota {
-    /// Counts one more connection, tunnel or call. Fails with status 429 at the limit.
-    pub(crate) fn take(&self) -> Result<Slot, ErrorResponse> {
-        add(&self.0.slots, 1, SLOTS_MAX).ok_or_else(|| {
-            let text = format!(
-                "the sandbox has reached its limit of {SLOTS_MAX} connections and calls at this \
-                 agent; close some"
-            );
-            ErrorResponse::new(StatusCode::TOO_MANY_REQUESTS, "sandbox-busy", text)
-        })?;
+    /// Counts one more connection, tunnel or call.
+    pub(crate) fn take(&self) -> Result<Slot, QuotaExceeded> {
+        add(&self.0.slots, 1, SLOTS_MAX).ok_or(QuotaExceeded)?;
         Ok(Slot {
             quota: self.clone(),
             bytes: AtomicUsize::new(0),
