@@ -1,6 +1,7 @@
 //! Opens the agent's TCP and TLS connections to APIs, directly or through an outbound HTTP proxy.
 
 use std::future::Future;
+use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -15,22 +16,27 @@ use hyper_rustls::{HttpsConnector, MaybeHttpsStream};
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::connect::proxy::Tunnel;
 use hyper_util::rt::TokioIo;
+use rustls::AlertDescription;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tower_service::Service;
 
 use crate::upstream::body::BoxError;
 
+type Stream = MaybeHttpsStream<TokioIo<TcpStream>>;
+
 /// Opens connections, with TLS if the URL asks for it.
 #[derive(Clone, Debug)]
 pub(super) struct TlsConnector {
     pub(super) https: HttpsConnector<TcpConnector>,
+    /// Replaces `https` for a server that does not agree to its HTTP version in the TLS handshake.
+    pub(super) fallback: Option<HttpsConnector<TcpConnector>>,
     /// Covers TCP, the tunnel of a proxy, and the TLS handshake.
     pub(super) timeout: Duration,
 }
 
 impl Service<Uri> for TlsConnector {
-    type Response = MaybeHttpsStream<TokioIo<TcpStream>>;
+    type Response = Stream;
     type Error = BoxError;
     type Future = Pin<Box<dyn Future<Output = Result<Self::Response, BoxError>> + Send>>;
 
@@ -40,7 +46,7 @@ impl Service<Uri> for TlsConnector {
 
     fn call(&mut self, uri: Uri) -> Self::Future {
         let limit = self.timeout;
-        let connecting = timeout(limit, self.https.call(uri));
+        let connecting = timeout(limit, self.clone().connect(uri));
         Box::pin(async move {
             connecting.await.map_err(|_| {
                 format!(
@@ -48,6 +54,40 @@ impl Service<Uri> for TlsConnector {
                 )
             })?
         })
+    }
+}
+
+impl TlsConnector {
+    async fn connect(mut self, uri: Uri) -> Result<Stream, BoxError> {
+        let connected = self.https.call(uri.clone()).await;
+        match &mut self.fallback {
+            Some(fallback) if lacks_protocol(&connected) => {
+                drop(connected);
+                fallback.call(uri).await
+            }
+            _ => connected,
+        }
+    }
+}
+
+/// Whether the server chose none of the offered protocols. RFC 7301 §3.2 requires an alert, but
+/// many servers complete the handshake without a choice.
+fn lacks_protocol(connected: &Result<Stream, BoxError>) -> bool {
+    match connected {
+        Ok(MaybeHttpsStream::Http(_)) => false,
+        Ok(MaybeHttpsStream::Https(tls)) => tls.inner().get_ref().1.alpn_protocol().is_none(),
+        Err(error) => {
+            let mut cause = error.as_ref();
+            while let Some(inner) = cause.downcast_ref().and_then(io::Error::get_ref) {
+                cause = inner;
+            }
+            matches!(
+                cause.downcast_ref(),
+                Some(rustls::Error::AlertReceived(
+                    AlertDescription::NoApplicationProtocol
+                ))
+            )
+        }
     }
 }
 

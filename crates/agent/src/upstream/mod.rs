@@ -32,7 +32,7 @@ use http::header::{HOST, PROXY_AUTHORIZATION};
 use http::{HeaderValue, Request, Response, Uri};
 use hyper::body::Incoming;
 use hyper::client::conn::http1;
-use hyper_rustls::HttpsConnectorBuilder;
+use hyper_rustls::HttpsConnector;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::{self, Client};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -94,6 +94,7 @@ pub(crate) const CONNECTION_WINDOW: u32 = 1 << 30;
 /// The version of HTTP for an upstream, as an extension of a request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Protocol {
+    /// HTTP/1.1, unless the upstream only offers HTTP/2.
     #[default]
     Http1,
     /// HTTP/1.1 with the program's own framing, and with header names in their original case.
@@ -132,6 +133,7 @@ pub(crate) enum UpstreamFailure {
 pub(crate) struct Connectors {
     negotiated: TlsConnector,
     http1: TlsConnector,
+    http1_only: TlsConnector,
     http2: TlsConnector,
 }
 
@@ -145,18 +147,25 @@ impl Connectors {
         tcp.set_keepalive_interval(Some(KEEPALIVE.0));
         tcp.set_keepalive_retries(Some(KEEPALIVE.1));
         let tcp = TcpConnector::new(tcp, proxies);
-        let https = || {
-            let builder = HttpsConnectorBuilder::new().with_tls_config(tls.clone());
-            builder.https_or_http()
+
+        let offering = |protocols: &[&str]| {
+            let mut tls = tls.clone();
+            tls.alpn_protocols = protocols.iter().map(|&name| name.into()).collect();
+            TlsConnector {
+                https: HttpsConnector::from((tcp.clone(), tls)),
+                fallback: None,
+                timeout: connect,
+            }
         };
-        let with_timeout = |https| TlsConnector {
-            https,
-            timeout: connect,
-        };
+        let negotiated = offering(&["h2", "http/1.1"]);
         Self {
-            negotiated: with_timeout(https().enable_all_versions().wrap_connector(tcp.clone())),
-            http1: with_timeout(https().enable_http1().wrap_connector(tcp.clone())),
-            http2: with_timeout(https().enable_http2().wrap_connector(tcp)),
+            http1: TlsConnector {
+                fallback: Some(negotiated.https.clone()),
+                ..offering(&["http/1.1"])
+            },
+            http1_only: offering(&[]),
+            http2: offering(&["h2"]),
+            negotiated,
         }
     }
 
@@ -178,7 +187,7 @@ impl Connectors {
                 .clone()
                 .http1_preserve_header_case(true)
                 .http1_max_headers(HEADERS_MAX)
-                .build(self.http1.clone()),
+                .build(self.http1_only.clone()),
             http2: pool.http2_only(true).build(self.http2.clone()),
         }
     }

@@ -1,5 +1,6 @@
 //! The connections of routes. The server writes HTTP/2 frames by hand, as RFC 9113 defines them.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use evermint_agent::Config;
@@ -69,16 +70,25 @@ impl Setup {
         }
     }
 
-    /// Starts a call over HTTP/2. Its result is the status and the body.
+    /// Starts a call over HTTP/2.
     fn call(&self) -> JoinHandle<(u16, String)> {
-        let request = self
-            .http2_caller
-            .post(self.running.url("/v1/messages"))
-            .body("{}");
+        self.call_with(&self.http2_caller)
+    }
+
+    /// Starts a call. Its result is the status and the body.
+    fn call_with(&self, caller: &reqwest::Client) -> JoinHandle<(u16, String)> {
+        let request = caller.post(self.running.url("/v1/messages")).body("{}");
         tokio::spawn(within("a response", async {
             let response = request.send().await.unwrap();
             (response.status().as_u16(), response.text().await.unwrap())
         }))
+    }
+
+    /// Sets the protocols that the server chooses from in later TLS handshakes.
+    fn offer(&mut self, protocols: &[&str]) {
+        let mut config = self.tls.config().as_ref().clone();
+        config.alpn_protocols = protocols.iter().map(|&name| name.into()).collect();
+        self.tls = Arc::new(config).into();
     }
 
     async fn accept_tls(&self) -> TlsStream<TcpStream> {
@@ -151,6 +161,28 @@ async fn a_call_over_http1_stays_http1_although_the_server_offers_http2() {
 
     let head = read_head(&mut setup.accept_tls().await).await;
     assert!(head.starts_with("POST /v1/messages HTTP/1.1\r\n"), "{head}");
+}
+
+#[tokio::test]
+async fn a_call_over_http1_reaches_a_server_that_only_speaks_http2() {
+    // rustls answers an offer of HTTP/1.1 with an alert. Other servers just choose no protocol.
+    for sends_alert in [true, false] {
+        let mut setup = Setup::start(Config::default()).await;
+        let call = setup.call_with(&reqwest::Client::new());
+
+        setup.offer(if sends_alert { &["h2"] } else { &[] });
+        let (first, _) = within("a connection", setup.listener.accept())
+            .await
+            .unwrap();
+        let handshake = setup.tls.accept(first).await;
+        assert!(handshake.is_err() || !sends_alert);
+
+        setup.offer(&["h2"]);
+        let mut connection = setup.accept().await;
+        let stream = connection.request().await;
+        connection.respond(stream).await;
+        assert_succeeds(call).await;
+    }
 }
 
 #[tokio::test]
