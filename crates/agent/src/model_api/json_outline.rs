@@ -5,9 +5,7 @@
 
 use std::ops::Range;
 
-use memchr::memchr;
-
-use crate::model_api::json_block::{BLOCK_SIZE, Block, positions, up_to};
+use crate::model_api::json_block::{BLOCK_SIZE, Block, in_strings, positions};
 
 /// Strings with fewer bytes stay in the outline.
 const LONG_STRING_MIN: usize = 64;
@@ -30,24 +28,16 @@ impl Outline {
         let mut text = Vec::new();
         let mut gaps = Vec::new();
         let mut copied = 0;
-        let mut searched = 0;
 
-        while let Some(quote) = memchr(b'"', &original[searched..]) {
-            let start = searched + quote + 1;
-            let Some(length) = string_length(&original[start..]) else {
-                break;
-            };
-            let end = start + length;
-
-            if length >= LONG_STRING_MIN && str::from_utf8(&original[start..end]).is_ok() {
-                text.extend_from_slice(&original[copied..start]);
+        for string in long_strings(original) {
+            if str::from_utf8(&original[string.clone()]).is_ok() {
+                text.extend_from_slice(&original[copied..string.start]);
                 gaps.push(Gap {
                     position: text.len(),
-                    total: end - text.len(),
+                    total: string.end - text.len(),
                 });
-                copied = end;
+                copied = string.end;
             }
-            searched = end + 1;
         }
 
         text.extend_from_slice(&original[copied..]);
@@ -66,30 +56,39 @@ impl Outline {
     }
 }
 
-/// The number of bytes before the closing quote of the string whose content begins `text`. `None`
-/// if the string has no end, a control character or an invalid escape
-/// ([RFC 8259 §7](https://www.rfc-editor.org/rfc/rfc8259#section-7)).
-fn string_length(text: &[u8]) -> Option<usize> {
+/// Where the content of each long string is. The search stops before an invalid escape or a control
+/// character in a string ([RFC 8259 §7](https://www.rfc-editor.org/rfc/rfc8259#section-7)).
+fn long_strings(text: &[u8]) -> Vec<Range<usize>> {
+    let mut strings = Vec::new();
+    let mut open_string = None;
     let mut next_is_escaped = false;
+
     for offset in (0..text.len()).step_by(BLOCK_SIZE) {
         let block = Block::at_start_of(&text[offset..]);
         let escaped = block.escaped(&mut next_is_escaped);
         let quotes = block.find(b'"');
-        let end = positions(quotes & !escaped).next();
-        let in_string = end.map_or(u64::MAX, up_to);
+        let delimiters = quotes & !escaped;
+
+        let controls = block.controls();
+        if controls != 0 && controls & in_strings(delimiters, open_string.is_some()) != 0 {
+            break;
+        }
 
         // The two most common escapes need no closer look.
-        let mut rare_escapes = positions(escaped & in_string & !quotes & !block.find(b'n'));
-        if block.controls() & in_string != 0
-            || !rare_escapes.all(|at| is_escape(&text[offset + at..]))
-        {
-            return None;
+        let mut rare_escapes = positions(escaped & !quotes & !block.find(b'n'));
+        if !rare_escapes.all(|at| is_escape(&text[offset + at..])) {
+            break;
         }
-        if let Some(end) = end {
-            return Some(offset + end);
+
+        for quote in positions(delimiters).map(|at| offset + at) {
+            match open_string.take() {
+                None => open_string = Some(quote + 1),
+                Some(start) if quote - start >= LONG_STRING_MIN => strings.push(start..quote),
+                Some(_) => {}
+            }
         }
     }
-    None
+    strings
 }
 
 fn is_escape(after_backslash: &[u8]) -> bool {
