@@ -151,33 +151,41 @@ fn for_kubeconfig(command: clap::Command) -> clap::Command {
     command.mut_arg("for_user", |arg| arg.long("for-user").alias(None))
 }
 
-/// The whole command line. Adds what the derive macros cannot: environment variables for options,
+/// The whole command line.
+pub fn command() -> clap::Command {
+    declared_command().mut_subcommands(adjust_options)
+}
+
+/// The command line before [`adjust_options`].
+fn declared_command() -> clap::Command {
+    Cli::command().mut_args(|arg| with_variable(arg, "EVERMINT_"))
+}
+
+/// Adds to a top-level command what the derive macros cannot: environment variables for options,
 /// the default of every setting in its help, and a short list of settings for the commands that
 /// share the options of `serve`.
-pub fn command() -> clap::Command {
+fn adjust_options(command: clap::Command) -> clap::Command {
     let agent_variables =
         |command: clap::Command| command.mut_args(|arg| with_variable(arg, "EVERMINT_AGENT_"));
-    Cli::command()
-        .mut_args(|arg| with_variable(arg, "EVERMINT_"))
-        .mut_subcommands(|command| match command.get_name() {
-            "agent" => command.mut_subcommands(agent_variables),
-            "credential" => command.mut_subcommand("install", |install| {
-                install.mut_subcommand("kubectl", for_kubeconfig)
-            }),
-            "serve" => command.mut_args(settings::describe),
-            "up" => showing(command, &[]).mut_args(personal::adjust_help),
-            "doctor" | "support-bundle" => showing(command, &[]),
-            "cluster" => command.mut_subcommands(|command| match command.get_name() {
-                "init" => showing(command, &recovery::INIT_SETTINGS),
-                "restore" | "recover" => showing(command, &recovery::RESTORE_SETTINGS),
-                _ => command,
-            }),
-            "connector" => command.mut_subcommands(|command| match command.get_name() {
-                "export" => showing(command, &host_connector::EXPORT_SETTINGS),
-                _ => command,
-            }),
+    match command.get_name() {
+        "agent" => command.mut_subcommands(agent_variables),
+        "credential" => command.mut_subcommand("install", |install| {
+            install.mut_subcommand("kubectl", for_kubeconfig)
+        }),
+        "serve" => command.mut_args(settings::describe),
+        "up" => showing(command, &[]).mut_args(personal::adjust_help),
+        "doctor" | "support-bundle" => showing(command, &[]),
+        "cluster" => command.mut_subcommands(|command| match command.get_name() {
+            "init" => showing(command, &recovery::INIT_SETTINGS),
+            "restore" | "recover" => showing(command, &recovery::RESTORE_SETTINGS),
             _ => command,
-        })
+        }),
+        "connector" => command.mut_subcommands(|command| match command.get_name() {
+            "export" => showing(command, &host_connector::EXPORT_SETTINGS),
+            _ => command,
+        }),
+        _ => command,
+    }
 }
 
 /// Parses a command line.
@@ -190,7 +198,10 @@ where
     T: Into<std::ffi::OsString> + Clone,
 {
     let args: Vec<std::ffi::OsString> = args.into_iter().map(Into::into).collect();
-    let matches = command()
+
+    // Only the command that runs needs its options adjusted.
+    let matches = declared_command()
+        .mut_subcommands(|command| command.defer(adjust_options))
         .try_get_matches_from(&args)
         .map_err(|error| hide(reformat_help(&args, error)))?;
     let mut cli = Cli::from_arg_matches(&matches)?;

@@ -637,7 +637,7 @@ pub fn describe(arg: clap::Arg) -> clap::Arg {
         return arg;
     }
 
-    // This runs for several hundred options whenever the program starts.
+    // This runs for each setting of each command that has them.
     static DEFAULTS: LazyLock<toml::Table> =
         LazyLock::new(|| toml::Table::try_from(Settings::default()).unwrap_or_default());
 
