@@ -6,7 +6,7 @@ use std::time::Duration;
 use evermint_issuer::{Client, Fault, Mode, Release, Rotation, Seeded};
 use serde_json::{Value, json};
 
-use crate::test_env::{CommandResult, TestEnv};
+use crate::test_env::{CommandResult, TestEnv, test_output};
 
 const CONFIGURE: [&str; 5] = [
     "provider",
@@ -178,7 +178,12 @@ async fn a_new_grant_that_is_given_twice_during_a_mint_is_sent_once() {
     env.run_ok(&["provider", "rotate", "app"]);
     env.issuer().held("app").await;
     let token = format!("--credential=refresh_token={}", new.refresh_token.expose());
-    let spawn = |_| env.command(&["provider", "update", "app", &token]).spawn();
+    let spawn = |_| {
+        env.command(&["provider", "update", "app", &token])
+            .stdout(test_output())
+            .stderr(test_output())
+            .spawn()
+    };
     let updates = [1, 2].map(spawn);
     let on_trial = |ran: &CommandResult| ran.out.contains("\"on_trial\": true");
     env.run_until(&["provider", "refresh", "status", "-o=json"], on_trial)

@@ -8,7 +8,7 @@ use std::process::{Child, Stdio};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
-use crate::test_env::TestEnv;
+use crate::test_env::{TestEnv, test_output};
 
 /// A test environment with a provider `crm`, whose API answers everything. Returns the URL of the
 /// API.
@@ -54,7 +54,8 @@ impl Program {
         command
             .env("OWN_HEADER", header)
             .env("OWN_FILE", admin)
-            .env("OTHER", "stays");
+            .env("OTHER", "stays")
+            .stderr(test_output());
         let process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
         let mut process = process.unwrap();
         let lines = BufReader::new(process.stdout.take().unwrap()).lines();

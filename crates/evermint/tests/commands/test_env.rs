@@ -1,6 +1,6 @@
 //! A replica, an issuer, a directory, and the program.
 
-use std::io::Write as _;
+use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -238,4 +238,16 @@ pub(crate) fn run_with_input(command: &mut Command, stdin: &str) -> CommandResul
         out: String::from_utf8(output.stdout).unwrap(),
         err: String::from_utf8(output.stderr).unwrap(),
     }
+}
+
+/// An output for a child process that appears only if the test fails.
+#[allow(clippy::print_stderr, reason = "the test harness captures it")]
+pub(crate) fn test_output() -> Stdio {
+    let (reader, writer) = std::io::pipe().unwrap();
+    std::thread::spawn(|| {
+        for line in BufReader::new(reader).lines().map_while(Result::ok) {
+            eprintln!("{line}");
+        }
+    });
+    writer.into()
 }

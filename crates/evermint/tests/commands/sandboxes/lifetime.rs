@@ -117,7 +117,7 @@ async fn an_interrupt_that_ends_the_command_ends_the_agent_in_the_same_way() {
         "kill -INT $PPID $$",
     ];
     assert_eq!(
-        place.env.command(&script).status().unwrap().signal(),
+        place.env.command(&script).output().unwrap().status.signal(),
         Some(2)
     );
     assert!(!place.run_ok("sandbox list").out.contains("run-"));

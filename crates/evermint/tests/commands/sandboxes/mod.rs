@@ -13,7 +13,7 @@ use reqwest::{Client, Proxy, Response};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::test_env::{CommandResult, TIMEOUT, TestEnv};
+use crate::test_env::{CommandResult, TIMEOUT, TestEnv, test_output};
 
 type Variables = BTreeMap<String, String>;
 
@@ -115,7 +115,8 @@ impl Place {
         command
             .args(options.split(' '))
             .args(["--", "sh", "-c", "env; echo started; exec cat"])
-            .envs(inherited.iter().copied());
+            .envs(inherited.iter().copied())
+            .stderr(test_output());
         let mut agent = Running(
             command
                 .stdin(Stdio::piped())
