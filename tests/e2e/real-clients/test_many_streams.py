@@ -1,10 +1,11 @@
-"""500 simultaneous streams of OpenAI's SDK go through a route to nginx, which reloads meanwhile."""
+"""Streams of OpenAI's SDK go through a route to nginx, while nginx reloads or the network pauses."""
 
 import json
 import signal
 import subprocess
 import sys
 import threading
+import time
 from collections import Counter
 from contextlib import suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -16,6 +17,7 @@ from sandbox import HERE
 
 STREAMS = 500
 LATER_STREAMS = 50
+PAUSE_SECONDS = 48
 URL = "https://api.openai.com:8443/v1"
 NGINX_CONFIG = """
 daemon off;
@@ -130,3 +132,22 @@ def test_no_stream_fails_while_nginx_reloads(site, sandbox, model, nginx, versio
     under_agent["args"] = ["prlimit", "--nofile=768:", *under_agent["args"]]
     assert outcomes_across_a_reload(model, nginx, **under_agent) == {"first last": STREAMS + LATER_STREAMS}
     assert Counter(model.versions) == {version: STREAMS + LATER_STREAMS}
+
+
+def test_a_stream_over_http2_survives_a_pause_of_the_network(sandbox, model, nginx):
+    sandbox.attach("openai")
+    sandbox.evermint(f"inference set --provider openai --model m --url {URL} --no-check")
+    program = sandbox.agent_run(sys.executable, HERE / "programs/many_streams.py", "https://inference.local/v1", "HTTP/2.0")
+    rules = "chain in { type filter hook input priority 0; tcp sport 8443 drop; tcp dport 8443 drop; };"
+
+    with subprocess.Popen(**program, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as caller:
+        print(1, file=caller.stdin, flush=True)
+        wait_for("the stream is open", lambda: model.versions)
+        subprocess.run(["nft", f"table ip pause {{ {rules} }}"], check=True)
+        try:
+            time.sleep(PAUSE_SECONDS)
+        finally:
+            subprocess.run(["nft", "delete table ip pause"], check=True)
+            model.resume.set()
+        assert json.loads(caller.stdout.readline()) == {"first last": 1}
+    assert model.versions == ["HTTP/2.0"]
