@@ -108,7 +108,8 @@ async fn log_in(
     headers: HeaderMap,
     Form(TokenForm { token, to }): Form<TokenForm>,
 ) -> Result<Response, Refusal> {
-    let Ok(mut authorization) = HeaderValue::try_from(format!("Bearer {}", token.trim())) else {
+    let bearer = format!("Bearer {}", token.trim());
+    let Ok(mut authorization) = HeaderValue::from_bytes(bearer.as_bytes()) else {
         let problem = "this is not a token: it has control characters";
         return Ok(page(&console, to, Some(problem)));
     };

@@ -84,7 +84,7 @@ fn authorize(route: Route<'_>, uri: Uri, headers: &mut HeaderMap) -> Result<Uri,
         }
     };
 
-    let mut header: HeaderValue = text.parse().map_err(|_| unfit())?;
+    let mut header = HeaderValue::from_bytes(text.as_bytes()).map_err(|_| unfit())?;
     header.set_sensitive(true);
     headers.insert(name, header);
     Ok(uri)

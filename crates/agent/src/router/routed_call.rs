@@ -317,7 +317,7 @@ fn add_route_headers(route: Route<'_>, headers: &mut HeaderMap) -> Result<(), Er
         let unfit = || unusable(route, "one of its headers is invalid");
         let is_passed_on = route.passthrough_headers().contains(name);
         let name: HeaderName = name.parse().map_err(|_| unfit())?;
-        let value: HeaderValue = value.parse().map_err(|_| unfit())?;
+        let value = HeaderValue::from_bytes(value.as_bytes()).map_err(|_| unfit())?;
         if !(is_passed_on && headers.contains_key(&name)) {
             headers.insert(name, value);
         }

@@ -196,10 +196,9 @@ pub(crate) async fn authenticated<T>(
 
 /// A secret as a metadata value that is marked as sensitive.
 pub(crate) fn header(prefix: &str, secret: &Secret) -> Result<MetadataValue<Ascii>, CallFailure> {
-    let mut header: MetadataValue<_> =
-        format!("{prefix}{}", secret.expose_str().unwrap_or_default())
-            .parse()
-            .map_err(|_| CallFailure::transient("the sandbox token is not a valid header value"))?;
+    let text = format!("{prefix}{}", secret.expose_str().unwrap_or_default());
+    let mut header = MetadataValue::<Ascii>::try_from(text.into_bytes())
+        .map_err(|_| CallFailure::transient("the sandbox token is not a valid header value"))?;
     header.set_sensitive(true);
     Ok(header)
 }

@@ -168,7 +168,7 @@ pub(crate) const DIALECT: &[MaterialField] = &[
     )
     .checked(|text| {
         ensure(
-            HeaderValue::from_str(text).is_ok(),
+            HeaderValue::from_bytes(text.as_bytes()).is_ok(),
             MaterialError::InvalidHeaderValue,
         )
     }),
@@ -360,8 +360,10 @@ pub(crate) async fn request(
 pub(crate) fn sensitive_headers<'a>(texts: impl Iterator<Item = (&'a str, &'a str)>) -> HeaderMap {
     let mut headers = HeaderMap::new();
     for (name, text) in texts {
-        if let (Ok(name), Ok(mut text)) = (HeaderName::from_str(name), HeaderValue::from_str(text))
-        {
+        if let (Ok(name), Ok(mut text)) = (
+            HeaderName::from_str(name),
+            HeaderValue::from_bytes(text.as_bytes()),
+        ) {
             text.set_sensitive(true);
             headers.insert(name, text);
         }
@@ -481,5 +483,17 @@ fn signer(material: &Material<'_>) -> Result<AssertionSigner, FieldError> {
             .certificate(certificate)
             .map_err(|problem| FieldError::new(CERTIFICATE, problem.to_string())),
         None => Ok(signer),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_header_may_have_letters_beyond_ascii_but_no_line_break() {
+        let headers = sensitive_headers([("x-city", "Köln"), ("x-bad", "a\r\nb")].into_iter());
+        assert_eq!(headers["x-city"].as_bytes(), "Köln".as_bytes());
+        assert_eq!(headers.len(), 1);
     }
 }

@@ -45,7 +45,7 @@ impl Setup {
         let routed = route(
             "inference.local",
             &url,
-            token("KEY", "live-secret", 1, None),
+            token("KEY", "live-sécret", 1, None),
         );
         let gateway = Gateway::start().await;
         gateway.serve(bundle(1, vec![routed], Vec::new()));
@@ -161,6 +161,15 @@ async fn a_call_over_http1_stays_http1_although_the_server_offers_http2() {
 
     let head = read_head(&mut setup.accept_tls().await).await;
     assert!(head.starts_with("POST /v1/messages HTTP/1.1\r\n"), "{head}");
+}
+
+#[tokio::test]
+async fn a_key_with_letters_beyond_ascii_is_sent_as_utf8() {
+    let setup = Setup::start(Config::default()).await;
+    let _call = setup.call_with(&reqwest::Client::new());
+
+    let head = read_head(&mut setup.accept_tls().await).await;
+    assert!(head.contains("live-sécret\r\n"), "{head}");
 }
 
 #[tokio::test]

@@ -119,7 +119,7 @@ impl Bearer {
         let text = evermint_files::read_token(path)
             .with_context(|| format!("cannot read the admin token from {file}"))?;
         let invalid = format!("{file} holds no token: it contains control characters");
-        let value = format!("Bearer {}", *text).parse();
+        let value = format!("Bearer {}", *text).into_bytes().try_into();
         let mut value: MetadataValue<Ascii> = value.map_err(|_| usage(invalid))?;
         value.set_sensitive(true);
         Ok(Self(Some(value)))
