@@ -97,24 +97,39 @@ impl<M: Copy> MemberScanner<M> {
 
             let line_break = positions(block.find(b'\n') & inside).next();
             let outside = !inside & line_break.map_or(u64::MAX, up_to);
-            let punctuation =
-                block.find(b'{') | block.find(b'}') | block.find(b':') | block.find(b',');
+            let braces = block.find(b'{') | block.find(b'}');
+            let name_ends = block.find(b':');
+            let value_ends = block.find(b',');
 
-            for bit in positions(punctuation & outside) {
+            // Commas matter only in a selected value, and colons only outside of one.
+            let mut unread = outside;
+            loop {
+                let ends = if self.selected.is_some() {
+                    value_ends
+                } else {
+                    name_ends
+                };
+                let Some(bit) = positions((braces | ends) & unread).next() else {
+                    break;
+                };
+                let read = up_to(bit);
+                unread &= !read;
+
                 let position = offset + bit;
-                let byte = piece[position];
-                if self.selected.is_some() {
-                    if matches!(byte, b',' | b'}') {
-                        self.end_value(&piece[..position], sink);
+                match piece[position] {
+                    b':' if self.depth == 0 => {}
+                    b':' => {
+                        let name = last_string.after(offset, opening & read, closing & read);
+                        self.begin_value(piece, name, position + 1, sink);
                     }
-                } else if byte == b':' && self.depth > 0 {
-                    let name =
-                        last_string.after(offset, opening & up_to(bit), closing & up_to(bit));
-                    self.begin_value(piece, name, position + 1, sink);
+                    b'{' => self.depth += 1,
+                    byte => {
+                        if self.selected.is_some() {
+                            self.end_value(&piece[..position], sink);
+                        }
+                        self.depth = self.depth.saturating_sub(usize::from(byte == b'}'));
+                    }
                 }
-
-                self.depth += usize::from(byte == b'{');
-                self.depth = self.depth.saturating_sub(usize::from(byte == b'}'));
             }
 
             if let Some(bit) = line_break {
