@@ -12,10 +12,9 @@ use evermint_proto::v1::replay_policy::Kind as Replay;
 use jiff::Timestamp;
 use serde_json::Value;
 
-use super::connector;
 use super::format::{
-    Attached, Attachment, Client, Document, Identity, Provider, Receiver, Refresh, Refreshes,
-    Route, Sandbox, SecretRef, Webhook,
+    Attached, Attachment, Client, Connector, Document, Identity, Provider, Receiver, Refresh,
+    Refreshes, Route, Sandbox, SecretRef, Webhook,
 };
 use crate::common::context::ClientContext;
 use crate::common::out::OutputFormat;
@@ -114,7 +113,7 @@ fn add_resource(
     if let Some(stored) = resource.connector {
         document
             .connectors
-            .push(connector::exported(stored, workspace, variables));
+            .push(connector(stored, workspace, variables));
     }
     if let Some(stored) = resource.webhook {
         document
@@ -136,12 +135,12 @@ fn add_resource(
 /// The environment variables that the exported files refer to. Each secret gets a variable of its
 /// own.
 #[derive(Default)]
-pub(super) struct Variables(BTreeSet<String>);
+struct Variables(BTreeSet<String>);
 
 impl Variables {
     /// Returns a reference to a new variable, named after the workspace, the object and the secret
     /// in `parts`. A name that is taken gets a number.
-    pub(super) fn reference(&mut self, parts: [&str; 3]) -> SecretRef {
+    fn reference(&mut self, parts: [&str; 3]) -> SecretRef {
         let text = parts.join("_").to_ascii_uppercase();
         let text = text
             .trim_start_matches('_')
@@ -166,7 +165,7 @@ impl Variables {
 }
 
 /// A duration as it is written in the files. Zero means "not set", and gives an empty text.
-pub(super) fn time(ms: u64) -> String {
+fn time(ms: u64) -> String {
     match ms {
         0 => String::new(),
         ms => Time::millis(ms).to_string(),
@@ -257,7 +256,30 @@ fn export_webhook(
     }
 }
 
-pub(super) fn refresh(
+/// Converts a stored connector to its declaration, with references in place of its secrets.
+fn connector(
+    stored: v1::CreateConnectorRequest,
+    workspace: &str,
+    variables: &mut Variables,
+) -> Connector {
+    let mut reference = |name: &str| variables.reference([workspace, &stored.name, name]);
+    Connector {
+        refresh: stored
+            .refresh
+            .map(|stored| Box::new(refresh(stored, &mut reference))),
+        name: stored.name,
+        r#type: stored.r#type,
+        config: stored.config,
+        credentials: BTreeMap::new(),
+        scopes: stored.scopes,
+        return_to: stored.return_to,
+        app_name: stored.app_name,
+        connect_url: stored.connect_url,
+        keep_alive: time(stored.keep_alive_ms),
+    }
+}
+
+fn refresh(
     stored: v1::ConfigureRefreshRequest,
     reference: &mut impl FnMut(&str) -> SecretRef,
 ) -> Refresh {

@@ -13,7 +13,6 @@ use evermint_proto::v1;
 use prost::Message as _;
 use serde::Serialize;
 
-use super::connector;
 use super::format::Document;
 use super::secrets::{Secrets, resolve};
 use super::{request, schema};
@@ -322,7 +321,7 @@ impl Files {
                 schema::read(&node, list).map(|given| request::provider(given, secrets, dir))
             }
             Kind::Connector => {
-                schema::read(&node, list).map(|given| connector::request(given, secrets, dir))
+                schema::read(&node, list).map(|given| request::connector(given, secrets, dir))
             }
             Kind::Route => schema::read(&node, list).map(request::route),
             Kind::Sandbox => schema::read(&node, list).map(|given| Ok(request::sandbox(given))),

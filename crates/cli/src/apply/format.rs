@@ -10,7 +10,6 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::connector::Connector;
 use super::schema_types::{Name, Narrowing, Profile, Scalar};
 
 pub(super) type Map = BTreeMap<String, String>;
@@ -179,6 +178,46 @@ pub(super) struct Refresh {
     /// When material expires, in RFC 3339.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) material_expires_at: Map,
+}
+
+/// A connector, as for `connector create`. Its users are not declared.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+#[schemars(rename = "connector", extend("required" = ["name", "type"]))]
+pub(super) struct Connector {
+    /// Name within the workspace.
+    #[serde(skip_serializing_if = "is_default")]
+    #[schemars(with = "Name")]
+    pub(super) name: String,
+    /// The id or an alias of a profile.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(super) r#type: String,
+    /// Settings that are not secret.
+    #[serde(skip_serializing_if = "is_default")]
+    #[schemars(with = "BTreeMap<String, Scalar>")]
+    pub(super) config: Map,
+    /// The secrets of the app.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(super) credentials: BTreeMap<String, SecretRef>,
+    #[serde(skip_serializing_if = "is_default")]
+    #[schemars(with = "Box<Refresh>")]
+    pub(super) refresh: Option<Box<Refresh>>,
+    /// The scopes that each user grants.
+    #[serde(skip_serializing_if = "is_default")]
+    #[schemars(extend("minItems" = 1))]
+    pub(super) scopes: Vec<String>,
+    /// The addresses to which a login may return.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(super) return_to: Vec<String>,
+    /// The page of your app where a user connects.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(super) connect_url: String,
+    /// The name of your app on the hosted pages.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(super) app_name: String,
+    /// Refreshes a connection that nobody reads after this time.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(super) keep_alive: String,
 }
 
 /// An inference route.

@@ -8,7 +8,6 @@
 //! `--prune` deletes only objects of the same set.
 
 mod conflicts;
-mod connector;
 pub mod export;
 mod files;
 mod format;

@@ -10,8 +10,8 @@ use evermint_proto::v1::create_client_request::Login;
 use jiff::Timestamp;
 
 use super::format::{
-    Attached, Attachment, Client, Identity, Provider, Receiver, Refresh, Refreshes, Route, Sandbox,
-    SecretRef, Webhook,
+    Attached, Attachment, Client, Connector, Identity, Provider, Receiver, Refresh, Refreshes,
+    Route, Sandbox, SecretRef, Webhook,
 };
 use super::secrets::Secrets;
 use crate::refresh::replay_policy;
@@ -31,7 +31,7 @@ pub(super) struct ConversionError {
 }
 
 impl ConversionError {
-    pub(super) fn new(field: &str, message: impl Into<String>) -> Self {
+    fn new(field: &str, message: impl Into<String>) -> Self {
         Self {
             field: field.to_owned(),
             message: message.into(),
@@ -50,7 +50,7 @@ fn parse_optional<T>(
 }
 
 /// Parses a duration such as `90s` into milliseconds; `None` if the field is empty.
-pub(super) fn millis(field: &str, text: &str) -> Converted<Option<u64>> {
+fn millis(field: &str, text: &str) -> Converted<Option<u64>> {
     parse_optional(field, text, |text| Ok(text.parse::<Time>()?.as_millis()))
 }
 
@@ -131,6 +131,50 @@ pub(super) fn provider(
     });
     Ok(v1::Resource {
         provider,
+        ..Default::default()
+    })
+}
+
+/// Converts a declared connector to the API's message. `dir` is the directory of the declaring file.
+pub(super) fn connector(
+    given: Connector,
+    secrets: &mut Secrets,
+    dir: &Path,
+) -> Converted<v1::Resource> {
+    // The credentials and the refresh have the same form as those of a provider, so reuse that
+    // conversion.
+    let app = Provider {
+        credentials: given.credentials,
+        refresh: given.refresh.map(Refreshes::One),
+        ..Default::default()
+    };
+    let mut app = provider(app, secrets, dir)?.provider.unwrap_or_default();
+    if app
+        .refreshes
+        .iter()
+        .any(|refresh| !refresh.scopes.is_empty())
+    {
+        return Err(ConversionError::new(
+            "refresh.scopes",
+            "scopes belong to the connector, not to its refresh",
+        ));
+    }
+
+    let connector = Some(v1::CreateConnectorRequest {
+        name: given.name,
+        r#type: given.r#type,
+        config: given.config,
+        credentials: app.credentials,
+        refresh: app.refreshes.pop(),
+        scopes: given.scopes,
+        return_to: given.return_to,
+        app_name: given.app_name,
+        connect_url: given.connect_url,
+        keep_alive_ms: millis("keep_alive", &given.keep_alive)?.unwrap_or(0),
+        ..Default::default()
+    });
+    Ok(v1::Resource {
+        connector,
         ..Default::default()
     })
 }
