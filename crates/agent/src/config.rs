@@ -9,6 +9,7 @@ use std::path::PathBuf;
 
 use evermint_client::Call;
 use evermint_core::proxy::Proxies;
+use evermint_core::suggestion::Target;
 use opentelemetry_sdk::trace::SpanData;
 use rustls::pki_types::CertificateDer;
 use tokio::sync::mpsc;
@@ -68,6 +69,8 @@ pub struct Config {
     pub record_calls: bool,
     /// Receives a copy of these records. Records are dropped while it is full.
     pub call_log: Option<mpsc::Sender<Vec<Call>>>,
+    /// The cluster and the workspace for the commands that errors suggest. Programs can read it.
+    pub target: Target,
 }
 
 impl Default for Config {
@@ -94,6 +97,7 @@ impl Default for Config {
             spans: None,
             record_calls: true,
             call_log: None,
+            target: Target::default(),
         }
     }
 }

@@ -79,7 +79,8 @@ impl Agent {
         // With Google's metadata endpoint, its SDKs also need the provider's non-secret settings,
         // such as the project and the region.
         let google = self.server.local.serves(Cloud::Google);
-        let google = google.and_then(|metadata| provider(&snapshot, metadata).ok());
+        let google =
+            google.and_then(|metadata| provider(&snapshot, metadata, &self.state.target).ok());
         let agent = LocalAgent {
             address: self.address(),
             secret: self.secret.as_ref().and_then(|secret| secret.expose_str()),
@@ -102,7 +103,8 @@ impl Agent {
             // Nothing is added if the endpoint is disabled, or if it has no provider that it may
             // serve.
             let metadata = self.server.local.serves(cloud);
-            let given = metadata.and_then(|metadata| provider(&snapshot, metadata).ok());
+            let given = metadata
+                .and_then(|metadata| provider(&snapshot, metadata, &self.state.target).ok());
             let credentials = given.into_iter().flat_map(|provider| provider.credentials);
             let variables = credentials.flat_map(|credential| credential.variables());
             replaced.extend(variables.map(|variable| variable.key.clone()));

@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use evermint_client::{LoginRequired, Unusable};
 use evermint_core::credential::Verdict;
+use evermint_core::suggestion::Target;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, RETRY_AFTER};
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -102,6 +103,19 @@ impl ErrorResponse {
             ),
             ..self
         }
+    }
+
+    /// Adds the agent's cluster to the commands in the message. Only these errors suggest any, and
+    /// others can quote an API.
+    pub(crate) fn aimed_at(&self, target: &Target) -> Self {
+        let mut aimed = self.clone();
+        if matches!(
+            self.reason,
+            "no-route" | "no-token" | "login-required" | "credential_unresolved"
+        ) {
+            aimed.message = target.complete(&self.message);
+        }
+        aimed
     }
 
     /// The sandbox's user has to log in. With 401, MCP clients and SDKs would start a login of

@@ -8,6 +8,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use evermint_client::{AgentConnection, Call, Client};
+use evermint_core::suggestion::Target;
 use opentelemetry_sdk::trace::SpanData;
 use tokio::sync::mpsc;
 
@@ -43,6 +44,7 @@ pub(crate) struct Common {
     pub(crate) connection: Option<AgentConnection>,
     record_calls: bool,
     call_log: Option<mpsc::Sender<Vec<Call>>>,
+    pub(crate) target: Target,
 }
 
 /// The state of one sandbox.
@@ -92,6 +94,7 @@ impl Common {
             connection: None,
             record_calls: config.record_calls,
             call_log: config.call_log.clone(),
+            target: config.target.clone(),
         })
     }
 

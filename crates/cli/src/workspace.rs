@@ -5,6 +5,7 @@ use evermint_proto::v1;
 use evermint_report::page::Page;
 
 use crate::common::context::ClientContext;
+use crate::common::hints::hint;
 use crate::common::out::Render;
 
 #[derive(clap::Subcommand, Debug)]
@@ -24,8 +25,10 @@ impl WorkspaceCommand {
 
 impl Render for v1::ListWorkspacesResponse {
     fn render(&self, page: &mut Page) {
-        let empty = "no workspace has objects; `evermint provider create --workspace NAME` creates \
-             one";
+        let empty = &format!(
+            "no workspace has objects; {} creates one",
+            hint!("provider create NAME --type TYPE")
+        );
         page.table(&self.workspaces, empty, |workspace, _| {
             vec![
                 ("NAME", workspace.name.as_str().into()),

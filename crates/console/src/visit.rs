@@ -14,6 +14,7 @@ use axum::http::uri::PathAndQuery;
 use axum::response::{IntoResponse, Redirect, Response};
 use evermint_core::id::Workspace;
 use evermint_core::port::StateView;
+use evermint_core::suggestion::Target;
 use evermint_gateway::{Caller, LocalChannel, LocalClient, LocalLogin};
 use evermint_proto::{Method, v1};
 use evermint_report::page::{Cell, Page, Tone};
@@ -100,7 +101,20 @@ impl Visit {
 
     /// Calls the API as the user.
     pub(crate) async fn call<M: Method>(&self, request: M) -> Result<M::Response, Status> {
-        call(self.api.clone(), request).await
+        call(self.api.clone(), request)
+            .await
+            .map_err(|status| self.complete_error(&status))
+    }
+
+    fn complete_error(&self, status: &Status) -> Status {
+        let reason = status.metadata().get("evermint-reason");
+        let reason = reason.and_then(|r| r.to_str().ok()).unwrap_or_default();
+        Status::with_details_and_metadata(
+            status.code(),
+            self.target().complete_error(reason, status.message()),
+            status.details().to_vec().into(),
+            status.metadata().clone(),
+        )
     }
 
     /// Whether the user may call the method of the request `M` in the workspace of the page.
@@ -121,6 +135,18 @@ impl Visit {
         }
         all.into_iter()
             .find(|workspace| self.caller.may(M::PATH, Some(workspace)))
+    }
+
+    /// The target of the commands that a page suggests. The user's contexts are unknown here, so it
+    /// has the addresses that the replicas advertise.
+    pub(crate) fn target(&self) -> Target {
+        let state = self.view.state();
+        let addresses = state.replicas.values().map(|r| r.api_address.clone());
+        Target {
+            workspace: Some(self.workspace.to_string()),
+            gateways: addresses.filter(|url| !url.is_empty()).collect(),
+            ..Target::default()
+        }
     }
 
     /// A parameter of the query; empty if it is missing.

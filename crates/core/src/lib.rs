@@ -18,6 +18,9 @@ pub mod command;
 pub mod port;
 pub mod profile;
 
+// The `evermint` commands that messages suggest.
+pub mod suggestion;
+
 // These folders group the other modules. A module's public path does not include its folder.
 mod objects;
 mod rules;

@@ -8,9 +8,9 @@ use anyhow::{Context, Result};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use evermint_cli::cluster::health;
-use evermint_cli::common::ListArgs;
 pub use evermint_cli::common::context::ClientContext;
 use evermint_cli::common::gateways::ClientArgs;
+use evermint_cli::common::{ListArgs, hints};
 use evermint_cli::context::{self, ContextCommand, GivenOptions};
 use evermint_cli::refresh::explain;
 use evermint_cli::workspace::WorkspaceCommand;
@@ -309,7 +309,11 @@ async fn dispatch(cli: Cli) -> Result<ExitCode> {
         | TopCommand::Keygen(_)
         | TopCommand::Completions(_)
         | TopCommand::Man(_) => client,
-        _ => Box::pin(client.in_context(&given)).await?,
+        _ => {
+            let client = Box::pin(client.in_context(&given)).await?;
+            hints::set_target(client.target(&given));
+            client
+        }
     };
 
     // The agent only deletes its own sandbox, and shares the terminal with a program.

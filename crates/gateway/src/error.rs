@@ -8,9 +8,11 @@ use std::time::Duration;
 
 use evermint_core::command::{Kind, Refusal};
 use evermint_core::field::FieldError;
-use evermint_core::id::Position;
+use evermint_core::id::{Position, Workspace};
 use evermint_core::mint::Failure;
 use evermint_core::port::ProposeError;
+use evermint_core::suggest;
+use evermint_core::suggestion::{inert, name_credential};
 use evermint_proto::v1::LoginRequired;
 use evermint_protocol::reader::ReadRefusal;
 use tonic::Code;
@@ -107,8 +109,9 @@ pub(crate) fn invalid_field(field: &str, problem: &str) -> Error {
 /// The API has no such method.
 pub(crate) fn unimplemented(path: &str) -> Error {
     let message = if path.starts_with("/openshell.") {
-        "this server does not implement OpenShell's API; let OpenShell get its tokens from the token endpoint \
-             /oauth2/token: `evermint integrate openshell` prints the configuration"
+        "this server does not implement OpenShell's API; let OpenShell get its tokens from the \
+         token endpoint /oauth2/token: `evermint integrate openshell --provider PROVIDER \
+         --client-id ID --workspace WORKSPACE` prints the configuration"
     } else {
         "unknown method; this server implements the API evermint.v1"
     };
@@ -183,7 +186,15 @@ impl From<Refusal> for Error {
             Refusal::RefreshManaged(_) => Reason::RefreshManaged,
             Refusal::Pushed => Reason::Pushed,
             Refusal::NoRefresh => Reason::NoRefresh,
-            Refusal::KeyCollision { .. } => Reason::KeyCollision,
+            // `apply` can store this refusal's own text, so its incomplete command has to stay.
+            Refusal::KeyCollision { key, provider, .. } => {
+                let message = format!(
+                    "credential {key} already comes from provider {provider}; {} gives one of \
+                     them another name",
+                    suggest!("sandbox attach SANDBOX PROVIDER --variable {}=NAME", key)
+                );
+                return new(Reason::KeyCollision, message);
+            }
             Refusal::OutputOf { .. } => Reason::OutputOf,
             Refusal::ClusterCaChanges => Reason::ClusterCaChanges,
             Refusal::NoClusterCa => Reason::NoClusterCa,
@@ -273,13 +284,19 @@ pub(crate) fn not_written(reason: Reason, what: &str, failure: &Failure) -> Erro
     let Failure { cause, remedy, .. } = failure;
     let mut message = format!("{what}, so nothing was changed: {cause}");
     if !remedy.is_empty() {
-        message.push_str(&format!("; {remedy}"));
+        message.push_str(&format!("; {}", with_placeholders(remedy)));
     }
     new(reason, message)
 }
 
+/// A remedy of the minter, for a message that also quotes the issuer. Front ends add no cluster to
+/// such a message, so its commands must not name an object that another cluster could have too.
+pub(crate) fn with_placeholders(remedy: &str) -> String {
+    name_credential(remedy, "WORKSPACE", "PROVIDER", "KEY")
+}
+
 /// A user has no grant that works.
-pub(crate) fn login_required(login: LoginRequired) -> Error {
+pub(crate) fn login_required(login: LoginRequired, workspace: &Workspace) -> Error {
     let LoginRequired {
         connector,
         user,
@@ -287,13 +304,14 @@ pub(crate) fn login_required(login: LoginRequired) -> Error {
         link_path,
         ..
     } = &login;
+    let command = suggest!("connector link {} --user {}", connector, user).in_workspace(workspace);
+    let user = inert(user);
     let problem = match grant.as_str() {
         "missing" => format!("user {user} has not connected {connector}"),
         _ => format!("the grant of user {user} for {connector} has expired or was revoked"),
     };
-    let message = format!(
-        "{problem}; create a link for the user with POST {link_path} or `evermint connector link {connector}`"
-    );
+    let message =
+        format!("{problem}; create a link for the user with POST {link_path} or {command}");
 
     Error {
         login: Some(Box::new(login)),
@@ -303,7 +321,7 @@ pub(crate) fn login_required(login: LoginRequired) -> Error {
 
 /// There is no object of this name.
 pub(crate) fn not_found(kind: Kind, name: impl Display) -> Error {
-    new(Reason::NotFound, format!("{kind} {name} not found"))
+    new(Reason::NotFound, inert(&format!("{kind} {name} not found")))
 }
 
 /// This replica has stored no unread response for the credential.

@@ -35,7 +35,6 @@ mod ports;
 mod reason;
 mod replica_state;
 mod server;
-mod suggestion;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 mod transport;

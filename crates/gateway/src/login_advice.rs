@@ -1,24 +1,26 @@
 //! Advice for a credential whose login has expired or was revoked: the command that gets it a new
 //! one.
-//!
-//! `provider` is always the result of [`crate::suggestion::provider_arguments`].
 
-use evermint_core::credential::{Credential, Refresh, Verdict};
+use evermint_core::credential::{Credential, Verdict};
 use evermint_core::profile::catalog::Catalog;
 use evermint_core::profile::login::setting;
+use evermint_core::provider::Provider;
 use evermint_core::state::State;
 use evermint_core::strategy::Strategy;
+use evermint_core::suggest;
+use evermint_core::suggestion::{GCLOUD_LOGIN, Suggestion, name_credential};
 
 /// The command that gives `provider` a new login. `None` if its strategy needs no login, or keeps
 /// it outside Evermint.
-pub(crate) fn login_command(strategy: Strategy, provider: &str) -> Option<String> {
-    if strategy == Strategy::GoogleAuthorizedUser {
-        return Some(format!(
-            "gcloud auth application-default login && evermint provider update {provider} --from-gcloud-adc"
-        ));
-    }
-    (strategy == Strategy::OAuth2RefreshToken)
-        .then(|| format!("evermint provider login {provider}"))
+fn login_command(strategy: Strategy, provider: &Provider) -> Option<Suggestion> {
+    let command = match strategy {
+        Strategy::GoogleAuthorizedUser => {
+            suggest!("provider update {} --from-gcloud-adc", provider.name).after(GCLOUD_LOGIN)
+        }
+        Strategy::OAuth2RefreshToken => suggest!("provider login {}", provider.name),
+        _ => return None,
+    };
+    Some(command.in_workspace(&provider.workspace))
 }
 
 /// Like [`login_command`], but asks for a refresh token from elsewhere if Evermint knows no page on
@@ -27,15 +29,17 @@ pub(crate) fn renewal_command(
     state: &State,
     catalog: &Catalog,
     credential: &Credential,
-    provider: &str,
-) -> Option<String> {
+) -> Option<Suggestion> {
+    let provider = state.providers.get(&credential.id.provider)?;
     let strategy = credential.refresh.as_ref()?.config.strategy;
     if strategy == Strategy::OAuth2RefreshToken
         && has_login_page(state, catalog, credential) == Some(false)
     {
-        return Some(format!(
-            "evermint provider update {provider} --credential refresh_token=@FILE"
-        ));
+        let command = suggest!(
+            "provider update {} --credential refresh_token=@FILE",
+            provider.name
+        );
+        return Some(command.in_workspace(&provider.workspace));
     }
     login_command(strategy, provider)
 }
@@ -64,17 +68,10 @@ fn has_login_page(state: &State, catalog: &Catalog, credential: &Credential) -> 
     )
 }
 
-/// Puts the provider's name into a remedy of the minter, which does not know it.
-pub(crate) fn with_provider(remedy: &str, provider: &str) -> String {
-    remedy.replace(
-        "provider update NAME",
-        &format!("provider update {provider}"),
-    )
-}
-
 /// What a program without a token is told about a refresh that fails. The text of the issuer is not
 /// for sandboxes.
-pub(crate) fn advice_for_programs(refresh: &Refresh, provider: &str) -> Option<String> {
+pub(crate) fn advice_for_programs(credential: &Credential, provider: &Provider) -> Option<String> {
+    let refresh = credential.refresh.as_ref()?;
     let health = &refresh.health;
     let strategy = refresh.config.strategy;
     if health.cause.is_empty() {
@@ -82,12 +79,20 @@ pub(crate) fn advice_for_programs(refresh: &Refresh, provider: &str) -> Option<S
     }
 
     if strategy == Strategy::Exec && !health.remedy.is_empty() {
-        return Some(with_provider(&health.remedy, provider));
+        return Some(name_credential(
+            &health.remedy,
+            provider.workspace.as_str(),
+            provider.name.as_str(),
+            credential.id.key.as_str(),
+        ));
     }
     Some(match login_command(strategy, provider) {
         Some(command) if health.verdict == Verdict::NeedsReauthorization => {
-            format!("log in again with `{command}`")
+            format!("log in again with {command}")
         }
-        Some(_) | None => format!("`evermint explain {provider}` shows why"),
+        Some(_) | None => format!(
+            "{} shows why",
+            suggest!("explain {}", provider.name).in_workspace(&provider.workspace)
+        ),
     })
 }

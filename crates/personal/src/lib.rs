@@ -17,6 +17,7 @@ use evermint_cli::common::gateways::ClientArgs;
 use evermint_cli::common::out::OutputFormat;
 use evermint_cli::context::{GivenOptions, personal as context};
 use evermint_cli::personal::{RESTART_REMEDY, ReplicaDirectory, version_mismatch};
+use evermint_core::suggest;
 use evermint_process::exit::advised;
 use evermint_process::stdio::note;
 use evermint_replica::Node;
@@ -231,7 +232,8 @@ fn report(
 
     if let Some(other) = other_current {
         note(&format!(
-            "your current context is still {other}; switch with `evermint context use {name}`"
+            "your current context is still {other}; switch with {}",
+            suggest!("context use {}", name)
         ));
     }
     for variable in [

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result};
 use evermint_cli::context::{GivenOptions, personal as context};
 use evermint_cli::personal::ReplicaDirectory;
+use evermint_core::suggest;
 use evermint_process::exit::usage;
 use evermint_server::serve::ServeArgs;
 use evermint_server::settings::{Layer, NAMES, Settings};
@@ -127,8 +128,10 @@ fn refuse_other_replica(replica: &ReplicaDirectory, saved: &Settings) -> Result<
 
     if is_other {
         return Err(usage(format!(
-            "{0} sets another data directory, key, admin token, TLS or peers; start that replica with `evermint serve --config {0}`",
-            replica.settings_file().display()
+            "{} sets another data directory, key, admin token, TLS or peers; start that replica \
+             with {}",
+            replica.settings_file().display(),
+            suggest!("serve --config {}", replica.settings_file().display())
         )));
     }
     Ok(())

@@ -45,7 +45,10 @@ pub enum Error {
     /// The store is damaged, so the replica must not vote. While a majority of the others runs, it
     /// can join again with an empty data directory.
     #[error(
-        "the store is damaged: {0}; keep the data directory. If a majority of the replicas runs, start this one with an empty directory; if not, `evermint cluster recover` saves what is intact (\"A damaged replica\" in docs/guides/troubleshooting.md)"
+        "the store is damaged: {0}; keep the data directory. If a majority of the replicas runs, \
+         start this one with an empty directory; if not, `evermint cluster recover DATA_DIR \
+         --data-dir NEW_DIR` saves what is intact (\"A damaged replica\" in \
+         docs/guides/troubleshooting.md)"
     )]
     Damaged(#[from] Damage),
     /// Check the disk, the network or the permissions.
@@ -69,11 +72,12 @@ pub enum Error {
     Cloned(String),
     /// Decide which history to keep.
     #[error(
-        "the history of this replica conflicts with that of {others}, probably because a disk was restored from an older \
-         snapshot. This replica has stopped and kept its files. {comparison}. To continue with the others, move this data \
-         directory away and start the replica with an empty one. To continue with this copy instead, stop all replicas \
-         and run `evermint cluster recover` on this data directory. See \"Conflicting histories\" in \
-         docs/guides/troubleshooting.md"
+        "the history of this replica conflicts with that of {others}, probably because a disk \
+         was restored from an older snapshot. This replica has stopped and kept its files. \
+         {comparison}. To continue with the others, move this data directory away and start the \
+         replica with an empty one. To continue with this copy instead, stop all replicas and \
+         run `evermint cluster recover DATA_DIR --data-dir NEW_DIR` on this data directory. See \
+         \"Conflicting histories\" in docs/guides/troubleshooting.md"
     )]
     Forked {
         /// The replicas with the other history.
@@ -83,7 +87,9 @@ pub enum Error {
     },
     /// Create a new cluster from a standby.
     #[error(
-        "the only voter lacks committed changes that a standby has, so its disk was restored from an older snapshot; stop the standby, and run `evermint cluster recover` on the standby's data directory"
+        "the only voter lacks committed changes that a standby has, so its disk was restored \
+         from an older snapshot; stop the standby, and run `evermint cluster recover DATA_DIR \
+         --data-dir NEW_DIR` on the standby's data directory"
     )]
     SetBack,
     /// The replica was removed from its cluster: wipe its data directory to let it join again.

@@ -1,5 +1,7 @@
 //! Turns the status of a cluster into warnings for operators.
 
+use evermint_core::suggest;
+use evermint_core::suggestion::Target;
 use evermint_proto::v1;
 
 use crate::page::{Cell, Tone, span};
@@ -9,7 +11,7 @@ use crate::page::{Cell, Tone, span};
 const CLOCK_DIFFERENCE_MS: u64 = 1_000;
 
 /// Problems of the cluster, and the reasons why replicas do not vote.
-pub fn warnings(status: &v1::GetClusterStatusResponse) -> Vec<Cell> {
+pub fn warnings(status: &v1::GetClusterStatusResponse, target: &Target) -> Vec<Cell> {
     let mut warnings = Vec::new();
     for replica in &status.replicas {
         if let Some(problem) = problem(replica) {
@@ -44,9 +46,9 @@ pub fn warnings(status: &v1::GetClusterStatusResponse) -> Vec<Cell> {
 
     if !status.chosen_voters.is_empty() {
         let warning = format!(
-            "an operator chose the voters: {}; no standby replaces a lost one until you run \
-             `evermint cluster voters auto`",
-            list(&status.chosen_voters)
+            "an operator chose the voters: {}; no standby replaces a lost one until you run {}",
+            list(&status.chosen_voters),
+            target.aim(suggest!("cluster voters auto"))
         );
         warnings.push(Cell::new(warning, Tone::Warn));
     }

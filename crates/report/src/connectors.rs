@@ -2,6 +2,8 @@
 //! console.
 
 use evermint_core::change::ChangeState;
+use evermint_core::suggest;
+use evermint_core::suggestion::Target;
 use evermint_proto::v1;
 
 use crate::page::{Cell, Tone};
@@ -38,7 +40,8 @@ impl Finding {
 }
 
 /// One finding for each cause, and one for a pending change.
-pub fn of_connector(connector: &v1::Connector) -> Vec<Finding> {
+pub fn of_connector(connector: &v1::Connector, target: &Target) -> Vec<Finding> {
+    let target = target.in_workspace(&connector.workspace);
     let (name, all) = (
         placed(&connector.workspace, &connector.name),
         connector.connections,
@@ -59,11 +62,10 @@ pub fn of_connector(connector: &v1::Connector) -> Vec<Finding> {
             text: format!(
                 "connector {name}: {users} of {all} users {state}, such as {example_user}: {cause}"
             ),
-            remedy: text_or(
+            remedy: target.complete(text_or(
                 &problem.remedy,
                 "check the issuer; the cluster keeps trying",
-            )
-            .to_owned(),
+            )),
             is_serious: problem.serious,
         }
     });
@@ -76,7 +78,7 @@ pub fn of_connector(connector: &v1::Connector) -> Vec<Finding> {
 }
 
 /// The problem of a webhook; `None` if its events are being delivered.
-pub fn of_webhook(webhook: &v1::Webhook) -> Option<Finding> {
+pub fn of_webhook(webhook: &v1::Webhook, target: &Target) -> Option<Finding> {
     let state = match webhook.waiting {
         _ if webhook.disabled => "is disabled, so the app gets no events".to_owned(),
         waiting @ 1.. if !webhook.problem.is_empty() => {
@@ -91,8 +93,9 @@ pub fn of_webhook(webhook: &v1::Webhook) -> Option<Finding> {
             webhook.problem
         ),
         remedy: format!(
-            "repair the receiver; `evermint webhook update {}` then retries immediately",
-            webhook.name
+            "repair the receiver; {} then retries immediately",
+            target
+                .aim(suggest!("webhook update {}", webhook.name).in_workspace(&webhook.workspace))
         ),
         is_serious: webhook.disabled,
     })

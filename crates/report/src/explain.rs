@@ -1,6 +1,8 @@
 //! The explanation of a credential, for `evermint explain` and the console: its state, its recent
 //! mints, and what it is waiting for.
 
+use evermint_core::suggest;
+use evermint_core::suggestion::{Suggestion, Target, name_credential};
 use evermint_proto::v1;
 use evermint_proto::v1::audit_record::Event;
 use evermint_proto::v1::mint_event::End;
@@ -25,6 +27,8 @@ pub struct Explanation {
     /// The reason why mints cannot be shown; empty if they can.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub mints_problem: String,
+    #[serde(skip)]
+    target: Target,
 }
 
 /// Events that a credential can wait for.
@@ -45,6 +49,27 @@ pub enum WaitsFor {
     Ticket,
     /// The next mint is not due yet.
     DueTime,
+}
+
+/// The remedy in a status, with commands that the reader can paste. Empty if there is none.
+pub fn remedy(refresh: &v1::RefreshStatus, target: &Target) -> String {
+    const SEPARATOR: &str = "; also: ";
+    let target = target.in_workspace(&refresh.workspace);
+
+    // Replicas before 0.1.6 send some commands in their stored form.
+    let remedy = name_credential(
+        &refresh.remedy,
+        &refresh.workspace,
+        &refresh.provider,
+        &refresh.credential_key,
+    );
+    let parts = remedy
+        .split(SEPARATOR)
+        .map(|part| match Suggestion::parse(part) {
+            Some(command) => target.aim(command).line(),
+            None => target.complete(part),
+        });
+    Vec::from_iter(parts).join(SEPARATOR)
 }
 
 /// Says why `owner` mints a credential, and which replicas could not.
@@ -81,6 +106,7 @@ impl Explanation {
         refresh: v1::RefreshStatus,
         mints: anyhow::Result<Vec<v1::AuditRecord>>,
         cluster: &v1::GetClusterStatusResponse,
+        target: &Target,
     ) -> Self {
         let due = refresh.due_at_ms;
         let mut owners = cluster
@@ -128,6 +154,7 @@ impl Explanation {
             owner,
             mints,
             mints_problem,
+            target: target.in_workspace(&refresh.workspace),
             refresh,
         }
     }
@@ -160,9 +187,10 @@ impl Explanation {
                 let url = url::Url::parse(&refresh.token_url).ok();
                 let issuer = url.as_ref().and_then(url::Url::host_str);
                 format!(
-                    "its turn at {}. While an issuer is not responding, mints are tried one \
-                     at a time; `evermint provider refresh status` shows their errors",
-                    issuer.unwrap_or("the issuer")
+                    "its turn at {}. While an issuer is not responding, mints are tried one at a \
+                     time; {} shows their errors",
+                    issuer.unwrap_or("the issuer"),
+                    self.target.aim(suggest!("provider refresh status"))
                 )
             }
             WaitsFor::DueTime => "the time of its next mint".to_owned(),
@@ -202,18 +230,30 @@ impl Explanation {
 
     /// What an operator can do: the remedy in the status, or else one for what the credential is
     /// waiting for.
-    pub fn remedy(&self) -> &str {
-        match (self.refresh.remedy.as_str(), self.waits_for) {
-            ("", WaitsFor::Quorum) => {
-                "start the missing replicas; `evermint cluster status` shows them"
+    pub fn remedy(&self) -> String {
+        let Self {
+            refresh, target, ..
+        } = self;
+        if !refresh.remedy.is_empty() {
+            return remedy(refresh, target);
+        }
+
+        let rotate = target.aim(suggest!(
+            "provider rotate {} --credential-key {}",
+            refresh.provider,
+            refresh.credential_key
+        ));
+        match self.waits_for {
+            WaitsFor::Quorum => format!(
+                "start the missing replicas; {} shows them",
+                target.aim(suggest!("cluster status"))
+            ),
+            WaitsFor::Owner => format!("{} checks the replicas", target.aim(suggest!("doctor"))),
+            WaitsFor::LostReplica => "start that replica again, with its disk".to_owned(),
+            _ if !refresh.cause.is_empty() => {
+                format!("remove the cause, and the mint is retried; to retry now, run {rotate}")
             }
-            ("", WaitsFor::Owner) => "`evermint doctor` checks the replicas",
-            ("", WaitsFor::LostReplica) => "start that replica again, with its disk",
-            ("", _) if !self.refresh.cause.is_empty() => {
-                "remove the cause, and the mint is retried; to retry now, run `evermint provider rotate NAME`"
-            }
-            ("", _) => "none needed; to mint now, run `evermint provider rotate NAME`",
-            (remedy, _) => remedy,
+            _ => format!("none needed; to mint now, run {rotate}"),
         }
     }
 

@@ -65,7 +65,7 @@ def test_each_file_heals_or_has_a_remedy(shell, how, count, damage):
         may_lack = set()
         if not replicas.starts(n):
             assert how == signal.SIGKILL, "after a stop in good order, everything is on the disk twice"
-            assert "an empty directory; if not, `evermint cluster recover`" in replicas.log(n)[-600:], pattern
+            assert "an empty directory; if not, `evermint cluster recover DATA_DIR" in replicas.log(n)[-600:], pattern
             shell.run(f"mv d{n} damaged{row}")
             if count == 1:
                 said = shell.run(f"evermint cluster recover damaged{row} --kek-file kek --data-dir d0 2>&1")

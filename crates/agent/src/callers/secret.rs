@@ -63,7 +63,7 @@ fn parse(text: &str) -> Option<Secret> {
 
 pub(crate) fn missing() -> ErrorResponse {
     let text = "the request has no sandbox secret; send it as the proxy password or as the API key, \
-         using the variables that `evermint agent env` prints";
+         using the sandbox's variables (see `evermint agent env --help`)";
     ErrorResponse::new(StatusCode::UNAUTHORIZED, "secret-missing", text)
 }
 

@@ -16,6 +16,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use evermint_client::{Credential, LoginRequired, PlainVariable, Snapshot, Token};
 use evermint_core::secret::Secret;
+use evermint_core::suggestion::Target;
 use http::StatusCode;
 
 use crate::access;
@@ -42,7 +43,7 @@ pub(crate) enum MetadataProblem {
     #[error("provider {0:?} has no such value now: {1}")]
     NoValue(String, String),
     #[error("{0}")]
-    LoginRequired(Box<LoginRequired>),
+    LoginRequired(String),
     #[error(
         "the token of provider {provider:?} is for {minted}, not for {requested}; attach a provider for it"
     )]
@@ -72,6 +73,7 @@ pub(crate) struct ProviderCredentials<'a> {
     /// Variables that are not secret.
     pub(crate) plain: Vec<&'a PlainVariable>,
     pub(crate) credentials: Vec<Credential<'a>>,
+    target: &'a Target,
 }
 
 /// Selects the provider of an endpoint. Fails unless exactly one matches, and for a provider with
@@ -79,6 +81,7 @@ pub(crate) struct ProviderCredentials<'a> {
 pub(crate) fn provider<'a>(
     snapshot: &'a Snapshot,
     metadata: &Metadata,
+    target: &'a Target,
 ) -> Result<ProviderCredentials<'a>, MetadataProblem> {
     if !snapshot.is_ready() {
         return Err(MetadataProblem::NotReady);
@@ -86,6 +89,7 @@ pub(crate) fn provider<'a>(
 
     let credentials_of = |name: &'a str| ProviderCredentials {
         name,
+        target,
         plain: snapshot
             .plain()
             .iter()
@@ -154,8 +158,8 @@ impl<'a> ProviderCredentials<'a> {
             }
         }
         Err(match self.login_required() {
-            Some(login) => MetadataProblem::LoginRequired(Box::new(login.clone())),
-            None => MetadataProblem::NoValue(self.name.to_owned(), why),
+            Some(login) => MetadataProblem::LoginRequired(self.target.complete(&login.to_string())),
+            None => MetadataProblem::NoValue(self.name.to_owned(), self.target.complete(&why)),
         })
     }
 

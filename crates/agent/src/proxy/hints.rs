@@ -9,6 +9,8 @@ use std::sync::{Mutex, PoisonError};
 
 use evermint_client::{Credential, Snapshot};
 use evermint_core::destinations::{ALLOW_VENDOR_HOSTS, listed};
+use evermint_core::suggest;
+use evermint_core::suggestion::Target;
 
 use crate::proxy::target::ProxyTarget;
 
@@ -80,8 +82,9 @@ impl Hints {
 
     /// Warns once about a tunnel to a host that seems to belong to an attached service. The
     /// program may be sending a placeholder there, which the agent cannot see or replace.
-    pub(crate) fn tunnelled(&self, snapshot: &Snapshot, endpoint: &ProxyTarget) {
-        let Some(hint) = withheld(snapshot, endpoint).or_else(|| related(snapshot, &endpoint.host))
+    pub(crate) fn tunnelled(&self, snapshot: &Snapshot, endpoint: &ProxyTarget, target: &Target) {
+        let Some(hint) =
+            withheld(snapshot, endpoint, target).or_else(|| related(snapshot, &endpoint.host))
         else {
             return;
         };
@@ -95,16 +98,24 @@ impl Hints {
 
 /// Explains why a vendor's host does not get a key, if the reason is that the key is used with a
 /// third party's model gateway.
-pub(crate) fn withheld(snapshot: &Snapshot, endpoint: &ProxyTarget) -> Option<String> {
+pub(crate) fn withheld(
+    snapshot: &Snapshot,
+    endpoint: &ProxyTarget,
+    target: &Target,
+) -> Option<String> {
     let credential = snapshot
         .credentials()
         .find(|c| c.is_withheld_from(&endpoint.host, endpoint.port))?;
     Some(format!(
-        "{} does not get {}, because that is used with a model gateway; if the vendor may see it too, run \
-         `evermint provider update {} --config {ALLOW_VENDOR_HOSTS}=true`",
+        "{} does not get {}, because that is used with a model gateway; if the vendor may see it \
+         too, run {}",
         endpoint.host,
         credential.key(),
-        credential.provider()
+        target.aim(suggest!(
+            "provider update {} --config {}=true",
+            credential.provider(),
+            ALLOW_VENDOR_HOSTS
+        ))
     ))
 }
 

@@ -78,7 +78,7 @@ fn is_bound(state: &AgentState, endpoint: &ProxyTarget) -> bool {
 /// Checks an endpoint without a credential. Both the sandbox and the agent have to allow it.
 fn check_unbound(state: &AgentState, endpoint: &ProxyTarget) -> Result<(), ErrorResponse> {
     check_allowed_hosts(state, endpoint).map_err(|mut refusal| {
-        if let Some(hint) = hints::withheld(&state.client.snapshot(), endpoint) {
+        if let Some(hint) = hints::withheld(&state.client.snapshot(), endpoint, &state.target) {
             refusal.message = format!("{}. {hint}", refusal.message);
         }
         refusal
@@ -95,7 +95,8 @@ fn check_allowed_hosts(state: &AgentState, endpoint: &ProxyTarget) -> Result<(),
             .hints
             .record_blocked(endpoint, BlockedBy::SandboxHosts);
         let text = format!(
-            "{endpoint} is not among the allowed hosts of this sandbox; `evermint sandbox create --allow-host` sets them"
+            "{endpoint} is not among the allowed hosts of this sandbox; see --allow-host in \
+             `evermint sandbox create --help`"
         );
         return Err(ErrorResponse::new(StatusCode::FORBIDDEN, "unbound", text));
     }
@@ -140,7 +141,9 @@ pub(crate) async fn connect(
         Err(error) => return record.end_with(refuse(&connection_error(state, &endpoint, &error))),
     };
 
-    state.hints.tunnelled(&state.client.snapshot(), &endpoint);
+    state
+        .hints
+        .tunnelled(&state.client.snapshot(), &endpoint, &state.target);
     state.metrics.tunnelled.inc();
     state.tasks.spawn(relay(request, upstream));
     record.end_with(Response::new(body::empty()))
@@ -303,6 +306,7 @@ fn report_failure(
     head: &Parts,
     error_response: &ErrorResponse,
 ) -> Response<Body> {
+    let error_response = &error_response.aimed_at(&state.target);
     state.metrics.refused.inc();
     let snapshot = state.client.snapshot();
     tracing::warn!(

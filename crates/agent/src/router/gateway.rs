@@ -73,8 +73,9 @@ pub(crate) fn warn_of_removed_headers(route: Route<'_>, callers: &HeaderMap) {
         if is_credential && !is_expected {
             tracing::warn!(
                 { names::ROUTE } = route.name(),
-                "the API refused a call from which the agent removed the program's header {name}; if the API needs it, \
-                 add it to the route with `evermint inference set --header`"
+                "the API refused a call from which the agent removed the program's header \
+                 {name}; if the API needs it, add it to the route (see --header in `evermint \
+                 inference set --help`)"
             );
         }
     }

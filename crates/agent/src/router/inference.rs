@@ -80,6 +80,7 @@ pub(crate) async fn serve(
         }
     };
     let response = outcome.unwrap_or_else(|error_response| {
+        let error_response = error_response.aimed_at(&state.target);
         report_failure(state, &error_response);
         error_response.response(dialect)
     });

@@ -10,6 +10,7 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use evermint_client::{Auth, Route, Snapshot};
+use evermint_core::suggest;
 use evermint_environment::protocols::{declares, further, serves};
 use http::{HeaderName, StatusCode};
 
@@ -24,9 +25,6 @@ pub(crate) const HEADER: HeaderName = HeaderName::from_static("x-evermint-route"
 
 /// The name of the default route.
 const FIRST: &str = "inference.local";
-/// The remedy for a missing route.
-const REMEDY: &str =
-    "set one with `evermint inference set`, and attach its provider with `evermint sandbox attach`";
 
 /// Splits `/route/NAME/rest` into the name and `/rest`.
 pub(crate) fn prefix(path: &str) -> (Option<&str>, &str) {
@@ -89,7 +87,7 @@ pub(crate) fn choose<'a>(
     let routes = candidates().filter(|route| takes(*route, call));
     routes.min_by_key(rank).ok_or_else(|| {
         if candidates().next().is_none() {
-            let text = format!("this sandbox has no route; {REMEDY}");
+            let text = format!("this sandbox has no route; {}", remedy(snapshot));
             return ErrorResponse::temporary("no-route", text);
         }
         // The status is 400, because SDKs repeat a call after 503, and coding agents show no text
@@ -108,9 +106,22 @@ pub(crate) fn by_name<'a>(
     let text = match snapshot.route(name) {
         Some(route) if takes(route, call) => return Ok(route),
         Some(route) => unserved(call, [route]),
-        None => format!("this sandbox has no route {name:?}; {REMEDY}"),
+        None => format!("this sandbox has no route {name:?}; {}", remedy(snapshot)),
     };
     Err(ErrorResponse::new(StatusCode::NOT_FOUND, "no-route", text))
+}
+
+/// How to give the sandbox a route.
+fn remedy(snapshot: &Snapshot) -> String {
+    let sandbox = match snapshot.sandbox_name() {
+        "" => "SANDBOX",
+        name => name,
+    };
+    format!(
+        "set one with {}, and attach its provider with {}",
+        suggest!("inference set --provider PROVIDER --model MODEL"),
+        suggest!("sandbox attach {} PROVIDER", sandbox)
+    )
 }
 
 /// The time for reading the body of a call, whose route is not known before that. `None` if a
@@ -183,8 +194,10 @@ fn unserved<'a>(call: &RoutableCall, routes: impl IntoIterator<Item = Route<'a>>
         _ => call.protocol().to_owned(),
     };
     format!(
-        "no route supports {what} for this call, and Evermint does not translate between protocols: {}; use an SDK for one of these protocols, or add a route with `evermint inference set`",
-        offers.collect::<Vec<_>>().join("; ")
+        "no route supports {what} for this call, and Evermint does not translate between \
+         protocols: {}; use an SDK for one of these protocols, or add a route with {}",
+        offers.collect::<Vec<_>>().join("; "),
+        suggest!("inference set NAME --provider PROVIDER --model MODEL")
     )
 }
 

@@ -18,7 +18,10 @@ pub(crate) enum Exceeded {
     Idle(Duration),
     #[error("the call took {0:?}; change this limit with the agent's --call-timeout")]
     Call(Duration),
-    #[error("the call took {0:?}; change this limit with `evermint inference set --timeout`")]
+    #[error(
+        "the call took {0:?}; change this limit with the route's --timeout (see `evermint \
+         inference set --help`)"
+    )]
     Route(Duration),
 }
 

@@ -9,6 +9,7 @@ use anyhow::{Result, ensure};
 use evermint_agent::{Config, prepare_state};
 use evermint_client::{LoginRequired, Snapshot};
 use evermint_core::hosts::AgentUrl;
+use evermint_core::suggestion::quoted;
 use evermint_environment::{RemoteAgent, write_program_files};
 use evermint_process::input;
 use evermint_process::stdio::{self, note};
@@ -19,7 +20,6 @@ use tonic::Code;
 use super::options::{SANDBOX, explained};
 use crate::common::context::ClientContext;
 use crate::common::gateways::ClientArgs;
-use crate::helpers::source::quoted;
 
 pub(super) const HELP: &str = "\
 Prints placeholders, proxy settings and base URLs as NAME=VALUE. With \

@@ -9,6 +9,7 @@ use evermint_agent::{
 };
 use evermint_client::{Builder, Client, Renewals, TokenFile};
 use evermint_core::proxy::ProxyRule;
+use evermint_core::suggestion::Target;
 use evermint_process::duration::Time;
 use evermint_process::exit::{advised, usage};
 use evermint_process::logs::LogFormat;
@@ -21,6 +22,7 @@ use tokio::time::timeout;
 
 use super::{call_log, login};
 use crate::common::gateways::ClientArgs;
+use crate::common::hints::{self, hint};
 
 /// The variable of --sandbox.
 pub(super) const SANDBOX: &str = "EVERMINT_SANDBOX";
@@ -201,6 +203,11 @@ impl AgentArgs {
         let (proxies, plain_proxies) =
             proxies::read_by_scheme(&self.proxies, self.proxy_credentials_file.as_deref())?;
         let config = Config {
+            // The program reads these messages, and must not learn where the operator's files are.
+            target: Target {
+                files: Vec::new(),
+                ..hints::target()
+            },
             allow_hosts: self.allow_host.clone(),
             state_dir: self.state_dir.clone().unwrap_or(base.state_dir),
             allow_local: self.allow_local.clone(),
@@ -305,9 +312,12 @@ pub(super) fn explained(error: Error) -> anyhow::Error {
         Error::State { .. } => {
             "give another directory with --state-dir, or remove the damaged file"
         }
-        Error::NotReady { .. } => {
-            "check that --gateway points to the cluster, the sandbox is registered (`evermint sandbox create`), and its token is valid (`evermint sandbox token`)"
-        }
+        Error::NotReady { .. } => &format!(
+            "check that --gateway points to the cluster, the sandbox is registered ({}), and its \
+             token is valid ({})",
+            hint!("sandbox list"),
+            hint!("sandbox token SANDBOX")
+        ),
         Error::Command { .. } => "check that the program is in the PATH",
     };
     advised(error.to_string(), advice)

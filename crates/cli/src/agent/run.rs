@@ -182,8 +182,8 @@ impl AgentRunArgs {
         // Programs that the command started may still be running.
         if !agent.shutdown(SHUTDOWN_GRACE).await {
             tracing::warn!(
-                "running calls were aborted because the command has exited; use `evermint \
-                 agent serve` for an agent that keeps running"
+                "running calls were aborted because the command has exited; see `evermint agent \
+                 serve --help` for an agent that keeps running"
             );
         }
         finish(exported).await;

@@ -20,6 +20,7 @@ use tokio::time::timeout;
 
 use super::options::{AgentArgs, Exports, SANDBOX, explained, finish};
 use crate::common::gateways::ClientArgs;
+use crate::common::hints::hint;
 
 pub(super) const HELP: &str = "\
 Accepts calls to the APIs of OpenAI, Anthropic and Google, replaces their credentials with the live
@@ -128,7 +129,8 @@ impl AgentServeArgs {
             local = %agent.local_address(),
             authority = %agent.certificate_file().display(),
             bundle = %agent.bundle_file().display(),
-            "agent started; `evermint agent env` prints the variables for programs"
+            "agent started; {} prints the variables for programs",
+            hint!("agent env --sandbox SANDBOX")
         );
         let signal = stop.wait().await;
         Ok(self
@@ -231,10 +233,13 @@ async fn log_in(agent: &SharedAgent) -> Result<()> {
             ),
         }
     };
-    let advice = "create a client for the agent with `evermint client create NAME --agent \
-     --out FILE`, then pass --client-id and --client-secret-file";
+    let advice = format!(
+        "create a client for the agent with {}, then pass --client-id and --client-secret-file",
+        hint!("client create NAME --agent --out FILE")
+    );
     answer.map_err(|error| advised(error.to_string(), advice))?;
     let [calls, local] = agent.addresses();
-    tracing::info!(%calls, %local, "agent started; `evermint agent env --url` prints the variables for programs");
+    let command = hint!("agent env --sandbox SANDBOX --url URL");
+    tracing::info!(%calls, %local, "agent started; {command} prints the variables for programs");
     Ok(())
 }

@@ -10,6 +10,7 @@ use evermint_proto::v1;
 
 use crate::common::context::ClientContext;
 use crate::common::gateways::ClientArgs;
+use crate::common::hints::hint;
 use crate::common::value::user_id;
 use crate::sandbox::terms::AttachmentArgs;
 use crate::sandbox::{attach, register};
@@ -54,13 +55,16 @@ impl TaskSandboxArgs {
         if self.provider.is_empty() {
             if self.user.is_some() {
                 return Err(usage(
-                    "--user needs --provider; an existing sandbox has the user of `evermint sandbox create`",
+                    "--user needs --provider; an existing sandbox has the user that it was \
+                     created with",
                 ));
             }
             if self.ttl.is_some() || !self.terms.is_empty() {
-                return Err(usage(
-                    "--ttl, --narrow, --variable, --access, --allow and --deny need --provider; `evermint sandbox attach` changes an existing sandbox",
-                ));
+                return Err(usage(format!(
+                    "--ttl, --narrow, --variable, --access, --allow and --deny need \
+                         --provider; {} changes an existing sandbox",
+                    hint!("sandbox attach SANDBOX PROVIDER")
+                )));
             }
             return Ok(None);
         }
@@ -110,8 +114,9 @@ impl TaskSandbox {
         if let Err(error) = self.client.gateways.read(request).await {
             let name = self.name;
             note(&format!(
-                "warning: sandbox {name} was not deleted, and stays until its --ttl expires \
-                 or you run `evermint sandbox delete {name}`: {error:#}"
+                "warning: sandbox {name} was not deleted, and stays until its --ttl expires or \
+                 you run {}: {error:#}",
+                hint!("sandbox delete {}", name)
             ));
         }
     }

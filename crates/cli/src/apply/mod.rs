@@ -40,6 +40,7 @@ use self::prune::Pruning;
 use self::send::{Sender, is_change};
 use self::view::{Change, Changed, Report};
 use crate::common::context::ClientContext;
+use crate::common::hints::{self, hint};
 use crate::common::prompt::confirm;
 use crate::provider::consent::{ConsentArgs, is_without_grant};
 
@@ -238,10 +239,17 @@ impl ApplyArgs {
             return wait::for_mints(&files, bound, client).await;
         }
         if has_mints {
-            note(
-                "tokens are minted in the background: to see failures, use --wait or \
-                 `evermint provider refresh status --problems`",
-            );
+            let command = match Vec::from_iter(&files.workspaces).as_slice() {
+                [workspace] if !workspace.is_empty() => hint!(
+                    "provider refresh status --problems --workspace {}",
+                    workspace
+                ),
+                _ => hint!("provider refresh status --problems --all-workspaces"),
+            };
+            note(&format!(
+                "tokens are minted in the background: to see failures, use --wait or {}",
+                command
+            ));
         }
         Ok(ExitCode::SUCCESS)
     }
@@ -315,6 +323,11 @@ fn print_warnings(
         result
             .warnings
             .iter()
+            .map(move |warning| {
+                hints::target()
+                    .in_workspace(&name.workspace)
+                    .complete(warning)
+            })
             .map(move |warning| format!("{}: {name}: {warning}", files.objects[*name].place("")))
     });
     all.chain(left_alone)

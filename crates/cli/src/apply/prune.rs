@@ -12,6 +12,7 @@ use tonic::Code;
 use super::export;
 use super::files::{Files, Kind, ObjectName, refusal};
 use crate::common::context::ClientContext;
+use crate::common::hints::hint;
 use crate::common::prompt::ProgressLine;
 
 /// The number of deletions that are in flight at the same time.
@@ -112,8 +113,12 @@ fn reasons_to_refuse(files: &Files, stored: &Stored, obsolete: &Obsolete) -> Vec
         .filter(|(name, has_grant)| name.kind == Kind::Connector && **has_grant);
     problems.extend(connected.map(|(name, _)| {
         format!(
-            "{name} has users, which --prune never deletes; use `evermint connector delete \
-             --delete-connections`"
+            "{name} has users, which --prune never deletes; use {}",
+            hint!(
+                "connector delete {} --delete-connections --workspace {}",
+                name.name,
+                name.workspace
+            )
         )
     }));
 
@@ -205,7 +210,8 @@ fn note_objects_without_set(
         .count();
     if unowned > 0 && stored.values().all(|object| object.set != set) {
         note(&format!(
-            "note: --prune skips the objects that belong to no set ({unowned}); `apply --adopt` adds declared objects to this set"
+            "note: --prune skips the objects that belong to no set ({unowned}); --adopt adds \
+             declared objects to this set"
         ));
     }
 }

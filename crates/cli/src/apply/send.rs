@@ -11,6 +11,7 @@ use evermint_proto::v1::resource_result::Action;
 use super::conflicts::{self, Results, Room};
 use super::files::{Files, Kind, ObjectName, refusal};
 use crate::common::context::ClientContext;
+use crate::common::hints;
 use crate::common::prompt::ProgressLine;
 use crate::common::release::require_current_replica;
 
@@ -191,7 +192,14 @@ impl<'f> Sender<'f> {
             .flat_map(|(name, result)| result.problems.iter().map(move |p| (*name, p)));
         let messages = problems.map(|(name, problem)| {
             let place = self.files.objects[name].place(&problem.field);
-            let problem = format!("{} {}", problem.field, problem.message);
+            // A problem without a field can quote an issuer.
+            let message = match problem.field.as_str() {
+                "" => problem.message.clone(),
+                _ => hints::target()
+                    .in_workspace(&name.workspace)
+                    .complete(&problem.message),
+            };
+            let problem = format!("{} {message}", problem.field);
             format!("{place}: {name}: {}", problem.trim_start())
         });
         messages.collect()

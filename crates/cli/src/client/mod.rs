@@ -18,6 +18,7 @@ use evermint_proto::v1::create_client_request::Login;
 
 use crate::client::view::ClientView;
 use crate::common::context::ClientContext;
+use crate::common::hints::{self, hint};
 use crate::common::value::{KeyValue, ValueReader, unique};
 use crate::common::{DeleteArgs, GetArgs, ListArgs, PAGE, all_pages, delete_all, labels};
 
@@ -135,9 +136,13 @@ impl SecretArgs {
         };
         let written = TokenFile::new(&path).replace(&Secret::from(secret));
         written.map_err(|error| {
+            let name = client.as_ref().map_or("NAME", |client| &client.name);
             advised(
                 format!("cannot write the secret to {}: {error}", path.display()),
-                "`evermint client rotate NAME --out FILE` makes another secret",
+                format!(
+                    "{} makes another secret",
+                    hint!("client rotate {} --out FILE", name)
+                ),
             )
         })?;
         Ok(ClientView::new(client, String::new(), position).with_file(path))
@@ -261,9 +266,7 @@ async fn create(args: ClientCreateArgs, client: &ClientContext) -> Result<()> {
         return Err(advised(problem, "upgrade the cluster"));
     }
 
-    for warning in &answer.warnings {
-        evermint_process::stdio::note(&format!("warning: {warning}"));
-    }
+    hints::warn(&answer.warnings);
     client.out.say(&format!("client {} created", args.name))?;
     let stored = answer.client.as_ref().map(|c| c.labels.clone());
     let created = args

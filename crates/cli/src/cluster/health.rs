@@ -36,7 +36,7 @@ pub async fn check(gateways: &Gateways, service: String) -> Result<()> {
         ServingStatus::Serving => Ok(()),
         status => Err(advised(
             format!("{url} answers {}", status.as_str_name()),
-            "`evermint cluster status` on another gateway shows the state of this replica",
+            "`evermint cluster status --gateway OTHER_URL` shows the state of this replica",
         )),
     }
 }

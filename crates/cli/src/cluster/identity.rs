@@ -20,6 +20,7 @@ use evermint_report::words::text_or;
 
 use crate::common::ReadArgs;
 use crate::common::context::ClientContext;
+use crate::common::hints::hint;
 use crate::common::out::Render;
 use crate::common::prompt::{confirm, is_interactive};
 use crate::provider::login::discover;
@@ -95,9 +96,13 @@ impl IdentityCommand {
                     .await?
                     .identity;
                 if revoke && identity.iter().any(|identity| identity.exported) {
-                    note(
-                        "warning: verifiers trust the old keys until you upload the files of `evermint cluster identity export`; where you gave a verifier its own copy, `evermint integrate trust --provider NAME` shows how to replace it",
-                    );
+                    note(&format!(
+                        "warning: verifiers trust the old keys until you upload the files of \
+                             {}; where you gave a verifier its own copy, {} shows how to replace \
+                             it",
+                        hint!("cluster identity export --out DIR"),
+                        hint!("integrate trust --provider NAME")
+                    ));
                 }
                 identity
             }
@@ -115,10 +120,11 @@ impl IdentityCommand {
 /// Reads the cluster identity. Fails with advice if none is configured.
 pub(crate) async fn get(consistent: bool, client: &ClientContext) -> Result<v1::ClusterIdentity> {
     let workspace = client.workspace.clone();
-    let advice = format!(
-        "`evermint cluster identity set --issuer https://HOST --allow-workspace {}`",
+    let advice = hint!(
+        "cluster identity set --issuer URL --allow-workspace {}",
         text_or(&workspace, "default")
-    );
+    )
+    .to_string();
     let answer = client
         .gateways
         .read(v1::GetClusterIdentityRequest {
@@ -222,7 +228,10 @@ async fn check_next_key(client: &ClientContext) -> Result<()> {
     }
     Err(advised(
         problem,
-        "run `evermint cluster identity export` and upload the files first, or add --force",
+        format!(
+            "run {} and upload the files first, or add --force",
+            hint!("cluster identity export --out DIR")
+        ),
     ))
 }
 

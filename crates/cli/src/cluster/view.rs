@@ -7,6 +7,7 @@ use evermint_report::cluster::warnings;
 use evermint_report::page::{Cell, Page, Row, Tone, span};
 use evermint_report::words::name;
 
+use crate::common::hints;
 use crate::common::out::Render;
 use crate::common::view::text_cell;
 
@@ -120,7 +121,7 @@ impl Render for v1::GetClusterStatusResponse {
         if let Some(newest) = backups.max() {
             page.fields(&[("last backup", page.when(newest).into())]);
         }
-        for warning in warnings(self) {
+        for warning in warnings(self, &hints::target()) {
             page.line(warning);
         }
         page.line("");

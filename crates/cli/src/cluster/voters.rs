@@ -10,6 +10,7 @@ use evermint_report::cluster::list;
 use serde_json::json;
 
 use crate::common::context::ClientContext;
+use crate::common::hints::hint;
 use crate::common::prompt::confirm;
 
 #[derive(Debug, Subcommand)]
@@ -76,8 +77,8 @@ fn fixed_voters_warning(voters: usize) -> String {
         _ => String::new(),
     };
     format!(
-        "{failures}{even}; no standby replaces a lost voter until you run `evermint cluster \
-         voters auto`"
+        "{failures}{even}; no standby replaces a lost voter until you run {}",
+        hint!("cluster voters auto")
     )
 }
 

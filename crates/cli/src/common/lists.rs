@@ -1,11 +1,13 @@
 //! [`Render`] implementations for API responses that only wrap one object or one list. They
 //! delegate to the view of that kind of object.
 
+use evermint_core::suggestion::Suggestion;
 use evermint_proto::v1;
 use evermint_report::page::Page;
 
 use crate::audit::view as audit;
 use crate::client::view as client;
+use crate::common::hints::hint;
 use crate::common::out::Render;
 use crate::connector::view as connector;
 use crate::inference::view as route;
@@ -47,7 +49,7 @@ show_object! {
 /// For each `Response: field, row function, text for an empty list`, renders the response as a
 /// table.
 macro_rules! show_list {
-    ($($response:ident: $entries:ident, $row:path, $empty:literal;)*) => {$(
+    ($($response:ident: $entries:ident, $row:path, $empty:expr;)*) => {$(
         impl Render for v1::$response {
             fn render(&self, page: &mut Page) {
                 page.table(&self.$entries, $empty, $row);
@@ -59,15 +61,19 @@ macro_rules! show_list {
 show_list! {
     ListAuditResponse: records, audit::row, "no audit records match";
     ListClientsResponse: clients, client::row,
-        "no clients; create one with `evermint client create NAME --provider PROVIDER`";
+        &none_yet("clients", &hint!("client create NAME --provider PROVIDER"));
     ListConnectionsResponse: connections, connector::connection_row, "no connections match";
     ListConnectorsResponse: connectors, connector::row,
-        "no connectors; create one with `evermint connector create NAME --type TYPE`";
+        &none_yet("connectors", &hint!("connector create NAME --type TYPE"));
     ListProfilesResponse: profiles, profile::row, "no profiles";
     ListProvidersResponse: providers, provider::row,
-        "no providers; create one with `evermint provider create NAME --type TYPE`";
+        &none_yet("providers", &hint!("provider create NAME --type TYPE"));
     ListRoutesResponse: routes, route::row,
-        "no routes; create one with `evermint inference set --provider NAME --model MODEL`";
+        &none_yet("routes", &hint!("inference set --provider NAME --model MODEL"));
     ListSandboxesResponse: sandboxes, sandbox::row,
-        "no sandboxes; create one with `evermint sandbox create NAME --provider PROVIDER`";
+        &none_yet("sandboxes", &hint!("sandbox create NAME --provider PROVIDER"));
+}
+
+fn none_yet(objects: &str, create: &Suggestion) -> String {
+    format!("no {objects}; create one with {create}")
 }

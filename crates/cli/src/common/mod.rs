@@ -3,6 +3,7 @@
 pub mod context;
 pub mod deletion;
 pub mod gateways;
+pub mod hints;
 pub mod labels;
 mod lists;
 pub mod out;
@@ -24,6 +25,7 @@ use tokio::time::Instant;
 
 use crate::common::context::ClientContext;
 pub use crate::common::deletion::delete_all;
+use crate::common::hints::hint;
 
 /// Interval between checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
@@ -117,7 +119,13 @@ pub fn only_key(provider: &str, keys: impl IntoIterator<Item = String>) -> Resul
     match keys.len() {
         0 => Err(advised(
             format!("provider {provider} has no such credential"),
-            "`evermint provider refresh configure` adds one",
+            format!(
+                "{} adds one",
+                hint!(
+                    "provider refresh configure {} --credential-key KEY",
+                    provider
+                )
+            ),
         )),
         1 => Ok(keys.remove(0)),
         _ => Err(usage(format!(

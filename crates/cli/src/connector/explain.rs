@@ -7,6 +7,7 @@ use evermint_report::page::{Cell, Page, Tone};
 use serde::Serialize;
 
 use crate::common::context::ClientContext;
+use crate::common::hints;
 use crate::common::out::Render;
 use crate::doctor::connectors::webhooks;
 
@@ -75,7 +76,12 @@ impl Render for ConnectorExplanation {
                  grant only when it reads the token",
             );
         }
-        for finding in self.webhooks.iter().flatten().filter_map(of_webhook) {
+        for finding in self
+            .webhooks
+            .iter()
+            .flatten()
+            .filter_map(|webhook| of_webhook(webhook, &hints::target()))
+        {
             page.line(finding.cell());
         }
     }

@@ -18,6 +18,7 @@ use url::Url;
 
 use super::connections::UserArgs;
 use crate::common::context::ClientContext;
+use crate::common::hints::hint;
 use crate::common::value::{KeyValue, ValueReader};
 
 #[derive(Args, Debug)]
@@ -70,7 +71,7 @@ pub(super) async fn create(args: LinkArgs, client: &ClientContext) -> Result<()>
     let request = v1::CreateLinkRequest {
         workspace: client.workspace.clone(),
         connector: connector.clone(),
-        user,
+        user: user.clone(),
         return_to: args.return_to.unwrap_or_default(),
         ttl_ms: args.ttl.as_millis().max(1),
         scopes: args.scope,
@@ -81,8 +82,9 @@ pub(super) async fn create(args: LinkArgs, client: &ClientContext) -> Result<()>
 
     if link.return_to_added {
         note(&format!(
-            "logins of connector {connector} may return to {}; `evermint connector update` allows more addresses",
-            link.return_to
+            "logins of connector {connector} may return to {}; {} allows more addresses",
+            link.return_to,
+            hint!("connector update {} --return-to URL", connector)
         ));
     }
 
@@ -92,8 +94,10 @@ pub(super) async fn create(args: LinkArgs, client: &ClientContext) -> Result<()>
         .show_as(&LinkView { url, link }, |page| page.line(url))?;
     if !client.out.is_for_programs() {
         let next = match link.return_to.as_str() {
-            "" => "after the login, the user sees the code for `evermint connector confirm`"
-                .to_owned(),
+            "" => format!(
+                "after the login, the user sees the code for {}",
+                hint!("connector confirm {} CODE --user {}", connector, user)
+            ),
             app => format!("the app at {app} has to confirm the login"),
         };
         let end = absolute(link.expires_at_ms);

@@ -5,6 +5,7 @@ use evermint_proto::v1;
 use evermint_report::connectors::{account, of_connector, remark, state};
 use evermint_report::page::{Cell, Page, Row, Tone, absolute, span};
 
+use crate::common::hints;
 use crate::common::out::Render;
 use crate::common::view::text_cell;
 
@@ -75,7 +76,7 @@ impl Render for v1::Connector {
             ));
         }
         page.fields(&fields);
-        for finding in of_connector(self) {
+        for finding in of_connector(self, &hints::target()) {
             page.line(finding.cell());
         }
     }
@@ -103,7 +104,7 @@ impl Render for v1::Connection {
             ("user", self.user.as_str().into()),
             ("state", state(self)),
             ("cause", text_cell(&self.cause)),
-            ("remedy", text_cell(&self.remedy)),
+            ("remedy", text_cell(&hints::target().complete(&self.remedy))),
             ("account", text_cell(&account(self))),
             ("scopes", text_cell(&self.scopes.join(" "))),
             ("not granted", text_cell(&self.missing_scopes.join(" "))),

@@ -17,6 +17,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
+use evermint_core::suggest;
 use evermint_process::exit::usage;
 use evermint_process::stdio::note;
 
@@ -289,7 +290,9 @@ impl ClientArgs {
             return Ok(false);
         }
         Err(usage(format!(
-            "{problem}; name either the context (--context, EVERMINT_CONTEXT) or the gateway (--gateway, EVERMINT_GATEWAY), or store the address with `evermint context set {name} --gateway URL,…`"
+            "{problem}; name either the context (--context, EVERMINT_CONTEXT) or the gateway \
+             (--gateway, EVERMINT_GATEWAY), or store the address with {}",
+            suggest!("context set {} --gateway URL", name)
         )))
     }
 

@@ -8,6 +8,7 @@ mod given;
 mod membership;
 pub mod personal;
 mod store;
+mod target;
 mod view;
 
 use std::path::PathBuf;

@@ -109,7 +109,8 @@ impl Contexts {
     }
 
     pub(super) fn named(&self, name: &str) -> Result<&StoredContext> {
-        let advice = "`evermint context list` shows the names, and `evermint context set` adds one";
+        let advice = "`evermint context list` shows the names, and `evermint context set NAME --gateway \
+             URL` adds one";
         self.contexts
             .get(name)
             .ok_or_else(|| advised(format!("there is no context {name:?}"), advice))

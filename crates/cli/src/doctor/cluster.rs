@@ -3,12 +3,15 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use evermint_core::suggest;
+use evermint_core::suggestion::Target;
 use evermint_proto::v1;
 use evermint_report::page::span;
 use evermint_report::words::name;
 
 use crate::cluster::survey::{Report, Survey};
 use crate::common::context::ClientContext;
+use crate::common::hints::{self, hint};
 use crate::doctor::view::CheckResults;
 
 /// Accepted difference between clocks, in milliseconds.
@@ -39,10 +42,14 @@ pub async fn check(client: &ClientContext, findings: &mut CheckResults) -> bool 
     check_clocks(status, survey.majority.asked, findings);
 
     for gateway in &survey.silent {
+        let target = Target {
+            gateways: vec![gateway.clone()],
+            ..hints::target()
+        };
         findings.warning(
             "monitor",
             format!("{gateway} did not report its own checks"),
-            &format!("`evermint doctor --gateway {gateway}` shows why"),
+            &format!("{} shows why", target.aim(suggest!("doctor"))),
         );
     }
     let further = Vec::from_iter(survey.others.into_iter().map(|report| report.status));
@@ -144,9 +151,9 @@ fn check_quorum(status: &v1::GetClusterStatusResponse, findings: &mut CheckResul
             "quorum",
             "the loss of one more voter stops all refreshes",
             &format!(
-                "{start_remedy}; if a replica has stopped, read its log and keep its data directory; \
-                 replace a lost replica with a new one, and remove it with `evermint cluster \
-                 remove ID`"
+                "{start_remedy}; if a replica has stopped, read its log and keep its data \
+                 directory; replace a lost replica with a new one, and remove it with {}",
+                hint!("cluster remove REPLICA")
             ),
         ),
         (_, Some(0)) => findings.warning(
@@ -209,10 +216,11 @@ fn report_replica_checks(
                 "replica {}, {}: {}",
                 status.replica, check.name, check.finding
             );
+            let remedy = hints::target().complete(&check.remedy);
             if check.critical {
-                findings.problem("monitor", finding, &check.remedy);
+                findings.problem("monitor", finding, &remedy);
             } else {
-                findings.warning("monitor", finding, &check.remedy);
+                findings.warning("monitor", finding, &remedy);
             }
         }
     }

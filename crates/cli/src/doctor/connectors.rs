@@ -9,7 +9,7 @@ use tonic::Code;
 
 use super::view::{CheckLevel, CheckResults};
 use crate::common::context::ClientContext;
-use crate::common::{ListArgs, PAGE, all_pages};
+use crate::common::{ListArgs, PAGE, all_pages, hints};
 
 pub(super) async fn check(
     workspaces: &ListArgs,
@@ -42,7 +42,10 @@ pub(super) async fn check(
         );
     }
 
-    for finding in connectors.iter().flat_map(of_connector) {
+    for finding in connectors
+        .iter()
+        .flat_map(|c| of_connector(c, &hints::target()))
+    {
         add_finding(findings, "connectors", finding);
     }
     if connectors.iter().any(|c| c.redirect_uri.is_empty()) {
@@ -63,7 +66,7 @@ pub(super) async fn check(
             .await?
             .iter()
             .flatten()
-            .filter_map(of_webhook)
+            .filter_map(|webhook| of_webhook(webhook, &hints::target()))
         {
             add_finding(findings, "webhooks", finding);
         }

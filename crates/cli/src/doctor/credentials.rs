@@ -6,13 +6,14 @@ use evermint_core::proxy::Proxies;
 use evermint_minter::EndpointOverride;
 use evermint_proto::v1;
 use evermint_proto::v1::Verdict;
-use evermint_report::changes;
-use evermint_report::words::{counted, name, text_or};
+use evermint_report::words::{counted, name};
+use evermint_report::{changes, explain};
 use futures::StreamExt as _;
 
 use super::connect;
 use crate::common::ListArgs;
 use crate::common::context::ClientContext;
+use crate::common::hints::{self, hint};
 use crate::doctor::view::{CheckLevel, CheckResults};
 use crate::refresh::refresh_status::{self, RefreshQuery};
 
@@ -58,16 +59,6 @@ fn level(refresh: &v1::RefreshStatus) -> CheckLevel {
     }
 }
 
-/// The option to put into a suggested command, so that it reaches a workspace, or all of them for
-/// `None`.
-fn workspace_option(workspace: Option<&str>) -> String {
-    match workspace {
-        None => " --all-workspaces".to_owned(),
-        Some("default") => String::new(),
-        Some(workspace) => format!(" --workspace {workspace}"),
-    }
-}
-
 /// Reports the credentials that have a problem, grouped by verdict.
 fn report_credentials(
     list: &v1::ListRefreshesResponse,
@@ -88,23 +79,31 @@ fn report_credentials(
         );
     }
 
-    let scope = workspace_option(workspace);
+    let (resume, list_problems) = match workspace {
+        Some(_) => (
+            hint!("provider rotate --restored --wait"),
+            hint!("provider refresh status --problems"),
+        ),
+        None => (
+            hint!("provider rotate --restored --all-workspaces --wait"),
+            hint!("provider refresh status --problems --all-workspaces"),
+        ),
+    };
     for ((is_restored, level, _), group) in groups {
         let (count, example) = (group.len(), describe(group[0]));
         if is_restored {
             let subject = counted(count, "credential was", "credentials were");
             let finding = format!("{subject} stopped by a restore; for example, {example}");
             let remedy = format!(
-                "if nothing has refreshed them since the state was saved, `evermint provider rotate --restored{scope} \
-                 --wait` uses their tokens; otherwise authorize them again"
+                "if nothing has refreshed them since the state was saved, {resume} uses their \
+                 tokens; otherwise authorize them again"
             );
             findings.add("credentials", level, finding, &remedy);
         } else if count > SEPARATE_FINDINGS_MAX {
             let finding =
                 format!("{count} credentials have the same verdict; for example, {example}");
             let remedy = format!(
-                "{}; `evermint provider refresh status --problems{scope}` shows how to fix \
-                 each one",
+                "{}; {list_problems} shows how to fix each one",
                 remedy(group[0])
             );
             findings.add("credentials", level, finding, &remedy);
@@ -121,8 +120,14 @@ fn report_credentials(
         findings.warning(
             "credentials",
             format!("{subject} expired; for example, {example}"),
-            "give them new values with `evermint provider update NAME --credential \
-             KEY=@FILE`, log in again if their grants were revoked, or delete them",
+            &format!(
+                "give them new values with {}, log in again if their grants were revoked, or \
+                 delete them",
+                hint!(
+                    "provider update NAME --credential KEY=@FILE --workspace {}",
+                    workspace.unwrap_or("WORKSPACE")
+                )
+            ),
         );
     }
 }
@@ -175,15 +180,20 @@ fn describe(refresh: &v1::RefreshStatus) -> String {
 }
 
 fn remedy(refresh: &v1::RefreshStatus) -> String {
-    let (provider, scope) = (
-        &refresh.provider,
-        workspace_option(Some(&refresh.workspace)),
-    );
-    let fallback = match changes::untested(refresh) {
+    if !refresh.remedy.is_empty() {
+        return explain::remedy(refresh, &hints::target());
+    }
+    match changes::untested(refresh) {
         Some(change) => format!("{}; {}", change.remedy(), change.description()),
-        None => format!("`evermint explain {provider}{scope}` shows the next steps"),
-    };
-    text_or(&refresh.remedy, &fallback).to_owned()
+        None => format!(
+            "{} shows the next steps",
+            hint!(
+                "explain {} --workspace {}",
+                refresh.provider,
+                refresh.workspace
+            )
+        ),
+    }
 }
 
 /// Tests whether this host can open a TCP connection to each issuer, or to its proxy.

@@ -5,12 +5,14 @@
 
 use anyhow::Result;
 use clap::ValueEnum;
+use evermint_core::suggestion::quoted;
 use evermint_process::exit::advised;
 use evermint_process::stdio;
 use evermint_process::stdio::note;
 
-use super::source::{CredentialSource, quoted};
+use super::source::CredentialSource;
 use crate::common::gateways::ClientArgs;
+use crate::common::hints::hint;
 use crate::helpers::tokens::FetchedToken;
 
 const EXAMPLES: &str = "\
@@ -75,7 +77,10 @@ pub(super) fn variables(format: EnvFormat, token: &FetchedToken) -> Result<Strin
         Ok(value) => Ok(format!("{name}={value}\n")),
         Err(why) => Err(advised(
             format!("{name} cannot be written in this format: {why}"),
-            "write the value alone, with `evermint credential file`",
+            format!(
+                "write the value alone, with {}",
+                hint!("credential file --provider PROVIDER --out FILE")
+            ),
         )),
     };
     values(token).map(line).collect()

@@ -1,12 +1,12 @@
 //! What the credential helpers share: the options that select a credential, and functions that
 //! format hosts, times and shell commands.
 
-use std::borrow::Cow;
 use std::io::Read;
 use std::path::PathBuf;
 
 use anyhow::{Context, Result};
 use evermint_core::secret::Secret;
+use evermint_core::suggestion::quoted;
 use evermint_process::exit::usage;
 use jiff::Timestamp;
 
@@ -174,16 +174,6 @@ pub(super) fn rfc3339(at: Timestamp) -> String {
     Timestamp::from_second(at.as_second())
         .unwrap_or(at)
         .to_string()
-}
-
-/// Quotes a word for a POSIX shell.
-pub(crate) fn quoted(word: &str) -> Cow<'_, str> {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "_-./:@%+=,".contains(c);
-    if !word.is_empty() && word.chars().all(is_plain) {
-        Cow::Borrowed(word)
-    } else {
-        Cow::Owned(format!("'{}'", word.replace('\'', r"'\''")))
-    }
 }
 
 /// Quotes a command line for a POSIX shell.

@@ -14,13 +14,14 @@ use evermint_core::secret::Secret;
 use evermint_process::exit::{advised, usage};
 use evermint_proto::metadata::NO_LEADER;
 use jiff::Timestamp;
-use reqwest::header::{ACCEPT, ETAG, HeaderValue, IF_NONE_MATCH};
+use reqwest::header::{ACCEPT, AUTHORIZATION, ETAG, HeaderValue, IF_NONE_MATCH};
 use reqwest::{RequestBuilder, Response, StatusCode, Url};
 use rustls::ClientConfig;
 use serde::Deserialize;
 use tokio::time::{Instant, sleep};
 
 use crate::common::gateways::ClientArgs;
+use crate::common::hints::{self, hint};
 use crate::common::rotation::Rotation;
 
 /// Time to connect to one replica.
@@ -161,24 +162,38 @@ impl TokenReadError {
         })
     }
 
-    fn advice(&self) -> &'static str {
+    fn advice(&self) -> String {
         match self.status {
             Some(StatusCode::CONFLICT) if self.reason == "login-required" => {
-                "let the user log in: `evermint connector link CONNECTOR --user ID`"
+                format!(
+                    "let the user log in: {}",
+                    hint!("connector link CONNECTOR --user ID")
+                )
             }
             Some(StatusCode::UNAUTHORIZED) => {
-                "check the client's id and secret: EVERMINT_CLIENT_ID, and EVERMINT_CLIENT_SECRET or --client-secret-file"
+                "check the client's id and secret: EVERMINT_CLIENT_ID, and EVERMINT_CLIENT_SECRET \
+                 or --client-secret-file"
+                    .to_owned()
             }
             Some(StatusCode::FORBIDDEN) => {
-                "use a client that may read this provider: `evermint client create NAME --provider PROVIDER`"
+                format!(
+                    "use a client that may read this provider: {}",
+                    hint!("client create NAME --provider PROVIDER")
+                )
             }
             Some(StatusCode::NOT_FOUND) => {
-                "check --provider, --credential-key and --workspace; `evermint provider list` shows the providers"
+                format!(
+                    "check --provider, --credential-key and --workspace; {} shows the providers",
+                    hint!("provider list")
+                )
             }
             Some(_) => {
-                "`evermint provider refresh status PROVIDER` shows why there is no live token"
+                format!(
+                    "{} shows why there is no live token",
+                    hint!("provider refresh status")
+                )
             }
-            None => "check --gateway and --tls-ca, and that the replicas run",
+            None => "check --gateway and --tls-ca, and that the replicas run".to_owned(),
         }
     }
 }
@@ -456,7 +471,11 @@ impl TokenReader {
                 let token = token.with_context(|| {
                     format!("cannot read a token from {}", evermint_files::shown(file))
                 })?;
-                request.bearer_auth(token.expose_str().unwrap_or_default())
+                // `bearer_auth` refuses a token with letters outside ASCII.
+                let mut value = HeaderValue::from_bytes(&[b"Bearer ", token.expose()].concat())
+                    .context("the token contains control characters")?;
+                value.set_sensitive(true);
+                request.header(AUTHORIZATION, value)
             }
             TokenLogin::None => request,
         })
@@ -542,8 +561,14 @@ fn no_token_error(failures: &[TokenReadError]) -> anyhow::Error {
         .or_else(|| failures.iter().find(|failure| failure.status.is_some()))
         .or(failures.first());
     advised(
-        format!("no replica gave a token: {details}"),
-        most_relevant.map_or("give more time with --deadline", TokenReadError::advice),
+        format!(
+            "no replica gave a token: {}",
+            hints::target().complete(&details)
+        ),
+        most_relevant.map_or_else(
+            || "give more time with --deadline".to_owned(),
+            TokenReadError::advice,
+        ),
     )
 }
 

@@ -15,6 +15,7 @@ use evermint_process::stdio::note;
 use evermint_proto::v1;
 
 use crate::common::context::ClientContext;
+use crate::common::hints::hint;
 use crate::common::release::require_current_replica;
 use crate::common::{DeleteArgs, PAGE, ReadArgs, all_pages, delete_all};
 
@@ -153,8 +154,10 @@ async fn set(args: InferenceSetArgs, client: &ClientContext) -> Result<()> {
     client.out.report(&format!("route {name} set"), &answer)?;
     if !answer.problem.is_empty() {
         note(&format!(
-            "warning: calls cannot use the route yet: {}; `evermint provider update {provider}` adds settings (--config) and credentials",
-            answer.problem
+            "warning: calls cannot use the route yet: {}; {} adds a setting, and --credential a \
+             credential",
+            answer.problem,
+            hint!("provider update {} --config KEY=VALUE", provider)
         ));
     } else if !args.no_check {
         let authorities = authorities.unwrap_or_default();

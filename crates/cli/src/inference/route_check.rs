@@ -77,8 +77,6 @@ fn advice(status: u16, url: &str) -> &'static str {
         }
         429 | 500.. => "the route may be right: run the command again later",
         _ if !url.is_empty() => "check the model's name, --url and --protocol",
-        _ => {
-            "check the model's name, and the provider's region and project (`evermint provider get`)"
-        }
+        _ => "check the model's name, and the provider's region and project",
     }
 }

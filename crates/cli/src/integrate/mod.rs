@@ -273,7 +273,7 @@ impl IntegrateArgs {
         if self.provider.is_none() && self.url.is_none() {
             match (agent.models(self.model.as_deref()), &self.model) {
                 (Some(settings), _) => return Ok(settings),
-                (None, Some(_)) => return Err(usage("`evermint agent run` sets its model")),
+                (None, Some(_)) => return Err(usage("the Evermint agent sets its model")),
                 (None, None) => {
                     stdio::note("Models need no settings. These are for an MCP server.")
                 }

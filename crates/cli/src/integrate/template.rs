@@ -3,10 +3,9 @@
 //! The example is the first code block of a page. Its gateway, provider, key and client are
 //! replaced with the user's values, which are quoted as YAML or the shell requires.
 
+use evermint_core::suggestion::quoted;
 use saphyr_parser::{Event, Parser};
 use serde_saphyr::DoubleQuoted;
-
-use crate::helpers::source::quoted;
 
 /// The values to replace, in this order: gateway URL, gateway host, gateway port, provider,
 /// credential key, client id.

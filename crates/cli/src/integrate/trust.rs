@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use anyhow::Result;
 use evermint_core::identity::{AUDIENCE, ENTRA_AUDIENCE, IdentitySubject, default_audience};
 use evermint_core::strategy::Strategy;
+use evermint_core::suggestion::quoted;
 use evermint_process::exit::usage;
 use evermint_process::stdio::note;
 use evermint_proto::v1;
@@ -19,7 +20,6 @@ use serde_json::{Value, json};
 use crate::cluster::identity;
 use crate::common::context::ClientContext;
 use crate::common::queries;
-use crate::helpers::source::quoted;
 use crate::provider::calls;
 
 #[derive(Clone, Copy, Debug)]

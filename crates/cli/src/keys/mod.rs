@@ -13,6 +13,7 @@ use evermint_proto::v1;
 use serde_json::json;
 
 use crate::common::context::ClientContext;
+use crate::common::hints::hint;
 use crate::common::{ReadArgs, wait_until_none};
 
 const EXAMPLES: &str = "\
@@ -93,8 +94,11 @@ async fn replace_authority(wait: Option<Time>, client: &ClientContext) -> Result
         let timeout_error = |waits_for| {
             advised(
                 format!("the old certificate authority is still trusted: waits for {waits_for}"),
-                "the change continues; start the replicas that are missing, or remove those that \
-                 will not return: `evermint cluster remove`",
+                format!(
+                    "the change continues; start the replicas that are missing, or remove those \
+                     that will not return: {}",
+                    hint!("cluster remove REPLICA")
+                ),
             )
         };
         wait_until_none(bound, waits_for, timeout_error).await?;
@@ -120,8 +124,11 @@ async fn rotate(wait: Option<Time>, client: &ClientContext) -> Result<()> {
         let timeout_error = |secrets_left| {
             advised(
                 format!("{secrets_left} secrets are still encrypted with older keys"),
-                "the rotation continues; `evermint keys status` shows its progress, and the \
-                 leader's log shows errors",
+                format!(
+                    "the rotation continues; {} shows its progress, and the leader's log shows \
+                     errors",
+                    hint!("keys status")
+                ),
             )
         };
         wait_until_none(bound, secrets_left, timeout_error).await?;
@@ -130,8 +137,9 @@ async fn rotate(wait: Option<Time>, client: &ClientContext) -> Result<()> {
     let text = match wait {
         Some(_) => format!("all secrets are encrypted with data key {data_key}"),
         None => format!(
-            "data key {data_key} encrypts new secrets; `evermint keys status` shows how many secrets \
-             are not re-encrypted yet"
+            "data key {data_key} encrypts new secrets; {} shows how many secrets are not \
+             re-encrypted yet",
+            hint!("keys status")
         ),
     };
     // Without --wait, the number of secrets under older keys is unknown.

@@ -11,6 +11,7 @@ use evermint_process::stdio::note;
 use evermint_proto::v1;
 
 use crate::common::context::ClientContext;
+use crate::common::hints::warn;
 use crate::common::labels;
 use crate::common::prompt::ProgressLine;
 use crate::common::value::unique;
@@ -120,10 +121,4 @@ pub(crate) async fn change(
         return Ok(ExitCode::SUCCESS);
     }
     show_minted("updated", written, answer.refreshes, Some(WAIT), client).await
-}
-
-pub(crate) fn warn(warnings: &[String]) {
-    for warning in warnings {
-        note(&format!("warning: {warning}"));
-    }
 }

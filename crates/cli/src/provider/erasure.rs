@@ -8,6 +8,7 @@ use evermint_process::exit::advised;
 use evermint_process::stdio::note;
 
 use crate::common::context::ClientContext;
+use crate::common::hints::hint;
 use crate::common::view::{Deletion, Deletions};
 use crate::common::wait_until_none;
 
@@ -38,8 +39,12 @@ impl ErasureArgs {
         let timeout_error = |replicas| {
             advised(
                 format!("not erased yet from the log of {replicas}"),
-                "the deletion is committed; a replica that is down purges its log when it returns \
-                 (`evermint cluster status`), or is removed (`evermint cluster remove`)",
+                format!(
+                    "the deletion is committed; a replica that is down purges its log when it \
+                     returns ({}), or is removed ({})",
+                    hint!("cluster status"),
+                    hint!("cluster remove REPLICA")
+                ),
             )
         };
         wait_until_none(

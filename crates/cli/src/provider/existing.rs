@@ -14,6 +14,7 @@ use serde_json::Value;
 use super::cloud_login::{CloudLogin, LoginSource, ToolSettings};
 use super::discover::{self, Discovered, DiscoveredGrant, LocalHost, SearchedHost as _};
 use crate::common::context::ClientContext;
+use crate::common::hints::hint;
 
 const GIVE_VALUES: &str = "give the values with --credential KEY=@FILE, KEY=- or KEY=env:NAME";
 
@@ -170,8 +171,8 @@ impl Search<'_> {
             note(&format!("found {origin}"));
         }
         note(&format!(
-            "the provider follows your next login by itself, or immediately after `evermint provider rotate {}`",
-            self.name
+            "the provider follows your next login by itself, or immediately after {}",
+            hint!("provider rotate {}", self.name)
         ));
     }
 
@@ -187,9 +188,11 @@ impl Search<'_> {
             note(&format!("these are the keys of the profile {profile}"));
         }
         if found.values.contains_key("AWS_SESSION_TOKEN") {
+            let command = hint!("provider update {} --from-existing", self.name)
+                .with_aws_profile(profile.as_deref());
             note(&format!(
-                "this session expires at a time that Evermint does not know; after your next login, run `{}`",
-                CloudTool::update_command(self.name, profile.as_deref())
+                "this session expires at a time that Evermint does not know; after your next \
+                 login, run {command}"
             ));
         }
 

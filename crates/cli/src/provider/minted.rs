@@ -7,9 +7,11 @@ use evermint_core::change::ChangeState;
 use evermint_process::duration::Time;
 use evermint_process::stdio::note;
 use evermint_proto::v1;
+use evermint_report::explain;
 use evermint_report::words::text_or;
 
 use crate::common::context::ClientContext;
+use crate::common::hints::{self, hint};
 use crate::common::queries;
 use crate::refresh::mint_outcome::{MintOutcome, wait_for_mint};
 
@@ -84,19 +86,18 @@ fn warn_of_missing_token(name: &str, outcome: MintOutcome, status: &v1::RefreshS
         return;
     }
 
-    let remedy = text_or(&status.remedy, "wait for the next try");
+    let remedy = explain::remedy(status, &hints::target());
+    let remedy = text_or(&remedy, "wait for the next try");
     let is_keyless = status
         .public_material
         .contains_key(evermint_core::identity::IDENTITY);
     if is_keyless {
-        note(&format!(
-            "try: {}; the mint is retried",
-            remedy.replace("--provider NAME", &format!("--provider {name}"))
-        ));
+        note(&format!("try: {remedy}; the mint is retried"));
     } else {
         note(&format!(
-            "try: {remedy}; `evermint explain {name}` shows the next steps, and `evermint \
-             provider update {name} --credential NAME=@FILE` replaces a secret"
+            "try: {remedy}; {} shows the next steps, and {} replaces a secret",
+            hint!("explain {}", name),
+            hint!("provider update {} --credential NAME=@FILE", name)
         ));
     }
 }

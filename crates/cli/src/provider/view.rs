@@ -5,6 +5,7 @@ use evermint_proto::v1;
 use evermint_report::page::{Cell, Page, Row, absolute};
 use evermint_report::words::{name, verdict_cell};
 
+use crate::common::hints::hint;
 use crate::common::out::Render;
 use crate::common::view::{paragraph, text_cell};
 
@@ -73,7 +74,13 @@ impl Render for v1::Provider {
         page.line("");
         page.table(
             &self.credentials,
-            "no credentials; add a minted one with `evermint provider refresh configure`",
+            &format!(
+                "no credentials; add a minted one with {}",
+                hint!(
+                    "provider refresh configure {} --credential-key KEY",
+                    self.name
+                )
+            ),
             credential,
         );
         paragraph(self.credentials.iter().flat_map(destinations), page);

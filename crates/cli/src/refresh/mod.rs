@@ -29,10 +29,11 @@ use serde_json::json;
 
 use crate::common::context::ClientContext;
 use crate::common::deletion::try_delete_all;
+use crate::common::hints::hint;
+use crate::common::hints::warn;
 use crate::common::only_key;
 use crate::common::queries::statuses;
 use crate::common::value::{KeyValue, ValueReader, end, moment, unique};
-use crate::provider::calls::warn;
 use crate::provider::consent::{ConsentArgs, is_without_grant};
 use crate::provider::discover::GoogleArgs;
 use crate::refresh::mint_outcome::WAIT;
@@ -484,7 +485,10 @@ async fn show_unread_response(args: ResponseArgs, client: &ClientContext) -> Res
     let last_error = last_error.unwrap_or_else(|| anyhow!("no gateway answers"));
     Err(advised(
         format!("{last_error:#}"),
-        "`evermint provider refresh status` names the replica with the response: give its address as --gateway",
+        format!(
+            "{} names the replica with the response: give its address as --gateway",
+            hint!("provider refresh status")
+        ),
     ))
 }
 

@@ -20,6 +20,7 @@ use super::mint_outcome::MintOutcome;
 use super::refresh_status::{self, RefreshQuery};
 use crate::common::ListArgs;
 use crate::common::context::ClientContext;
+use crate::common::hints::{self, hint};
 use crate::common::out::Render;
 use crate::common::prompt::{ProgressLine, confirm};
 
@@ -225,11 +226,27 @@ impl Render for Rotations {
         }
         let counts: Vec<_> = counts.iter().map(|(o, n)| format!("{n} {o}")).collect();
         page.line(counts.join(", "));
+
+        let own = hints::target().workspace;
+        let (status, problems) = if self
+            .rotations
+            .iter()
+            .all(|r| own.as_ref() == Some(&r.workspace))
+        {
+            (
+                hint!("provider refresh status"),
+                hint!("provider refresh status --problems"),
+            )
+        } else {
+            (
+                hint!("provider refresh status --all-workspaces"),
+                hint!("provider refresh status --problems --all-workspaces"),
+            )
+        };
         if self.rotations.iter().any(|r| r.outcome == MintOutcome::Due) {
-            page.line(
-                "due credentials are refreshed in the background; \
-                 `evermint provider refresh status` shows the results",
-            );
+            page.line(format!(
+                "due credentials are refreshed in the background; {status} shows the results"
+            ));
         }
 
         let is_bad = |r: &&Rotation| !matches!(r.outcome, MintOutcome::Minted | MintOutcome::Due);
@@ -241,7 +258,7 @@ impl Render for Rotations {
             page.line(Cell::new(text, Tone::Warn));
         }
         if bad.next().is_some() {
-            page.line("`evermint provider refresh status --problems` shows the others");
+            page.line(format!("{problems} shows the others"));
         }
     }
 }

@@ -3,11 +3,13 @@
 use evermint_core::strategy::Strategy;
 use evermint_proto::v1;
 use evermint_report::changes;
+use evermint_report::explain::remedy;
 use evermint_report::page::{Cell, Page, Row, Tone, span};
 use evermint_report::words::{name, verdict_cell, verdict_tone};
 use serde::Serialize;
 
 use super::revocation::view as revocation;
+use crate::common::hints::{self, hint};
 use crate::common::out::Render;
 use crate::common::view::text_cell;
 
@@ -67,7 +69,7 @@ fn render_notes(refresh: &v1::RefreshStatus, page: &mut Page) {
         ));
     }
     if !refresh.remedy.is_empty() {
-        page.line(format!("  try: {}", refresh.remedy));
+        page.line(format!("  try: {}", remedy(refresh, &hints::target())));
     }
 }
 
@@ -159,7 +161,10 @@ impl Render for v1::GetRefreshStatusResponse {
         page.set_now(self.server_time_ms);
         page.table(
             &self.refreshes,
-            "no refreshes; add one with `evermint provider refresh configure`",
+            &format!(
+                "no refreshes; add one with {}",
+                hint!("provider refresh configure PROVIDER --credential-key KEY")
+            ),
             row,
         );
         for refresh in &self.refreshes {

@@ -11,6 +11,7 @@ use evermint_process::exit::advised;
 use evermint_proto::v1;
 
 use crate::common::context::ClientContext;
+use crate::common::hints::{self, hint};
 use crate::sandbox::terms::AttachmentArgs;
 
 /// How long the gateway waits for the first mint of a narrowed token.
@@ -82,9 +83,7 @@ pub(crate) async fn set(
         wait_ms: evermint_core::time::millis(MINT_WAIT),
     };
     let answer = client.gateways.write(request).await?;
-    for warning in &answer.warnings {
-        evermint_process::stdio::note(&format!("warning: {warning}"));
-    }
+    hints::warn(&answer.warnings);
 
     // Only a narrowed attachment has a token of its own, whose first mint may be unfinished or may
     // have failed.
@@ -109,6 +108,6 @@ pub(crate) async fn set(
     };
     Err(advised(
         format!("provider {provider} is attached, but the sandbox has no token for it: {cause}"),
-        format!("`evermint sandbox get {sandbox}` shows when it has one"),
+        format!("{} shows when it has one", hint!("sandbox get {}", sandbox)),
     ))
 }

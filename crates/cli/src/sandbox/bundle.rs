@@ -13,6 +13,7 @@ use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
 
 use super::environment::{endpoint, problems};
+use crate::common::hints::{self, hint};
 use crate::common::out::Render;
 use crate::common::view::{paragraph, text_cell};
 
@@ -154,7 +155,10 @@ impl Render for Bundle {
             }
         }
         page.line("");
-        let empty = "no credentials; add some with `evermint sandbox attach SANDBOX PROVIDER`";
+        let empty = &format!(
+            "no credentials; add some with {}",
+            hint!("sandbox attach SANDBOX PROVIDER")
+        );
         page.table(&bundle.credentials, empty, credential_row);
         variables(bundle, page);
         problems(&bundle.problems, page);
@@ -176,7 +180,11 @@ fn token_cell(token: Option<&v1::Token>, unavailable: Option<&v1::Unavailable>) 
         (None, Some(why)) if why.cause.is_empty() => verdict_cell(&name(why.verdict())),
         (None, Some(why)) if why.verdict() == v1::Verdict::Unspecified => why.cause.as_str().into(),
         (None, Some(why)) => {
-            let text = format!("{}: {}", name(why.verdict()), why.cause);
+            let text = format!(
+                "{}: {}",
+                name(why.verdict()),
+                hints::target().complete(&why.cause)
+            );
             Cell::new(text, Tone::Bad)
         }
         (None, None) => Cell::none(),

@@ -7,6 +7,7 @@ use evermint_report::page::{Cell, Page, Row, Tone};
 use evermint_report::words::name;
 use serde::Serialize;
 
+use crate::common::hints::{self, hint};
 use crate::common::out::Render;
 use crate::common::view::{paragraph, text_cell};
 
@@ -120,7 +121,11 @@ impl VariableView {
                 text_cell(&why.cause)
             }
             (_, None, Some(why)) => {
-                let text = format!("{}: {}", name(why.verdict()), why.cause);
+                let text = format!(
+                    "{}: {}",
+                    name(why.verdict()),
+                    hints::target().complete(&why.cause)
+                );
                 Cell::new(text, Tone::Bad)
             }
             (_, None, None) => Cell::none(),
@@ -133,7 +138,10 @@ impl Render for EnvironmentView {
         page.set_now(self.server_time.0);
         page.table(
             &self.variables,
-            "no variables; add some with `evermint sandbox attach SANDBOX PROVIDER`",
+            &format!(
+                "no variables; add some with {}",
+                hint!("sandbox attach SANDBOX PROVIDER")
+            ),
             row,
         );
         problems(&self.problems, page);

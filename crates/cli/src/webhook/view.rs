@@ -5,6 +5,7 @@ use evermint_proto::v1;
 use evermint_report::page::{Cell, Page, Tone};
 use serde::Serialize;
 
+use crate::common::hints::hint;
 use crate::common::out::Render;
 
 /// The answer of `webhook create` and `update`. It is not `Debug`, because it may contain the
@@ -45,7 +46,10 @@ impl Render for WebhookView {
 
 impl Render for v1::ListWebhooksResponse {
     fn render(&self, page: &mut Page) {
-        let empty = "no webhooks; create one with `evermint webhook create NAME --url URL`";
+        let empty = &format!(
+            "no webhooks; create one with {}",
+            hint!("webhook create NAME --url URL")
+        );
         page.table(&self.webhooks, empty, |webhook, page| {
             vec![
                 ("NAME", webhook.name.as_str().into()),
@@ -64,7 +68,8 @@ impl Render for v1::ListWebhooksResponse {
         {
             let text = match disabled {
                 true => format!(
-                    "{name} is disabled: {problem}; `evermint webhook update {name}` enables it"
+                    "{name} is disabled: {problem}; {} enables it",
+                    hint!("webhook update {}", name)
                 ),
                 false if problem.is_empty() => continue,
                 false => format!("{name}: {problem}"),

@@ -3,6 +3,7 @@
 
 use std::fmt;
 
+use evermint_core::suggest;
 use evermint_proto::v1;
 
 /// The sandbox's user has no working grant at a connector. After the login, the client receives the
@@ -48,7 +49,8 @@ impl fmt::Display for LoginRequired {
             Some(url) => write!(f, "; ask the user to connect at {url}"),
             None => write!(
                 f,
-                "; the user needs a link, from `evermint connector link` or POST {}",
+                "; the user needs a link, from {} or POST {}",
+                suggest!("connector link {} --user {}", connector, user),
                 self.link_path
             ),
         }

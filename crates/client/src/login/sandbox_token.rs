@@ -241,7 +241,8 @@ impl TokenRenewer {
                 self.current.refused();
                 self.log_once(
                     cause,
-    "the sandbox token has expired or was revoked; issue a new one with `evermint sandbox token`",
+    "the sandbox token has expired or was revoked; issue a new one with `evermint sandbox token \
+     SANDBOX --workspace WORKSPACE`",
                 );
             }
             RenewalProblem::Transient(cause) => {

@@ -3,6 +3,7 @@
 use axum::response::Response;
 use evermint_core::client::{ClientAuthMethod, OAuthClient};
 use evermint_core::secret::Secret;
+use evermint_core::suggest;
 use evermint_proto::v1;
 use evermint_proto::v1::client::Login;
 use evermint_report::page::span;
@@ -39,7 +40,13 @@ pub(super) fn new_secret(visit: &Visit, client: v1::Client, secret: String) -> D
     Done::Secret(NewSecret {
         title: format!("Secret of client {}", client.name),
         advice: if client.agent {
-            "Give both to `evermint agent serve --all-sandboxes`.".to_owned()
+            format!(
+                "Save the secret in a file, and run {}.",
+                visit.target().aim(suggest!(
+                    "agent serve --all-sandboxes --client-id {} --client-secret-file FILE",
+                    client.id
+                ))
+            )
         } else {
             format!("Use it as in `curl -u \"$ID:$SECRET\" \"$EVERMINT_GATEWAY/v1/token/{path}\"`.")
         },

@@ -30,7 +30,7 @@ pub(crate) async fn all(visit: &Visit) -> Result<Vec<Notice>, Status> {
                 .ok()
                 .map(|workspace| link_in(&workspace, "/connector", &query));
             found.extend(
-                of_connector(&connector)
+                of_connector(&connector, &visit.target())
                     .into_iter()
                     .map(|finding| (finding, link.clone())),
             );
@@ -58,7 +58,7 @@ pub(crate) async fn all(visit: &Visit) -> Result<Vec<Notice>, Status> {
         found.extend(
             webhooks
                 .iter()
-                .filter_map(of_webhook)
+                .filter_map(|webhook| of_webhook(webhook, &visit.target()))
                 .map(|finding| (finding, None)),
         );
     }

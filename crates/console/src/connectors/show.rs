@@ -131,8 +131,11 @@ pub(super) async fn one(visit: Visit) -> Result<Response, Refusal> {
         page.notices
             .push(Cell::new(redirect_advice(""), Tone::Warn));
     }
-    page.notices
-        .extend(of_connector(&connector).iter().map(Finding::cell));
+    page.notices.extend(
+        of_connector(&connector, &visit.target())
+            .iter()
+            .map(Finding::cell),
+    );
     if !connector.rejected_change.is_empty() {
         let notice = format!(
             "The last change was rejected: {}",

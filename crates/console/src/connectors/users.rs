@@ -62,7 +62,7 @@ pub(super) async fn one(visit: Visit) -> Result<Response, Refusal> {
 
     let dates = visit.calendar();
     let when = |at: Option<u64>| at.map(|at| dates.when(at)).unwrap_or_default();
-    sheet.field("remedy", connection.remedy.as_str());
+    sheet.field("remedy", visit.target().complete(&connection.remedy));
     sheet.field("account", account(&connection));
     sheet.field("scopes", connection.scopes.join(" "));
     sheet.field("not granted", connection.missing_scopes.join(" "));

@@ -115,7 +115,7 @@ async fn explain(
         )),
     };
     let mints = mints.map_err(|status| anyhow::anyhow!(status.message().to_owned()));
-    let explanation = Explanation::new(refresh, mints, &cluster);
+    let explanation = Explanation::new(refresh, mints, &cluster, &visit.target());
     let refresh = &explanation.refresh;
 
     let problem = evermint_report::changes::problem(refresh);

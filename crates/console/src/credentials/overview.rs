@@ -50,7 +50,7 @@ pub(super) async fn show(Query(filter): Query<Filter>, visit: Visit) -> Result<R
         html(&Overview {
             frame: visit.live_frame(title),
             cluster: headline(&cluster),
-            warnings: cluster::warnings(&cluster),
+            warnings: cluster::warnings(&cluster, &visit.target()),
             notices,
             replicas: replicas.collect(),
             buttons: Vec::from_iter(add_provider_button(visit)),

@@ -54,8 +54,9 @@ pub(crate) enum Done {
 }
 
 /// Adds the warnings of an answer to the note about it.
-pub(crate) fn with_warnings(note: &str, warnings: &[String]) -> String {
-    let add = |note, warning| format!("{note} Warning: {warning}.");
+pub(crate) fn with_warnings(visit: &Visit, note: &str, warnings: &[String]) -> String {
+    let target = visit.target();
+    let add = |note, warning: &String| format!("{note} Warning: {}.", target.complete(warning));
     warnings.iter().fold(note.to_owned(), add)
 }
 
@@ -195,7 +196,11 @@ async fn run(action: &Action, visit: &Visit, typed: &Typed) -> Result<Done, Resp
         (action.run)(visit.clone(), values).await
     };
 
-    result.map_err(|rejected| {
+    result.map_err(|mut rejected| {
+        for error in &mut rejected.fields {
+            error.problem = visit.target().complete(&error.problem);
+        }
+
         let code = http_status(rejected.code);
         form.fill(&typed.without_secrets());
         form.reject(rejected);

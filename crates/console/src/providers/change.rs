@@ -119,7 +119,7 @@ pub(super) async fn save(visit: Visit, typed: Typed) -> Result<Done, Rejected> {
     } else {
         "Saved.".to_owned()
     };
-    let note = with_warnings(&note, &saved.warnings);
+    let note = with_warnings(&visit, &note, &saved.warnings);
     Ok(Done::Page(show::page(&visit, name), note))
 }
 

@@ -7,6 +7,8 @@ use axum::response::Response;
 use evermint_core::identity::{IDENTITY, Identity, REPLACED};
 use evermint_core::profile::{Profile, ProfileCredential, RefreshSpec};
 use evermint_core::strategy::Strategy;
+use evermint_core::suggest;
+use evermint_core::suggestion::Target;
 use evermint_proto::v1;
 use tonic::Status;
 
@@ -24,8 +26,7 @@ const MORE: &str = "secret.more-material";
 const ABOUT_HOST_IDENTITY: &str = "The replicas use the identity of their VM or pod, so no key is stored. \
     Their `issuers.host_identity` setting has to list this workspace.";
 
-const ABOUT_CLUSTER_IDENTITY: &str = "The cluster proves its own identity, so no key is stored. After you add the provider, \
-    `evermint integrate trust --provider NAME` prints how to make the service trust it.";
+const ABOUT_CLUSTER_IDENTITY: &str = "The cluster proves its own identity, so no key is stored.";
 
 const AUDIENCE_EXAMPLE: &str = "//iam.googleapis.com/projects/NUMBER/locations/global/workloadIdentityPools/POOL/providers/NAME";
 
@@ -102,7 +103,7 @@ impl<'p> Way<'p> {
         }
     }
 
-    fn explanation(self, redirect_uri: &str) -> String {
+    fn explanation(self, redirect_uri: &str, target: &Target) -> String {
         match self {
             Self::Login(..) => profiles::redirect_advice(redirect_uri),
             Self::Material(_, spec) => format!(
@@ -110,7 +111,11 @@ impl<'p> Way<'p> {
                 spec.strategy.about()
             ),
             Self::Keyless(Identity::Host, ..) => ABOUT_HOST_IDENTITY.to_owned(),
-            Self::Keyless(Identity::Cluster, ..) => ABOUT_CLUSTER_IDENTITY.to_owned(),
+            Self::Keyless(Identity::Cluster, ..) => format!(
+                "{ABOUT_CLUSTER_IDENTITY} After you add the provider, {} prints how to make the \
+                 service trust it.",
+                target.aim(suggest!("integrate trust --provider NAME"))
+            ),
             Self::Static => {
                 "Evermint serves this value unchanged, and does not refresh it.".to_owned()
             }
@@ -150,7 +155,7 @@ pub(super) async fn form(visit: Visit) -> Result<Form, Status> {
     if let Some(advice) = recommendation(&ways) {
         form = form.about(advice);
     }
-    form = form.about(way.explanation(&redirect_uri));
+    form = form.about(way.explanation(&redirect_uri, &visit.target()));
 
     let groups = ways.iter().filter(|_| ways.len() > 1).map(|other| Group {
         name: other.name(),
@@ -314,6 +319,6 @@ pub(super) async fn create(visit: Visit, typed: Typed) -> Result<Done, Rejected>
         ..Default::default()
     };
     let added = visit.call(request).await?;
-    let note = with_warnings(&format!("Added provider {name}."), &added.warnings);
+    let note = with_warnings(&visit, &format!("Added provider {name}."), &added.warnings);
     Ok(Done::Page(show::page(&visit, &name), note))
 }

@@ -4,6 +4,7 @@
 //! API accepts that only from the operator who began it.
 
 use axum::response::{IntoResponse as _, Response};
+use evermint_core::suggest;
 use evermint_proto::v1;
 use evermint_report::words::name as name_of;
 use futures::FutureExt as _;
@@ -57,8 +58,10 @@ pub(super) async fn form(visit: Visit) -> Result<Form, Status> {
     let mut form = Form::new::<v1::CreateProviderLinkRequest>(&visit, title, "Log in", back);
     form = form.about(match redirect_uri.as_str() {
         "" => format!(
-            "Set `login.public_url` on the replicas, or run `evermint provider login {}`.",
-            provider.name
+            "Set `login.public_url` on the replicas, or run {}.",
+            visit
+                .target()
+                .aim(suggest!("provider login {}", provider.name))
         ),
         uri => format!(
             "The OAuth app needs the redirect URI `{uri}`. The current grant is kept until \

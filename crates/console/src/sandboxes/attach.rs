@@ -109,7 +109,7 @@ pub(super) async fn attach(visit: Visit, typed: Typed) -> Result<Done, Rejected>
         true => format!("Attached {provider}."),
         false => format!("Saved the attachment of {provider}."),
     };
-    let note = with_warnings(&note, &set.warnings);
+    let note = with_warnings(&visit, &note, &set.warnings);
     Ok(Done::Page(show::page(&visit, &sandbox.name), note))
 }
 

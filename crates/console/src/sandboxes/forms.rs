@@ -4,6 +4,7 @@
 //! (see `crate::form`).
 
 use evermint_core::secret::Secret;
+use evermint_core::suggest;
 use evermint_proto::v1;
 use evermint_report::page::absolute;
 use tonic::Status;
@@ -93,7 +94,13 @@ pub(super) async fn token(visit: Visit, typed: Typed) -> Result<Done, Rejected> 
     let issued = visit.call(request).await?;
     Ok(Done::Secret(NewSecret {
         title: format!("Token of sandbox {name}"),
-        advice: "Save it in a file for `evermint agent --sandbox-token-file`.".to_owned(),
+        advice: format!(
+            "Save it in a file for {}.",
+            visit.target().aim(suggest!(
+                "agent serve --sandbox {} --sandbox-token-file FILE",
+                name
+            ))
+        ),
         fields: vec![("expires", absolute(issued.expires_at_ms))],
         label: "Token",
         secret: Secret::from(issued.token),

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::id::{SigningKeyId, Workspace};
 use crate::secret::Sealed;
 use crate::state::State;
+use crate::suggest;
 use crate::time::UnixMs;
 
 /// The path of the discovery document, below the issuer's URL.
@@ -122,11 +123,15 @@ impl ClusterIssuer {
 pub enum IssuerNotAllowed {
     /// The cluster has no issuer yet.
     #[error(
-        "an admin can allow it with `evermint cluster identity set --issuer https://HOST --allow-workspace {0}`"
+        "an admin can allow it with {}",
+        suggest!("cluster identity set --issuer URL --allow-workspace {}", .0)
     )]
     NoIssuer(Workspace),
     /// The issuer does not list the workspace.
-    #[error("an admin can allow it with `evermint cluster identity set --allow-workspace {0}`")]
+    #[error(
+        "an admin can allow it with {}",
+        suggest!("cluster identity set --allow-workspace {}", .0)
+    )]
     NotListed(Workspace),
 }
 

@@ -195,8 +195,8 @@ impl FromStr for UpstreamUrl {
             .any(|pair| CREDENTIAL_PARAMETERS.contains(&parameter_name(pair).as_str()))
         {
             return Err(
-                "has a secret in its query, which every reader could see. Store it as a credential of the provider, \
-                 and send it with `evermint inference set --header 'NAME: {KEY}'`",
+                "has a secret in its query, which every reader could see. Store it as a \
+                 credential of the provider, and send it with --header 'NAME: {KEY}'",
             );
         }
 
@@ -279,8 +279,8 @@ impl HeaderValue {
         if parsed.credential.is_none() && CREDENTIAL_HEADERS.iter().any(|word| name.contains(word))
         {
             return Err(
-                "looks like a secret, and every reader can see a fixed header. Store it with \
-                 `evermint provider update PROVIDER --credential KEY=@FILE`, and give {KEY} as the header's value",
+                "looks like a secret, and every reader can see a fixed header. Store it as a \
+                 credential KEY of the provider, and give {KEY} as the header's value",
             );
         }
         Ok(parsed)

@@ -167,10 +167,10 @@ fn show(settings: &Settings, restarted: &Restarted, out: OutputFormat) -> Result
     let (dir, replica) = (&settings.data_dir, restarted.replica.0);
     if let Some(issuer) = &restarted.issuer {
         note(&format!(
-            "warning: this cluster has the signing keys of the identity {issuer}, so it can \
-             mint as the original cluster (keyless credentials: {}); if it is only a copy, \
-             keep it off the network until you have run `evermint cluster identity rotate \
-             --revoke` on it",
+            "warning: this cluster has the signing keys of the identity {issuer}, so it can mint \
+             as the original cluster (keyless credentials: {}); if it is only a copy, keep it \
+             off the network until you have run `evermint cluster identity rotate --revoke \
+             --gateway NEW_URL` on it",
             restarted.keyless
         ));
     }
@@ -187,12 +187,13 @@ fn show(settings: &Settings, restarted: &Restarted, out: OutputFormat) -> Result
         if stopped > 0 {
             let subject = counted(stopped, "credential has", "credentials have");
             let text = format!(
-                "{subject} a single-use refresh token that may have been \
-                 used since, so refresh is stopped. List such credentials with `evermint provider \
-                 refresh status --problems --all-workspaces`. The safe remedy is to authorize them \
-                 again. If you are sure that their tokens were not used, resume them with \
-                 `evermint provider rotate --restored --all-workspaces`. For the users of a \
-                 connector, run `evermint connector update NAME --resume`."
+                "{subject} a single-use refresh token that may have been used since, so refresh \
+                 is stopped. List such credentials with `evermint provider refresh status \
+                 --problems --all-workspaces --gateway NEW_URL`. The safe remedy is to authorize \
+                 them again. If you are sure that their tokens were not used, resume them with \
+                 `evermint provider rotate --restored --all-workspaces --gateway NEW_URL`. For \
+                 the users of a connector, run `evermint connector update NAME --resume \
+                 --workspace WORKSPACE --gateway NEW_URL`."
             );
             page.line(Cell::new(text, Tone::Warn));
         }

@@ -17,6 +17,8 @@ use axum::routing::get;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
+use crate::test_env::TestEnv;
+
 /// `ci:secret`.
 const LOGIN: &str = "Basic Y2k6c2VjcmV0";
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -461,4 +463,25 @@ async fn google_is_configured_and_other_credentials_stay() {
     fs::write(&path, other).unwrap();
     assert!(!install().await.status.success());
     assert_eq!(fs::read_to_string(&path).unwrap(), other);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_admin_token_may_have_letters_outside_ascii() {
+    let env = TestEnv::start_with(
+        Some("ein-schlüssel-that-is-long-enough-for-an-admin"),
+        |_, _| (),
+    )
+    .await;
+    env.run_ok(&[
+        "provider",
+        "create",
+        "api",
+        "--type=generic",
+        "--credential=KEY=a-key",
+    ]);
+
+    let printed = env.run_ok(&["credential", "env", "--provider=api"]);
+    assert!(printed.out.contains("a-key"), "{printed:?}");
+    env.run_ok(&["agent", "run", "--provider=api", "--", "true"]);
+    env.stop().await;
 }

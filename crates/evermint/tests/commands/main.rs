@@ -42,6 +42,7 @@ mod rules;
 mod sandboxes;
 mod services;
 mod settings;
+mod suggestions;
 mod test_env;
 mod trial;
 mod tutorials;

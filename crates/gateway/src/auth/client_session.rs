@@ -10,6 +10,7 @@ use evermint_core::audit::AuditDigest;
 use evermint_core::client::{ClientAuthMethod, OAuthClient};
 use evermint_core::id::ClientId;
 use evermint_core::port::StateView;
+use evermint_core::suggest;
 use evermint_core::time::{CalendarMs, UnixMs};
 
 use crate::auth::token_error::TokenError;
@@ -53,8 +54,11 @@ impl ClientSession {
         if !client.is_allowed_from(from) {
             return Err(error::new(
                 Reason::NetworkNotAllowed,
-                "the client may not authenticate from this address; `evermint client get` shows \
-                 its allowed networks",
+                format!(
+                    "the client may not authenticate from this address; {} shows its allowed \
+                     networks",
+                    suggest!("client get {}", client.name).in_workspace(&client.workspace)
+                ),
             ));
         }
         Ok(Self { client, proof })

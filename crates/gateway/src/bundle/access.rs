@@ -15,7 +15,8 @@ use evermint_profiles::access::endpoint_rules;
 use evermint_proto::v1;
 
 /// The cause that is shown to readers who get no token because they would ignore its rules.
-pub(crate) const RESTRICTED: &str = "the provider has rules, or the sandbox has allowed hosts, so only an `evermint agent` that enforces them gets its token; agents of release 0.1.1 do not";
+pub(crate) const RESTRICTED: &str = "the provider has rules, or the sandbox has allowed hosts, so only an Evermint agent that \
+     enforces them gets its token; agents of release 0.1.1 do not";
 
 const LIMITS_HOSTS: &str = "the sandbox has a list of allowed hosts";
 
@@ -100,7 +101,7 @@ pub(super) fn withhold_from_older_agents(bundle: &mut v1::Bundle, inputs: &Input
     let withheld = |cause: &str| {
         Some(v1::Unavailable {
             verdict: v1::Verdict::Unspecified.into(),
-            cause: format!("only `evermint agent` 0.1.4 or later gets this token, because {cause}"),
+            cause: format!("only Evermint agent 0.1.4 or later gets this token, because {cause}"),
         })
     };
 

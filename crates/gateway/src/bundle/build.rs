@@ -16,6 +16,8 @@ use evermint_core::id::{CredentialId, CredentialKey, Position};
 use evermint_core::network::IpNetwork;
 use evermint_core::profile::catalog::Catalog;
 use evermint_core::profile::route::{NoUpstream, Upstream};
+use evermint_core::provider::Provider;
+use evermint_core::suggest;
 use evermint_core::time::UnixMs;
 use evermint_failpoint::{Defect, has_defect};
 use evermint_proto::v1;
@@ -27,7 +29,6 @@ use zeroize::{Zeroize as _, Zeroizing};
 use crate::bundle::{access, encode, service};
 use crate::login_advice::advice_for_programs;
 use crate::names;
-use crate::suggestion::provider_arguments;
 
 /// A bundle in encoded form.
 #[derive(Clone)]
@@ -87,9 +88,8 @@ impl Fingerprint {
 }
 
 const NO_VALUE_YET: &str = "there is no value yet";
-const NOT_CONNECTED: &str = "the user has not connected; `evermint connector link` creates a link";
-const GRANT_ENDED: &str =
-    "the user's grant has expired or was revoked; `evermint connector link` creates a link";
+const NOT_CONNECTED: &str = "the user has not connected";
+const GRANT_ENDED: &str = "the user's grant has expired or was revoked";
 
 /// The credentials of a bundle. Each one that is not served comes with the reason, and with what to
 /// do about it.
@@ -101,16 +101,33 @@ fn with_reasons(
         attached.credentials.iter().map(move |credential| {
             let mut why = why_not_served(credential, now);
             if let Some(why) = &mut why
-                && let Some(refresh) = &credential.refresh
-                && attached.provider.is_plain()
-                && let Some(advice) =
-                    advice_for_programs(refresh, &provider_arguments(&attached.provider))
+                && let Some(advice) = advice(inputs, &attached.provider, credential, now)
             {
                 why.cause = format!("{}; {advice}", why.cause).into();
             }
             (credential.as_ref(), why)
         })
     })
+}
+
+/// What to do about a credential that is not served.
+fn advice(
+    inputs: &Inputs,
+    provider: &Provider,
+    credential: &Credential,
+    now: UnixMs,
+) -> Option<String> {
+    if provider.is_plain() {
+        return advice_for_programs(credential, provider);
+    }
+    if !credential.is_template() && credential.missing_grant(now).is_none() {
+        return None;
+    }
+
+    let user = inputs.sandbox.user.as_ref()?;
+    let command = suggest!("connector link {} --user {}", provider.name, user)
+        .in_workspace(&provider.workspace);
+    Some(format!("{command} creates a link"))
 }
 
 fn why_not_served(credential: &Credential, now: UnixMs) -> Option<NotServed> {

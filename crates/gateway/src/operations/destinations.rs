@@ -9,13 +9,13 @@ use evermint_core::id::{Name, Workspace};
 use evermint_core::profile::binding::Binding;
 use evermint_core::profile::{Profile, Scope};
 use evermint_core::provider::{Provider, Route};
+use evermint_core::suggest;
 use evermint_proto::{Method as _, v1};
 
 use super::Operations;
 use crate::auth::caller::{Call, Permit};
 use crate::error::{self, Error};
 use crate::reason::Reason;
-use crate::suggestion::provider_arguments;
 
 impl Call {
     /// Whoever chooses a destination can receive live tokens there, and therefore needs the
@@ -154,10 +154,15 @@ impl Operations {
 
 fn missing_url(route: &Route, provider: &Provider) -> Error {
     let problem = format!(
-        "is missing, so route {} would send the key of a model gateway to the vendor; give the gateway's URL (--url), or \
-         allow the vendor with `evermint provider update {} --config {ALLOW_VENDOR_HOSTS}=true`",
+        "is missing, so route {} would send the key of a model gateway to the vendor; give the \
+         gateway's URL (--url), or allow the vendor with {}",
         route.name,
-        provider_arguments(provider)
+        suggest!(
+            "provider update {} --config {}=true",
+            provider.name,
+            ALLOW_VENDOR_HOSTS
+        )
+        .in_workspace(&provider.workspace)
     );
     error::invalid_field("url", &problem)
 }

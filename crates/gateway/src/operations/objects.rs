@@ -8,6 +8,7 @@ use evermint_core::id::{Name, Workspace};
 use evermint_core::kind::ProviderKind;
 use evermint_core::provider::{Provider, Sandbox};
 use evermint_core::state::State;
+use evermint_core::suggest;
 
 use super::page::{Age, List, PageRequest, by_age};
 use super::{Operations, Written};
@@ -155,12 +156,18 @@ pub(super) fn missing(state: &State, kind: Kind, workspace: &Workspace, name: &N
 
 /// Providers and connectors share their names. Says so if a request takes one for the other.
 fn other_kind(state: &State, wanted: Kind, workspace: &Workspace, name: &Name) -> Option<Error> {
-    let found = match (wanted, state.provider_named(workspace, name)?.record_kind()) {
-        (Kind::Provider, ProviderKind::Connector(_)) => Kind::Connector,
-        (Kind::Connector, ProviderKind::Plain) => Kind::Provider,
+    let (found, command) = match (wanted, state.provider_named(workspace, name)?.record_kind()) {
+        (Kind::Provider, ProviderKind::Connector(_)) => {
+            (Kind::Connector, suggest!("connector get {}", name))
+        }
+        (Kind::Connector, ProviderKind::Plain) => {
+            (Kind::Provider, suggest!("provider get {}", name))
+        }
         _ => return None,
     };
-    let message =
-        format!("{wanted} {name} not found; it is a {found}: see `evermint {found} get {name}`");
+    let message = format!(
+        "{wanted} {name} not found; it is a {found}: see {}",
+        command.in_workspace(workspace)
+    );
     Some(error::new(Reason::NotFound, message))
 }

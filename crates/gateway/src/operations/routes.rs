@@ -11,6 +11,7 @@ use evermint_core::profile::route::NoUpstream;
 use evermint_core::profile::{Auth, Profile};
 use evermint_core::provider::{Provider, Route};
 use evermint_core::state::State;
+use evermint_core::suggest;
 use evermint_core::upstream::RouteUpstream;
 use evermint_proto::v1;
 
@@ -21,7 +22,6 @@ use crate::auth::caller::Call;
 use crate::auth::roles::Role;
 use crate::bundle::{build, encode};
 use crate::error::{self, Error};
-use crate::suggestion::provider_arguments;
 use crate::validate::{RequestValidator, entry};
 
 /// A route to set.
@@ -230,10 +230,11 @@ impl Operations {
                 let known = Vec::from_iter(provider.credentials.iter().map(CredentialKey::as_str))
                     .join(", ");
                 let problem = format!(
-                    "names a credential that provider {} does not have (it has: {known}); add it with \
-                     `evermint provider update {} --credential KEY=@FILE`",
+                    "names a credential that provider {} does not have (it has: {known}); add it \
+                     with {}",
                     provider.name,
-                    provider_arguments(provider)
+                    suggest!("provider update {} --credential KEY=@FILE", provider.name)
+                        .in_workspace(&provider.workspace)
                 );
                 fields.problem(entry("headers", name), problem);
             }

@@ -92,7 +92,7 @@ async fn providers_are_attached_and_detached_once() {
     assert_eq!(rival.metadata().get(REASON).unwrap(), "key-collision");
     assert_eq!(
         rival.message(),
-        "credential A already comes from provider one; `evermint sandbox attach --variable A=NAME` gives one of them another name"
+        "credential A already comes from provider one; `evermint sandbox attach SANDBOX PROVIDER --variable A=NAME` gives one of them another name"
     );
 
     for detached in [true, false] {

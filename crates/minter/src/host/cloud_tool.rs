@@ -3,6 +3,8 @@
 
 use std::path::Path;
 
+use evermint_core::suggestion::quoted;
+
 use crate::host::command::CommandLine;
 
 /// A command-line tool that keeps a person's login to a cloud.
@@ -64,15 +66,6 @@ impl CloudTool {
         phrases.iter().any(|phrase| errors.contains(phrase))
     }
 
-    /// The command that repeats `--from-existing` for `provider`, with the same AWS profile if any.
-    pub fn update_command(provider: &str, aws_profile: Option<&str>) -> String {
-        let variable = aws_profile.map(|name| format!("AWS_PROFILE={} ", quoted(name)));
-        format!(
-            "{}evermint provider update {provider} --from-existing",
-            variable.unwrap_or_default()
-        )
-    }
-
     /// The command that renews the login which `line` uses. `errors` is the error output of `line`.
     pub(crate) fn login_command(self, line: &CommandLine, errors: &str) -> String {
         let uses_default_credentials = line
@@ -115,13 +108,4 @@ fn option_value<'a>(words: &'a [String], option: &str) -> Option<&'a str> {
             "" => words.get(index + 1).map(String::as_str),
             rest => rest.strip_prefix('='),
         })
-}
-
-/// A word as it has to be typed in a shell.
-fn quoted(word: &str) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "@._-+:/".contains(c);
-    if word.chars().all(is_plain) {
-        return word.to_owned();
-    }
-    format!("'{}'", word.replace('\'', r"'\''"))
 }

@@ -46,7 +46,9 @@ pub enum EndpointProblem {
     OverrideNeedsLoopback,
     /// Neither a profile nor the settings allow this token endpoint.
     #[error(
-        "at {host} is not among the allowed ones: list {host:?} in issuers.allow_endpoints of the replicas, or have an admin import a profile with it for the platform (evermint provider profile import --platform)"
+        "at {host} is not among the allowed ones: list {host:?} in issuers.allow_endpoints of \
+         the replicas, or have an admin import a profile with it for the platform (see \
+         --platform in `evermint provider profile import --help`)"
     )]
     NotAllowed { host: String },
     /// The settings do not list this URL, and it is of a kind that no profile can allow.

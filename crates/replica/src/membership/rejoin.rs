@@ -280,7 +280,7 @@ async fn restore(local: &Local, survey: &Survey<'_>) -> Option<()> {
     // This replica refuses all appends until it follows again, so the quorum that confirms this
     // read consists of other replicas.
     if let Err(error) = propose::read_index(local).await {
-        tracing::warn!(%error, "this replica has lost data, and waits for a majority without it; start the other replicas, or if they are lost, use `evermint cluster recover`");
+        tracing::warn!(%error, "this replica has lost data, and waits for a majority without it; start the other replicas, or if they are lost, use `evermint cluster recover DATA_DIR --data-dir NEW_DIR`");
         return None;
     }
 

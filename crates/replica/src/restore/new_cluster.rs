@@ -120,7 +120,8 @@ impl Survivor {
         if state.meta.settings.is_none() && !missing.is_empty() {
             return Err(unusable(
                 path,
-                "has no intact copy of the state: use another replica's directory, or `evermint cluster restore` with a backup",
+                "has no intact copy of the state: use another replica's directory, or `evermint \
+                 cluster restore BACKUP --data-dir NEW_DIR`",
             ));
         }
         config.keyring.follow(&state)?;

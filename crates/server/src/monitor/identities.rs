@@ -115,7 +115,8 @@ pub(super) fn waiting_key(state: &State) -> ClusterCheck {
     warning(
         "cluster-identity",
         waiting.map(|key| format!("key {} waits for its upload", key.id)),
-        "upload the files of `evermint cluster identity export`, then run `evermint cluster identity activate`",
+        "upload the files of `evermint cluster identity export --out DIR`, then run `evermint \
+         cluster identity activate`",
     )
 }
 

@@ -94,18 +94,18 @@ pub(super) fn checks(state: &State, now: UnixMs) -> [ClusterCheck; 8] {
                 waiting.count(),
                 "narrowed credentials have no token, so their tasks fail",
             ),
-            "run `evermint explain` on their provider to see the cause; if the mints are \
-             only queued, raise `issuers.requests_per_minute`",
+            "run `evermint explain PROVIDER --workspace WORKSPACE` on their provider to see the \
+             cause; if the mints are only queued, raise `issuers.requests_per_minute`",
         ),
         warning(
             "connectors",
             some(connectors.count(), "connectors fail for their users"),
-            "`evermint doctor` names them, with the causes",
+            "`evermint doctor --workspace default` names them, with the causes",
         ),
         warning(
             "webhooks",
             some(webhooks.count(), "webhooks are not receiving their events"),
-            "`evermint webhook list` shows the cause",
+            "`evermint webhook list --workspace WORKSPACE` shows the cause",
         ),
         warning(
             "revocations",
@@ -126,7 +126,7 @@ pub(super) fn checks(state: &State, now: UnixMs) -> [ClusterCheck; 8] {
         warning(
             "client-expiry",
             some(clients.count(), "clients expire within a week"),
-            "`evermint client list` shows them; extend or replace them",
+            "`evermint client list --all-workspaces` shows them; extend or replace them",
         ),
         warning(
             "sandbox-expiry",

@@ -278,8 +278,10 @@ pub(super) fn complete(mut settings: Settings) -> Result<Settings> {
     let other_id = former.upstream_id.as_ref().filter(|id| *id != "openshell");
     if let Some(name) = former.removed().or(other_id.map(|_| "upstream_id")) {
         return Err(usage(format!(
-            "{name}: Evermint does not serve or pass on OpenShell's API; delete the setting, and let OpenShell get its \
-             tokens from the token endpoint /oauth2/token: `evermint integrate openshell` prints the configuration"
+            "{name}: Evermint does not serve or pass on OpenShell's API; delete the setting, and \
+             let OpenShell get its tokens from the token endpoint /oauth2/token: `evermint \
+             integrate openshell --provider PROVIDER --client-id ID --workspace WORKSPACE` \
+             prints the configuration"
         )));
     }
     let times = [

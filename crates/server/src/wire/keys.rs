@@ -22,6 +22,7 @@ use evermint_core::port::{Proposer, StateView};
 use evermint_core::record::Key;
 use evermint_core::secret::DataKeyId;
 use evermint_core::state::State;
+use evermint_core::suggest;
 use evermint_gateway::{MemberRole, MemberStatus, RaftStatus};
 use evermint_process::exit::advised;
 use evermint_seal::{FileAccess, Kek, Keyring, rotation};
@@ -92,7 +93,8 @@ fn from_file(path: &Path, access: FileAccess) -> Result<Kek> {
         return Err(advised(
             format!("there is no key-encryption key at {path}"),
             format!(
-                "`evermint keygen --out {path}` for a new cluster; for one that exists, copy the file of another replica"
+                "{} for a new cluster; for one that exists, copy the file of another replica",
+                suggest!("keygen --out {}", path)
             ),
         ));
     }

@@ -1,6 +1,7 @@
 //! Turns the errors of a starting replica into messages that tell the operator what to do, with the
 //! names of flags and settings.
 
+use evermint_core::suggest;
 use evermint_process::exit::{advised, usage};
 
 use crate::settings::Settings;
@@ -18,10 +19,15 @@ pub(crate) fn explain(error: evermint_replica::Error, settings: &Settings) -> an
             "give this replica KEK {}: copy the key of another replica, or while it is being replaced give that one as --kek-former-file, --kek-former-command or EVERMINT_KEK_FORMER",
             lacking.join(" and ")
         ),
-        Error::NeedsMigration(old) => format!(
-            "stop all replicas, run `evermint cluster recover {0} --data-dir {0}-new` with the --config or --kek-file of this one, and serve the new directory; name the directories of the other replicas after {0} (docs/guides/migration.md)",
-            old.components().as_path().display()
-        ),
+        Error::NeedsMigration(old) => {
+            let old = old.components().as_path().display();
+            format!(
+                "stop all replicas, run {} with the --config or --kek-file of this one, and serve \
+                 the new directory; name the directories of the other replicas after {old} \
+                 (docs/guides/migration.md)",
+                suggest!("cluster recover {} --data-dir {}-new", old, old)
+            )
+        }
         Error::Config(_) => return usage(error.to_string()),
         Error::Newer(_)
         | Error::UnknownFormat(_)

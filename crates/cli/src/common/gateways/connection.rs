@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::Result;
 use evermint_client::choice::Probed;
 use evermint_core::network::is_loopback;
+use evermint_core::suggestion::origin;
 use evermint_process::exit::usage;
 use evermint_proto::metadata::NO_LEADER;
 use evermint_tls::Connector;
@@ -85,7 +86,12 @@ pub(super) fn parse_gateway(url: &str, args: &ClientArgs) -> Result<Gateway> {
 
     let endpoint = Endpoint::from_shared(address).map_err(|_| wrong())?;
     Ok(Gateway {
-        url: url.to_owned(),
+        // Messages show this URL, so it must not have a password.
+        url: if url.contains('@') {
+            origin(url)
+        } else {
+            url.to_owned()
+        },
         endpoint: endpoint
             .origin(uri)
             .connect_timeout(CONNECT_TIMEOUT)

@@ -8,6 +8,7 @@ use evermint_report::words::text_or;
 use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
 
+use crate::common::hints::{self, hint};
 use crate::personal;
 
 /// Metadata key of a gateway's error reason, which is stable.
@@ -23,7 +24,11 @@ pub fn explain(url: &str, status: &Status) -> anyhow::Error {
     let reason = reason.and_then(|r| r.to_str().ok()).unwrap_or_default();
     let message = text_or(status.message(), status.code().description());
     let problem = match field_errors(status).as_slice() {
-        [] | [_] => format!("{message} (gateway {url})"),
+        [] => format!(
+            "{} (gateway {url})",
+            hints::target().complete_error(reason, message)
+        ),
+        [problem] => format!("{problem} (gateway {url})"),
         problems => {
             let lines: String = problems.iter().map(|p| format!("\n  {p}")).collect();
             format!("{} fields are wrong (gateway {url}){lines}", problems.len())
@@ -37,17 +42,18 @@ pub fn explain(url: &str, status: &Status) -> anyhow::Error {
 }
 
 /// What the operator can do about an error, chosen by its gRPC code and the gateway's reason.
-fn remedy(url: &str, code: Code, reason: &str) -> Option<&'static str> {
-    let advice = match (code, reason) {
+fn remedy(url: &str, code: Code, reason: &str) -> Option<String> {
+    let advice: &str = match (code, reason) {
         (Code::NotFound, _) => {
             "check the name and the --workspace; `list` shows the existing names"
         }
         (Code::AlreadyExists, _) => "choose another name, or `update` the existing object",
         (_, "version-mismatch") => "read it again, then repeat the change with its current version",
         (_, "in-use") => "detach it from its sandboxes and delete its routes first",
-        (_, "refresh-managed") => {
-            "`evermint provider refresh delete` first, or reconfigure the refresh"
-        }
+        (_, "refresh-managed") => &format!(
+            "{} first, or reconfigure the refresh",
+            hint!("provider refresh delete PROVIDER --credential-key KEY")
+        ),
         (_, "material-refused") => {
             "correct that and run the command again; an issuer may take two minutes to \
              recognize a new secret or role"
@@ -58,26 +64,31 @@ fn remedy(url: &str, code: Code, reason: &str) -> Option<&'static str> {
         (_, "no-public-url") => {
             "set login.public_url on each replica to the HTTPS address at which browsers reach the cluster"
         }
-        (_, "no-refresh") => "`evermint provider refresh configure` adds a refresh to a credential",
-        (_, "stopped") => {
-            "`evermint provider refresh status` says what has to be corrected; reconfigure it then"
-        }
-        (_, "in-doubt") => {
-            "no action is needed; `evermint provider refresh status` shows when the mint is \
-             retried"
-        }
+        (_, "no-refresh") => &format!(
+            "{} adds a refresh to a credential",
+            hint!("provider refresh configure PROVIDER --credential-key KEY")
+        ),
+        (_, "stopped") => &format!(
+            "{} says what has to be corrected; reconfigure it then",
+            hint!("provider refresh status")
+        ),
+        (_, "in-doubt") => &format!(
+            "no action is needed; {} shows when the mint is retried",
+            hint!("provider refresh status")
+        ),
         (_, "not-revocable") => {
             "configure the refresh with --revoke-url and new secret material, or leave out --revoke and revoke at the issuer yourself"
         }
-        (_, "grant-at-stake") => {
-            "rotate without --revoke: the old token will expire; `refresh delete --revoke` revokes the whole grant"
-        }
+        (_, "grant-at-stake") => &format!(
+            "rotate without --revoke: the old token will expire; {} revokes the whole grant",
+            hint!("provider refresh delete PROVIDER --credential-key KEY --revoke")
+        ),
         (_, "outcome-unknown" | "done-elsewhere") => "check the state before you retry",
-        (Code::InvalidArgument, _) => {
-            "correct the named fields; see --help for options, \
-         and `evermint provider profile show TYPE` for the \
-         inputs of a provider type"
-        }
+        (Code::InvalidArgument, _) => &format!(
+            "correct the named fields; see --help for options, and {} for the inputs of a \
+                 provider type",
+            hint!("provider profile show TYPE")
+        ),
         (Code::Unauthenticated, _) => {
             "give a valid token with --admin-token-file, or a certificate with --client-cert and --client-key"
         }
@@ -97,7 +108,7 @@ fn remedy(url: &str, code: Code, reason: &str) -> Option<&'static str> {
         }
         _ => return None,
     };
-    Some(advice)
+    Some(advice.to_owned())
 }
 
 pub(super) fn connection_failure(error: tonic::transport::Error) -> Status {
@@ -142,7 +153,10 @@ pub(super) fn no_gateway_error(failures: &[(&str, Status)]) -> anyhow::Error {
     let advice = if is_untrusted {
         "set --tls-ca to the gateways' CA certificate, and use a host name from the gateway's certificate"
     } else if any_responded {
-        "again in a moment: the cluster may be electing a leader; `evermint cluster status` lists the replicas"
+        &format!(
+            "again in a moment: the cluster may be electing a leader; {} lists the replicas",
+            hint!("cluster status")
+        )
     } else if failures.iter().all(|(url, _)| personal::is_local(url)) {
         "start your local replica with `evermint up` or a demonstration with `evermint dev`, or name a running cluster with --gateway"
     } else {
@@ -159,7 +173,7 @@ pub(super) fn field_errors(status: &Status) -> Vec<FieldError> {
     let request = status.get_details_bad_request().into_iter();
     let violations = request.flat_map(|request| request.field_violations);
     violations
-        .map(|v| FieldError::new(v.field, v.description))
+        .map(|v| FieldError::new(v.field, hints::target().complete(&v.description)))
         .collect()
 }
 

@@ -13,6 +13,7 @@ use evermint_proto::v1;
 
 use super::args::LoginArgs;
 use crate::common::context::ClientContext;
+use crate::common::hints::hint;
 use crate::common::value::ValueReader;
 use crate::common::{ListArgs, queries};
 
@@ -97,7 +98,8 @@ impl Draft {
                      credentials"
                 ),
                 format!(
-                    "`evermint provider profile list` shows the types with the strategy {strategy}"
+                    "{} shows the types with the strategy {strategy}",
+                    hint!("provider profile list")
                 ),
             )
         })?;

@@ -143,7 +143,7 @@ fn refuse_unused_options(args: &LoginArgs, draft: &Draft, has_server: bool) -> R
     let strategy = draft.spec.strategy;
     if ![OAuth2RefreshToken, OAuth2ClientCredentials, OAuth2JwtBearer].contains(&strategy) {
         return Err(usage(format!(
-            "{strategy} has no login: use `provider create`"
+            "{strategy} has no login: see `evermint provider create --help`"
         )));
     }
 

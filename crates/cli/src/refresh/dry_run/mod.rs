@@ -11,6 +11,7 @@ use evermint_process::exit::{advised, success_if};
 use evermint_proto::v1;
 
 use crate::common::context::ClientContext;
+use crate::common::hints::hint;
 use crate::common::queries;
 use crate::refresh::dry_run::view::{DryRunView, DryRunViews};
 
@@ -72,7 +73,11 @@ async fn credential_keys(client: &ClientContext, name: &str) -> Result<Vec<Strin
     if credentials.is_empty() {
         return Err(advised(
             format!("provider {name} has no credential"),
-            "`evermint provider refresh configure` adds one that is minted, `evermint provider update --credential` a static one",
+            format!(
+                "{} adds one that is minted, {} a static one",
+                hint!("provider refresh configure {} --credential-key KEY", name),
+                hint!("provider update {} --credential KEY=@FILE", name)
+            ),
         ));
     }
     Ok(credentials.into_iter().map(|c| c.key).collect())

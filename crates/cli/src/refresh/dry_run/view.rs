@@ -6,6 +6,7 @@ use evermint_report::page::{Cell, Page, Tone, span};
 use evermint_report::words::{name, text_or};
 use serde::Serialize;
 
+use crate::common::hints;
 use crate::common::out::Render;
 
 /// The dry run of one credential.
@@ -40,7 +41,10 @@ impl DryRunView {
             let line = format!("  {outcome:7}  {:13}  {}", step.name, step.detail);
             page.line(Cell::new(line, tone));
             if !step.remedy.is_empty() {
-                page.line(format!("    try: {}", step.remedy));
+                page.line(format!(
+                    "    try: {}",
+                    hints::target().complete(&step.remedy)
+                ));
             }
         }
         for line in answer.request.lines() {

@@ -10,6 +10,7 @@ use evermint_proto::v1;
 use evermint_report::explain::Explanation;
 
 use crate::common::context::ClientContext;
+use crate::common::hints::{self, hint};
 use crate::common::queries;
 use crate::common::value::user_id;
 use crate::refresh::explain::view::Explanations;
@@ -54,8 +55,12 @@ impl ExplainArgs {
             return Err(advised(
                 format!("provider {provider} has no credential{key} with a refresh"),
                 format!(
-                    "`evermint provider get {provider}` shows its credentials, and `evermint provider refresh \
-                     configure` adds a refresh"
+                    "{} shows its credentials, and {} adds a refresh",
+                    hint!("provider get {}", provider),
+                    hint!(
+                        "provider refresh configure {} --credential-key KEY",
+                        provider
+                    )
                 ),
             ));
         }
@@ -73,7 +78,7 @@ impl ExplainArgs {
                 ..Default::default()
             };
             let mints = client.gateways.read(request).await.map(|list| list.records);
-            credentials.push(Explanation::new(status, mints, &cluster));
+            credentials.push(Explanation::new(status, mints, &cluster, &hints::target()));
         }
 
         client.out.show(&Explanations {

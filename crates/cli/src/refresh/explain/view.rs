@@ -124,7 +124,7 @@ mod tests {
             })),
             ..Default::default()
         };
-        Explanation::new(status, Ok(vec![mint]), &cluster())
+        Explanation::new(status, Ok(vec![mint]), &cluster(), &Default::default())
     }
 
     #[test]
@@ -142,7 +142,7 @@ mod tests {
              token       generation 7, minted 60 s ago\n\
              waits for   the time of its next mint\n\
              owner       replica 2: the leader gave it shard 17, which contains the credential\n\
-             next step   none needed; to mint now, run `evermint provider rotate NAME`\n\
+             next step   none needed; to mint now, run `evermint provider rotate crm --credential-key TOKEN`\n\
              \n\
              Next:\n\
              \x20    in 30 min  the next mint (due)\n\
@@ -221,7 +221,8 @@ mod tests {
             leader: None,
             ..cluster()
         };
-        let waits = Explanation::new(status(), Ok(Vec::new()), &lost).waits_for;
+        let waits =
+            Explanation::new(status(), Ok(Vec::new()), &lost, &Default::default()).waits_for;
         assert_eq!(waits, WaitsFor::Quorum);
     }
 }

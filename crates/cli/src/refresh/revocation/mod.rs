@@ -16,6 +16,7 @@ use tokio::time::Instant;
 
 use crate::common::context::ClientContext;
 use crate::common::deletion::Attempted;
+use crate::common::hints::hint;
 use crate::common::view::Deletion;
 use crate::provider::consent::ConsentArgs;
 use crate::provider::erasure::ErasureArgs;
@@ -164,7 +165,7 @@ pub async fn ended(
         if is_behind && !bound.is_zero() {
             return Err(advised(
                 "the revocation was requested, but the gateway that answers does not know its outcome yet",
-                "`evermint provider refresh revocations`",
+                hint!("provider refresh revocations").to_string(),
             ));
         }
         return Ok(answer.revocations);

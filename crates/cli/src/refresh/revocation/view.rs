@@ -82,8 +82,7 @@ impl Render for v1::ListRevocationsResponse {
         page.set_now(self.server_time_ms);
         page.table(
             &self.revocations,
-            "no revocations; request one with `--revoke` of `provider delete`, `refresh delete` \
-             or `rotate`",
+            "no revocations; request one with --revoke when you delete or rotate a credential",
             row,
         );
         let failed = self.revocations.iter();

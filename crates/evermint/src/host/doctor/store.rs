@@ -74,8 +74,10 @@ fn remedy(error: &anyhow::Error, settings: &Settings) -> String {
     let dir = settings.data_dir.display();
     match error.downcast_ref() {
         Some(evermint_replica::Error::Damaged(_)) => format!(
-            "keep {dir}. If a majority of the replicas runs, let this one join with an empty data directory; if \
-             not, use `evermint cluster recover` on another replica's directory, or `evermint cluster restore`"
+            "keep {dir}. If a majority of the replicas runs, let this one join with an empty \
+             data directory; if not, use `evermint cluster recover DATA_DIR --data-dir NEW_DIR` \
+             on another replica's directory, or `evermint cluster restore BACKUP --data-dir \
+             NEW_DIR`"
         ),
         Some(evermint_replica::Error::Io { .. }) | None => {
             format!(
@@ -97,7 +99,7 @@ async fn compare_with_cluster(
     let (name, given) = (keyring.kek_name(), keyring.kek_names());
     let Ok(status) = keys::status(client, false).await else {
         let told = format!("the key {name} can be read, but was not compared with the cluster's");
-        let remedy = "run doctor with credentials that may use `evermint keys status`";
+        let remedy = "run doctor with credentials that may read the status of the keys";
         return findings.warning("key", told, remedy);
     };
     let used = status.keks.into_iter().filter(|kek| kek.data_keys > 0);

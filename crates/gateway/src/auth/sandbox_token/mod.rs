@@ -126,7 +126,8 @@ impl SandboxClaims {
         {
             return Err(error::new(
                 Reason::TokenRevoked,
-                "the token was revoked; the sandbox needs an identity token whose iat is after `evermint sandbox revoke`",
+                "the token was revoked; the sandbox needs an identity token whose iat is after \
+                 the revocation",
             ));
         }
 

@@ -190,7 +190,8 @@ pub(crate) fn jwks(issuer: &ClusterIssuer, now: UnixMs) -> Value {
 
 fn no_issuer() -> Error {
     refused(
-        "the cluster has no identity yet; give it one with `evermint cluster identity set --issuer https://HOST`",
+        "the cluster has no identity yet; give it one with `evermint cluster identity set \
+         --issuer URL`",
     )
 }
 

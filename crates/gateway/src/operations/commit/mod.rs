@@ -237,7 +237,7 @@ fn rejection(planned: &Planned, cause: &str) -> Error {
     if planned.provider.is_connector() {
         error::new(
             error.reason,
-            format!("{error}; `evermint connector update --no-check` stores it without a test"),
+            format!("{error}; an update with --no-check stores it without a test"),
         )
     } else {
         error

@@ -12,6 +12,7 @@ use evermint_core::profile::catalog::CatalogEntry;
 use evermint_core::provider::Provider;
 use evermint_core::secret::Secret;
 use evermint_core::spent::REFRESH_TOKEN;
+use evermint_core::suggest;
 use evermint_core::version::Feature;
 use tokio::time::Instant;
 use url::Url;
@@ -31,7 +32,6 @@ use crate::operations::plan::change::{Change, ConnectorChange, Mode, Subject};
 use crate::operations::plan::grant::has_refresh_token;
 use crate::operations::{Operations, RETRY_EVERY, Written};
 use crate::reason::Reason;
-use crate::suggestion::provider_arguments;
 use crate::validate::{RequestValidator, entry};
 
 /// How long a confirmation waits for another login of the same user.
@@ -79,9 +79,10 @@ impl Operations {
             }
             (_, listed) => {
                 let problem = format!(
-                    "must be one of the connector's addresses [{}]; `evermint connector update {} --return-to URL` adds one",
+                    "must be one of the connector's addresses [{}]; {} adds one",
                     listed.join(", "),
-                    provider_arguments(&connector)
+                    suggest!("connector update {} --return-to URL", connector.name)
+                        .in_workspace(&connector.workspace)
                 );
                 return Err(error::invalid_field("return_to", &problem));
             }

@@ -419,7 +419,7 @@ fn outcome(
         Verdict::NeedsReauthorization | Verdict::Misconfigured => {
             Some(Err(LoginFailure::Refused {
                 cause: health.cause.clone(),
-                remedy: health.remedy.clone(),
+                remedy: error::with_placeholders(&health.remedy),
             }))
         }
         _ => None,

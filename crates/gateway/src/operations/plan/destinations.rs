@@ -5,6 +5,7 @@ use evermint_core::destinations::{ALLOW_VENDOR_HOSTS, ProviderDestinations, list
 use evermint_core::id::CredentialKey;
 use evermint_core::profile::binding::Binding;
 use evermint_core::provider::{Provider, Route};
+use evermint_core::suggest;
 
 use super::Planner;
 use crate::error::{self, Error};
@@ -128,8 +129,10 @@ impl Planner<'_> {
                 ));
             } else if route.credential.is_none() && stored.credentials.first() == Some(key) {
                 warnings.push(format!(
-                    "route {name} uses the provider's first credential, which was {key}; unless this change \
-                     exchanges the only credential for another, set the route again with `evermint inference set`"
+                    "route {name} uses the provider's first credential, which was {key}; unless \
+                     this change exchanges the only credential for another, set the route again \
+                     ({} shows its settings)",
+                    suggest!("inference get {}", name).in_workspace(&stored.workspace)
                 ));
             }
         }

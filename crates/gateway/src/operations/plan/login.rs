@@ -12,6 +12,7 @@ use evermint_core::profile::refresh::RefreshRequest;
 use evermint_core::provider::Provider;
 use evermint_core::spent::REFRESH_TOKEN;
 use evermint_core::strategy::Strategy::OAuth2RefreshToken;
+use evermint_core::suggest;
 use evermint_core::version::Feature;
 
 use super::Planner;
@@ -23,7 +24,6 @@ use super::stages::{Draft, LoginLookups, Merged, PlannedLogin, Requested};
 use crate::error::{self, Error};
 use crate::operations::login::address::web_address;
 use crate::reason::Reason;
-use crate::suggestion::provider_arguments;
 use crate::validate::entry;
 
 /// The settings for the login page: that of the browser flow, and that of the device flow.
@@ -40,10 +40,13 @@ const ISSUER_SETTINGS: [&str; 4] = [
 impl Planner<'_> {
     /// Checks that the profile has a login, and gives the request its strategy.
     pub(super) fn check_login(&self, request: &mut RefreshRequest) -> Result<(), Error> {
-        let unknown = "is not that of a profile; `evermint provider profile list` shows them";
+        let unknown = format!(
+            "is not that of a profile; {} shows them",
+            suggest!("provider profile list")
+        );
         let profile = self
             .profile
-            .ok_or_else(|| error::invalid_field("type", unknown))?;
+            .ok_or_else(|| error::invalid_field("type", &unknown))?;
 
         // Connectors and hosted pages serve only logins of users.
         if self.change.connector.is_some() || self.change.is_hosted {
@@ -79,7 +82,8 @@ impl Planner<'_> {
             Some(name) if self.intent.login != Some(LoginStep::Finish) => {
                 Err(error::invalid_field(
                     &entry("credentials", name),
-                    "would be replaced by the login; leave it out, or give it to `provider create` or `provider update`",
+                    "would be replaced by the login; leave it out, or create or update the \
+                     provider without a login",
                 ))
             }
             Some(_) | None => Ok(()),
@@ -313,8 +317,8 @@ impl Planner<'_> {
             }
             Some((new, _)) if new.lacks_login() => {
                 warnings.push(format!(
-                    "{NO_LOGIN}: run `evermint provider login {}`",
-                    provider_arguments(&provider)
+                    "{NO_LOGIN}: run {}",
+                    suggest!("provider login {}", provider.name).in_workspace(&provider.workspace)
                 ));
             }
             Some(_) | None => {}

@@ -3,8 +3,6 @@
 //! Such a secret can mint tokens, so a sandbox that got it would have access without a time limit.
 //! It belongs in the material of a refresh, not in a static credential or a setting.
 
-use std::fmt::Write as _;
-
 use Strategy::{
     AwsStsAssumeRole, GitHubAppInstallation, GoogleAuthorizedUser, GoogleExternalAccount,
     GoogleServiceAccountJwt, IbmIamApikey, OAuth2ClientCredentials, OAuth2JwtBearer,
@@ -18,6 +16,8 @@ use evermint_core::profile::catalog::Catalog;
 use evermint_core::profile::google_file::{self, GoogleFileType};
 use evermint_core::profile::{MaterialSpec, Profile, RefreshSpec};
 use evermint_core::strategy::Strategy;
+use evermint_core::suggest;
+use evermint_core::suggestion::Suggestion;
 use serde::Deserialize;
 use zeroize::Zeroizing;
 
@@ -141,7 +141,7 @@ impl LongLived {
         name: &str,
         profile: Option<&Profile>,
         catalog: &Catalog,
-    ) -> Option<String> {
+    ) -> Option<Suggestion> {
         let own = profile.and_then(|profile| Some((profile, self.minting_spec(profile)?)));
         let other = || {
             let id = ProfileId::new(self.other_type()?).ok()?;
@@ -150,7 +150,7 @@ impl LongLived {
         };
         let (profile, (spec, material)) = own.or_else(other)?;
 
-        let mut command = format!("evermint provider create {name} --type {}", profile.id);
+        let mut command = suggest!("provider create {} --type {}", name, profile.id);
         for needed in &spec.material {
             let is_this_secret = needed.name == material.name;
             let is_waived = material.name == "client_private_key" && needed.name == "client_secret";
@@ -158,10 +158,10 @@ impl LongLived {
                 continue;
             }
             let name = needed.aliases.first().unwrap_or(&needed.name);
-            let _ = if is_this_secret || needed.secret {
-                write!(command, " --credential {name}=@FILE")
+            command = if is_this_secret || needed.secret {
+                command.with("--credential", format!("{name}=@FILE"))
             } else {
-                write!(command, " --config {name}=VALUE")
+                command.with("--config", format!("{name}=VALUE"))
             };
         }
         Some(command)
@@ -372,7 +372,8 @@ mod tests {
         let advice = |kind: LongLived, id: &str| {
             let id = ProfileId::new(id).unwrap();
             let profile = catalog.builtin_named(&id).map(AsRef::as_ref);
-            kind.advice("x", profile, &catalog).unwrap_or_default()
+            let command = kind.advice("x", profile, &catalog);
+            command.map(|c| c.line()).unwrap_or_default()
         };
         let google = LongLived::GoogleFile(GoogleServiceAccountJwt);
         let create = "evermint provider create x --type";

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use evermint_core::client_secrets;
 use evermint_core::provider::Provider;
 use evermint_core::spent::REFRESH_TOKEN;
+use evermint_core::suggest;
 
 use super::Planner;
 use super::material::is_material;
@@ -39,13 +40,21 @@ impl Planner<'_> {
                 .find(|name| is_spelling_of(key.as_str(), name, provider))
             {
                 let option = if self.is_declared_material(meant) {
-                    "--credential"
+                    format!("--credential {meant}=@FILE")
                 } else {
-                    "`evermint provider refresh configure` and --secret-material"
+                    suggest!(
+                        "provider refresh configure {} --credential-key KEY \
+                         --secret-material {}=@FILE",
+                        provider.name,
+                        meant
+                    )
+                    .in_workspace(&provider.workspace)
+                    .to_string()
                 };
                 let problem = format!(
-                    "looks like the provider's own {meant}, but would be served to its sandboxes and clients. \
-                     To keep it in the cluster, pass it with {option} {meant}=@FILE. To serve it anyway: --allow-long-lived"
+                    "looks like the provider's own {meant}, but would be served to its sandboxes \
+                     and clients. To keep it in the cluster, pass it with {option}. To serve it \
+                     anyway: --allow-long-lived"
                 );
                 return Err(error::invalid_field(
                     &entry("credentials", key.as_str()),

@@ -44,6 +44,7 @@ use evermint_core::profile::binding::Binding;
 use evermint_core::profile::catalog::CatalogEntry;
 use evermint_core::provider::Provider;
 use evermint_core::state::State;
+use evermint_core::suggest;
 use evermint_core::time::CalendarMs;
 
 use self::change::{Change, Subject};
@@ -468,9 +469,10 @@ impl<'a> Planner<'a> {
     fn warnings(&self, provider: &Provider) -> Vec<String> {
         match (self.profile, self.stored) {
             (None, _) if self.change.kind.is_some() => vec![format!(
-                "no profile describes the type {}, so agents know no API for its credentials; \
-                 `evermint provider profile list` shows the types",
-                provider.kind
+                "no profile describes the type {}, so agents know no API for its credentials; {} \
+                 shows the types",
+                provider.kind,
+                suggest!("provider profile list").in_workspace(&provider.workspace)
             )],
             (Some(profile), Some(stored)) if stored.config != provider.config => {
                 broken_routes(self.state, (profile, stored), (profile, provider))

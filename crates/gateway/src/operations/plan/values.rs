@@ -6,6 +6,7 @@ use evermint_core::command::{Command, DeleteRefresh, StaticValue, UpdateProvider
 use evermint_core::id::{CredentialId, CredentialKey};
 use evermint_core::provider::Provider;
 use evermint_core::secret::Secret;
+use evermint_core::suggest;
 use evermint_core::version::Feature;
 use evermint_seal::Context;
 
@@ -47,8 +48,11 @@ impl Planner<'_> {
                     kind.advice(provider.name.as_str(), self.profile, &self.ports.catalog)
             {
                 let problem = format!(
-                    "is {}, which every sandbox of the provider would get. To keep it in the cluster and serve the tokens that it mints: `{command}`. To serve it anyway: --allow-long-lived",
-                    kind.name()
+                    "is {}, which every sandbox of the provider would get. To keep it in the \
+                     cluster and serve the tokens that it mints: {}. To serve it anyway: \
+                     --allow-long-lived",
+                    kind.name(),
+                    command.in_workspace(&provider.workspace)
                 );
                 fields.problem(format!("{field}.value"), problem);
             }
@@ -232,7 +236,15 @@ impl Planner<'_> {
             let is_declared = values.contains_key(key);
             if has_grant(stored, credential) {
                 if is_declared {
-                    let problem = "is minted from a grant, which `evermint provider refresh delete` has to delete first";
+                    let problem = &format!(
+                        "is minted from a grant, which {} has to delete first",
+                        suggest!(
+                            "provider refresh delete {} --credential-key {}",
+                            stored.name,
+                            key
+                        )
+                        .in_workspace(&stored.workspace)
+                    );
                     return Err(error::invalid_field(
                         &entry("credentials", key.as_str()),
                         problem,

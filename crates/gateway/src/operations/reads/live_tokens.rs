@@ -13,6 +13,7 @@ use evermint_core::command::{Command, RecordTokenRead};
 use evermint_core::credential::{Phase, Value};
 use evermint_core::id::{CredentialKey, Generation, Name, Position};
 use evermint_core::secret::Secret;
+use evermint_core::suggest;
 use evermint_core::time::CalendarMs;
 use evermint_seal::Context;
 use evermint_tls::network;
@@ -230,13 +231,13 @@ impl Operations {
         let status = credential.verdict(now).as_str();
 
         let command = if credential.is_connection() {
-            "connector connections"
+            suggest!("connector connections {}", provider)
         } else {
-            "provider refresh status"
+            suggest!("provider refresh status {}", provider)
         };
         let message = format!(
-            "{provider}/{key} has no live token now (status: {status}); `evermint {command} \
-             {provider}` shows the cause"
+            "{provider}/{key} has no live token now (status: {status}); {} shows the cause",
+            command.in_workspace(&credential.workspace)
         );
         let retry_after = retry_after.clamp(Duration::from_secs(1), RETRY_MAX);
         error::new(Reason::NoLiveToken, message).retry(retry_after)

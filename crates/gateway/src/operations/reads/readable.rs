@@ -10,6 +10,7 @@ use evermint_core::derived;
 use evermint_core::id::{CredentialKey, Name, Position, Workspace};
 use evermint_core::provider::Provider;
 use evermint_core::state::State;
+use evermint_core::suggest;
 
 use crate::auth::caller::{Call, Caller, Permit};
 use crate::auth::roles::Role;
@@ -71,7 +72,7 @@ impl Operations {
     ) -> Result<(ReadableCredential, Permit), Error> {
         let (mut found, permit) = self.permitted_credential(call, name)?;
         match found.required_login.take() {
-            Some(login) => Err(error::login_required(*login)),
+            Some(login) => Err(error::login_required(*login, &found.provider.workspace)),
             None => Ok((found, permit)),
         }
     }
@@ -258,8 +259,11 @@ fn choose(
         }
         (None, _) => Err(error::new(
             Reason::UnknownCredential,
-            "there is no such credential, or the caller may not read it; `evermint client get` \
-             shows the credentials of a client",
+            format!(
+                "there is no such credential, or the caller may not read it; {} shows the \
+                 credentials of a client",
+                suggest!("client get CLIENT")
+            ),
         )),
     }
 }

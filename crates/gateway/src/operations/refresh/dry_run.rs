@@ -13,6 +13,8 @@ use evermint_core::id::TicketId;
 use evermint_core::mint::{Failure, MintDeadline, MintOrder, Minted, Probed};
 use evermint_core::secret::{Sealed, Secret};
 use evermint_core::strategy::Strategy;
+use evermint_core::suggest;
+use evermint_core::suggestion::name_credential;
 use evermint_seal::Context;
 use tokio::time::Instant;
 use uuid::Uuid;
@@ -119,12 +121,11 @@ impl DryRun {
                 "the issuer may accept the token in the file only once, so a dry run never sends \
                  it",
             ),
-            None => self.skipped(
+            None => self.step(
                 "mint",
-                format!(
-                    "{strategy} consumes its material, so a dry run never sends it; use \
-                     `evermint provider rotate --wait` to test a real mint"
-                ),
+                DryRunOutcome::Skipped,
+                format!("{strategy} consumes its material, so a dry run never sends it"),
+                "`evermint provider refresh rotate` tests a real mint",
             ),
         }
     }
@@ -154,6 +155,9 @@ impl Operations {
             return Err(error::busy());
         };
 
+        let provider = self.state().providers.get(&credential.id.provider).cloned();
+        let provider = provider.as_ref().map_or("PROVIDER", |p| p.name.as_str());
+
         let mut run = DryRun::default();
         match &credential.refresh {
             Some(refresh) => {
@@ -163,7 +167,15 @@ impl Operations {
                     () = self.shutdown.cancelled() => return Err(error::shutting_down()),
                 }
             }
-            None => self.try_value(credential, &mut run)?,
+            None => self.try_value(provider, credential, &mut run)?,
+        }
+        for step in &mut run.steps {
+            step.remedy = name_credential(
+                &step.remedy,
+                credential.workspace.as_str(),
+                provider,
+                credential.id.key.as_str(),
+            );
         }
         let outcomes: Vec<_> = run.steps.iter().map(|s| (s.name, s.outcome)).collect();
         tracing::info!({ names::CREDENTIAL } = %credential.id, ?outcomes, "dry run");
@@ -171,15 +183,27 @@ impl Operations {
     }
 
     /// Checks a static credential. There is nothing to mint, so only its stored value is checked.
-    fn try_value(&self, credential: &Credential, run: &mut DryRun) -> Result<(), Error> {
+    fn try_value(
+        &self,
+        provider: &str,
+        credential: &Credential,
+        run: &mut DryRun,
+    ) -> Result<(), Error> {
         const STEP: &str = "value";
+        let update = suggest!(
+            "provider update {} --credential {}=@FILE",
+            provider,
+            credential.id.key
+        )
+        .in_workspace(&credential.workspace);
+
         let Some(value) = &credential.value else {
-            let remedy = "set one with `evermint provider update --credential`";
+            let remedy = &format!("set one with {update}");
             run.step(STEP, DryRunOutcome::Failed, "there is no value", remedy);
             return Ok(());
         };
         if value.is_expired(self.replica.now()) {
-            let remedy = "`evermint provider update` with a new value or a later expiry";
+            let remedy = &format!("set a new value with {update}, or a later expiry");
             run.step(STEP, DryRunOutcome::Failed, "the value has expired", remedy);
             return Ok(());
         }

@@ -18,6 +18,7 @@ use evermint_core::derived;
 use evermint_core::id::{CredentialKey, Name, ProviderId, SandboxId};
 use evermint_core::provider::{Provider, Sandbox};
 use evermint_core::state::State;
+use evermint_core::suggestion::inert;
 use evermint_seal::Context;
 use tokio::time::Instant;
 
@@ -180,7 +181,7 @@ impl Operations {
         let ended = self.wait_for(until, |state| match first_mint(state) {
             Some((health, _)) if health.verdict == Verdict::Pending => None,
             Some((health, 1..)) if health.verdict == Verdict::Misconfigured => {
-                Some(Some(health.cause))
+                Some(Some(inert(&health.cause).into_owned()))
             }
             Some(_) | None => Some(None),
         });

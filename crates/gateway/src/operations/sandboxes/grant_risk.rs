@@ -9,6 +9,7 @@ use evermint_core::derived;
 use evermint_core::id::{CredentialId, ProviderId};
 use evermint_core::provider::Provider;
 use evermint_core::state::State;
+use evermint_core::suggestion::inert;
 use tokio::time::Instant;
 
 use crate::error::{self, Error};
@@ -105,7 +106,7 @@ impl Operations {
         });
         let health = checked.await??;
         (health.verdict == Verdict::NeedsReauthorization)
-            .then(|| format!("{}; {}", health.cause, health.remedy))
+            .then(|| format!("{}; {}", inert(&health.cause), health.remedy))
     }
 }
 

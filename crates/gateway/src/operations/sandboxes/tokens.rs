@@ -127,7 +127,7 @@ impl Operations {
                         { names::SANDBOX } = %sandbox,
                         from = permit.origin().from,
                         "two holders renew the same sandbox token; if it was stolen, run \
-                         `evermint sandbox revoke`"
+                         `evermint sandbox revoke SANDBOX --workspace WORKSPACE`"
                     );
                 }
                 Ok(_) => {}

@@ -3,6 +3,7 @@
 use std::io::ErrorKind;
 
 use evermint_core::mint::{Failure, FailureClass, FailureKind};
+use evermint_core::suggest;
 
 use super::output::UnusableOutput;
 use crate::failure::redact::Redactor;
@@ -107,7 +108,9 @@ impl CommandFailure<'_> {
                  if {} works in your shell with the same account, run `{}`",
                 tool.login_command(self.line, errors),
                 tool.program(),
-                CloudTool::update_command("NAME", self.line.aws_profile())
+                suggest!("provider update NAME --from-existing")
+                    .with_aws_profile(self.line.aws_profile())
+                    .line()
             ),
             Some(tool) => format!(
                 "check that {} works on the replica's host; if its login has ended, run `{}`",

@@ -12,13 +12,14 @@ use evermint_core::profile::login::setting;
 use evermint_core::provider::Provider;
 use evermint_core::spent::REFRESH_TOKEN;
 use evermint_core::state::State;
+use evermint_core::suggest;
+use evermint_core::suggestion::name_credential;
 use evermint_core::time::{CalendarMs, UnixMs};
 use evermint_proto::v1;
 
 use crate::api::grpc::{Services, encode};
 use crate::bundle::encode::verdict;
 use crate::operations::connectors::tenants::tenancy;
-use crate::suggestion::provider_arguments;
 
 /// How the users of a connector log in.
 #[derive(Default)]
@@ -196,18 +197,23 @@ fn words(text: &str) -> Vec<String> {
 /// The remedy for a failing connection. Stored remedies name the commands for providers, so this
 /// replaces them where a connector needs other ones.
 fn remedy(connector: &Provider, refresh: &Refresh) -> String {
-    let name = provider_arguments(connector);
+    let name = connector.name.as_str();
+    let workspace = connector.workspace.as_str();
     match refresh.health.verdict {
         _ if refresh.is_restored() => format!(
-            "if nothing has refreshed these grants since the state was saved, run `evermint connector update {name} --resume`"
+            "if nothing has refreshed these grants since the state was saved, run {}",
+            suggest!("connector update {} --resume", name).in_workspace(workspace)
         ),
         Verdict::NeedsReauthorization if !refresh.is_refused_by_api() => {
             "the user has to log in again, with a new link from the app".to_owned()
         }
         Verdict::Misconfigured => format!(
-            "check the app's client and secret at the issuer, and correct them with `evermint connector update {name}`"
+            "check the app's client and secret at the issuer, and correct them, for example with \
+             {}",
+            suggest!("connector update {} --credential client_secret=@FILE", name)
+                .in_workspace(workspace)
         ),
-        _ => refresh.health.remedy.clone(),
+        _ => name_credential(&refresh.health.remedy, workspace, name, "KEY"),
     }
 }
 

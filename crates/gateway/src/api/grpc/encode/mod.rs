@@ -25,6 +25,8 @@ use evermint_core::revocation::{self, Revocation, Stage, Target};
 use evermint_core::settings::Settings;
 use evermint_core::state::State;
 use evermint_core::strategy::ReplayPolicy;
+use evermint_core::suggest;
+use evermint_core::suggestion::name_credential;
 use evermint_core::time::UnixMs;
 use evermint_proto::v1;
 use evermint_protocol::voters::VoterHealth;
@@ -33,7 +35,6 @@ use super::sandboxes::attachment;
 use crate::bundle::encode::verdict;
 use crate::login_advice;
 use crate::ports::MemberRole;
-use crate::suggestion::provider_arguments;
 
 /// An optional value as text, which is empty without a value.
 pub(crate) fn text(value: Option<impl ToString>) -> String {
@@ -203,11 +204,8 @@ fn provider_name(state: &State, id: ProviderId) -> String {
     text(state.providers.get(&id).map(|p| &p.name))
 }
 
-/// Cause and remedy when a pushed value is overdue.
-const OVERDUE_CAUSE_AND_REMEDY: [&str; 2] = [
-    "a new value is overdue: the values of this credential are pushed, and none has arrived",
-    "evermint provider update NAME --credential KEY=@FILE --credential-expires-at KEY=TIME",
-];
+const OVERDUE_CAUSE: &str =
+    "a new value is overdue: the values of this credential are pushed, and none has arrived";
 
 /// The status of a refresh; `None` if the credential has none.
 pub(crate) fn refresh(
@@ -230,12 +228,24 @@ pub(crate) fn refresh(
     let date = date(state);
     let push_due = credential.push_due();
     let owner = state.providers.get(&credential.id.provider);
-    let arguments = owner.map_or_else(|| "NAME".to_owned(), |owner| provider_arguments(owner));
+    let name = owner.map_or("PROVIDER", |owner| owner.name.as_str());
+    let workspace = credential.workspace.as_str();
+    let key = credential.id.key.as_str();
 
     let deadlines = material_expiry::deadlines(refresh);
     let login_expires_at = deadlines.get("refresh_token").copied();
     let (cause, mut remedy) = match push_due.filter(|due| *due <= now) {
-        Some(_) => OVERDUE_CAUSE_AND_REMEDY.map(str::to_owned).into(),
+        Some(_) => (
+            OVERDUE_CAUSE.to_owned(),
+            suggest!(
+                "provider update {} --credential {}=@FILE --credential-expires-at {}=TIME",
+                name,
+                key,
+                key
+            )
+            .in_workspace(workspace)
+            .line(),
+        ),
         None if health.cause.is_empty() => material_expiry::warning(&deadlines, state.date(now))
             .map(|(cause, remedy)| (cause, remedy.to_owned()))
             .unwrap_or_default(),
@@ -244,12 +254,15 @@ pub(crate) fn refresh(
         None if refresh.is_restored() => (
             health.cause.clone(),
             format!(
-                "if nothing has refreshed this credential since, `evermint provider rotate {arguments}` uses the token; otherwise authorize again"
+                "if nothing has refreshed this credential since, {} uses the token; otherwise \
+                 authorize again",
+                suggest!("provider rotate {} --credential-key {}", name, key)
+                    .in_workspace(workspace)
             ),
         ),
         None => (
             health.cause.clone(),
-            login_advice::with_provider(&health.remedy, &arguments),
+            name_credential(&health.remedy, workspace, name, key),
         ),
     };
     let current = blocking.map_or_else(|| credential.verdict(now), |_| health.verdict);
@@ -260,10 +273,9 @@ pub(crate) fn refresh(
     });
     let needs_login =
         current == Verdict::NeedsReauthorization || (login_ends_soon && health.cause.is_empty());
-    if needs_login
-        && let Some(command) = login_advice::renewal_command(state, catalog, credential, &arguments)
+    if needs_login && let Some(command) = login_advice::renewal_command(state, catalog, credential)
     {
-        remedy.push_str(&format!(" (`{command}`)"));
+        remedy.push_str(&format!(" ({command})"));
     }
     if refresh.pending().is_some() && !remedy.is_empty() {
         remedy.push_str(&format!("; {}", ChangeState::Pending.description()));

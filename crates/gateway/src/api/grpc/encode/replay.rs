@@ -4,9 +4,8 @@ use evermint_core::credential::Credential;
 use evermint_core::profile::catalog::Catalog;
 use evermint_core::state::State;
 use evermint_core::strategy::ReplayPolicy;
+use evermint_core::suggest;
 use evermint_proto::v1;
-
-use crate::suggestion::provider_arguments;
 
 /// Appends the warning to the cause and the remedy of `status`. A failure is more urgent, so it
 /// stays first. Returns `None` if there is nothing to warn about.
@@ -25,11 +24,14 @@ pub(super) fn warn(
          can invalidate the grant",
         provider.kind
     );
-    let remedy = format!(
-        "evermint provider refresh configure {} --credential-key {} --replay-policy {corrected}",
-        provider_arguments(provider),
-        credential.id.key
-    );
+    let remedy = suggest!(
+        "provider refresh configure {} --credential-key {} --replay-policy {}",
+        provider.name,
+        credential.id.key,
+        corrected
+    )
+    .in_workspace(&provider.workspace)
+    .line();
     for (text, more) in [(&mut status.cause, cause), (&mut status.remedy, remedy)] {
         if !text.is_empty() {
             text.push_str("; also: ");

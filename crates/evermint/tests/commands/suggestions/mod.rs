@@ -1,0 +1,4 @@
+//! The commands that errors, warnings and remedies suggest.
+
+mod pasted;
+mod sources;
