@@ -28,7 +28,7 @@ fn refused(env: &TestEnv, line: &str, reason: &str) {
 
 /// A test environment whose provider `corp` has the type `openai`, and is attached to the sandbox
 /// `box`.
-async fn site_with_provider(options: &str) -> TestEnv {
+async fn env_with_provider(options: &str) -> TestEnv {
     let env = TestEnv::start().await;
     run_ok(
         &env,
@@ -71,7 +71,7 @@ fn vendor_gets(env: &TestEnv, key: &str) -> bool {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_key_of_a_gateway_stays_there_whatever_happens_to_its_route() {
-    let env = site_with_provider("").await;
+    let env = env_with_provider("").await;
     run_ok(
         &env,
         "provider create direct --type openai --credential OPENAI_API_KEY=other",
@@ -122,7 +122,7 @@ async fn the_key_of_a_gateway_stays_there_whatever_happens_to_its_route() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_vendor_gets_a_key_when_the_operator_says_so() {
-    let env = site_with_provider("--credential SECOND_KEY=second").await;
+    let env = env_with_provider("--credential SECOND_KEY=second").await;
     run_ok(
         &env,
         &format!("inference set --provider corp --model m --url {GATEWAY}"),
@@ -151,7 +151,7 @@ async fn the_vendor_gets_a_key_when_the_operator_says_so() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_base_url_that_is_omitted_or_empty_does_not_lead_to_the_vendor() {
-    let env = site_with_provider(&format!("--config base_url={GATEWAY}")).await;
+    let env = env_with_provider(&format!("--config base_url={GATEWAY}")).await;
     run_ok(&env, "inference set --provider corp --model m");
     assert!(!vendor_gets(&env, "OPENAI_API_KEY"));
 
@@ -183,7 +183,7 @@ async fn a_base_url_that_is_omitted_or_empty_does_not_lead_to_the_vendor() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn pruning_all_routes_to_a_gateway_does_not_release_its_key() {
-    let env = site_with_provider("").await;
+    let env = env_with_provider("").await;
     let route = |name| format!("{{name: {name}, provider: corp, model: m, url: '{GATEWAY}'}}");
     env.write(
         "routes.yaml",
@@ -200,7 +200,7 @@ async fn pruning_all_routes_to_a_gateway_does_not_release_its_key() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn diff_marks_new_objects_that_reach_a_stored_credential() {
-    let env = site_with_provider("--label team=sales").await;
+    let env = env_with_provider("--label team=sales").await;
     let profile = "profiles: [{id: openai, credentials: [{name: key, env_vars: [OPENAI_API_KEY]}], \
                    endpoints: [{host: other.example, port: 443}]}]";
 
@@ -240,7 +240,7 @@ async fn diff_marks_new_objects_that_reach_a_stored_credential() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_credential_that_a_route_uses_cannot_be_removed() {
-    let env = site_with_provider("--credential SUBSCRIPTION_KEY=second").await;
+    let env = env_with_provider("--credential SUBSCRIPTION_KEY=second").await;
     let set = format!("inference set --provider corp --model m --url {GATEWAY}");
     run_ok(
         &env,
@@ -274,7 +274,7 @@ fn key_of_route(env: &TestEnv) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_route_keeps_its_credential_when_others_come_and_go() {
-    let env = site_with_provider("").await;
+    let env = env_with_provider("").await;
     let set = "inference set --provider corp --model m";
 
     #[rustfmt::skip]
@@ -296,7 +296,7 @@ async fn a_route_keeps_its_credential_when_others_come_and_go() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_base_url_works_without_a_route_and_the_url_of_a_route_is_marked() {
-    let env = site_with_provider(&format!("--config base_url={GATEWAY}")).await;
+    let env = env_with_provider(&format!("--config base_url={GATEWAY}")).await;
     let bundle = env.json(&["sandbox", "bundle", "box"]);
     let endpoints = bundle["credentials"][0]["endpoints"].to_string();
     assert!(endpoints.contains("llm.corp.example"), "{bundle}");
@@ -319,5 +319,32 @@ async fn a_base_url_works_without_a_route_and_the_url_of_a_route_is_marked() {
             .contains("may be sent to other.example:443\n  only through routes: other.example:443"),
         "{shown}"
     );
+    env.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_azure_key_does_not_reach_other_resources_after_its_route_is_gone() {
+    let env = env_with_provider("").await;
+    for (name, change) in [
+        ("deleted", "inference delete inference.local"),
+        ("moved", "inference set --provider corp --model m"),
+    ] {
+        let key = "--credential AZURE_OPENAI_API_KEY=key";
+        run_ok(
+            &env,
+            &format!("provider create {name} --type azure-openai {key}"),
+        );
+        let url = "https://mine.openai.azure.com/openai/v1";
+        let set = format!("inference set --provider {name} --model m --url {url}");
+        let shown = || run_ok(&env, &format!("provider get {name}")).out;
+
+        run_ok(&env, &set);
+        run_ok(&env, change);
+        assert!(!shown().contains("*."), "{}", shown());
+
+        run_ok(&env, &set);
+        assert!(shown().contains("mine.openai.azure.com:443"), "{}", shown());
+        assert!(!shown().contains("*."), "{}", shown());
+    }
     env.stop().await;
 }

@@ -86,13 +86,17 @@ impl Operations {
             // The other routes to the gateway do not count, because another call may be deleting
             // them right now.
             let loses_gateway = before.relies_on(name) && after.leads_to_gateway(name).is_none();
-            if loses_gateway || !released.iter().copied().all(is_sent) {
+
+            // A route's URL can also be all that names the user's own resource at the vendor.
+            let added = after.beyond(&[&before]);
+            let loses_resource =
+                released.is_empty() && added.iter().any(|new| new.host.starts_with("*."));
+            if loses_gateway || loses_resource || !released.iter().copied().all(is_sent) {
                 exposed.push(provider);
             }
         }
 
-        // The routes will no longer show that these credentials belong to a gateway, so a setting
-        // has to.
+        // The routes will no longer show where these credentials belong, so a setting has to.
         for provider in exposed {
             let withhold = UpdateProvider {
                 id: provider.id,
