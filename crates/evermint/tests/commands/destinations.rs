@@ -348,3 +348,32 @@ async fn an_azure_key_does_not_reach_other_resources_after_its_route_is_gone() {
     }
     env.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn setting_a_route_again_keeps_the_key_that_its_base_url_gets() {
+    let env = TestEnv::start().await;
+    // One name comes before the vendor's key in the alphabet, and one after it.
+    for (name, key, expected) in [
+        ("one", "GATEWAY_KEY", "(first)"),
+        ("two", "PROXY_KEY", "PROXY_KEY"),
+    ] {
+        let options = format!("--credential {key}=own --config base_url={GATEWAY}");
+        run_ok(
+            &env,
+            &format!("provider create {name} --type openai {options}"),
+        );
+        let set = format!("inference set --provider {name} --model m");
+        run_ok(&env, &set);
+
+        run_ok(
+            &env,
+            &format!("provider update {name} --credential OPENAI_API_KEY=vendor"),
+        );
+        let shown = run_ok(&env, &set).out;
+        assert!(
+            shown.contains(&format!("credential  {expected}\n")),
+            "{shown}"
+        );
+    }
+    env.stop().await;
+}

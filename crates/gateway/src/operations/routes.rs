@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use evermint_core::bundle::RouteInput;
 use evermint_core::command::{Command, DeleteRoute, Kind, Refusal, SetRoute};
+use evermint_core::destinations::ProviderDestinations;
 use evermint_core::id::{CredentialId, CredentialKey, Name, Position, Workspace};
 use evermint_core::profile::catalog::CatalogEntry;
 use evermint_core::profile::route::NoUpstream;
@@ -42,12 +43,12 @@ impl NewRoute {
     fn current_credential<'s>(
         &self,
         state: &'s State,
-        provider: &Provider,
+        provider: &'s Provider,
     ) -> Option<&'s CredentialKey> {
         let mut routes = state.routes_of(provider);
         let stored =
             routes.find(|route| route.name == self.name && route.upstream.url == self.upstream.url);
-        stored?.credential.as_ref()
+        stored?.credential.as_ref().or(provider.credentials.first())
     }
 
     /// The credential that is stored with the route. `None` stands for the provider's first one.
@@ -83,7 +84,9 @@ impl NewRoute {
         // Only the vendor's own API takes the key that its profile prefers.
         let current = self.current_credential(state, provider);
         let current = current.filter(|key| candidates.credentials.contains(key));
-        let preferred = if self.upstream.url.is_some() {
+        let destinations = ProviderDestinations::new(profile, provider, state.routes_of(provider));
+        let is_at_gateway = destinations.leads_to_gateway(&self.name) == Some(true);
+        let preferred = if self.upstream.url.is_some() || is_at_gateway {
             current.or(preferred)
         } else {
             preferred.or(current)
