@@ -360,7 +360,12 @@ async fn exchange(
     exchange.wait_for_token(lacks_token).await;
 
     let failed = |failure: &UpstreamFailure| {
-        let (status, reason) = UNREACHABLE;
+        let (status, reason) = match failure {
+            UpstreamFailure::Unreachable(_) | UpstreamFailure::Unprocessed(_) => UNREACHABLE,
+            UpstreamFailure::Broken(_) | UpstreamFailure::ResponseTimeout => {
+                (StatusCode::BAD_GATEWAY, "upstream-broken")
+            }
+        };
         ErrorResponse::new(status, reason, format!("{endpoint}: {failure}"))
     };
     loop {
