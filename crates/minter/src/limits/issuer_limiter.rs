@@ -141,7 +141,7 @@ impl IssuerLimiter {
     }
 
     /// Waits until a request is admitted, without a time limit. While the issuer does not answer,
-    /// only the most urgent mint tests it, and the others wait.
+    /// only one mint at a time tests it, and the others wait.
     pub(crate) async fn admit(
         self: Arc<Self>,
         requester: Requester,

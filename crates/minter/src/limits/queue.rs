@@ -23,6 +23,16 @@ struct QueueState {
     last: VecDeque<Waiter>,
     /// Counts the waiters, so that those with equal urgency keep their order.
     arrivals: u64,
+    next_pick: Pick,
+}
+
+/// Which waiter of a workspace gets the next turn. The last two variants alternate.
+#[derive(Clone, Copy, Debug, Default)]
+enum Pick {
+    #[default]
+    ByUrgency,
+    MostUrgent,
+    LeastUrgent,
 }
 
 type Waiter = oneshot::Sender<QueueHead>;
@@ -33,7 +43,17 @@ impl QueueState {
             return self.last.pop_front();
         };
         let lane = self.lanes.get_mut(&workspace)?;
-        let (_, next) = lane.pop_first()?;
+        let (_, next) = match self.next_pick {
+            Pick::ByUrgency => lane.pop_first()?,
+            Pick::MostUrgent => {
+                self.next_pick = Pick::LeastUrgent;
+                lane.pop_first()?
+            }
+            Pick::LeastUrgent => {
+                self.next_pick = Pick::MostUrgent;
+                lane.pop_last()?
+            }
+        };
         if lane.is_empty() {
             self.lanes.remove(&workspace);
         } else {
@@ -48,6 +68,15 @@ impl QueueState {
 pub(crate) struct QueueHead(Arc<UrgencyQueue>);
 
 impl UrgencyQueue {
+    /// A queue that takes its most and its least urgent waiter in turn. Grants that broke together
+    /// are next to each other, and would otherwise use up all probes of a circuit breaker.
+    pub(crate) fn from_both_ends() -> Self {
+        Self(Mutex::new(QueueState {
+            next_pick: Pick::MostUrgent,
+            ..QueueState::default()
+        }))
+    }
+
     /// Waits for a turn. Leaves the queue when it is dropped.
     pub(crate) async fn wait(
         self: &Arc<Self>,

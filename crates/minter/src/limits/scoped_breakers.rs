@@ -189,7 +189,7 @@ impl ScopedBreakers {
         for scope in counted {
             let failing = self.failing.entry(scope).or_insert_with(|| Failing {
                 breaker: Breaker::new(self.rules),
-                queue: Arc::default(),
+                queue: Arc::new(UrgencyQueue::from_both_ends()),
             });
             longest = longest.max(failing.breaker.failed(now));
         }

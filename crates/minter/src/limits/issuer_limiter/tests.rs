@@ -469,6 +469,21 @@ async fn broken_grants_delay_no_healthy_one() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_healthy_grant_behind_many_broken_ones_of_its_app_soon_gets_a_probe() {
+    let limiter = limiters(|_| ()).for_issuer("issuer");
+    keep_failing(
+        &limiter,
+        std::iter::repeat_n(requester("a", 0), 500),
+        LATENCY,
+    );
+    sleep(Duration::from_secs(120)).await;
+
+    // One probe has been chosen already, and the next may be the most urgent grant.
+    let wait = longest_wait(&limiter, requester("a", 0)).await;
+    assert!(wait <= Duration::from_secs(91), "{wait:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn retries_that_hang_leave_slots_for_healthy_grants() {
     let limiter = limiters(|_| ()).for_issuer("issuer");
     let suspect = Requester {
