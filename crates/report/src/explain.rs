@@ -253,6 +253,12 @@ impl Explanation {
             _ if !refresh.cause.is_empty() => {
                 format!("remove the cause, and the mint is retried; to retry now, run {rotate}")
             }
+            WaitsFor::Issuer | WaitsFor::Ticket if refresh.verdict() == v1::Verdict::Expired => {
+                format!(
+                    "{} checks the replicas and the issuer; start a failed replica again with its disk",
+                    target.aim(suggest!("doctor"))
+                )
+            }
             _ => format!("none needed; to mint now, run {rotate}"),
         }
     }

@@ -160,8 +160,9 @@ fn report_failovers(refreshes: &[v1::RefreshStatus], findings: &mut CheckResults
             refresh.credential_key,
             attempt.cause,
         );
-        let remedy = "check DNS, firewalls, proxies and the cloud identity on that replica's host; \
-                      the warning clears once it has minted these credentials again";
+        let remedy = "unless the issuer itself was failing, check DNS, firewalls, proxies and the \
+                      cloud identity on that replica's host; the warning clears once it has minted \
+                      these credentials again";
         findings.warning("failover", finding, remedy);
     }
 }

@@ -249,6 +249,7 @@ impl TokenReader {
     pub async fn read(&self) -> Result<FetchedToken> {
         let deadline = Instant::now() + self.deadline;
         let (mut backoff, mut refused_last_round) = (BACKOFF_MIN, false);
+        let mut last_round = Vec::new();
         loop {
             let mut failures = Vec::new();
             for _ in self.urls.all() {
@@ -281,10 +282,17 @@ impl TokenReader {
             let mut answered = answered.peekable();
             let all_refuse = answered.peek().is_some() && answered.all(TokenReadError::is_refusal);
             if (all_refuse && refused_last_round) || is_late {
+                // A frozen replica can use up the rest of the time before the others are asked.
+                let has_response =
+                    |round: &[TokenReadError]| round.iter().any(|f| f.status.is_some());
+                if !has_response(&failures) && has_response(&last_round) {
+                    failures = last_round;
+                }
                 return Err(no_token_error(&failures));
             }
 
             refused_last_round = all_refuse;
+            last_round = failures;
             sleep(backoff).await;
             backoff = (backoff * 2).min(BACKOFF_MAX);
         }
