@@ -173,7 +173,12 @@ fn check_quorum(status: &v1::GetClusterStatusResponse, findings: &mut CheckResul
             "replica {} ({}) is {state}",
             replica.id, replica.peer_address
         );
-        findings.warning("peers", finding, "check its log, its disk and its network");
+        let remedy = if replica.health() == v1::Health::Settling && replica.problem.is_empty() {
+            "this is normal shortly after a start or an election; if it lasts, check its log"
+        } else {
+            "check its log, its disk and its network"
+        };
+        findings.warning("peers", finding, remedy);
     }
 
     if status.unowned_shards > 0 {
