@@ -1,4 +1,5 @@
-//! Readers who pass a queue or end a wait, and what a disconnect does to the grant.
+//! How a request for a user's token speeds up a mint that is waiting, and which grants a disconnect
+//! revokes.
 
 use super::*;
 
@@ -24,6 +25,9 @@ async fn a_report_brings_the_retry_of_a_lost_answer_forward() {
         retry_after_ms: None,
     };
     w.harness.cluster.fail(&connection(&w).id, lost);
+
+    // The retry is put off while the access token works, until the app reports that an API has
+    // refused generation 1.
     assert!(connection(&w).doubt().unwrap().waits());
     w.token("ann&refused=1").await;
     assert!(connection(&w).doubt().is_none_or(|doubt| !doubt.waits()));
@@ -34,6 +38,9 @@ async fn a_reader_marks_an_overdue_keep_alive_as_needed() {
     let mut w = World::start().await;
     w.issuer = Issuer::of_logins(&w.harness);
     done(w.import(&["ann"]).await);
+
+    // After six idle days, the next mint is a keep-alive, with the lowest priority. A reader makes
+    // it an ordinary mint. Once that is done, the next one is a keep-alive again.
     w.pass(HOUR * 24 * 6);
     assert!(connection(&w).is_keep_alive());
     let mut changes = w.harness.cluster.changes();
@@ -49,6 +56,7 @@ async fn a_reader_marks_an_overdue_keep_alive_as_needed() {
 
 #[tokio::test]
 async fn a_grant_that_two_connectors_share_is_revoked_with_the_last_one() {
+    // Google has one grant for all clients of a project, whose number begins their IDs.
     let google = |name| v1::CreateConnectorRequest {
         r#type: "google-workspace".to_owned(),
         config: strings(&[(
