@@ -123,6 +123,10 @@ impl TestEnv {
         self.dir.path()
     }
 
+    pub(crate) fn console_url(&self) -> String {
+        format!("http://{}", self.replica.admin_addr)
+    }
+
     /// A command of the program, in the directory.
     pub(crate) fn command(&self, args: &[&str]) -> Command {
         let mut command = program();

@@ -284,6 +284,58 @@ async fn the_remedy_in_an_error_of_apply_deletes_only_the_declared_providers_ref
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_remedy_in_a_response_of_the_agent_attaches_only_to_its_sandbox() {
+    let world = World::start().await;
+    for place in PLACES {
+        world.create_crm(place);
+        world.run_ok(place, "sandbox create s");
+    }
+    let is_attached = |place: &Place| world.run_ok(*place, "sandbox get s").contains("crm");
+
+    // The agent shows no credential files, so only a context makes its commands complete.
+    let incidents = world.incidents();
+    for incident in incidents.iter().filter(|i| i.program.contains("context")) {
+        let call = "agent run --sandbox s -- curl -s https://inference.local/v1/messages -d {}";
+        let remedy = incident.suggested(call, "sandbox attach");
+        incident.paste(&remedy.replace("PROVIDER", "crm"));
+
+        let attached = Vec::from_iter(PLACES.into_iter().filter(is_attached));
+        assert_eq!(attached, [incident.place]);
+        world.run_ok(incident.place, "sandbox detach s crm");
+    }
+    world.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_remedy_in_the_console_replaces_only_the_grant_of_its_page() {
+    let world = World::start().await;
+    let mut grants = BTreeMap::from(PLACES.map(|place| (place, world.create_crm(place))));
+
+    for incident in world.incidents() {
+        let place = incident.place;
+        let env = &world.0[place.0];
+        assert!(env.issuer().revoke(&grants[&place]));
+        world.sh(&format!("{} provider rotate crm --wait", incident.program));
+        let console = env.console_url();
+        let page = world.sh_ok(&format!(
+            "curl -fs -c cookies -H 'origin: {console}' -d token={} {console}/login; \
+             curl -fs -b cookies '{console}/credential?provider=crm&key=TOKEN&workspace={}'",
+            ADMIN_TOKENS[place.0], place.1
+        ));
+        let mut texts = page.split(['<', '>']);
+        let remedy = texts.find(|text| text.starts_with("evermint provider update"));
+        let remedy = remedy.expect(&page).replace("@FILE", "@new");
+
+        grants.insert(place, world.new_grant(place));
+        let token_file = env.path().join(TOKEN_FILE);
+        incident.paste(&format!("{remedy} --admin-token-file {token_file:?}"));
+
+        world.run_ok(place, "provider rotate crm --wait");
+    }
+    world.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_remedy_for_the_whole_cluster_leaves_the_other_cluster_alone() {
     let world = World::start().await;
     let has_fixed_voters = |cluster| {
