@@ -77,7 +77,7 @@ impl Operations {
     ) -> Result<AuditPage, Error> {
         call.require(Role::Reader, RoleTarget::Everywhere)?;
         let state = self.state();
-        let find = |name| AuditSubject::find(&state, &filter.workspace, name);
+        let find = |name| AuditSubject::find(&state, &filter.workspace, name, filter.kind);
         let subject = filter.provider.as_ref().map(find).transpose()?;
         let owners = AuditOwners::new(&state);
         let matches = |record: &&Arc<AuditRecord>| {

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use evermint_core::audit::AuditEvent;
+use evermint_core::audit::{AuditEvent, EventKind};
 use evermint_core::command::Kind;
 use evermint_core::id::{CredentialKey, Name, ProviderId, Workspace};
 use evermint_core::involved::Involved;
@@ -35,13 +35,22 @@ pub(super) struct AuditSubject {
 }
 
 impl AuditSubject {
-    pub(super) fn find(state: &State, workspace: &Workspace, name: &Name) -> Result<Self, Error> {
+    /// A name stands for every provider that has had it, so that a new one cannot hide who had
+    /// access to an old one. A search for mints alone is the history of the current provider, which
+    /// `explain` shows.
+    pub(super) fn find(
+        state: &State,
+        workspace: &Workspace,
+        name: &Name,
+        kind: Option<EventKind>,
+    ) -> Result<Self, Error> {
         let object = Some(format!("{workspace}/{name}"));
         if let Some(provider) = state.provider_named(workspace, name) {
-            return Ok(Self {
-                ids: vec![provider.id],
-                object,
-            });
+            let mut ids = vec![provider.id];
+            if kind != Some(EventKind::Mint) {
+                ids.extend(former_ids(state, workspace, name));
+            }
+            return Ok(Self { ids, object });
         }
         if let Ok(id) = name.as_str().parse() {
             return Ok(Self {

@@ -115,4 +115,7 @@ async fn each_way_to_a_token_is_found_by_connector_user_and_workspace_also_after
         );
     }
     check_filters(&w).await;
+
+    add_app(&w.harness, request("calendar")).await;
+    check_filters(&w).await;
 }
