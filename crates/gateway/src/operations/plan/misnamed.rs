@@ -15,6 +15,9 @@ use super::values::StaticValues;
 use crate::error::{self, Error};
 use crate::validate::entry;
 
+/// A shorter name, such as `apikey`, is only one letter away from those of unrelated credentials.
+const DISTINCT_LENGTH_MIN: usize = 10;
+
 impl Planner<'_> {
     /// Checks the names of the static credentials that are new, and that the profile does not
     /// declare.
@@ -35,10 +38,11 @@ impl Planner<'_> {
                 continue;
             }
 
-            if let Some(meant) = material
+            // The longest name is the best match: `client_secret_next` rather than `client_secret`.
+            let similar = material
                 .iter()
-                .find(|name| is_spelling_of(key.as_str(), name, provider))
-            {
+                .filter(|name| is_spelling_of(key.as_str(), name, provider));
+            if let Some(meant) = similar.max_by_key(|name| name.len()) {
                 let option = if self.is_declared_material(meant) {
                     format!("--credential {meant}=@FILE")
                 } else {
@@ -90,12 +94,18 @@ impl Planner<'_> {
     }
 }
 
-/// Whether `given` is `material` apart from case and separators. It may also have the provider's
-/// type as a prefix, or a prefix of the variables in `evermint export`.
+/// Whether `given` is `material` apart from case, separators, the words "new" and "next", and one
+/// typing error. It may also have the provider's type as a prefix, or a prefix of the variables in
+/// `evermint export`.
 fn is_spelling_of(given: &str, material: &str, provider: &Provider) -> bool {
     let given = fold(given);
-    let Some(prefix) = given.strip_suffix(&fold(material)) else {
-        return false;
+    let material = fold(material);
+    let errors_max = usize::from(material.len() >= DISTINCT_LENGTH_MIN);
+    let is_close = |name: &str| {
+        strsim::osa_distance(name, &material) <= errors_max
+            || ["new", "next"]
+                .iter()
+                .any(|word| name.replacen(word, "", 1) == material)
     };
 
     let qualified = format!("{}{}", provider.workspace, provider.name);
@@ -105,7 +115,10 @@ fn is_spelling_of(given: &str, material: &str, provider: &Provider) -> bool {
         provider.name.as_str(),
         &qualified,
     ];
-    prefixes.iter().any(|known| fold(known) == prefix)
+    prefixes
+        .iter()
+        .filter_map(|prefix| given.strip_prefix(&fold(prefix)))
+        .any(is_close)
 }
 
 fn fold(name: &str) -> String {

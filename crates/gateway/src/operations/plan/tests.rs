@@ -311,6 +311,10 @@ fn another_spelling_of_the_providers_own_secret_is_not_served() {
         "clientSecret",
         "refreshToken",
         "clientSecretNext",
+        "client_secert",
+        "client_secret_nxt",
+        "next_client_secret",
+        "CRM_REFRESH_TOKEN_NEW",
         "CRM_CLIENT_SECRET",
         "DEFAULT_CRM_REFRESH_TOKEN",
     ] {
