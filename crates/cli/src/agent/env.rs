@@ -20,6 +20,7 @@ use tonic::Code;
 use super::options::{SANDBOX, explained};
 use crate::common::context::ClientContext;
 use crate::common::gateways::ClientArgs;
+use crate::common::hints;
 
 pub(super) const HELP: &str = "\
 Prints placeholders, proxy settings and base URLs as NAME=VALUE. With \
@@ -91,7 +92,7 @@ impl AgentEnvArgs {
 
         let (variables, logins) = self.variables(&client, url, files).await?;
         for login in logins {
-            note(&format!("warning: {}", LoginRequired::from(login)));
+            hints::warn(&[LoginRequired::from(login).to_string()]);
         }
 
         if client.out.is_for_programs() {

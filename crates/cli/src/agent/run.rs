@@ -17,6 +17,7 @@ use evermint_process::stdio::note;
 use super::options::{AgentArgs, SANDBOX, TOKEN, explained, finish};
 use super::{isolation, login, task_sandbox};
 use crate::common::gateways::ClientArgs;
+use crate::common::hints;
 
 pub(super) const HELP: &str = "\
 Starts an agent on free ports, waits for the sandbox's bundle (--ready-timeout), and starts COMMAND.
@@ -150,7 +151,7 @@ impl AgentRunArgs {
         };
         ready.map_err(explained)?;
         for login in agent.logins_required() {
-            note(&format!("warning: {login}"));
+            hints::warn(&[login.to_string()]);
         }
 
         let status = match self.isolation.plan(client, &self.args) {

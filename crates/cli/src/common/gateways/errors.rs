@@ -49,7 +49,7 @@ fn remedy(url: &str, code: Code, reason: &str) -> Option<String> {
         }
         (Code::AlreadyExists, _) => "choose another name, or `update` the existing object",
         (_, "version-mismatch") => "read it again, then repeat the change with its current version",
-        (_, "in-use") => "detach it from its sandboxes and delete its routes first",
+        (_, "in-use") => "detach it from its sandboxes and clients, and delete its routes first",
         (_, "refresh-managed") => &format!(
             "{} first, or reconfigure the refresh",
             hint!("provider refresh delete PROVIDER --credential-key KEY")

@@ -8,6 +8,7 @@ use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::Response;
 use bytes::Bytes;
 use evermint_core::secret::Secret;
+use evermint_core::suggestion::quoted;
 use serde::Serialize;
 use tonic::Code;
 
@@ -62,7 +63,7 @@ pub(crate) fn status(code: Code) -> StatusCode {
 pub(crate) fn refuse(error: &Error, status: StatusCode, oauth_error: &str) -> Response {
     let body = ErrorBody {
         error: oauth_error,
-        error_description: printable(&error.message),
+        error_description: description(error),
         login: error.login.as_deref().map(|login| Login {
             connector: &login.connector,
             user: &login.user,
@@ -137,6 +138,20 @@ pub(crate) fn secret(status: StatusCode, content_type: HeaderValue, body: Secret
     response
 }
 
+/// The message of an error for `error_description`.
+fn description(error: &Error) -> String {
+    let mut message = error.message.clone();
+
+    // With some characters replaced, the suggested command would name another user.
+    if let Some(login) = &error.login {
+        let option = format!("--user {}", quoted(&login.user));
+        if printable(&option) != option {
+            message = message.replace(&option, "--user USER");
+        }
+    }
+    printable(&message)
+}
+
 /// Replaces the characters that RFC 6749 §5.2 does not allow in `error_description`.
 fn printable(text: &str) -> String {
     let allowed = |c: char| match c {
@@ -160,6 +175,24 @@ mod tests {
         let mut buffer = SecretBuffer(Secret::new(Vec::with_capacity(INITIAL_CAPACITY)));
         serde_json::to_writer(&mut buffer, &body).unwrap();
         assert_eq!(buffer.as_ref(), serde_json::to_vec(&body).unwrap());
+    }
+
+    #[test]
+    fn a_description_never_suggests_a_link_for_another_user() {
+        for (user, shown) in [("ann b", "'ann b'"), ("o'neil", "USER"), ("josé", "USER")] {
+            let login = evermint_proto::v1::LoginRequired {
+                user: user.to_owned(),
+                ..Default::default()
+            };
+            let text = description(&crate::error::login_required(
+                login,
+                &"sales".parse().unwrap(),
+            ));
+            assert!(
+                text.contains(&format!("--user {shown} --workspace sales")),
+                "{text}"
+            );
+        }
     }
 
     #[test]

@@ -232,6 +232,8 @@ impl Operations {
 
         let command = if credential.is_connection() {
             suggest!("connector connections {}", provider)
+        } else if credential.refresh.is_none() {
+            suggest!("provider get {}", provider)
         } else {
             suggest!("provider refresh status {}", provider)
         };
