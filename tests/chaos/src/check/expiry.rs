@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 
 use super::Violation;
 use super::seen::{Seen, ms};
-use crate::history::{Call, Event, Nanos};
+use crate::history::{Call, Event, Nanos, Place, ReadMode};
 
 /// How long after its expiry a value may still be served: time for the response, and clocks with a
 /// precision of a millisecond.
@@ -25,6 +25,8 @@ const CLOCK_RECOVERY: Nanos = ms(10_000);
 /// Precision of the staleness that a replica reports.
 const STALENESS_ERROR: Nanos = ms(500);
 
+const SLOW_LINK: &str = "limit the rate of a replica";
+
 pub(super) fn check(seen: &Seen<'_>) -> Vec<Violation> {
     let ends = ends(seen);
     let taken = taken_away(seen);
@@ -33,6 +35,7 @@ pub(super) fn check(seen: &Seen<'_>) -> Vec<Violation> {
         let Event::Read {
             sandbox,
             reader,
+            way,
             asked,
             replica,
             staleness_ms,
@@ -42,6 +45,11 @@ pub(super) fn check(seen: &Seen<'_>) -> Vec<Violation> {
         else {
             continue;
         };
+        let asked = &match (way, replica) {
+            (ReadMode::Watching, Some(replica)) => earliest_sending(seen, *replica, *asked),
+            _ => *asked,
+        };
+
         // If the replica reported no staleness, assume the allowed maximum.
         let staleness = ms(staleness_ms.unwrap_or(seen.run.max_staleness_ms));
         let known = asked.saturating_sub(staleness + STALENESS_ERROR);
@@ -91,6 +99,17 @@ pub(super) fn check(seen: &Seen<'_>) -> Vec<Violation> {
         }
     }
     violations
+}
+
+/// The earliest time at which a replica can have sent a message on a stream. That is the arrival of
+/// the `previous` one, except on a slow link, where several messages queue up.
+fn earliest_sending(seen: &Seen<'_>, replica: Place, previous: Nanos) -> Nanos {
+    let slow_link = seen.faults.iter().find(|fault| {
+        fault.name == SLOW_LINK
+            && fault.replicas.contains(&replica)
+            && fault.touches(previous.saturating_sub(LATE_MAX), previous)
+    });
+    slow_link.map_or(previous, |fault| fault.begins)
 }
 
 /// Returns the expiry of each token by the issuer's records.
@@ -176,6 +195,23 @@ mod tests {
         let wrong = |from, to| good().fault((from, to), "clock", "step back", &[0]);
         late(wrong(10, 37_000)).is_good(check);
         late(wrong(10, 36_000)).is_bad(check, "was served 1100 ms after its expiry");
+    }
+
+    #[test]
+    fn a_slow_link_excuses_only_its_own_stream_and_only_if_the_value_expired_meanwhile() {
+        let late = |from, slow| {
+            good()
+                .fault((from, 50_000), "network", SLOW_LINK, &[slow])
+                .read("a", (48_000, 48_001), 1, (1, 1), 0, vec![token()])
+        };
+        late(40_000, 1).on_streams().is_good(check);
+        late(40_000, 1).is_bad(check, "after its expiry");
+        late(40_000, 0)
+            .on_streams()
+            .is_bad(check, "after its expiry");
+        late(47_000, 1)
+            .on_streams()
+            .is_bad(check, "after its expiry");
     }
 
     #[test]

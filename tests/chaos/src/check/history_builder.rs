@@ -151,6 +151,16 @@ impl HistoryBuilder {
             .note(to, Event::FaultEnds { fault })
     }
 
+    /// Turns all reads so far into messages on streams.
+    pub(super) fn on_streams(mut self) -> Self {
+        for line in &mut self.lines {
+            if let Event::Read { way, .. } = &mut line.event {
+                *way = ReadMode::Watching;
+            }
+        }
+        self
+    }
+
     /// Adds a successful token request of `client` that presents `presented` and receives `issued`.
     pub(super) fn mint(self, times: (u64, u64), client: &str, tokens: (&str, &str)) -> Self {
         let (presented, issued) = tokens;
