@@ -340,7 +340,7 @@ mod tests {
             (
                 true,
                 "https://idp.example/token",
-                "profile import --platform",
+                "--platform in `evermint provider profile import --help`",
             ),
         ] {
             let config = Config {
