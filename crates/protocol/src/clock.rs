@@ -23,9 +23,10 @@ const SLACK: u32 = 1_000;
 /// Clocks that differ by no more than this count as agreeing.
 const TOLERANCE: Duration = Duration::from_secs(1);
 
-/// How long the cluster clock has to be ahead of real time before the leader records it. Wall
-/// clocks that are set back by mistake are often corrected by then.
-pub const CORRECTION_DELAY: Duration = Duration::from_secs(60);
+/// How long the cluster clock has to be ahead of real time before the leader records it. It is
+/// as long as one delayed [reading](PeerWall) counts. It must stay short: until then, a restarted
+/// leader cannot tell how long it was down, so tokens would be served for that much too long.
+pub const CORRECTION_DELAY: Duration = Duration::from_secs(2);
 
 /// The cluster clock as computed by one process. It goes back only to
 /// [follow the leader](Self::fall_back).
@@ -426,7 +427,7 @@ mod tests {
     }
 
     #[test]
-    fn a_difference_to_real_time_is_recorded_after_a_minute_and_forgotten_at_once() {
+    fn a_difference_to_real_time_is_recorded_after_two_seconds_and_forgotten_at_once() {
         const START: u64 = 1_000_000;
         let secs = Duration::from_secs;
         let mut correction = ClockCorrection::default();
@@ -434,16 +435,16 @@ mod tests {
         for (second, ahead, expected) in [
             (0, 0, None),
             (1, 7_200, None),
-            (60, 7_200, None),
-            (61, 7_200, Some(secs(7_200))),
+            (2, 7_200, None),
+            (3, 7_200, Some(secs(7_200))),
             (62, 7_200, None),
             (63, 7_201, None),
-            // The wall clocks were set back by mistake, for half a minute.
+            // One reading was wrong.
             (70, 9_000, None),
-            (100, 7_200, None),
+            (71, 7_200, None),
             (101, 9_000, None),
-            (160, 9_000, None),
-            (161, 9_000, Some(secs(9_000))),
+            (102, 9_000, None),
+            (103, 9_000, Some(secs(9_000))),
             // They have caught up.
             (170, 100, Some(secs(100))),
             (171, 1, Some(secs(0))),

@@ -30,8 +30,8 @@ pub const FAULTS_END_MS: u64 = 42_000;
 /// time.
 const RECOVERY_MS: u64 = 50_000;
 
-/// The leader corrects a cluster clock that is ahead once it has led for a minute.
-const CORRECTION_MS: u64 = 65_000;
+/// The leader corrects a cluster clock that is ahead once it has led for a few seconds.
+const CORRECTION_MS: u64 = 7_000;
 
 /// When the operator adds `--peers` to the settings of a first replica that began without them.
 const PEERS_LISTED_AT_MS: u64 = 5_000;

@@ -442,19 +442,6 @@ async fn a_second_process_on_the_same_data_is_refused() {
     assert!(matches!(refused, Err(Error::InUse(_))));
 }
 
-/// The clocks of this machine, with a wall clock that is an hour ahead.
-struct AnHourLater;
-
-impl Clock for AnHourLater {
-    fn read(&self) -> Clocks {
-        let now = SystemClock.read();
-        Clocks {
-            wall: now.wall + HOUR,
-            ..now
-        }
-    }
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_was_started_again_leads_in_a_new_term() {
     // Found by `chaos power`: the replica continued to lead in its old term, and confirmed reads
@@ -481,7 +468,7 @@ async fn a_leader_that_was_just_started_serves_nothing_by_the_clock_of_its_earli
     node.shutdown().await;
     drop(node);
     let node = start(Config {
-        clock: Arc::new(AnHourLater),
+        clock: Arc::new(Ahead(HOUR)),
         ..home.config()
     })
     .await;
@@ -494,6 +481,48 @@ async fn a_leader_that_was_just_started_serves_nothing_by_the_clock_of_its_earli
     };
     let now = tokio::time::timeout(BOUND, fit).await.unwrap();
     assert!(now >= before + HOUR, "{now:?} after {before:?}");
+}
+
+/// The clocks of this machine, with a wall clock that is ahead by this much.
+struct Ahead(Duration);
+
+impl Clock for Ahead {
+    fn read(&self) -> Clocks {
+        let mut now = SystemClock.read();
+        now.wall = now.wall + self.0;
+        now
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn downtime_counts_soon_after_a_wrong_clock_was_corrected() {
+    let home = Home::new();
+    let config = |ahead| Config {
+        clock: Arc::new(Ahead(ahead)),
+        ..home.config()
+    };
+    let node = start(Config {
+        bootstrap: Some(bootstrap()),
+        ..config(24 * HOUR)
+    })
+    .await;
+    write(&node, 0).await;
+    node.shutdown().await;
+    drop(node);
+
+    let node = start(config(Duration::ZERO)).await;
+    until("the leader has recorded the offset", || async {
+        (node.state().clock_ahead() > HOUR).then_some(())
+    })
+    .await;
+    let before = node.now();
+    node.shutdown().await;
+    drop(node);
+
+    // The replica was down for an hour.
+    let node = start(config(HOUR)).await;
+    write(&node, 1).await;
+    assert!(node.now().since(before) > HOUR - Duration::from_secs(1));
 }
 
 /// The clocks of this machine, with a boot time that can skip an hour. The cluster clock follows
