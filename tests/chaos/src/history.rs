@@ -30,6 +30,9 @@ pub const FILE: &str = "history.jsonl";
 /// The client of an [`Event::ProgramCall`] that is a write by the command line.
 pub const COMMAND: &str = "command";
 
+/// The caller that requests a mint for a fault to hit.
+pub const NEMESIS: &str = "nemesis";
+
 /// Monotonic nanoseconds since the start of the run.
 pub type Nanos = u64;
 /// Number of a replica's place.

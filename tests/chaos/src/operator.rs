@@ -21,7 +21,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 
 use crate::error::Error;
-use crate::history::{Answer, Call, Event, Issuer, Place};
+use crate::history::{Answer, Call, Event, Issuer, NEMESIS, Place};
 use crate::rng::SeededRng;
 use crate::users;
 use crate::world::{Credential, World};
@@ -415,6 +415,15 @@ impl World {
         };
         let ask = |channel| {
             let (mut client, request) = (RefreshesClient::new(channel), request.clone());
+            // The outcome is not recorded, so the checks assume that the call may have counted.
+            self.recorder.note(Event::Invoke {
+                call: self.recorder.number(),
+                caller: NEMESIS.to_owned(),
+                what: Call::Rotate {
+                    provider: credential.provider.clone(),
+                    key: credential.key.clone(),
+                },
+            });
             async move { client.rotate_credential(request).await }
         };
         self.anywhere(ask).await.is_some()

@@ -4,7 +4,7 @@
 
 use super::Violation;
 use super::seen::{Seen, ms};
-use crate::history::{Call, Nanos};
+use crate::history::{Call, NEMESIS, Nanos};
 
 /// How often a credential can be due in one token lifetime: tokens are replaced in the second half
 /// of it.
@@ -48,7 +48,9 @@ fn asked_for(seen: &Seen<'_>, client: &str, begin: Nanos, end: Nanos) -> usize {
     let Some(credential) = seen.credential_of(client) else {
         return 0;
     };
-    let rotations = seen.calls.iter().filter(|made| {
+    // `EACH_FAULT` already allows for the mints that a fault requests.
+    let calls = seen.calls.iter().filter(|made| made.caller != NEMESIS);
+    let rotations = calls.filter(|made| {
         let of = match made.what {
             Call::Rotate { provider, key } => (provider.as_str(), key.as_str()),
             Call::ConfigureRefresh { provider, key, .. } => (provider.as_str(), key.as_str()),
