@@ -65,8 +65,23 @@ impl Nemesis for GrowAndShrink {
             std::fs::remove_dir_all(&world.places[place].data_dir)
                 .map_err(|e| Missed(format!("the disk of replica {place}: {e}")))?;
         }
+        all_vote(world).await?;
         Ok(Injected::Yes)
     }
+}
+
+/// Waits until the cluster has its usual number of voters. If a spare has taken the vote of a failed
+/// replica, its removal leaves a single voter until that replica is back.
+async fn all_vote(world: &Arc<World>) -> Result<(), Missed> {
+    let voting = world.until("all replicas vote", MEMBERSHIP_TIMEOUT, || async {
+        let leader = world.leader().ok_or("no leader")?;
+        let status = world.status(leader).await.ok_or("it does not answer")?;
+        match status.replicas.iter().filter(|r| r.voter).count() {
+            voters if voters >= world.settings.replicas => Ok(()),
+            voters => Err(format!("only {voters} vote")),
+        }
+    });
+    Ok(voting.await?)
 }
 
 /// Waits until the replica at `place` is a voter. Returns its id.
