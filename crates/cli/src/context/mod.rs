@@ -66,13 +66,17 @@ impl ContextCommand {
                 Ok(())
             }),
         };
-        let contexts = contexts?;
+        let mut contexts = contexts?;
 
         if contexts.current.is_some() && !is_set && given::exported_gateways().is_some() {
             note(
                 "warning: EVERMINT_GATEWAY is set, so commands ignore the current context; unset it, or pass --context",
             );
         }
+        contexts
+            .contexts
+            .values_mut()
+            .for_each(view::hide_passwords);
         client.output.show(&contexts)
     }
 }
@@ -150,9 +154,11 @@ pub async fn whoami(client: &ClientArgs) -> Result<()> {
     let caller = gateways
         .read_unless(Code::Unimplemented, v1::GetCallerRequest {})
         .await;
+    let mut settings = to_stored_context(client)?;
+    view::hide_passwords(&mut settings);
     client.output.show(&view::Identity {
         context: client.context.clone(),
-        settings: to_stored_context(client)?,
+        settings,
         caller: caller.as_ref().ok().cloned().flatten(),
     })?;
     caller.map(drop)

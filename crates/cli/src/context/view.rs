@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use evermint_core::suggestion::origin;
 use evermint_proto::v1;
 use evermint_report::page::{Cell, Page};
 use serde::Serialize;
@@ -16,6 +17,13 @@ pub(super) struct Identity {
     #[serde(flatten)]
     pub(super) settings: StoredContext,
     pub(super) caller: Option<v1::GetCallerResponse>,
+}
+
+/// Removes user names and passwords from the URLs of a context that is about to be shown.
+pub(super) fn hide_passwords(context: &mut StoredContext) {
+    for url in context.gateway.iter_mut().filter(|url| url.contains('@')) {
+        *url = origin(url);
+    }
 }
 
 fn path_cell(path: Option<&PathBuf>) -> Cell {

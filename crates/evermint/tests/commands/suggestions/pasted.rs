@@ -394,12 +394,21 @@ async fn a_password_in_the_url_of_a_gateway_is_not_shown() {
     let url = env.url.replace("//", "//ann:hunter2@");
 
     let mut command = env.command(&["provider", "create", "a b", "--type=generic"]);
-    let refused = run_with_input(command.env("EVERMINT_GATEWAY", url), "");
+    let refused = run_with_input(command.env("EVERMINT_GATEWAY", &url), "");
 
     assert!(
         refused.err.contains(&format!("--gateway {} ", env.url)),
         "{refused:?}"
     );
     assert!(!refused.err.contains("hunter2"), "{refused:?}");
+
+    for line in ["whoami", "whoami -o json", "context set a", "context list"] {
+        let mut command = env.command(&Vec::from_iter(line.split(' ')));
+        command.env("XDG_CONFIG_HOME", env.path());
+        let shown = run_with_input(command.env("EVERMINT_GATEWAY", &url), "");
+
+        assert!(shown.out.contains(&env.url), "{line}: {shown:?}");
+        assert!(!shown.out.contains("hunter2"), "{line}: {shown:?}");
+    }
     env.stop().await;
 }
