@@ -4,6 +4,8 @@
 
 use std::sync::LazyLock;
 
+use evermint_core::id::ProfileId;
+use evermint_core::profile::Profile;
 use evermint_core::profile::catalog::Catalog;
 
 /// A list of file names with their contents.
@@ -27,11 +29,19 @@ pub const FILES: &[(&str, &str)] = files![
 ];
 
 static CATALOG: LazyLock<Catalog> = LazyLock::new(|| {
-    let documents = FILES.iter().flat_map(|(_, text)| crate::read(text));
-    Catalog::new(documents.filter_map(|document| document.profile))
+    Catalog::lazy(FILES.iter().map(|(name, text)| {
+        let id = ProfileId::new(*name).expect("a file has the name of its profile");
+        (id, move || parse(text))
+    }))
 });
 
-/// The built-in profiles, which are parsed once. A test checks that all of them are valid.
+fn parse(text: &str) -> Profile {
+    let mut documents = crate::read(text).into_iter();
+    let profile = documents.find_map(|document| document.profile);
+    profile.expect("every built-in profile is valid")
+}
+
+/// The built-in profiles, each parsed on first use. A test checks that all of them are valid.
 pub fn catalog() -> Catalog {
     CATALOG.clone()
 }

@@ -5,7 +5,7 @@
 //! and held by the `Catalog`.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use super::{CustomProfile, Profile, Scope};
 use crate::id::{ProfileId, ProviderType, Workspace};
@@ -15,9 +15,10 @@ use crate::state::State;
 /// refresh is stored, so it does not change with the version.
 #[derive(Clone, Debug, Default)]
 pub struct Catalog {
-    builtin: BTreeMap<ProfileId, Arc<Profile>>,
-    aliases: BTreeMap<ProfileId, ProfileId>,
+    builtin: BTreeMap<ProfileId, Arc<LazyProfile>>,
 }
+
+type LazyProfile = LazyLock<Arc<Profile>, Box<dyn FnOnce() -> Arc<Profile> + Send>>;
 
 /// A profile and its source.
 #[derive(Clone, Debug)]
@@ -57,32 +58,33 @@ impl CatalogEntry {
 }
 
 impl Catalog {
-    /// Creates the catalog. If several profiles have the same id or alias, the first one is used.
+    /// Creates the catalog. If several profiles have the same id, the first one is used.
     pub fn new(builtin: impl IntoIterator<Item = Profile>) -> Self {
-        let mut catalog = Self::default();
-        for profile in builtin {
-            for alias in &profile.aliases {
-                catalog
-                    .aliases
-                    .entry(alias.clone())
-                    .or_insert_with(|| profile.id.clone());
-            }
-            catalog
-                .builtin
-                .entry(profile.id.clone())
-                .or_insert_with(|| Arc::new(profile));
+        let loaders = builtin.into_iter();
+        Self::lazy(loaders.map(|profile| (profile.id.clone(), || profile)))
+    }
+
+    /// Creates a catalog that loads each profile when it is first needed.
+    pub fn lazy<Load>(loaders: impl IntoIterator<Item = (ProfileId, Load)>) -> Self
+    where
+        Load: FnOnce() -> Profile + Send + 'static,
+    {
+        let mut builtin = BTreeMap::new();
+        for (id, load) in loaders {
+            let profile = LazyProfile::new(Box::new(|| Arc::new(load())));
+            builtin.entry(id).or_insert(Arc::new(profile));
         }
-        catalog
+        Self { builtin }
     }
 
     /// The built-in profiles, sorted by id.
     pub fn builtin(&self) -> impl Iterator<Item = &Arc<Profile>> {
-        self.builtin.values()
+        self.builtin.values().map(|lazy| LazyLock::force(lazy))
     }
 
     /// The built-in profile with this id.
     pub fn builtin_named(&self, id: &ProfileId) -> Option<&Arc<Profile>> {
-        self.builtin.get(id)
+        self.builtin.get(id).map(|lazy| LazyLock::force(lazy))
     }
 
     /// The profile of the providers of type `kind` in `workspace`. Aliases do not match, because
@@ -107,7 +109,7 @@ impl Catalog {
             Some(custom) => Some(&custom.profile),
             None => {
                 let id = ProfileId::new(kind.as_str()).ok()?;
-                self.builtin.get(&id).map(Arc::as_ref)
+                self.builtin_named(&id).map(Arc::as_ref)
             }
         }
     }
@@ -121,7 +123,7 @@ impl Catalog {
     ) -> Option<CatalogEntry> {
         match state.custom_profile(workspace, id) {
             Some(custom) => Some(CatalogEntry::Custom(custom.clone())),
-            None => self.builtin.get(id).cloned().map(CatalogEntry::Builtin),
+            None => self.builtin_named(id).cloned().map(CatalogEntry::Builtin),
         }
     }
 
@@ -147,7 +149,11 @@ impl Catalog {
             .flat_map(|scope| state.profiles_in(scope))
             .find(|custom| custom.profile.aliases.contains(&id))
             .map(|custom| custom.profile.id.clone());
-        match custom.or_else(|| self.aliases.get(&id).cloned()) {
+        let builtin = || {
+            let profile = self.builtin().find(|profile| profile.aliases.contains(&id));
+            profile.map(|profile| profile.id.clone())
+        };
+        match custom.or_else(builtin) {
             Some(id) => ProviderType::from(id),
             None => written.clone(),
         }
