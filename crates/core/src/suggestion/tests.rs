@@ -1,3 +1,5 @@
+//! Tests of suggested commands: how they are quoted, parsed and directed to a cluster.
+
 use super::*;
 use crate::suggest;
 
