@@ -134,7 +134,7 @@ pub(crate) struct Issuer {
     /// The issuer refuses connections until then.
     pub down_until: Time,
     /// Whether a grant stays valid when one of its spent tokens is refused.
-    keeps_grants: bool,
+    pub keeps_grants: bool,
     next: u64,
 }
 
@@ -223,6 +223,13 @@ impl Issuer {
         self.chains.get(&token.family).is_some_and(|chain| {
             !chain.revoked && (token.serial == chain.current || chain.replay == ReplayPolicy::Safe)
         })
+    }
+
+    /// Whether the response with the newest token of a family was lost.
+    pub(crate) fn has_lost_newest(&self, family: u64) -> bool {
+        let serial = self.chains[&family].current;
+        let rotation = self.rotations.get(&RefreshToken { family, serial });
+        rotation.is_some_and(|rotation| matches!(rotation.fate, Fate::Lost(_)))
     }
 
     /// Updates where the refresh token is that was issued for `ticket`. A lost token may still be

@@ -309,7 +309,11 @@ impl World {
                 continue;
             }
             self.coverage.note("grants of disconnected users");
-            if !self.issuer.chains[&family].revoked {
+
+            // G23 does not cover a token that the cluster never received. Such a token outlives the
+            // refused retry only at an issuer that keeps the grant.
+            let is_out_of_reach = self.issuer.keeps_grants && self.issuer.has_lost_newest(family);
+            if !self.issuer.chains[&family].revoked && !is_out_of_reach {
                 self.broken(
                     "G23",
                     format!("grant {family} of the deleted {id} is valid"),
