@@ -2,7 +2,7 @@
 //! result.
 
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::{env, thread};
 
 use evermint_sim::report::{Coverage, Failure};
@@ -102,11 +102,10 @@ fn every_promise_holds_in_every_seed() {
         None => (0, number("SEEDS").unwrap_or(SEEDS)),
     };
     let next = AtomicU64::new(first);
-    let stop = AtomicBool::new(false);
     let found: Mutex<Option<Box<Failure>>> = Mutex::new(None);
     let totals = Mutex::new((Coverage::default(), 0));
     let work = || {
-        while !stop.load(Ordering::Relaxed) {
+        loop {
             let seed = next.fetch_add(1, Ordering::Relaxed);
             if seed >= first + count {
                 return;
@@ -118,7 +117,7 @@ fn every_promise_holds_in_every_seed() {
                     totals.1 += passed.events;
                 }
                 Err(failure) => {
-                    stop.store(true, Ordering::Relaxed);
+                    println!("SEED={seed} fails");
                     found.lock().unwrap().get_or_insert(failure);
                 }
             }
