@@ -600,24 +600,4 @@ mod tests {
             );
         }
     }
-
-    #[test]
-    fn files_are_replaced_with_their_mode_and_not_in_a_dry_run() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("new/config");
-        Installer { dry_run: true }
-            .write(&path, "a\n", "", 0o600)
-            .unwrap();
-        assert!(!path.exists());
-        let installer = Installer { dry_run: false };
-        installer.write(&path, "a\n", "", 0o600).unwrap();
-        let mode = || fs::metadata(&path).unwrap().permissions().mode() & 0o777;
-        assert_eq!(mode(), 0o600);
-        fs::set_permissions(&path, fs::Permissions::from_mode(0o640)).unwrap();
-        installer.write(&path, "b\n", "", 0o600).unwrap();
-        assert_eq!(
-            (mode(), fs::read_to_string(&path).unwrap()),
-            (0o640, "b\n".into())
-        );
-    }
 }

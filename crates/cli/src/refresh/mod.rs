@@ -555,13 +555,13 @@ mod tests {
             "--material",
             "client_id=a",
             "--secret-material",
-            "client_secret=b",
+            "client_secret=env:CARGO_PKG_NAME",
         ]);
         let b = request(&[
             "--material",
             "client_id=a",
             "--material",
-            "client_secret=b",
+            "client_secret=env:CARGO_PKG_NAME",
             "--secret-material-key",
             "client_secret",
         ]);

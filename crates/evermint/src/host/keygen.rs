@@ -62,20 +62,3 @@ impl Drop for NewSecrets {
         }
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use evermint_seal::{FileAccess, Kek};
-
-    use super::*;
-
-    #[test]
-    fn a_key_is_made_once_and_can_be_read_by_serve() {
-        let dir = tempfile::tempdir().unwrap();
-        let out = dir.path().join("kek");
-        KeygenArgs { out: out.clone() }.run().unwrap();
-        Kek::from_file(&out, FileAccess::OwnerOnly).unwrap();
-        let error = KeygenArgs { out }.run().unwrap_err().to_string();
-        assert!(error.contains("already exists"), "{error}");
-    }
-}

@@ -433,6 +433,29 @@ async fn docker_and_aws_are_configured_and_keep_the_rest() {
 }
 
 #[tokio::test]
+async fn files_are_replaced_with_their_mode_and_not_in_a_dry_run() {
+    let (home, replica) = (home(), Replica::start(minted(1, "t-1")).await);
+    let path = home.path().join(".aws/config");
+    let mode = || fs::metadata(&path).unwrap().permissions().mode() & 0o777;
+    let install = async |options: &str| {
+        let line = format!("install aws {options}");
+        let output = run(evermint(home.path(), &replica.url, &line), "").await;
+        assert!(output.status.success(), "{output:?}");
+    };
+
+    install("--profile a --dry-run").await;
+    assert!(!path.exists());
+
+    install("--profile a").await;
+    assert_eq!(mode(), 0o600);
+
+    fs::set_permissions(&path, fs::Permissions::from_mode(0o640)).unwrap();
+    install("--profile b").await;
+    assert_eq!(mode(), 0o640);
+    assert!(fs::read_to_string(&path).unwrap().contains("[profile b]"));
+}
+
+#[tokio::test]
 async fn google_is_configured_and_other_credentials_stay() {
     let (home, replica) = (home(), Replica::start(minted(1, "t-1")).await);
     let audience =

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::process::Stdio;
 
 use evermint_ports::free_port;
+use evermint_seal::{FileAccess, Kek};
 
 use crate::docs::{Serving, blocks, shell};
 use crate::test_env::run_with_input;
@@ -289,4 +290,14 @@ fn a_replica_serves_but_is_not_ready_during_its_shutdown_delay() {
     host.run(&terminate);
     serving.0.wait().unwrap();
     assert!(host.log().contains("stopped immediately"), "{}", host.log());
+}
+
+#[test]
+fn a_key_is_made_once_and_can_be_read_by_serve() {
+    let host = Host::new();
+    host.run("evermint keygen --out kek");
+    Kek::from_file(&host.dir.path().join("kek"), FileAccess::OwnerOnly).unwrap();
+
+    let error = host.refused("evermint keygen --out kek");
+    assert!(error.contains("already exists"), "{error}");
 }
