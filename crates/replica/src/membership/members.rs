@@ -194,18 +194,24 @@ pub(crate) fn votes(local: &Local, replica: ReplicaId) -> bool {
 /// Waits until a removed replica is no longer a voter.
 ///
 /// # Errors
-/// [`Error::StillVotes`] if that takes too long.
+/// [`Error::StillVotes`] if that takes too long, or if this replica stops first.
 pub(crate) async fn vote_removed(local: &Local, replica: ReplicaId) -> Result<(), Error> {
     let mut metrics = local.raft.metrics();
     let removed = async {
         while votes(local, replica) && !local.removed.load(Ordering::Relaxed) {
             // The leader may stop replicating to this replica before the change arrives; then the
             // heartbeats report it.
-            let _ = tokio::time::timeout(local.timing.status_interval, metrics.changed()).await;
+            let changed = tokio::time::timeout(local.timing.status_interval, metrics.changed());
+            if matches!(changed.await, Ok(Err(_))) {
+                return local.removed.load(Ordering::Relaxed) || !votes(local, replica);
+            }
         }
+        true
     };
-    let removed = tokio::time::timeout(STEP_DEADLINE, removed).await;
-    removed.map_err(|_| Error::StillVotes { replica })
+    match tokio::time::timeout(STEP_DEADLINE, removed).await {
+        Ok(true) => Ok(()),
+        Ok(false) | Err(_) => Err(Error::StillVotes { replica }),
+    }
 }
 
 pub(crate) fn voters(membership: &StoredMembership) -> BTreeSet<ReplicaId> {
