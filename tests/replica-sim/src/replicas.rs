@@ -36,6 +36,9 @@ use crate::world::World;
 /// The seeds of `cargo test`.
 const DEFAULT_SEEDS: Range<u64> = 0..2;
 
+/// A busy loop in a replica stops the simulated clock. This limit in real time makes its seed fail.
+const RUN_TIME_MAX: &str = "10m";
+
 #[test]
 fn random_faults_break_no_guarantee() {
     let mutant = env::var("MUTANT").ok().map(|name| Mutant::named(&name));
@@ -116,7 +119,9 @@ impl Run {
     /// Runs a seed in a new process. Libraries keep counters and random generators in global
     /// variables, so a second run in one process would differ from the first.
     fn with_seed(seed: u64) -> Self {
-        let output = Command::new(env::current_exe().unwrap())
+        let output = Command::new("timeout")
+            .arg(RUN_TIME_MAX)
+            .arg(env::current_exe().unwrap())
             .args(["--exact", "random_faults_break_no_guarantee", "--nocapture"])
             .env("SEED", seed.to_string())
             .output()
