@@ -130,16 +130,24 @@ impl Facts {
         }
     }
 
-    /// Holds a single-use refresh token back for [`RESUME_WAIT`], if it was stored before the only
-    /// voter resumed.
+    /// Holds a single-use refresh token back for [`RESUME_WAIT`], unless it is known to be newer
+    /// than the moment when the only voter resumed.
     pub fn wait_after_resume(&mut self, resumed_at: UnixMs) {
-        let Some((refresh, ..)) = self.credential.as_ref().and_then(|c| c.next_mint()) else {
+        let Some(credential) = &self.credential else {
+            return;
+        };
+        let Some((refresh, ..)) = credential.next_mint() else {
             return;
         };
 
-        let since = refresh.health.since;
-        let stored_at = refresh.last_mint_at.map_or(since, |at| at.min(since));
-        if refresh.has_single_use_token() && !refresh.is_logging_in() && stored_at <= resumed_at {
+        // Settling a mint that the restart interrupted gives an old token a new status, so the date
+        // of the status is not enough.
+        let has_no_earlier_mint = match &credential.value {
+            Some(value) => value.issued_at > resumed_at,
+            None => credential.attempt.0 == 0,
+        };
+        let is_new = has_no_earlier_mint && refresh.health.since > resumed_at;
+        if refresh.has_single_use_token() && !refresh.is_logging_in() && !is_new {
             self.not_before = resumed_at + RESUME_WAIT;
         }
     }

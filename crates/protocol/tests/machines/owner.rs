@@ -796,6 +796,36 @@ fn the_only_voter_spends_a_single_use_token_five_seconds_after_it_has_resumed() 
 }
 
 #[test]
+fn a_token_whose_first_mint_was_lost_in_the_restart_waits_too() {
+    let mut bench = minting_with(ReplayPolicy::Strict);
+    bench.wait(1_000);
+    let resumed_at = bench.world.clock;
+    bench.wait(1);
+    bench.world.expire(101);
+
+    let mut facts = bench.facts();
+    facts.wait_after_resume(resumed_at);
+
+    assert_eq!(facts.not_before, resumed_at + Duration::from_secs(5));
+}
+
+#[test]
+fn a_token_whose_mint_was_committed_after_the_restart_waits_too() {
+    let mut bench = minting_with(ReplayPolicy::Strict);
+    bench.wait(1_000);
+    let resumed_at = bench.world.clock;
+    bench.wait(1);
+    bench.step(Event::Minted(Ok(minted("a"))));
+    assert_eq!(bench.written(), ["commit-mint"]);
+    bench.answer();
+
+    let mut facts = bench.facts();
+    facts.wait_after_resume(resumed_at);
+
+    assert_eq!(facts.not_before, resumed_at + Duration::from_secs(5));
+}
+
+#[test]
 fn a_token_that_was_stored_after_the_only_voter_resumed_does_not_wait() {
     let mut bench = Bench::new();
     let mut facts = bench.facts();

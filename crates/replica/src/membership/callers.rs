@@ -42,8 +42,9 @@ pub(crate) fn resumed_alone_at(local: &Local) -> Option<UnixMs> {
         return None;
     }
 
-    // The replica is about to stop. Until then, the wait for single-use tokens must not end.
-    if !strangers(local).is_empty() {
+    // Another history may have spent the single-use tokens. The wait for them must not end before
+    // one of the two sides has stopped.
+    if !strangers(local).is_empty() || local.trust.has_opponents() {
         return Some(local.clock.now());
     }
     Some(local.clock.resumed_at())

@@ -139,6 +139,11 @@ impl DiskTrust {
         lock(&self.forked).contains(&replica)
     }
 
+    /// Whether the last survey has found a peer with a conflicting history.
+    pub(crate) fn has_opponents(&self) -> bool {
+        !lock(&self.forked).is_empty()
+    }
+
     pub(crate) fn set_forked(&self, replicas: BTreeSet<ReplicaId>) {
         *lock(&self.forked) = replicas;
     }
