@@ -21,7 +21,7 @@ pub const STALE_WAIT: Duration = Duration::from_millis(500);
 /// The response to a probe.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Probed<T> {
-    /// The replica is in contact with a leader.
+    /// The replica is in contact with a leader, or was until a moment ago and is good enough.
     Current(T),
     /// The replica responds, but is the last resort.
     Stale(T),

@@ -140,6 +140,11 @@ impl ReplicaState {
         self.view.leader_contact() != LeaderContact::Current
     }
 
+    /// Whether a leader has confirmed this replica's state within [`LEADER_WAIT`].
+    pub(crate) fn had_leader_recently(&self) -> bool {
+        self.view.staleness().is_some_and(|age| age <= LEADER_WAIT)
+    }
+
     /// Whether this replica has lacked a leader for longer than an election takes.
     pub(crate) fn has_lost_leader(&self) -> bool {
         self.view.leader_contact() == LeaderContact::Lost
@@ -168,7 +173,7 @@ impl ReplicaState {
     /// leader. It gives up after [`BRIEF_CATCH_UP`], and does not try if the replica has had no
     /// contact for [`LEADER_WAIT`].
     pub(crate) async fn try_catch_up(&self) {
-        if self.view.staleness().is_some_and(|age| age <= LEADER_WAIT) {
+        if self.had_leader_recently() {
             drop(tokio::time::timeout(BRIEF_CATCH_UP, self.catch_up()).await);
         }
     }

@@ -17,6 +17,9 @@ pub mod metadata {
     pub const POSITION: &str = "evermint-position";
     /// In any response, also over HTTP: the replica is not in contact with a leader.
     pub const NO_LEADER: &str = "evermint-no-leader";
+    /// The value of [`NO_LEADER`] while the replica's state is at most three seconds old, as in an
+    /// election. After that, the value is `1`.
+    pub const NO_LEADER_BRIEFLY: &str = "briefly";
     /// In the response to a health check: opaque ids of the cluster's replicas, separated by
     /// commas.
     pub const MEMBERS: &str = "evermint-members";

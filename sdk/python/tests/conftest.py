@@ -20,7 +20,7 @@ class Handler(BaseHTTPRequestHandler):
         self.server.requests.append(self)
         status, headers, body = self.server.answer(self)
         if self.server.lacks_leader:
-            headers = {**headers, "Evermint-No-Leader": "1"}
+            headers = {**headers, "Evermint-No-Leader": self.server.no_leader_value}
         data = b"" if body is None else body if isinstance(body, bytes) else json.dumps(body).encode()
         self.send_response_only(status)
         for name, value in {"Content-Type": "application/json", "Content-Length": len(data), **headers}.items():
@@ -43,6 +43,7 @@ class Handler(BaseHTTPRequestHandler):
 class Server(ThreadingHTTPServer):
     request_queue_size = 256
     lacks_leader = False
+    no_leader_value = "1"
 
     def __init__(self, tls=None):
         super().__init__(("127.0.0.1", 0), Handler)

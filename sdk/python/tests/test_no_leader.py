@@ -31,6 +31,14 @@ def test_a_read_passes_a_stale_and_a_frozen_replica(replicas, make, read):
 
 
 @pytest.mark.usefixtures("cut_off")
+def test_a_read_during_an_election_avoids_a_replica_that_was_cut_off_before(replicas, make):
+    for replica in replicas[1:]:
+        replica.lacks_leader = True
+        replica.no_leader_value = "briefly"
+    assert make().token().value == "live-2"
+
+
+@pytest.mark.usefixtures("cut_off")
 def test_a_stale_replica_cannot_refuse_a_new_provider(replicas, make):
     replicas[0].override = lambda: error(404, "unknown-credential")
     assert make().token().value == "live-2"

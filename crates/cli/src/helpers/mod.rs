@@ -7,6 +7,7 @@
 
 mod aws;
 mod aws_config;
+mod contact;
 mod docker;
 mod env;
 mod file;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -12,7 +12,6 @@ use evermint_client::choice::{Probed, STALE_WAIT, find_current};
 use evermint_core::network::is_loopback;
 use evermint_core::secret::Secret;
 use evermint_process::exit::{advised, usage};
-use evermint_proto::metadata::NO_LEADER;
 use jiff::Timestamp;
 use reqwest::header::{ACCEPT, AUTHORIZATION, ETAG, HeaderValue, IF_NONE_MATCH};
 use reqwest::{RequestBuilder, Response, StatusCode, Url};
@@ -23,6 +22,7 @@ use tokio::time::{Instant, sleep};
 use crate::common::gateways::ClientArgs;
 use crate::common::hints::{self, hint};
 use crate::common::rotation::Rotation;
+use crate::helpers::contact::Contact;
 
 /// Time to connect to one replica.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -89,8 +89,8 @@ pub struct TokenReader {
     http: reqwest::Client,
     /// The address of the credential on each replica.
     urls: Rotation<Url>,
-    /// Whether the last response came from a replica without a leader.
-    lacks_leader: AtomicBool,
+    /// What the last response said about its replica's contact with a leader.
+    contact: Mutex<Contact>,
     login: TokenLogin,
     /// Time for all attempts of one [`read`](Self::read).
     deadline: Duration,
@@ -235,7 +235,7 @@ impl TokenReader {
         Ok(Self {
             http: http.build().context("cannot set up HTTP")?,
             urls: Rotation::new(urls),
-            lacks_leader: AtomicBool::new(false),
+            contact: Mutex::new(Contact::Current),
             login,
             deadline: args.deadline.get(),
         })
@@ -313,7 +313,7 @@ impl TokenReader {
         last: &FetchedToken,
         wait: Duration,
     ) -> Result<Option<FetchedToken>, TokenReadError> {
-        let wait = if self.lacks_leader.load(Ordering::Relaxed) {
+        let wait = if *self.contact() < Contact::Current {
             wait.min(STALE_POLL_MAX)
         } else {
             wait
@@ -362,12 +362,13 @@ impl TokenReader {
         timeout: Duration,
     ) -> Result<Option<FetchedToken>, TokenReadError> {
         let response = self.request_token(last, wait, timeout).await;
-        if !self.lacks_leader.load(Ordering::Relaxed) {
+        let contact = *self.contact();
+        if contact == Contact::Current {
             return response;
         }
 
         let others = self.urls.order().into_iter().skip(1);
-        let probes = others.map(|index| self.probe(index)).collect();
+        let probes = others.map(|index| self.probe(index, contact)).collect();
         let Some(current) = find_current(probes, STALE_WAIT).await else {
             return response;
         };
@@ -382,14 +383,19 @@ impl TokenReader {
         }
     }
 
-    /// Asks the replica with this index whether it has a leader.
-    async fn probe(&self, index: usize) -> Result<Probed<usize>, reqwest::Error> {
+    fn contact(&self) -> MutexGuard<'_, Contact> {
+        self.contact.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Asks the replica with this index whether its contact with a leader is better than `known`.
+    async fn probe(&self, index: usize, known: Contact) -> Result<Probed<usize>, reqwest::Error> {
         let mut url = self.urls.all()[index].clone();
         url.set_path(PROBE_PATH);
         url.set_query(None);
 
         let response = self.http.get(url).send().await?;
-        if response.status().is_server_error() || response.headers().contains_key(NO_LEADER) {
+        if response.status().is_server_error() || Contact::from_headers(response.headers()) <= known
+        {
             Ok(Probed::Stale(index))
         } else {
             Ok(Probed::Current(index))
@@ -435,10 +441,10 @@ impl TokenReader {
 
         let network_failure = |error: reqwest::Error| failure(None, root_cause(&error));
         let response = request.send().await;
-        let lacks_leader = response
-            .as_ref()
-            .is_ok_and(|response| response.headers().contains_key(NO_LEADER));
-        self.lacks_leader.store(lacks_leader, Ordering::Relaxed);
+        *self.contact() = match &response {
+            Ok(response) => Contact::from_headers(response.headers()),
+            Err(_) => Contact::Current,
+        };
 
         let response = response.map_err(network_failure)?;
         let status = response.status();

@@ -190,6 +190,11 @@ impl NewestBundle {
 }
 
 impl ReceivedUpdate {
+    /// Whether the replica's state is older than an election can explain.
+    pub(crate) fn is_outdated(&self) -> bool {
+        self.staleness > Duration::from_millis(CUT_OFF_STALENESS_MS)
+    }
+
     /// `None` if the response contains no bundle.
     pub(crate) fn answer(answer: v1::GetBundleResponse, enforcement: Enforcement) -> Option<Self> {
         let bundle = answer.bundle?;

@@ -27,7 +27,7 @@ use crate::follow::failure::{CallFailure, CallFailureKind};
 use crate::follow::lookup::Addresses;
 use crate::follow::report::ActiveEndpoint;
 use crate::follow::scheduler::{Scheduler, SchedulerStep};
-use crate::follow::search::{Found, Search};
+use crate::follow::search::{Found, Search, Wanted};
 use crate::login::sandbox_token::CurrentToken;
 use crate::names;
 use crate::placeholder::Placeholders;
@@ -162,8 +162,13 @@ impl Driver {
     /// Stores the bundle of `target`, or that of a better replica if `target` has no leader.
     async fn update_from_best(&mut self, target: EndpointAddress) -> Result<(), CallFailure> {
         let (sent, update) = self.fetch(target).await?;
+        let wanted = if update.is_outdated() {
+            Wanted::Recent
+        } else {
+            Wanted::Current
+        };
         if update.lacks_leader
-            && let Some(found) = self.search(target, STALE_WAIT).await
+            && let Some(found) = self.search(target, wanted, STALE_WAIT).await
             && self.move_to(found)
         {
             return Ok(());
@@ -178,6 +183,7 @@ impl Driver {
     fn search(
         &mut self,
         stale: EndpointAddress,
+        wanted: Wanted,
         wait: Duration,
     ) -> BoxFuture<'static, Option<Found>> {
         let search = Search {
@@ -185,6 +191,7 @@ impl Driver {
             others: self.endpoints.others(stale),
             request: self.bundle_request(),
             enforcement: self.enforcement,
+            wanted,
         };
         search.start(&mut self.connections, wait)
     }
@@ -326,7 +333,8 @@ impl Driver {
                     continue;
                 }
                 () = sleep_until(next_search), if self.lacks_leader && search.is_terminated() => {
-                    search = self.search(target, self.connections.timing.attempt).fuse();
+                    let wait = self.connections.timing.attempt;
+                    search = self.search(target, Wanted::Current, wait).fuse();
                     continue;
                 }
                 found = &mut search => {

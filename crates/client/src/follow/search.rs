@@ -18,6 +18,15 @@ use crate::follow::connections::Connections;
 use crate::follow::endpoints::EndpointAddress;
 use crate::follow::failure::CallFailure;
 
+/// Which replicas a search accepts.
+#[derive(Clone, Copy)]
+pub(crate) enum Wanted {
+    /// One that has a leader.
+    Current,
+    /// Also one that had a leader a moment ago. During an election, no replica is better.
+    Recent,
+}
+
 /// A search that has yet to start.
 pub(crate) struct Search {
     /// The endpoint whose replica has no leader.
@@ -25,6 +34,7 @@ pub(crate) struct Search {
     pub(crate) others: Vec<EndpointAddress>,
     pub(crate) request: v1::GetBundleRequest,
     pub(crate) enforcement: Enforcement,
+    pub(crate) wanted: Wanted,
 }
 
 /// A replica that knows more than the stale one.
@@ -56,7 +66,7 @@ impl Search {
         for (target, channel) in channels {
             if let Ok(channel) = channel {
                 let call = connections.call_on(channel.clone(), self.request.clone());
-                probes.push(probe(target, channel, call, self.enforcement));
+                probes.push(probe(target, channel, call, self.enforcement, self.wanted));
             }
         }
         Box::pin(find_current(probes, wait))
@@ -68,6 +78,7 @@ async fn probe(
     channel: Channel,
     call: impl Future<Output = Result<(MonoMs, v1::GetBundleResponse), CallFailure>>,
     enforcement: Enforcement,
+    wanted: Wanted,
 ) -> Result<Probed<Found>, CallFailure> {
     let found = |response| Found {
         target,
@@ -83,7 +94,11 @@ async fn probe(
 
     let update = ReceivedUpdate::answer(answer, enforcement);
     let update = update.ok_or_else(|| CallFailure::transient(RejectedUpdate::NoBundle))?;
-    if update.lacks_leader {
+    let is_stale = match wanted {
+        Wanted::Current => update.lacks_leader,
+        Wanted::Recent => update.is_outdated(),
+    };
+    if is_stale {
         Ok(Probed::Stale(found(Ok((sent, update)))))
     } else {
         Ok(Probed::Current(found(Ok((sent, update)))))

@@ -43,6 +43,22 @@ async fn the_client_leaves_a_replica_that_loses_its_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "depends on timing: the better replica has 500 ms to respond"]
+async fn a_client_that_starts_during_an_election_avoids_a_replica_that_was_cut_off_before() {
+    let ([cut_off, frozen_leader, follower], builder) = three_replicas();
+    cut_off.lose_leader();
+    cut_off.staleness(14_000);
+    frozen_leader.mood(Mood::Hung);
+    follower.serve(bundle(8, "new"));
+    follower.lose_leader();
+    follower.staleness(1_100);
+
+    let (client, _) = ready(builder).await;
+
+    assert_eq!(value(&client.snapshot()).as_deref(), Some("new"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn without_any_leader_the_client_keeps_its_stream_until_there_is_one() {
     let (replicas, builder) = three_replicas();
     replicas.iter().for_each(Replica::lose_leader);

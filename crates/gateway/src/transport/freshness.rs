@@ -3,7 +3,7 @@
 
 use axum::http::{HeaderMap, HeaderValue, header};
 use evermint_core::id::Position;
-use evermint_proto::metadata::{CATCH_UP, MIN_POSITION, NO_LEADER, POSITION};
+use evermint_proto::metadata::{CATCH_UP, MIN_POSITION, NO_LEADER, NO_LEADER_BRIEFLY, POSITION};
 
 use crate::auth::caller::Caller;
 use crate::auth::policy::{AllowedCallers, MethodPolicy};
@@ -47,7 +47,12 @@ pub(super) fn report_contact(replica: &ReplicaState, response: &mut HeaderMap, m
         return;
     }
 
-    response.insert(NO_LEADER, HeaderValue::from_static("1"));
+    let value = if replica.had_leader_recently() {
+        NO_LEADER_BRIEFLY
+    } else {
+        "1"
+    };
+    response.insert(NO_LEADER, HeaderValue::from_static(value));
     if may_close && replica.has_lost_leader() {
         response.insert(header::CONNECTION, HeaderValue::from_static("close"));
     }

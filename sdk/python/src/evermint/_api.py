@@ -9,7 +9,7 @@ import httpx
 
 from ._config import Login, Tls
 from ._errors import RefusedError, UnavailableError
-from ._replicas import Replicas, has_leader
+from ._replicas import Contact, Replicas, probe_contact
 
 logger = logging.getLogger("evermint")
 
@@ -58,7 +58,7 @@ class Api:
         if len(self.replicas.urls) == 1:
             return
         timeout = min(left, CONNECT_TIMEOUT if is_first_round else LATER_PROBE_TIMEOUT)
-        if not has_leader(url, self.tls.context(), timeout) and is_first_round:
+        if probe_contact(url, self.tls.context(), timeout) < Contact.CURRENT and is_first_round:
             raise UnavailableError("the replica has no leader")
 
     def _attempt(self, method: str, url: str, body: dict[str, Any] | None, timeout: float) -> dict[str, Any]:

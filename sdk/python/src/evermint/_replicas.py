@@ -1,6 +1,7 @@
 """Which replica to ask: one that is in contact with a leader if possible, and otherwise any that responds."""
 
 import contextlib
+import enum
 import functools
 import math
 import queue
@@ -21,10 +22,27 @@ STALE_WAIT = 0.5
 SEARCH_TIME = 2.0
 
 
-def has_leader(url: str, tls: ssl.SSLContext, timeout: float) -> bool:
+class Contact(enum.IntEnum):
+    """A replica's contact with a leader, from worst to best."""
+
+    LOST = enum.auto()
+    RECENT = enum.auto()
+    """The replica was up to date a moment ago. During an election, no replica is better."""
+    CURRENT = enum.auto()
+
+
+def contact(answer: httpx.Response | httpx.RequestError) -> Contact:
+    if not isinstance(answer, httpx.Response):
+        return Contact.LOST
+    if NO_LEADER not in answer.headers:
+        return Contact.CURRENT
+    return Contact.RECENT if answer.headers[NO_LEADER] == "briefly" else Contact.LOST
+
+
+def probe_contact(url: str, tls: ssl.SSLContext, timeout: float) -> Contact:
     """Probes a replica. Raises `httpx.HTTPError` if it does not respond."""
     response = httpx.get(url + PROBE_PATH, timeout=timeout, verify=tls, trust_env=False)
-    return not response.is_server_error and NO_LEADER not in response.headers
+    return Contact.LOST if response.is_server_error else contact(response)
 
 
 class Replicas:
@@ -49,7 +67,7 @@ class Replicas:
         self.preferred = self.current = index
         self._stale_since = None
 
-    def found_stale(self, index: int, tls: ssl.SSLContext) -> tuple[Future[None], float]:
+    def found_stale(self, index: int, known: Contact, tls: ssl.SSLContext) -> tuple[Future[None], float]:
         """Starts a search for a better replica. Returns the search, and how many seconds to wait for it.
 
         Callers wait only at the start of an outage. Later searches take effect with the next read.
@@ -63,17 +81,17 @@ class Replicas:
         stale_since = self._stale_since = self._stale_since or now
         if stale_since == now or now >= self._searched_at + SEARCH_TIME:
             self._search, self._searched_at = Future(), now
-            threading.Thread(target=self._run_search, args=(index, tls, self._search), daemon=True).start()
+            threading.Thread(target=self._run_search, args=(index, known, tls, self._search), daemon=True).start()
         return self._search, max(0.0, stale_since + STALE_WAIT - now)
 
-    def _run_search(self, stale: int, tls: ssl.SSLContext, search: Future[None]) -> None:
+    def _run_search(self, stale: int, known: Contact, tls: ssl.SSLContext, search: Future[None]) -> None:
         results: queue.Queue[int | None] = queue.Queue()
 
         def probe(index: int) -> None:
-            is_current = False
+            is_better = False
             with contextlib.suppress(httpx.HTTPError):
-                is_current = has_leader(self.urls[index], tls, SEARCH_TIME)
-            results.put(index if is_current else None)
+                is_better = probe_contact(self.urls[index], tls, SEARCH_TIME) > known
+            results.put(index if is_better else None)
 
         # Daemon threads, so that a frozen replica does not delay the exit of the program.
         others = [index for index in range(len(self.urls)) if index != stale]

@@ -184,7 +184,9 @@ class TokenSource:
                     raise
 
                 if is_stale(answer):
-                    search, wait = self._target.replicas.found_stale(read.index, self._tls.context())
+                    search, wait = self._target.replicas.found_stale(
+                        read.index, _replicas.contact(answer), self._tls.context()
+                    )
                     concurrent.futures.wait([search], wait)
                 if isinstance(outcome := read.outcome(answer), Token):
                     return outcome
@@ -203,7 +205,9 @@ class TokenSource:
                     raise
 
                 if is_stale(answer):
-                    search, wait = self._target.replicas.found_stale(read.index, self._tls.context())
+                    search, wait = self._target.replicas.found_stale(
+                        read.index, _replicas.contact(answer), self._tls.context()
+                    )
                     if wait:
                         await asyncio.wait([asyncio.wrap_future(search)], timeout=wait)
                 outcome = read.outcome(answer)

@@ -103,3 +103,70 @@ async fn without_a_majority_a_helper_gets_the_last_key() {
     assert!(printed.contains("first"), "{printed}");
     assert_eq!(fixture.probe(0, "/readyz").await.0, 200);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replica_first_lacks_its_leader_briefly() {
+    let mut fixture = Fixture::start(Duration::ZERO).await;
+    fixture.cluster.caught_up().await;
+    let port = fixture.cluster.replica(0).api_port;
+    let url = format!("http://127.0.0.1:{port}/.well-known/oauth-authorization-server");
+    let http = reqwest::Client::builder().no_proxy().build().unwrap();
+    fixture.cluster.pause(1);
+    fixture.cluster.pause(2);
+
+    for expected in ["briefly", "1"] {
+        eventually(expected, BOUND, async || {
+            match http
+                .get(&url)
+                .send()
+                .await
+                .unwrap()
+                .headers()
+                .get(NO_LEADER)
+            {
+                Some(value) if value == expected => Ok(()),
+                other => Err(format!("{other:?}")),
+            }
+        })
+        .await;
+    }
+}
+
+/// Starts a mock that serves `key` with this value of [`NO_LEADER`]. Returns its URL.
+async fn replica_without_leader(header: &'static str, key: &str) -> String {
+    let body = format!(r#"{{"key": "API_KEY", "value": "{key}", "generation": 1}}"#);
+    let router = axum::Router::new().fallback(([(NO_LEADER, header)], body));
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    tokio::spawn(axum::serve(listener, router).into_future());
+    url
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn during_an_election_a_helper_avoids_a_replica_that_was_cut_off_before() {
+    let cut_off = replica_without_leader("1", "first").await;
+    let follower = replica_without_leader("briefly", "second").await;
+
+    for gateways in [
+        format!("{cut_off},{follower}"),
+        format!("{follower},{cut_off}"),
+    ] {
+        let output = Command::new(evermint())
+            .env_clear()
+            .args([
+                "--gateway",
+                &gateways,
+                "credential",
+                "env",
+                "--provider",
+                "key",
+            ])
+            .output()
+            .await
+            .unwrap();
+        assert!(
+            String::from_utf8_lossy(&output.stdout).contains("second"),
+            "{output:?}"
+        );
+    }
+}
