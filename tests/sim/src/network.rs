@@ -161,6 +161,7 @@ impl World {
                 position,
                 settled,
                 clock,
+                clock_right_at,
                 walls,
             } => {
                 let boot = self.replicas[slot].hardware.read(self.now).boot;
@@ -170,6 +171,10 @@ impl World {
                 }
                 let newest_entry = replica.state.meta.clock;
                 let went_back = replica.clock.fall_back(clock, as_of, newest_entry, boot);
+                if !went_back.is_zero() {
+                    // It has taken over the leader's drift.
+                    replica.clock_right_at = replica.clock_right_at.min(clock_right_at);
+                }
                 let push = replica.clock.synchronize(clock, boot).max(went_back);
                 if replica.leading.is_none() && boot.since(as_of) <= ROUND_TRIP_MAX {
                     for (from, wall) in walls {
@@ -230,6 +235,7 @@ impl World {
             position: grant.position,
             settled: leader.leases.settled(leader.state.meta.position, boot),
             clock,
+            clock_right_at: leader.clock_right_at,
             walls: others.chain([own]).collect(),
         };
         self.send(slot, to, confirmed);

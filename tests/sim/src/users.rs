@@ -293,7 +293,9 @@ impl World {
             // A refused reusable grant stays due, because it is retried.
             c.due().is_some()
                 && !c.refresh.iter().any(|refresh| refresh.is_grant_refused())
-                && stored_token(c).is_some_and(|token| self.spoiled.contains(&token.family))
+                && stored_token(c).is_some_and(|token| {
+                    self.spoiled.contains(&token.family) && !self.issuer.accepts(token)
+                })
         });
         unaware.map(|c| format!("{} has not noticed the end of its grant", c.id))
     }

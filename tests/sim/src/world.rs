@@ -165,6 +165,8 @@ pub(crate) enum Message {
         settled: Position,
         /// The cluster time of the leader.
         clock: UnixMs,
+        /// For the checks: when the leader's clock was last seen to be right.
+        clock_right_at: Time,
         /// The wall clock times that the leader knows, extrapolated to now.
         walls: Vec<(Slot, CalendarMs)>,
     },
