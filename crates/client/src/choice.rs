@@ -12,7 +12,7 @@ use futures::stream::FuturesUnordered;
 use tokio::time::timeout;
 
 /// How long the first replica may take to respond before the others are asked too.
-const HEAD_START: Duration = Duration::from_millis(250);
+pub(crate) const HEAD_START: Duration = Duration::from_millis(250);
 
 /// How long a caller who has a stale response waits for a better one. It is short, because the
 /// other replicas may all be down.

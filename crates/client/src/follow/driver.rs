@@ -19,7 +19,7 @@ use tonic::{Code, Streaming};
 use crate::bundle::cache::{Arrival, CacheChange, NewestBundle, ReceivedUpdate, RejectedUpdate};
 use crate::bundle::content::Enforcement;
 use crate::bundle::snapshot::Snapshot;
-use crate::choice::STALE_WAIT;
+use crate::choice::{HEAD_START, STALE_WAIT};
 use crate::follow::connections;
 use crate::follow::connections::Connections;
 use crate::follow::endpoints::{EndpointAddress, Endpoints, Selection};
@@ -94,6 +94,11 @@ impl Driver {
                 (Selection::NoAddress, _) => self.wait_for_address().await,
                 (Selection::Wait(delay), _) => self.wait_for_backoff(delay).await,
                 (Selection::Use(_), SchedulerStep::Pause(delay)) => sleep(delay).await,
+                (Selection::Use(target), SchedulerStep::Call)
+                    if self.scheduler.suspects_proxy() =>
+                {
+                    self.call_or_move_on(target).await;
+                }
                 (Selection::Use(target), SchedulerStep::Call) => self.call(target).await,
                 (Selection::Use(target), SchedulerStep::Watch) => self.watch(target).await,
             }
@@ -239,12 +244,29 @@ impl Driver {
                     );
                 }
             }
-            Err(failure) => {
-                self.state.counters.calls_failed.inc();
-                self.scheduler.unanswered();
-                self.on_endpoint_failure(target, failure);
+            Err(failure) => self.on_call_failure(target, failure),
+        }
+    }
+
+    /// Makes the request that follows a stream which ended early. An unanswered ping ends a stream
+    /// in the same way as a proxy does, so `target` may be frozen, and only gets a head start.
+    async fn call_or_move_on(&mut self, target: EndpointAddress) {
+        let search = self.search(target, Wanted::Recent, self.connections.timing.attempt);
+        let delayed_search = sleep(HEAD_START).then(|()| search);
+        tokio::select! {
+            () = self.call(target) => {}
+            Some(found) = delayed_search => {
+                let failure = CallFailure::transient("its stream ended, and it does not respond");
+                self.on_call_failure(target, failure);
+                self.move_to(found);
             }
         }
+    }
+
+    fn on_call_failure(&mut self, target: EndpointAddress, failure: CallFailure) {
+        self.state.counters.calls_failed.inc();
+        self.scheduler.unanswered();
+        self.on_endpoint_failure(target, failure);
     }
 
     /// Opens a stream, and publishes its updates until it closes.

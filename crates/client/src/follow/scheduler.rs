@@ -88,6 +88,11 @@ impl Scheduler {
         matches!(self.state, SchedulerState::Poll { .. })
     }
 
+    /// Whether the next call tests why a stream has ended early.
+    pub(crate) fn suspects_proxy(&self) -> bool {
+        self.suspect
+    }
+
     /// A call succeeded. If a stream to the endpoint had just ended early, that confirms that a
     /// proxy cut it.
     pub(crate) fn answered(&mut self, now: MonoMs) {

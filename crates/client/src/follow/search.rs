@@ -1,4 +1,5 @@
-//! Looks for a replica that has a leader, while the client's own replica has none.
+//! Looks for a replica that has a leader, while the client's own replica has none or does not
+//! respond.
 //!
 //! The client cannot tell whether its replica is cut off or the whole cluster has lost its quorum.
 //! It therefore keeps its stream until another replica has proved to be better.
@@ -29,7 +30,7 @@ pub(crate) enum Wanted {
 
 /// A search that has yet to start.
 pub(crate) struct Search {
-    /// The endpoint whose replica has no leader.
+    /// The endpoint that the client would like to leave.
     pub(crate) stale: EndpointAddress,
     pub(crate) others: Vec<EndpointAddress>,
     pub(crate) request: v1::GetBundleRequest,

@@ -99,6 +99,29 @@ async fn an_endpoint_that_freezes_is_left_once_its_pings_are_not_answered() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_endpoint_that_freezes_soon_after_its_stream_began_gets_no_second_timeout() {
+    let clock = ManualClock::new();
+    let frozen = Replica::start(&clock, bundle(7, "one"));
+    let other = Replica::start(&clock, bundle(8, "two"));
+    let patient = Timing {
+        stream_min_lifetime: Duration::from_secs(600),
+        attempt: Duration::from_secs(600),
+        ..timing()
+    };
+    let client = builder(&clock, &[&frozen, &other])
+        .prefer(frozen.url())
+        .timing(patient);
+    let (client, mut changes) = ready(client).await;
+    until_counted(&client, |m| m.streams_begun.get() == 1).await;
+
+    frozen.mood(Mood::Frozen);
+
+    until_value(&client, &mut changes, "two").await;
+    other.until_asked(|all| all.iter().any(|a| a.stream)).await;
+    assert_eq!(client.metrics().failovers.get(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_endpoint_that_accepts_and_never_answers_is_left_at_the_deadline() {
     let clock = ManualClock::new();
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();

@@ -65,6 +65,8 @@ pub enum Mood {
     Well,
     /// Accepts requests and never answers.
     Hung,
+    /// Like [`Mood::Hung`], but open streams break, as they do after an unanswered ping.
+    Frozen,
     /// Like [`Mood::Well`], behind a proxy that ends streams after the first message.
     CutsStreams,
     /// Like [`Mood::Well`], behind a proxy that delays streams forever.
@@ -261,7 +263,7 @@ impl Service {
         self.asked.send_modify(|all| all.push(asked));
         let state = self.state.borrow().clone();
         match &state.mood {
-            Mood::Hung => futures::future::pending().await,
+            Mood::Hung | Mood::Frozen => futures::future::pending().await,
             Mood::Refuses(code, reason) => return Err(spoken(*code, reason)),
             Mood::Wants(token) if given != format!("Bearer {token}") => {
                 return Err(spoken(Code::Unauthenticated, "unauthenticated"));
@@ -445,6 +447,7 @@ impl Watching {
             match &state.mood {
                 Mood::Hung | Mood::HoldsStreams => futures::future::pending().await,
                 Mood::Mute if self.said > 0 => futures::future::pending().await,
+                Mood::Frozen => return Err(None),
                 Mood::CutsStreams if self.said > 0 => return Err(None),
                 Mood::Refuses(code, reason) => return Err(Some(spoken(*code, reason))),
                 Mood::Ended(token) if self.authorization == format!("Bearer {token}") => {
