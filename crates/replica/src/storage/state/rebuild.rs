@@ -84,7 +84,11 @@ impl StorePlace<'_> {
         remove(self.path)?;
         let store = Store::open(self.path, self.cache, self.hold.clone())?;
         tables::set_installation(&store, installation)?;
-        StoredState::write(store, meta, state)
+        let stored = StoredState::write(store, meta, state)?;
+
+        // Until this sync, the checkpoint is the only copy of the state on the disk.
+        stored.store.sync()?;
+        Ok(stored)
     }
 
     /// Reads the store, which has to have the entries up to `needed`.
