@@ -28,9 +28,10 @@ pub struct Timing {
     /// three such streams in a row, at endpoints that answer calls, the client polls.
     #[doc(alias = "stream_min_life")]
     pub stream_min_lifetime: Duration,
-    /// Polling interval where streams are cut, ± 25 %.
+    /// Polling interval where streams are cut, ± 25 %. It is shorter when a token expires soon.
     pub poll: Duration,
-    /// Interval of new attempts to stream where streams are cut, ± 25 %.
+    /// Longest interval of new attempts to stream where streams are cut, ± 25 %. The interval
+    /// starts at one second, and doubles with each cut.
     pub rewatch: Duration,
     /// Interval of DNS lookups, ± 25 %.
     pub resolve: Duration,

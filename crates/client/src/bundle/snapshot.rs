@@ -175,6 +175,16 @@ impl Snapshot {
         Some(UnixMs(held.content.bundle.expires_at_ms?).since(self.now(held)))
     }
 
+    /// The time until the first of the bundle's tokens expires.
+    pub(crate) fn shortest_token_lifetime(&self) -> Option<Duration> {
+        let held = self.held.as_ref()?;
+        let routes = held.content.routes.iter().map(|route| &route.slot);
+        let credentials = held.content.credentials.iter().map(|c| &c.slot);
+        let tokens = routes.chain(credentials).flatten();
+        let first_expiry = tokens.filter_map(|token| token.expires_at).min()?;
+        Some(first_expiry.since(self.now(held)))
+    }
+
     /// Why the sandbox's access has ended, if it has. An outage of the cluster is no end.
     pub fn ended(&self) -> Option<&str> {
         let is_over = self.remaining_lifetime() == Some(Duration::ZERO);

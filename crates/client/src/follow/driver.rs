@@ -236,10 +236,13 @@ impl Driver {
 
                 let was_polling = self.scheduler.is_polling();
                 self.scheduler.answered(self.now());
+                if let Some(lifetime) = self.state.snapshot().shortest_token_lifetime() {
+                    self.scheduler.poll_before_expiry(self.now(), lifetime);
+                }
                 if self.scheduler.is_polling() && !was_polling {
                     self.state.counters.fallbacks_to_polling.inc();
                     tracing::warn!(
-                        "streams keep closing early, probably because of a proxy; polling \
+                        "streams keep closing early, possibly because of a proxy; polling \
                          instead for a while"
                     );
                 }

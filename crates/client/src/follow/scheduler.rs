@@ -10,12 +10,14 @@
 //!    ▲  third cut confirmed by an answer                              │
 //!    │        ┌───────────────────────────────────────────────────────┘
 //!    │        ▼
-//!    └────── Poll ── after `rewatch` ──▶ a stream again
+//!    └────── Poll ── after a backoff ──▶ a stream again
 //!   no endpoint answers calls either
 //! ```
 //!
 //! A stream that ends early and without a status of a gateway may have been cut by a proxy. A call
-//! that is answered right afterwards confirms it.
+//! that is answered right afterwards suggests so. But replicas that restart or pause in quick
+//! succession look the same. The client therefore tries a stream again after a second, and waits
+//! longer only while the cuts go on.
 
 use std::time::Duration;
 
@@ -26,6 +28,10 @@ use crate::timing::Timing;
 
 /// After this number of cut streams in a row, the client polls.
 const CUTS_MAX: u32 = 3;
+/// How long the client polls at first. Each further cut doubles this, up to [`Timing::rewatch`].
+const FIRST_REWATCH: Duration = Duration::from_secs(1);
+/// The shortest polling interval that an expiring token can cause.
+const EXPIRY_POLL_MIN: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SchedulerStep {
@@ -109,11 +115,20 @@ impl Scheduler {
         let rewatch = match self.state {
             SchedulerState::Poll { rewatch, .. } => rewatch,
             SchedulerState::Call | SchedulerState::Watch => {
-                now + self.jitter.interval(self.timing.rewatch)
+                let factor = 2_u32.saturating_pow(self.cuts - CUTS_MAX);
+                let backoff = self.timing.rewatch.min(FIRST_REWATCH * factor);
+                now + self.jitter.interval(backoff)
             }
         };
         let next = now + self.jitter.interval(self.timing.poll);
         self.state = SchedulerState::Poll { next, rewatch };
+    }
+
+    /// A token expires after `lifetime`. If the client polls, it asks for the next one in time.
+    pub(crate) fn poll_before_expiry(&mut self, now: MonoMs, lifetime: Duration) {
+        if let SchedulerState::Poll { next, .. } = &mut self.state {
+            *next = (*next).min(now + (lifetime / 2).max(EXPIRY_POLL_MIN));
+        }
     }
 
     /// A call failed. So the endpoint itself is down, and a stream that had just ended early was
@@ -181,6 +196,16 @@ mod tests {
         scheduler
     }
 
+    /// So many streams cut that the backoff has reached its limit.
+    fn behind_a_proxy(at: MonoMs) -> Scheduler {
+        let mut scheduler = polling(at);
+        for _ in 0..100 {
+            scheduler.cut(SECOND);
+            scheduler.answered(at);
+        }
+        scheduler
+    }
+
     #[test]
     fn a_call_comes_first_then_a_stream() {
         let mut scheduler = scheduler();
@@ -193,9 +218,40 @@ mod tests {
 
     #[test]
     fn three_streams_cut_while_calls_are_answered_lead_to_polling() {
-        let at = MonoMs(1_000);
+        assert!(polling(MonoMs(0)).is_polling());
+    }
+
+    #[test]
+    fn the_wait_for_the_next_stream_grows_only_while_the_cuts_go_on() {
+        let mut at = MonoMs(0);
         let mut scheduler = polling(at);
-        assert!(scheduler.is_polling());
+        for seconds in [1, 2, 4, 8, 16, 32, 64, 128, 256, 300, 300] {
+            let wait = SECOND * seconds;
+            assert_ne!(scheduler.step(at + wait * 7 / 10), SchedulerStep::Watch);
+            at = at + wait * 5 / 4;
+            assert_eq!(scheduler.step(at), SchedulerStep::Watch);
+            scheduler.cut(SECOND);
+            scheduler.answered(at);
+        }
+    }
+
+    #[test]
+    fn a_token_that_expires_soon_shortens_the_polling_interval() {
+        let at = MonoMs(0);
+        let mut scheduler = behind_a_proxy(at);
+        let usual = scheduler.step(at);
+        scheduler.poll_before_expiry(at, MINUTE * 60);
+        assert_eq!(scheduler.step(at), usual);
+        scheduler.poll_before_expiry(at, SECOND * 12);
+        assert_eq!(scheduler.step(at), SchedulerStep::Pause(SECOND * 6));
+        scheduler.poll_before_expiry(at, Duration::ZERO);
+        assert_eq!(scheduler.step(at), SchedulerStep::Pause(SECOND));
+    }
+
+    #[test]
+    fn behind_a_proxy_the_client_polls_about_every_30_seconds() {
+        let at = MonoMs(1_000);
+        let mut scheduler = behind_a_proxy(at);
         let SchedulerStep::Pause(first) = scheduler.step(at) else {
             panic!("{:?}", scheduler.step(at));
         };

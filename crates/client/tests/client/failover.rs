@@ -227,6 +227,41 @@ async fn where_streams_work_again_the_client_follows_them_again() {
     within(followed).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_few_cut_streams_do_not_delay_changes_for_minutes() {
+    let clock = ManualClock::new();
+    let replica = Replica::start(&clock, bundle(7, "one"));
+    replica.mood(Mood::CutsStreams);
+    let slow = Timing {
+        poll: Duration::from_secs(300),
+        ..timing()
+    };
+    let (client, mut changes) = ready(builder(&clock, &[&replica]).timing(slow)).await;
+    until_counted(&client, |m| m.fallbacks_to_polling.get() > 0).await;
+
+    replica.mood(Mood::Well);
+    replica.serve(bundle(8, "two"));
+    until_value(&client, &mut changes, "two").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_polling_client_asks_again_before_its_token_expires() {
+    let clock = ManualClock::new();
+    let expiring = support::bundle_until(7, "one", Some(support::START + 2_000));
+    let replica = Replica::start(&clock, expiring);
+    replica.mood(Mood::CutsStreams);
+    let slow = Timing {
+        poll: Duration::from_secs(300),
+        ..timing()
+    };
+    let _client = builder(&clock, &[&replica]).timing(slow).build().unwrap();
+
+    // One call follows each cut stream, so a second call in a row is a poll.
+    replica
+        .until_asked(|asked| asked.windows(2).any(|two| two.iter().all(|a| !a.stream)))
+        .await;
+}
+
 /// A resolver with configurable addresses.
 #[derive(Clone, Default)]
 struct Names(Arc<Mutex<Vec<SocketAddr>>>);
