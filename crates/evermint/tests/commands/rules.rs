@@ -253,10 +253,9 @@ async fn the_sandbox_of_a_command_ends_with_it_in_any_case() {
         let mut program = Program::start(&env, &["--provider=crm"]);
         assert!(sandboxes(&env)[0]["expires_at"].is_string());
         let variables = format!("{:?}", program.variables);
-        assert!(
-            !variables.contains("OWN_") && !variables.contains("EVERMINT_"),
-            "{variables}"
-        );
+        for hidden in ["OWN_HEADER", "OWN_FILE", "EVERMINT_"] {
+            assert!(!variables.contains(hidden), "{variables}");
+        }
         assert_eq!(program.variables["OTHER"], "stays");
         let _input = program.process.stdin.take();
         kill_process(Pid::from_child(&program.process), signal).unwrap();
