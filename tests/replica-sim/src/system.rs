@@ -48,12 +48,16 @@ unsafe extern "C" fn getrandom(buffer: *mut u8, length: usize, flags: c_uint) ->
 
 #[unsafe(no_mangle)]
 unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut libc::timespec) -> c_int {
-    if clock != libc::CLOCK_MONOTONIC || host::running().is_none() {
+    let is_simulated = host::running().is_some();
+    let now_ms = match clock {
+        libc::CLOCK_MONOTONIC if is_simulated => host::now() as i64,
+        // hyper puts the date into each response. A new date makes the response longer, and that
+        // can change the order in which the receiver's tasks run.
+        libc::CLOCK_REALTIME if is_simulated => host::real_time().0 as i64,
         // SAFETY: the arguments are those of the caller.
-        return unsafe { libc::syscall(libc::SYS_clock_gettime, clock, time) } as c_int;
-    }
+        _ => return unsafe { libc::syscall(libc::SYS_clock_gettime, clock, time) } as c_int,
+    };
 
-    let now_ms = host::now() as i64;
     let simulated = libc::timespec {
         tv_sec: now_ms / 1_000,
         tv_nsec: now_ms % 1_000 * 1_000_000,
