@@ -15,6 +15,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
+use std::hash::{BuildHasher as _, RandomState};
 use std::sync::{Arc, OnceLock};
 
 use evermint_core::id::{Position, ProviderId, ReplicaId};
@@ -125,7 +126,10 @@ impl World {
         let writes = self.observed.lock().unwrap().acknowledged.len();
         let mints = self.deployment.issuers.lock().requests.len();
         let scope = self.checks.excuses.summary();
-        let digest = self.checks.digest ^ self.checks.newest().hash();
+        // Each new hash map advances the generator that also seeds tokio. A run that has created
+        // more of them is a different run, even if its events happen to be the same.
+        let next_random = RandomState::new().hash_one(0);
+        let digest = self.checks.digest ^ self.checks.newest().hash() ^ next_random;
         format!("{writes} writes, {mints} mints, digest {digest:016x}; {scope}")
     }
 

@@ -17,7 +17,7 @@ use crate::host::now;
 
 /// The directory of sled. Its own threads write there at times that no seed controls, so no crash
 /// leaves anything of it.
-const SLED: &str = "raft";
+pub const SLED: &str = "raft";
 
 /// A power cut keeps or loses each block of an unsynced write separately.
 const BLOCK_BYTES: usize = 512;

@@ -14,6 +14,7 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use crate::disk::SLED;
 use crate::host::{Host, HostClock, TICK_MS, now};
 use crate::issuer::{IssuerClient, Issuers};
 use crate::mutant::{ActorProposer, Mutant};
@@ -153,6 +154,9 @@ async fn serve(
         // The first process of the run is preceded by `evermint cluster init`.
         if now() == 0 {
             evermint_replica::init(&data_dir).await.unwrap();
+            // A thread of sled may still have these files locked. Its timing, and not the seed,
+            // would then decide whether the replica opens its store or rebuilds it.
+            std::fs::remove_dir_all(data_dir.join(SLED)).unwrap();
         }
     }
     let node = Node::start(config).await.map_err(|e| e.to_string())?;
