@@ -12,6 +12,7 @@ use evermint_core::derived::Derivation;
 use evermint_core::mint::{Failure, FailureClass, Minted};
 use evermint_core::secret::Secret;
 use evermint_core::spent::REFRESH_TOKEN;
+use evermint_core::time::UnixMs;
 use evermint_seal::Context;
 
 use crate::app::AppState;
@@ -48,7 +49,7 @@ pub(crate) fn configure(
 }
 
 /// Checks that the issuer has narrowed the token, and reduces the result to what a derived
-/// credential stores.
+/// credential stores. The token's lifetime counts from `granted_at`, the time of the mint's ticket.
 ///
 /// A token with *excess* access is never served. The mint then fails, unless the child uses its
 /// parent's refresh token: that response may contain the parent's next refresh token, so it is
@@ -56,6 +57,7 @@ pub(crate) fn configure(
 pub(crate) fn check_result(
     app: &AppState,
     derivation: &Derivation,
+    granted_at: UnixMs,
     mut minted: Minted,
 ) -> Result<Minted, Failure> {
     let parent = derivation.parent.as_deref();
@@ -76,8 +78,7 @@ pub(crate) fn check_result(
     let end = parent.and_then(|p| p.value.as_ref()?.expires_at);
     if is_exchanged && minted.lifetime.is_none() {
         // Google's downscoped tokens end with the token from which they come.
-        let granted_at = derivation.child.ticket().map(|ticket| ticket.granted_at);
-        minted.lifetime = end.map(|end| end.since(granted_at.unwrap_or_else(|| app.view.now())));
+        minted.lifetime = end.map(|end| end.since(granted_at));
     }
 
     // A derived credential stores no material.

@@ -33,7 +33,7 @@ use evermint_core::secret::{Sealed, Secret};
 use evermint_core::shared_grant::GrantToken;
 use evermint_core::spent::{Fingerprint, REFRESH_TOKEN};
 use evermint_core::strategy::{ReplayPolicy, Strategy};
-use evermint_core::time::millis;
+use evermint_core::time::{UnixMs, millis};
 use evermint_core::version::Feature;
 use evermint_failpoint::{Point, check, reach};
 use evermint_protocol::owner::MintTask;
@@ -197,7 +197,8 @@ async fn mint(
     task: &MintTask,
     admission: Option<Admission>,
 ) -> Result<SealedMint, Failure> {
-    let task = &wait_for_ticket(app, task).await?;
+    let (task, granted_at) = wait_for_ticket(app, task).await?;
+    let task = &task;
     let order = build_order(app, task, admission)?;
 
     let key = task.credential.id.key.as_str();
@@ -212,12 +213,13 @@ async fn mint(
     let (subject, minted) = match &task.derivation {
         Some(derivation) => (
             &derivation.child,
-            derived::check_result(app, derivation, minted)?,
+            derived::check_result(app, derivation, granted_at, minted)?,
         ),
         None => (&task.credential, minted),
     };
 
-    let mut sealed = seal(app, subject, cap_repeated_token(app, subject, minted))?;
+    let minted = cap_repeated_token(app, subject, granted_at, minted);
+    let mut sealed = seal(app, subject, minted)?;
     if !sealed.new_material.is_empty()
         && let Some((spent, unused)) = tokens
     {
@@ -227,19 +229,18 @@ async fn mint(
     Ok(sealed)
 }
 
-/// Waits until the local state has the ticket, which says whether the mint tests an amendment: a
-/// pending change such as a new client secret.
+/// Waits until the local state has the ticket. Returns the task with that state's credential, and
+/// the time of the grant, from which the token's lifetime counts.
 ///
-/// A follower can learn that its ticket was granted before it applies that entry. If it sent the
-/// stored secret then, its success would count for an amendment that the issuer has never seen.
-async fn wait_for_ticket(app: &AppState, task: &MintTask) -> Result<MintTask, Failure> {
-    let has_ticket = task
-        .credential
-        .ticket()
-        .is_some_and(|ticket| ticket.id == task.ticket);
-    if has_ticket || task.derivation.is_some() || !app.view.state().has(Feature::PendingAmendments)
+/// A follower can learn that its ticket was granted before it applies that entry. Only the ticket
+/// says whether the mint tests an amendment: a pending change such as a new client secret. If the
+/// follower sent the stored secret instead, its success would count for an amendment that the
+/// issuer has never seen.
+async fn wait_for_ticket(app: &AppState, task: &MintTask) -> Result<(MintTask, UnixMs), Failure> {
+    if let Some(ticket) = task.credential.ticket()
+        && ticket.id == task.ticket
     {
-        return Ok(task.clone());
+        return Ok((task.clone(), ticket.granted_at));
     }
 
     app.view
@@ -256,10 +257,11 @@ async fn wait_for_ticket(app: &AppState, task: &MintTask) -> Result<MintTask, Fa
             .ticket()
             .filter(|ticket| ticket.id == task.ticket)
     {
-        return Ok(MintTask {
+        let task = MintTask {
             credential: credential.in_epoch(ticket.epoch),
             ..task.clone()
-        });
+        };
+        return Ok((task, ticket.granted_at));
     }
 
     let cause = "the mint's ticket is no longer valid, or has not reached this replica in time";
@@ -348,8 +350,13 @@ fn grant_token(app: &AppState, credential: &Credential, minted: &Minted) -> Opti
 
 /// Some issuers return the same token until it expires. The repetition does not extend its
 /// lifetime, whatever the response says.
-fn cap_repeated_token(app: &AppState, credential: &Credential, mut minted: Minted) -> Minted {
-    let Some((value, ticket)) = credential.value.as_ref().zip(credential.ticket()) else {
+fn cap_repeated_token(
+    app: &AppState,
+    credential: &Credential,
+    granted_at: UnixMs,
+    mut minted: Minted,
+) -> Minted {
+    let Some(value) = &credential.value else {
         return minted;
     };
 
@@ -380,7 +387,7 @@ fn cap_repeated_token(app: &AppState, credential: &Credential, mut minted: Minte
     let is_repeated = is_current(&credential.id.key, &minted.token) && !has_new_output;
 
     if is_repeated && let Some(end) = value.expires_at {
-        let left = end.since(ticket.granted_at);
+        let left = end.since(granted_at);
         minted.lifetime = Some(minted.lifetime.map_or(left, |lifetime| lifetime.min(left)));
     }
     minted

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 mod connections;
+mod expiry;
 mod failover;
 mod open_work;
 

@@ -25,6 +25,13 @@ pub enum Script {
         /// Lifetime of the token.
         lifetime: Duration,
     },
+    /// Always returns the same token, or a second one for a narrowed request.
+    Repeat {
+        /// Time until the response.
+        after: Duration,
+        /// The lifetime that each response states.
+        lifetime: Option<Duration>,
+    },
     /// Fails with this error.
     Fail(Failure),
     /// Never answers; returns this error at the deadline.
@@ -144,6 +151,21 @@ impl Drop for Inside<'_> {
 /// An output that scripted mints never return, even if it is declared.
 pub const MISSING: &str = "missing";
 
+/// A response that contains only a token and its lifetime.
+fn bare_token(token: &str, lifetime: Option<Duration>) -> Minted {
+    Minted {
+        token: Secret::from(token),
+        extra_outputs: BTreeMap::new(),
+        lifetime,
+        new_material: BTreeMap::new(),
+        material_lifetimes: BTreeMap::new(),
+        scopes: None,
+        excess: None,
+        settings: Default::default(),
+        account: None,
+    }
+}
+
 #[async_trait]
 impl Minter for FakeMinter {
     fn admit(&self, due: DueMint<'_>) -> BoxFuture<'static, Admission> {
@@ -199,7 +221,6 @@ impl Minter for FakeMinter {
                 tokio::time::sleep(after).await;
                 let n = self.lock().orders.len();
                 Ok(Minted {
-                    token: Secret::from(format!("token-{n}")),
                     extra_outputs: order
                         .config
                         .outputs
@@ -207,16 +228,18 @@ impl Minter for FakeMinter {
                         .filter(|output| *output != MISSING)
                         .map(|output| (output.clone(), Secret::from(format!("{output}-{n}"))))
                         .collect(),
-                    lifetime: Some(lifetime),
                     new_material: BTreeMap::from([(
                         "refresh_token".to_owned(),
                         Secret::from(format!("rt-{n}")),
                     )]),
-                    material_lifetimes: BTreeMap::new(),
-                    scopes: None,
-                    excess: None,
-                    settings: Default::default(),
-                    account: None,
+                    ..bare_token(&format!("token-{n}"), Some(lifetime))
+                })
+            }
+            Script::Repeat { after, lifetime } => {
+                tokio::time::sleep(after).await;
+                Ok(match order.config.narrowing {
+                    Some(_) => bare_token("narrowed", lifetime),
+                    None => bare_token("whole", lifetime),
                 })
             }
             Script::Fail(failure) => Err(failure),
