@@ -9,7 +9,7 @@
 /// or a stored field.
 ///
 /// The feature `next-version` of this crate pretends to be the next version, for tests of upgrades.
-pub const FEATURE_LEVEL: u32 = if cfg!(feature = "next-version") { 8 } else { 7 };
+pub const FEATURE_LEVEL: u32 = if cfg!(feature = "next-version") { 9 } else { 8 };
 
 /// From this level on, replicas store audit records and answers in groups.
 pub const GROUPED_RECORDS: u32 = 2;
@@ -28,6 +28,9 @@ pub const LEVEL_6: u32 = 6;
 
 /// The level of release 0.1.6.
 pub const LEVEL_7: u32 = 7;
+
+/// The level of release 0.1.7.
+pub const LEVEL_8: u32 = 8;
 
 /// A command, stored field or rule that replicas of an earlier release do not know.
 ///

@@ -11,7 +11,7 @@ use evermint_harness::{
 };
 use futures::future::join_all;
 
-const LAST_RELEASE: &str = "32a09ef";
+const LAST_RELEASE: &str = "6dfa551";
 const CREDENTIALS: usize = 10;
 const ACCESS_TTL: Duration = Duration::from_secs(40);
 const BOUND: Duration = Duration::from_secs(60);
@@ -37,7 +37,7 @@ fn up_and_doctor_report_a_personal_replica_of_the_last_release_until_it_is_resta
         .args(["-ec", script])
         .env_clear()
         .env("HOME", home.path())
-        .env("old", release("32a09ef"))
+        .env("old", release("6dfa551"))
         .env("new", evermint())
         .env("port", evermint_ports::free_port().to_string())
         .output()
