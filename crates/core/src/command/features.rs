@@ -4,11 +4,12 @@
 //! During a rolling upgrade, older replicas cannot apply commands or fields that they do not know.
 //! So a command may be proposed only once the cluster has reached its level.
 
-use super::{Access, Command};
+use super::{Access, Command, NewRefresh};
 use crate::access::AccessLevel;
 use crate::client::IdentityRule;
-use crate::credential::Early;
+use crate::credential::{Early, RefreshConfig};
 use crate::profile::Profile;
+use crate::strategy::Strategy;
 use crate::version::Feature;
 
 /// The level that every replica knows.
@@ -22,7 +23,11 @@ impl Command {
             Self::ClaimIdempotencyKey(_) | Self::SettleIdempotencyKey(_) => {
                 Feature::IdempotencyKeys.level()
             }
-            Self::AmendConnector(_) => Feature::PendingAmendments.level(),
+            Self::CreateProvider(c) => new_refreshes_level(c.refreshes.values()),
+            Self::ConfigureRefresh(c) => refresh_level(&c.config),
+            Self::AmendConnector(c) => {
+                new_refreshes_level(&c.update.template).max(Feature::PendingAmendments.level())
+            }
             Self::DropFailedLogin(_) => Feature::ConnectionCleanup.level(),
             Self::ChangeIssuer(_) => Feature::Identities.level(),
             Self::RenewRevocation(_) => Feature::LastingRevocations.level(),
@@ -52,11 +57,14 @@ impl Command {
             }
             Self::CreateConnector(c) => {
                 with_details(Feature::Connectors, c.connector.has_details())
+                    .max(new_refreshes_level(c.provider.refreshes.values()))
             }
             Self::UpdateConnector(c) => {
                 with_details(Feature::Connectors, c.connector.has_details())
+                    .max(new_refreshes_level(&c.template))
             }
-            Self::Connect(c) => with_details(Feature::Connectors, c.granted.is_some()),
+            Self::Connect(c) => with_details(Feature::Connectors, c.granted.is_some())
+                .max(refresh_level(&c.refresh.config)),
             Self::ImportConnections(c) => with_details(
                 Feature::Connectors,
                 c.grants.iter().any(|g| g.granted.is_some()),
@@ -79,7 +87,10 @@ impl Command {
             Self::DeleteWebhook(_) | Self::SettleDeliveries(_) | Self::AnnounceEnds(_) => {
                 Feature::Webhooks.level()
             }
-            Self::ReplaceGrant(_) | Self::AmendRefresh(_) => Feature::GrantTrials.level(),
+            Self::ReplaceGrant(c) => {
+                refresh_level(&c.configure.config).max(Feature::GrantTrials.level())
+            }
+            Self::AmendRefresh(c) => refresh_level(&c.config).max(Feature::GrantTrials.level()),
             Self::NoteClockJump(_) => Feature::ClockChanges.level(),
             Self::PassCredential(_) => Feature::Failover.level(),
             Self::DrainReplica(_) => Feature::Draining.level(),
@@ -120,11 +131,9 @@ impl Command {
             | Self::ChangeSettings(_)
             | Self::RemoveReplica(_)
             | Self::AssignShards(_)
-            | Self::CreateProvider(_)
             | Self::UpdateProvider(_)
             | Self::DeleteProvider(_)
             | Self::DeleteProfile(_)
-            | Self::ConfigureRefresh(_)
             | Self::ReplaceMaterial(_)
             | Self::RotateCredential(_)
             | Self::DeleteRefresh(_)
@@ -177,15 +186,68 @@ fn with_details(feature: Feature, has_details: bool) -> u32 {
     highest(&[(feature, true), (Feature::ConnectionDetails, has_details)])
 }
 
+fn new_refreshes_level<'a>(refreshes: impl IntoIterator<Item = &'a NewRefresh>) -> u32 {
+    refreshes
+        .into_iter()
+        .map(|refresh| refresh_level(&refresh.config))
+        .fold(FIRST, u32::max)
+}
+
+fn refresh_level(config: &RefreshConfig) -> u32 {
+    // The pattern has no `..`, so that a new field has to be given its level here.
+    let RefreshConfig {
+        strategy,
+        token_url: _,
+        revoke_url: _,
+        fixed_urls: _,
+        scopes: _,
+        material: _,
+        outputs: _,
+        material_ends: _,
+        replay: _,
+        timing: _,
+        // The code that sets these checks their features.
+        revocation: _,
+        narrowing: _,
+        subject: _,
+    } = config;
+    strategy_level(*strategy)
+}
+
+/// A replica cannot decode a strategy that it does not know, so a new one needs a [`Feature`].
+#[deny(clippy::wildcard_enum_match_arm)]
+fn strategy_level(strategy: Strategy) -> u32 {
+    match strategy {
+        Strategy::OAuth2RefreshToken
+        | Strategy::OAuth2ClientCredentials
+        | Strategy::GoogleServiceAccountJwt
+        | Strategy::GoogleAuthorizedUser
+        | Strategy::GoogleExternalAccount
+        | Strategy::OAuth2TokenExchange
+        | Strategy::OAuth2JwtBearer
+        | Strategy::IbmIamApikey
+        | Strategy::AwsStsAssumeRole
+        | Strategy::AwsStsWebIdentity
+        | Strategy::GitHubAppInstallation
+        | Strategy::Exec
+        | Strategy::External => FIRST,
+    }
+}
+
 fn profile_level(profile: &Profile) -> u32 {
     let has_rules = profile.can_narrow()
         || profile.has_issuer_behavior()
         || profile.has_api_rules()
         || profile.has_login_rules();
-    highest(&[
+    let rules_level = highest(&[
         (Feature::ProfileRules, has_rules),
         (Feature::LastingRevocations, profile.has_grant_rules()),
-    ])
+    ]);
+
+    let refreshes = profile.credentials.iter().flat_map(|c| &c.refresh);
+    refreshes
+        .map(|refresh| strategy_level(refresh.strategy))
+        .fold(rules_level, u32::max)
 }
 
 fn requires_workspace(rule: Option<&IdentityRule>) -> bool {
