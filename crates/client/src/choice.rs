@@ -7,6 +7,7 @@
 
 use std::time::Duration;
 
+use evermint_failpoint::{Defect, has_defect};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use tokio::time::timeout;
@@ -37,7 +38,9 @@ pub async fn choose<T, E>(
     let mut probes = probes.into_iter();
     let mut running = FuturesUnordered::from_iter(probes.next());
     let first = timeout(HEAD_START, running.next()).await;
-    running.extend(probes);
+    if !has_defect(Defect::AsksOnlyFirstReplica) {
+        running.extend(probes);
+    }
 
     let mut next = match first {
         Ok(result) => result,

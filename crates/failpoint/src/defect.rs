@@ -5,8 +5,8 @@
 //! with failpoints, and names the defect in the variable [`PLANTED`](crate::PLANTED). In a release,
 //! [`has_defect`] is the constant `false`.
 
-/// A deliberate defect of a replica.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
+/// A deliberate defect of a replica or a client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::EnumString)]
 #[strum(serialize_all = "kebab-case")]
 pub enum Defect {
     /// A replica acknowledges a write before it is on disk.
@@ -43,6 +43,12 @@ pub enum Defect {
     NoTicketFencing,
     /// A replica sends the result of a mint only to the leader that its own Raft knows.
     ResultsNeedOwnRaft,
+    /// After three cut streams, a client polls slowly for minutes, whenever its tokens expire.
+    PollsSlowly,
+    /// A client keeps its stream from a replica that has no leader.
+    StaysWithoutLeader,
+    /// Commands and credential helpers ask only the first replica in their list.
+    AsksOnlyFirstReplica,
 }
 
 impl Defect {
@@ -65,7 +71,7 @@ pub fn plant_defects(is_planted: impl Fn(Defect) -> bool + Send + Sync + 'static
     IS_PLANTED.get_or_init(|| Box::new(is_planted));
 }
 
-/// Whether the replica should behave as if it had this defect.
+/// Whether the process should behave as if it had this defect.
 #[cfg(feature = "defects")]
 pub fn has_defect(defect: Defect) -> bool {
     #[cfg(feature = "failpoints")]

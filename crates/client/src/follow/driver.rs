@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use evermint_core::port::Clock;
 use evermint_core::time::{MonoMs, millis};
+use evermint_failpoint::{Defect, has_defect};
 use evermint_proto::v1;
 use futures::future::{BoxFuture, Fuse, FusedFuture as _, FutureExt as _};
 use tokio::sync::{Notify, watch};
@@ -426,7 +427,7 @@ impl Driver {
 
         self.refused_login = None;
         self.has_access_ended = false;
-        self.lacks_leader = lacks_leader;
+        self.lacks_leader = lacks_leader && !has_defect(Defect::StaysWithoutLeader);
         if self.active_endpoint != Some(target) {
             self.switch_to(target)?;
         }

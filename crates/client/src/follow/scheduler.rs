@@ -22,6 +22,7 @@
 use std::time::Duration;
 
 use evermint_core::time::MonoMs;
+use evermint_failpoint::{Defect, has_defect};
 
 use crate::follow::jitter::Jitter;
 use crate::timing::Timing;
@@ -114,6 +115,7 @@ impl Scheduler {
 
         let rewatch = match self.state {
             SchedulerState::Poll { rewatch, .. } => rewatch,
+            _ if has_defect(Defect::PollsSlowly) => now + self.timing.rewatch,
             SchedulerState::Call | SchedulerState::Watch => {
                 let factor = 2_u32.saturating_pow(self.cuts - CUTS_MAX);
                 let backoff = self.timing.rewatch.min(FIRST_REWATCH * factor);
@@ -126,7 +128,9 @@ impl Scheduler {
 
     /// A token expires after `lifetime`. If the client polls, it asks for the next one in time.
     pub(crate) fn poll_before_expiry(&mut self, now: MonoMs, lifetime: Duration) {
-        if let SchedulerState::Poll { next, .. } = &mut self.state {
+        if let SchedulerState::Poll { next, .. } = &mut self.state
+            && !has_defect(Defect::PollsSlowly)
+        {
             *next = (*next).min(now + (lifetime / 2).max(EXPIRY_POLL_MIN));
         }
     }

@@ -114,6 +114,7 @@ fn core_imports_no_sibling_and_state_machines_do_no_io() {
         [
             "evermint-clock",
             "evermint-core",
+            "evermint-failpoint",
             "evermint-files",
             "evermint-metrics",
             "evermint-proto",
