@@ -137,7 +137,7 @@ def test_claude_code_works_for_three_runs_in_one_clone_although_one_is_killed(la
 
 
 def test_codex_gets_past_its_trust_prompt_and_also_runs_in_a_script(laptop):
-    start, add_mcp_server = commands("codex")
+    start, add_mcp_server, _ = commands("codex")
     laptop.run(f"evermint provider create my-azure {PROVIDERS['azure']}")
 
     with on_terminal(laptop, start) as terminal:
