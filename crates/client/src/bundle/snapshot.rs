@@ -35,6 +35,10 @@ use crate::bundle::login_required::LoginRequired;
 use crate::bundle::server_clock::ServerClock;
 use crate::placeholder::{Placeholders, ResolveError, Resolver, fits, host_matches};
 
+/// The cause in [`Snapshot::ended`] at the end of a sandbox's lifetime.
+pub(crate) const SANDBOX_EXPIRED: &str = "it has expired, because its time to live is over; start \
+    the program again with a longer --ttl, or in a named sandbox without one";
+
 /// One immutable bundle. Each access to a value checks whether it may be used at that time.
 ///
 /// Take a new snapshot for each use; it costs one atomic load. An old snapshot does not see later
@@ -188,9 +192,7 @@ impl Snapshot {
     /// Why the sandbox's access has ended, if it has. An outage of the cluster is no end.
     pub fn ended(&self) -> Option<&str> {
         let is_over = self.remaining_lifetime() == Some(Duration::ZERO);
-        self.end
-            .as_deref()
-            .or(is_over.then_some("its time to live is over"))
+        self.end.as_deref().or(is_over.then_some(SANDBOX_EXPIRED))
     }
 
     /// The log position of the bundle's newest change; `None` without a bundle. Never decreases

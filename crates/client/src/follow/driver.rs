@@ -19,6 +19,7 @@ use tonic::{Code, Streaming};
 
 use crate::bundle::cache::{Arrival, CacheChange, NewestBundle, ReceivedUpdate, RejectedUpdate};
 use crate::bundle::content::Enforcement;
+use crate::bundle::snapshot::SANDBOX_EXPIRED;
 use crate::bundle::snapshot::Snapshot;
 use crate::choice::{HEAD_START, STALE_WAIT};
 use crate::follow::connections;
@@ -33,6 +34,9 @@ use crate::login::sandbox_token::CurrentToken;
 use crate::names;
 use crate::placeholder::Placeholders;
 use crate::state::{ClientState, ReaderNotifications};
+
+/// How much earlier than the client a replica may see the end of a sandbox's lifetime.
+const EXPIRY_TOLERANCE: Duration = Duration::from_secs(1);
 
 /// Runs this crate's state machines against the network and the clock. [`Endpoints`] chooses the
 /// replica, [`Scheduler`] chooses between streaming and polling, and [`NewestBundle`] rejects
@@ -540,6 +544,11 @@ impl Driver {
 
     /// Drops the bundle. The driver keeps trying, because the sandbox may get new credentials.
     fn end_access(&mut self, cause: &str) {
+        // The cluster deletes an expired sandbox, and then cannot tell why it is gone.
+        let lifetime = self.state.snapshot().remaining_lifetime();
+        let has_expired = lifetime.is_some_and(|left| left < EXPIRY_TOLERANCE);
+        let cause = if has_expired { SANDBOX_EXPIRED } else { cause };
+
         if self.cache.clear() {
             tracing::warn!({ names::CAUSE } = cause, "the sandbox no longer has access");
             self.publish(CacheChange::Changed, Some(cause));

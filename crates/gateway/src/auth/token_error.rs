@@ -12,7 +12,7 @@ pub(crate) enum TokenError {
     #[error("the token was revoked")]
     Revoked,
     /// The sandbox is deleted, or this replica has not applied its creation yet.
-    #[error("the token's sandbox was deleted")]
+    #[error("the token's sandbox has expired or was deleted")]
     Unknown,
 }
 

@@ -222,7 +222,10 @@ async fn a_deleted_sandbox_is_let_in_no_more() {
     // A new sandbox with the same name is a different one.
     sandbox(&harness, "box").await;
     let refused = read(&harness, &token, "").await.unwrap_err();
-    assert_eq!(refused.message(), "the token's sandbox was deleted");
+    assert_eq!(
+        refused.message(),
+        "the token's sandbox has expired or was deleted"
+    );
 }
 
 #[tokio::test]
