@@ -96,10 +96,13 @@ fn logins(variables: &mut Variables, snapshot: &Snapshot) -> Vec<Login> {
                 443 => endpoint.host.clone(),
                 port => format!("{}:{port}", endpoint.host),
             };
-            if !is_host_for_git(&endpoint.host) || logins.iter().any(|login| login.host == host) {
+            let is_in = |domain| format!(".{}", endpoint.host).ends_with(domain);
+            if !is_host_for_git(&endpoint.host)
+                || is_in(".githubcopilot.com")
+                || logins.iter().any(|login| login.host == host)
+            {
                 continue;
             }
-            let is_in = |domain| format!(".{}", endpoint.host).ends_with(domain);
             if user == "x-access-token" && !is_in(".github.com") && !is_in(".githubusercontent.com")
             {
                 variables.impose("GH_ENTERPRISE_TOKEN", placeholder.as_str());

@@ -30,6 +30,11 @@ endpoints:
   - {host: management.azure.com, port: 443, protocol: rest}
   - {host: management.usgovcloudapi.net, port: 443, protocol: rest}
   - {host: management.chinacloudapi.cn, port: 443, protocol: rest}
+servers:
+  - when: {token_url: [login.microsoftonline.us]}
+    replaces: [azure.com, microsoft.com, azure.cn, chinacloudapi.cn]
+  - when: {token_url: [login.partner.microsoftonline.cn, login.chinacloudapi.cn]}
+    replaces: [azure.com, microsoft.com, azure.us, microsoft.us, usgovcloudapi.net]
 discovery:
   credentials: [access_token]
 annotations:

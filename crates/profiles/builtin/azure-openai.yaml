@@ -14,6 +14,8 @@ credentials:
         scopes: ["https://cognitiveservices.azure.com/.default"]
         replay: reusable
         variants:
+          - when: {authority_host: [login.microsoftonline.us], AZURE_OPENAI_ENDPOINT: ["*/api/projects/*"]}
+            scopes: ["https://ai.azure.us/.default"]
           - when: {authority_host: [login.microsoftonline.us]}
             scopes: ["https://cognitiveservices.azure.us/.default"]
           - when: {authority_host: [login.partner.microsoftonline.cn, login.chinacloudapi.cn]}
@@ -74,6 +76,34 @@ endpoints:
   - {host: "*.openai.azure.cn", port: 443, protocol: rest}
   - {host: "*.cognitiveservices.azure.us", port: 443, protocol: rest}
   - {host: "*.cognitiveservices.azure.cn", port: 443, protocol: rest}
+  - {host: "*.services.ai.azure.us", port: 443, protocol: rest}
+servers:
+  # A key belongs to one resource, which has the same name in each domain of its cloud.
+  - keys_only: true
+    when: {url: ["{name}.**.azure.{cloud}"]}
+    replaces: [azure.com, azure.us, azure.cn]
+    hosts: ["{name}.openai.azure.{cloud}", "{name}.cognitiveservices.azure.{cloud}", "{name}.services.ai.azure.{cloud}"]
+  # A name without a URL does not tell the cloud.
+  - keys_only: true
+    when: {AZURE_OPENAI_RESOURCE: ["{name}"]}
+    replaces: [azure.com, azure.us, azure.cn]
+    hosts:
+      - "{name}.openai.azure.com"
+      - "{name}.cognitiveservices.azure.com"
+      - "{name}.services.ai.azure.com"
+      - "{name}.openai.azure.us"
+      - "{name}.cognitiveservices.azure.us"
+      - "{name}.openai.azure.cn"
+      - "{name}.cognitiveservices.azure.cn"
+  # A token of Entra works at all resources in its cloud. A managed identity has a scope, but no token URL.
+  - {when: {token_url: [login.microsoftonline.us]}, replaces: [azure.com, azure.cn], route_domain: azure.us}
+  - {when: {token_url: [login.partner.microsoftonline.cn, login.chinacloudapi.cn]}, replaces: [azure.com, azure.us], route_domain: azure.cn}
+  - {when: {scope: ["*.azure.us"]}, replaces: [azure.com, azure.cn], route_domain: azure.us}
+  - {when: {scope: ["*.azure.cn"]}, replaces: [azure.com, azure.us], route_domain: azure.cn}
+  - {when: {url: ["**.azure.us"]}, replaces: [azure.com, azure.cn]}
+  - {when: {url: ["**.azure.cn"]}, replaces: [azure.com, azure.us]}
+  # Foundry in Azure Government is only for providers that name that cloud.
+  - {replaces: [services.ai.azure.us]}
 # A principal without a role gets 401, too.
 refusals:
   - {status: 401, field: error.message, values: ["*lacks the required data action*"], token_is_valid: true}
@@ -81,7 +111,7 @@ discovery:
   credentials: [access_token, api_key]
 inference:
   - models: ["claude*"]
-    when: {AZURE_OPENAI_ENDPOINT: ["", "*.azure.com*"]}
+    when: {AZURE_OPENAI_ENDPOINT: ["", "*.azure.com*", "*.services.ai.azure.us*"]}
     base_url: https://{AZURE_OPENAI_RESOURCE}.services.ai.azure.com/anthropic/v1
     base_url_from: [AZURE_OPENAI_ENDPOINT]
     protocols: [anthropic_messages]

@@ -34,7 +34,7 @@ credentials:
             authorization_endpoint: https://{COGNITO_CUSTOM_DOMAIN}/oauth2/authorize
         material:
           - {name: client_id, aliases: [COGNITO_CLIENT_ID], required: true}
-          - {name: client_secret, aliases: [COGNITO_CLIENT_SECRET], required: true, secret: true}
+          - {name: client_secret, aliases: [COGNITO_CLIENT_SECRET], description: The client secret; omit it for a public client, secret: true}
           - {name: refresh_token, aliases: [COGNITO_REFRESH_TOKEN], required: true, secret: true}
           - {name: client_auth, default: client_secret_basic}
 config:

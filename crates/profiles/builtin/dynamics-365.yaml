@@ -28,6 +28,12 @@ endpoints:
   - {host: "**.crm.appsplatform.us", port: 443, protocol: rest}
   - {host: "**.crm.dynamics.cn", port: 443, protocol: rest}
   - {host: "*.api.*.dynamics.com", port: 443, protocol: rest}
+servers:
+  # The discovery service is not an environment.
+  - when: {param.scope: ["disco.**", "globaldisco.**"]}
+  - when: {param.scope: ["{name}.crm{region}.{domain}.{cloud}", "{name}.api.crm{region}.{domain}.{cloud}"]}
+    replaces: [dynamics.com, dynamics.cn, microsoftdynamics.us, appsplatform.us]
+    hosts: ["{name}.crm{region}.{domain}.{cloud}", "{name}.api.crm{region}.{domain}.{cloud}"]
 discovery:
   credentials: [access_token]
 annotations:

@@ -40,6 +40,26 @@ endpoints:
   - {host: media.githubusercontent.com, port: 443, protocol: rest}
   - {host: codeload.github.com, port: 443, protocol: rest}
   - {host: "*.pkg.github.com", port: 443, protocol: rest}
+  # GitHub's MCP server.
+  - {host: api.githubcopilot.com, port: 443, protocol: rest}
+  # GHE.com, and servers with subdomain isolation. A wildcard would include Pages, which serves users' own content.
+  - {host: "api.{GITHUB_HOST}", port: 443, protocol: rest}
+  - {host: "uploads.{GITHUB_HOST}", port: 443, protocol: rest}
+  - {host: "raw.{GITHUB_HOST}", port: 443, protocol: rest}
+  - {host: "media.{GITHUB_HOST}", port: 443, protocol: rest}
+  - {host: "codeload.{GITHUB_HOST}", port: 443, protocol: rest}
+  - {host: "npm.{GITHUB_HOST}", port: 443, protocol: rest}
+  - {host: "maven.{GITHUB_HOST}", port: 443, protocol: rest}
+  - {host: "nuget.{GITHUB_HOST}", port: 443, protocol: rest}
+  - {host: "rubygems.{GITHUB_HOST}", port: 443, protocol: rest}
+  - {host: "copilot-api.{GITHUB_HOST}", port: 443, protocol: rest}
+servers:
+  # A token that github.com has issued is valid there, whatever the setting says.
+  - when: {token_url: [github.com, "**.github.com"]}
+  - when: {token_url: ["**/api/v3", "**.ghe.com"]}
+    replaces: [github.com, githubusercontent.com, githubcopilot.com]
+  - when: {GITHUB_HOST: ["", github.com, "**.github.com"]}
+  - replaces: [github.com, githubusercontent.com, githubcopilot.com]
 discovery:
   credentials: [access_token]
 annotations:

@@ -17,6 +17,8 @@ endpoints:
   - {host: media.githubusercontent.com, port: 443, protocol: rest}
   - {host: codeload.github.com, port: 443, protocol: rest}
   - {host: "*.pkg.github.com", port: 443, protocol: rest}
+  # GitHub's MCP server.
+  - {host: api.githubcopilot.com, port: 443, protocol: rest}
 discovery:
   credentials: [api_token]
 annotations:

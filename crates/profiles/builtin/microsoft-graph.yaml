@@ -98,6 +98,11 @@ endpoints:
   - {host: graph.microsoft.us, port: 443, protocol: rest}
   - {host: microsoftgraph.chinacloudapi.cn, port: 443, protocol: rest}
   - {host: dod-graph.microsoft.us, port: 443, protocol: rest}
+servers:
+  - when: {token_url: [login.microsoftonline.us]}
+    replaces: [azure.com, microsoft.com, azure.cn, chinacloudapi.cn]
+  - when: {token_url: [login.partner.microsoftonline.cn, login.chinacloudapi.cn]}
+    replaces: [azure.com, microsoft.com, azure.us, microsoft.us, usgovcloudapi.net]
 discovery:
   credentials: [access_token]
 annotations:

@@ -18,7 +18,7 @@ credentials:
           redirect_port: exact
         material:
           - {name: client_id, aliases: [X_CLIENT_ID], required: true}
-          - {name: client_secret, aliases: [X_CLIENT_SECRET], required: true, secret: true}
+          - {name: client_secret, aliases: [X_CLIENT_SECRET], description: The client secret; omit it for a public client, secret: true}
           - {name: refresh_token, aliases: [X_REFRESH_TOKEN], required: true, secret: true}
           - {name: client_auth, default: client_secret_basic}
 endpoints:

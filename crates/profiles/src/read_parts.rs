@@ -14,6 +14,7 @@ use std::mem::take;
 
 use evermint_core::id::ProfileId;
 use evermint_core::profile::refusal::RefusalRule;
+use evermint_core::profile::servers::ServerRule;
 use evermint_core::profile::{
     Api, AudienceOverride, Auth, Category, ConfigKey, Discovery, DiscoveryFile, Endpoint, Format,
     MaterialSpec, Profile, ProfileCredential, RefreshSpec, Signing, TokenGrant, TokenUrl,
@@ -82,6 +83,7 @@ pub(crate) fn profile(f: &mut Fields<'_>) -> Profile {
         credentials: f.mappings("credentials", credential),
         config: f.mappings("config", config_key),
         endpoints: f.mappings("endpoints", endpoint),
+        servers: f.mappings("servers", server),
         refusals: f.mappings("refusals", refusal),
         token_fields: f.list("token_fields"),
         discovery: f.mapping("discovery", discovery).unwrap_or_default(),
@@ -424,6 +426,16 @@ fn discovery(f: &mut Fields<'_>) -> Discovery {
             path: f.text("path"),
             kind: f.text("kind"),
         }),
+    }
+}
+
+fn server(f: &mut Fields<'_>) -> ServerRule {
+    ServerRule {
+        keys_only: f.flag("keys_only"),
+        when: f.map("when", |f, name| Some(f.list(name))),
+        replaces: f.list("replaces"),
+        hosts: f.list("hosts"),
+        route_domain: f.text("route_domain"),
     }
 }
 

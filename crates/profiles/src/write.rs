@@ -165,6 +165,15 @@ pub(crate) fn tree(profile: &Profile) -> YamlTree {
     e.mappings("credentials", &profile.credentials, credential);
     e.mappings("config", &profile.config, config_key);
     e.mappings("endpoints", &profile.endpoints, endpoint);
+    e.mappings("servers", &profile.servers, |e, rule| {
+        e.flag("keys_only", rule.keys_only);
+        e.map("when", &rule.when, |values| {
+            YamlTree::List(values.into_iter().map(YamlTree::Text).collect())
+        });
+        e.texts("replaces", &rule.replaces);
+        e.texts("hosts", &rule.hosts);
+        e.text("route_domain", &rule.route_domain);
+    });
     e.mappings("refusals", &profile.refusals, |e, rule| {
         e.number("status", Some(rule.status));
         e.text("header", &rule.header);

@@ -175,6 +175,7 @@ async fn owner_of(state: &AgentState, installation: Credential<'_>) -> Option<St
 /// that.
 async fn look_up_owner(state: &AgentState, installation: Credential<'_>) -> Option<String> {
     let api = match enterprise_server(installation) {
+        Some(server) if server.ends_with(".ghe.com:443") => format!("api.{server}"),
         Some(server) => format!("{server}/api/v3"),
         None => "api.github.com".to_owned(),
     };
@@ -226,7 +227,9 @@ fn enterprise_server(installation: Credential<'_>) -> Option<String> {
     let server = installation
         .endpoints()
         .iter()
-        .find(|bound| !is_github_com(&bound.host))?;
+        .filter(|bound| !is_github_com(&bound.host))
+        // The others are its subdomains.
+        .min_by_key(|bound| bound.host.len())?;
     Some(format!("{}:{}", server.host, server.port))
 }
 
@@ -234,4 +237,5 @@ fn is_github_com(host: &str) -> bool {
     host == "github.com"
         || host.ends_with(".github.com")
         || host.ends_with(".githubusercontent.com")
+        || host.ends_with(".githubcopilot.com")
 }

@@ -67,7 +67,8 @@ pub struct InferenceSetArgs {
     /// The model that calls are sent to.
     #[arg(long, value_name = "MODEL")]
     model: String,
-    /// Key of the provider's credential; the first one if not given.
+    /// Key of the provider's credential. Without it, an existing route keeps its credential, and a
+    /// new one gets the credential that belongs to its server.
     #[arg(long, value_name = "KEY")]
     credential_key: Option<String>,
     /// Send calls to this model gateway or server instead of the provider's own API. Give its base
@@ -152,6 +153,15 @@ async fn set(args: InferenceSetArgs, client: &ClientContext) -> Result<()> {
     }
 
     client.out.report(&format!("route {name} set"), &answer)?;
+    if let (Some(old), Some(new)) = (&answer.replaced, &answer.route)
+        && let Some(text) = view::replacement(old, new)
+    {
+        note(&text);
+    }
+    for warning in &answer.warnings {
+        note(&format!("warning: {warning}"));
+    }
+
     if !answer.problem.is_empty() {
         note(&format!(
             "warning: calls cannot use the route yet: {}; {} adds a setting, and --credential a \

@@ -11,7 +11,7 @@ pub(crate) fn row(route: &v1::Route, _: &Page) -> Row {
     vec![
         ("NAME", route.name.as_str().into()),
         ("PROVIDER", route.provider.as_str().into()),
-        ("CREDENTIAL", credential_cell(&route.credential_key)),
+        ("CREDENTIAL", credential(route).into()),
         ("MODEL", model_cell(route)),
         ("TIMEOUT", timeout_cell(route.timeout_secs)),
         ("VERSION", route.version.into()),
@@ -30,8 +30,57 @@ fn timeout_cell(secs: u64) -> Cell {
     (secs > 0).then(|| format!("{secs} s")).into()
 }
 
-fn credential_cell(key: &str) -> Cell {
-    text_or(key, "(first)").into()
+/// The route's credential. Replicas before 0.1.7 do not say which one is the first.
+fn credential(route: &v1::Route) -> &str {
+    text_or(
+        &route.effective_credential_key,
+        text_or(&route.credential_key, "(first)"),
+    )
+}
+
+/// Says what `inference set` has replaced. `None` if the route is as before.
+pub(super) fn replacement(old: &v1::Route, new: &v1::Route) -> Option<String> {
+    let mut lost = options(old);
+    let kept = options(new);
+    lost.retain(|option| !kept.contains(option));
+    if lost.is_empty() {
+        return None;
+    }
+
+    let mut text = format!("Route {} had {}.", old.name, lost.join(", "));
+    if old.provider != new.provider {
+        text += &format!(
+            " Programs that use only {} have lost this route. To keep both, give each route a name.",
+            old.provider
+        );
+    }
+    Some(text)
+}
+
+fn options(route: &v1::Route) -> Vec<String> {
+    let texts = [
+        ("provider", route.provider.as_str()),
+        ("credential", credential(route)),
+        ("model", &route.model),
+        ("URL", &route.url),
+        ("protocol", &route.protocol),
+    ];
+    let given = texts.iter().filter(|(_, value)| !value.is_empty());
+    let mut options = Vec::from_iter(given.map(|(name, value)| format!("the {name} {value}")));
+
+    options.extend(
+        route
+            .headers
+            .keys()
+            .map(|name| format!("the header {name}")),
+    );
+    if route.timeout_secs > 0 {
+        options.push(format!("a timeout of {} s", route.timeout_secs));
+    }
+    if route.limit_models {
+        options.push("--limit-models".to_owned());
+    }
+    options
 }
 
 impl Render for v1::Route {
@@ -40,7 +89,7 @@ impl Render for v1::Route {
             ("name", self.name.as_str().into()),
             ("workspace", self.workspace.as_str().into()),
             ("provider", self.provider.as_str().into()),
-            ("credential", credential_cell(&self.credential_key)),
+            ("credential", credential(self).into()),
             ("model", model_cell(self)),
             ("timeout", timeout_cell(self.timeout_secs)),
             ("version", self.version.into()),

@@ -2,6 +2,7 @@
 //! provider's token.
 
 use anyhow::{Context, Result};
+use evermint_core::destinations::{ALLOW_VENDOR_HOSTS, SERVER_PREFIX};
 use evermint_core::profile::binding::Binding;
 use evermint_proto::v1;
 
@@ -18,13 +19,16 @@ pub(super) fn is_in(text: &str) -> bool {
     text.contains(EXAMPLE_ENDPOINT) || text.contains(EXAMPLE_MCP_URL)
 }
 
-/// The endpoints of a provider, to which the cluster lets programs send its credentials.
+/// The endpoints to which the cluster lets programs send the credential `key` of a provider.
 pub(super) async fn endpoints(
     provider: &v1::Provider,
+    key: &str,
     client: &ClientContext,
 ) -> Result<Vec<Binding>> {
     let mut listed = Vec::new();
-    for credential in &provider.credentials {
+    let is_meant =
+        |c: &&v1::Credential| c.key == key || c.outputs.iter().any(|output| output == key);
+    for credential in provider.credentials.iter().filter(is_meant) {
         let direct = credential
             .destinations
             .iter()
@@ -33,10 +37,17 @@ pub(super) async fn endpoints(
     }
     listed.sort();
     listed.dedup();
-    if provider
-        .credentials
-        .iter()
-        .any(|c| !c.destinations.is_empty())
+
+    // A credential can have no destination at all, and must not get the profile's hosts then.
+    let is_restricted = provider
+        .config
+        .keys()
+        .any(|name| name == ALLOW_VENDOR_HOSTS || name.starts_with(SERVER_PREFIX));
+    if is_restricted
+        || provider
+            .credentials
+            .iter()
+            .any(|c| !c.destinations.is_empty())
     {
         return Ok(listed);
     }
@@ -50,6 +61,11 @@ pub(super) async fn endpoints(
     let documents = evermint_profiles::read(&found.profile.unwrap_or_default().yaml);
     let profile = documents.into_iter().find_map(|document| document.profile);
     let profile = profile.context("this version cannot read the provider's profile")?;
+
+    // Only the cluster can tell which of its hosts are left in these cases.
+    if !profile.servers.is_empty() || provider.config.keys().any(|name| profile.is_base_url(name)) {
+        return Ok(listed);
+    }
     Ok(profile.bindings(&provider.config))
 }
 

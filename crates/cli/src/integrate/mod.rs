@@ -234,11 +234,17 @@ impl IntegrateArgs {
                 client.gateway[1..].join(", ")
             ));
         }
-        self.with_api(text, provider, client).await
+        self.with_api(text, provider, &key, client).await
     }
 
     /// Replaces the API of the example by that of `--url` or of the provider.
-    async fn with_api(&self, text: String, provider: &str, client: &ClientArgs) -> Result<String> {
+    async fn with_api(
+        &self,
+        text: String,
+        provider: &str,
+        key: &str,
+        client: &ClientArgs,
+    ) -> Result<String> {
         match (api::is_in(&text), &self.url) {
             (false, None) => return Ok(text),
             (false, Some(_)) => return Err(usage("this system takes no --url")),
@@ -249,7 +255,7 @@ impl IntegrateArgs {
             (true, None) => {}
         }
 
-        let found = tokio::time::timeout(ENDPOINTS_TIMEOUT, endpoints(provider, client)).await;
+        let found = tokio::time::timeout(ENDPOINTS_TIMEOUT, endpoints(provider, key, client)).await;
         let problem = match found {
             Ok(Ok(endpoints)) => match api::fill(&text, None, &endpoints) {
                 Some(filled) => return Ok(filled),
@@ -312,9 +318,9 @@ async fn read_provider(provider: &str, client: &ClientArgs) -> Result<v1::Provid
     Ok(found.provider.unwrap_or_default())
 }
 
-async fn endpoints(provider: &str, client: &ClientArgs) -> Result<Vec<Binding>> {
+async fn endpoints(provider: &str, key: &str, client: &ClientArgs) -> Result<Vec<Binding>> {
     let provider = read_provider(provider, client).await?;
-    api::endpoints(&provider, &ClientContext::new(client)?).await
+    api::endpoints(&provider, key, &ClientContext::new(client)?).await
 }
 
 /// The key of the only credential of a provider.

@@ -552,6 +552,7 @@ mod tests {
             carried: BTreeMap::new(),
             refusals: Vec::new(),
             token_fields: Vec::new(),
+            servers: Vec::new(),
         }
     }
 

@@ -107,7 +107,7 @@ fn auth(auth: Option<&v1::Auth>) -> Cell {
 fn variables(bundle: &v1::Bundle, page: &mut Page) {
     let secret = bundle.credentials.iter().flat_map(|c| {
         c.variables.iter().map(|variable| {
-            let endpoints = c.endpoints.iter().map(|e| {
+            let endpoints = c.endpoints.iter().chain(&c.further_endpoints).map(|e| {
                 let body = if e.body_rewrite { " (and body)" } else { "" };
                 endpoint(e) + body
             });

@@ -62,7 +62,12 @@ impl EnvironmentView {
     /// Without `reveal`, secret values are left out.
     pub fn new(bundle: v1::Bundle, server_time_ms: u64, reveal: bool) -> Self {
         let secret = bundle.credentials.into_iter().flat_map(|credential| {
-            let endpoints: Vec<String> = credential.endpoints.iter().map(endpoint).collect();
+            let endpoints: Vec<String> = credential
+                .endpoints
+                .iter()
+                .chain(&credential.further_endpoints)
+                .map(endpoint)
+                .collect();
             let mut token = credential.token.unwrap_or_default();
             let (provider, unavailable) = (credential.provider, credential.unavailable);
             credential.variables.into_iter().map(move |variable| {

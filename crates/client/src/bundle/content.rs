@@ -223,7 +223,10 @@ impl From<v1::ResolvedRoute> for RouteContent {
 
 impl From<v1::BundleCredential> for CredentialContent {
     fn from(credential: v1::BundleCredential) -> Self {
-        let endpoints = credential.endpoints.into_iter();
+        let endpoints = credential
+            .endpoints
+            .into_iter()
+            .chain(credential.further_endpoints);
         let withheld = credential.withheld_endpoints.into_iter();
         Self {
             provider: credential.provider,

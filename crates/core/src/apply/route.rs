@@ -28,11 +28,17 @@ impl Tx<'_> {
 
         let key = (workspace.clone(), name.clone());
         let version = self.state.routes.get(&key).map_or(1, |r| r.version + 1);
+        let is_pinned = self.state.routes.get(&key).is_some_and(|old| {
+            old.is_pinned
+                && old.provider == command.provider
+                && old.credential == command.credential
+        });
         let route = Route {
             workspace: workspace.clone(),
             name: name.clone(),
             provider: command.provider,
             credential: credential.cloned(),
+            is_pinned,
             model: command.model.clone(),
             timeout_secs: command.timeout_secs,
             limit_models: command.limit_models,
@@ -75,6 +81,7 @@ impl Tx<'_> {
             .filter(|route| route.credential.is_none());
         for mut route in Vec::from_iter(unpinned.cloned()) {
             route.credential.clone_from(&used);
+            route.is_pinned = self.state.has(Feature::CredentialServers);
             route.touched = self.stamp.position;
 
             let (workspace, name) = (route.workspace.clone(), route.name.clone());

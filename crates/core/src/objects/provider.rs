@@ -85,6 +85,9 @@ pub struct Route {
     /// The credential's key; `None` for the provider's first one. `apply` fills it in before
     /// another key becomes the first.
     pub credential: Option<CredentialKey>,
+    /// Whether `apply` has filled in `credential`, so that it is not the operator's choice.
+    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+    pub is_pinned: bool,
     /// The model that calls use.
     pub model: String,
     /// Time limit of one call in seconds; 0 if the sandbox decides.
@@ -102,6 +105,19 @@ pub struct Route {
     /// The set of files for which `evermint apply` created it; empty if it did not.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub set: String,
+}
+
+impl Route {
+    /// The credential that is the route's token. `provider` may no longer have it.
+    pub fn token<'a>(&'a self, provider: &'a Provider) -> Option<&'a CredentialKey> {
+        self.credential.as_ref().or(provider.credentials.first())
+    }
+
+    /// Whether one of the route's own headers carries the credential `key`.
+    pub fn has_in_header(&self, key: &CredentialKey) -> bool {
+        let mut headers = self.upstream.headers.values();
+        headers.any(|header| header.credential.as_ref() == Some(key))
+    }
 }
 
 /// The prefix of the secret with which a sandbox's programs authenticate to a shared agent. It also

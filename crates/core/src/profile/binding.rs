@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use super::{Auth, Format, Profile, refusal, template};
+use super::{Auth, Endpoint, Format, Profile, refusal, template};
 use crate::id::CredentialKey;
 
 /// An endpoint that accepts a credential.
@@ -106,6 +106,19 @@ fn labels_match(pattern: &[&str], host: &[&str]) -> bool {
     }
 }
 
+impl Endpoint {
+    /// One binding per port, with `host` in place of the template.
+    pub(super) fn bindings_at(&self, host: &str) -> impl Iterator<Item = Binding> {
+        self.ports.iter().map(move |port| Binding {
+            host: host.trim_end_matches('.').to_ascii_lowercase(),
+            port: *port,
+            path: self.path.clone(),
+            body_rewrite: self.body_rewrite,
+            refused_statuses: self.refused_statuses.clone(),
+        })
+    }
+}
+
 impl Profile {
     /// Where the credential `key` is placed in requests, such as in a header.
     pub fn auth(&self, key: &CredentialKey) -> Auth {
@@ -158,13 +171,7 @@ impl Profile {
         {
             let host = template::fill(&endpoint.host, |name| self.config_value(config, name));
             let Ok(host) = host else { continue };
-            bindings.extend(endpoint.ports.iter().map(|port| Binding {
-                host: host.trim_end_matches('.').to_ascii_lowercase(),
-                port: *port,
-                path: endpoint.path.clone(),
-                body_rewrite: endpoint.body_rewrite,
-                refused_statuses: endpoint.refused_statuses.clone(),
-            }));
+            bindings.extend(endpoint.bindings_at(&host));
         }
 
         bindings.sort();

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 
+use super::servers::ServerRule;
 use super::{CustomProfile, Profile, Scope};
 use crate::id::{ProfileId, ProviderType, Workspace};
 use crate::state::State;
@@ -111,6 +112,15 @@ impl Catalog {
                 let id = ProfileId::new(kind.as_str()).ok()?;
                 self.builtin_named(&id).map(Arc::as_ref)
             }
+        }
+    }
+
+    /// The `servers` of a profile. One that has none inherits those of the built-in profile that it
+    /// hides, because copies from earlier releases lack them.
+    pub(crate) fn server_rules<'a>(&'a self, profile: &'a Profile) -> &'a [ServerRule] {
+        match self.builtin_named(&profile.id) {
+            Some(built_in) if profile.servers.is_empty() => &built_in.servers,
+            _ => &profile.servers,
         }
     }
 

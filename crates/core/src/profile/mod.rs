@@ -19,13 +19,13 @@ mod gateway;
 pub mod google_file;
 pub mod known_issuer;
 pub mod login;
-pub(crate) mod own_server;
 pub mod pasted_url;
 pub mod refresh;
 pub mod refusal;
 pub mod registration;
 pub mod revocation;
 pub mod route;
+pub mod servers;
 pub mod template;
 pub mod tenant;
 
@@ -72,6 +72,9 @@ pub struct Profile {
     pub config: Vec<ConfigKey>,
     /// The endpoints that accept the credentials. Sandboxes cannot use them elsewhere.
     pub endpoints: Vec<Endpoint>,
+    /// At which of these endpoints a credential is valid. The first rule that fits decides.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub servers: Vec<servers::ServerRule>,
     /// How the API reports a refused token, where it differs from status 401. The first rule that
     /// fits decides.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

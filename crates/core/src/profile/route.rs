@@ -82,6 +82,9 @@ pub enum NoUpstream {
     /// The base URL in the provider's settings is not valid.
     #[error("{0} in the provider's config must be an https URL")]
     BadBaseUrl(String),
+    /// The address is one of the profile's endpoints, but not one at which the credential is valid.
+    #[error("{0} is not in the cloud of the route's credential; give a URL in that cloud")]
+    OtherCloud(String),
     /// A placeholder in the base URL has no valid value.
     #[error("the base URL {0}")]
     Template(#[from] TemplateError),
@@ -179,7 +182,10 @@ impl Profile {
             .credentials
             .iter()
             .find(|key| key.as_str() == "AWS_ACCESS_KEY_ID");
-        if self.id.as_str() == "aws-bedrock" && key_id.is_some() {
+        let takes_bedrock_key = carried
+            .iter()
+            .any(|key| key.as_str() == "AWS_BEARER_TOKEN_BEDROCK");
+        if takes_bedrock_key && key_id.is_some() {
             return Ok(key_id);
         }
 
@@ -251,7 +257,7 @@ impl Profile {
         let has_own_path = api.model_in_path || api.request_path.is_some();
         let is_for_other_api = pasted.family == Some(ApiFamily::OpenAi)
             && api.protocols == ["anthropic_messages"]
-            && domain_of(&api.base_url).eq(domain_of(&url.origin));
+            && self.is_at_vendor(api, &url.origin);
 
         let mut address = if is_for_other_api && !has_own_path {
             // Azure's portal shows the URL of one OpenAI call, and the same host serves Claude at
@@ -317,7 +323,7 @@ impl Profile {
         let is_beginning = own
             .strip_prefix(path)
             .is_some_and(|rest| rest.starts_with('/'));
-        let is_at_vendor = domain_of(&api.base_url).eq(domain_of(origin));
+        let is_at_vendor = self.is_at_vendor(api, origin);
         let mut others = self
             .inference
             .iter()
@@ -367,6 +373,16 @@ impl Profile {
             Ok(whole) => (whole, Some(given.to_owned())),
             Err(_) => (given.to_owned(), None),
         })
+    }
+
+    /// Whether `origin` has the domain of `api`, in any of the vendor's clouds.
+    fn is_at_vendor(&self, api: &Api, origin: &str) -> bool {
+        let is_same = |url: &str| domain_of(url).eq(domain_of(origin));
+        let mut moved = self
+            .servers
+            .iter()
+            .filter_map(|rule| rule.move_url(&api.base_url));
+        is_same(&api.base_url) || moved.any(|url| is_same(&url))
     }
 
     /// The base URL, the fallback and the query of `api`: from the first setting in `base_url_from`

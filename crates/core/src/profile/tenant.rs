@@ -10,7 +10,9 @@
 
 use std::collections::BTreeMap;
 
+use super::binding::Binding;
 use super::refresh::{Plan, RefreshRequest};
+use super::template::{self, Piece};
 use super::{ConfigKey, Format, Profile, RefreshSpec, TokenUrl};
 use crate::credential::RefreshConfig;
 
@@ -113,6 +115,48 @@ impl Profile {
             }
         });
         tenancy
+    }
+
+    /// Patterns of the endpoints that a connector with these settings has only after a user's login.
+    pub(crate) fn tenant_bindings(&self, spec: &RefreshSpec, settings: &Values) -> Vec<Binding> {
+        let mut bindings = Vec::new();
+        for endpoint in &self.endpoints {
+            if template::fill(&endpoint.host, |name| self.config_value(settings, name)).is_ok() {
+                continue;
+            }
+
+            // A login can report the whole host, which then has to match one of its patterns.
+            let mut reported = spec.login.connection.iter();
+            let hosts =
+                match reported.find(|value| endpoint.host == format!("{{{}}}", value.setting)) {
+                    Some(value) => value.hosts.clone(),
+                    None => Vec::from_iter(self.host_pattern(&endpoint.host, settings)),
+                };
+            for host in hosts.iter().filter(|host| is_bounded(host, "*")) {
+                bindings.extend(endpoint.bindings_at(host));
+            }
+        }
+        bindings
+    }
+
+    /// The template of a host, with a wildcard for each setting that has no value.
+    fn host_pattern(&self, host: &str, settings: &Values) -> Option<String> {
+        let mut pattern = String::new();
+        for piece in template::pieces(host).ok()? {
+            pattern += match piece {
+                Piece::Text(text) => text,
+                Piece::Placeholder(name, _) => {
+                    let key = self.config.iter().find(|key| key.name == name)?;
+                    let wildcard = if key.format == Format::Subdomain {
+                        "**"
+                    } else {
+                        "*"
+                    };
+                    key.value(settings).unwrap_or(wildcard)
+                }
+            };
+        }
+        Some(pattern)
     }
 
     /// Plans a stored configuration again with other settings, to get the endpoints and the login

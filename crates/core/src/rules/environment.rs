@@ -15,10 +15,11 @@ use aws_lc_rs::digest::{Context, SHA256};
 use crate::attachment::Attachment;
 use crate::bundle::{AttachedInput, Inputs};
 use crate::credential::Credential;
-use crate::destinations::ProviderDestinations;
-use crate::id::{CredentialKey, SandboxId};
+use crate::destinations::{ProviderDestinations, refreshes_of};
+use crate::id::{CredentialKey, Name, SandboxId};
 use crate::profile::binding::Binding;
 use crate::profile::catalog::Catalog;
+use crate::profile::route::{NoUpstream, Upstream};
 use crate::profile::{Auth, Profile};
 use crate::provider::Provider;
 
@@ -59,6 +60,18 @@ const ADDED_HOSTS: &[&str] = &[
     "*.aws.wxai.ibm.com",
     "private.*.aws.wxai.ibm.com",
     "api.*.aws.data.ibm.com",
+    "*.services.ai.azure.us",
+    "api.githubcopilot.com",
+    "api.{GITHUB_HOST}",
+    "uploads.{GITHUB_HOST}",
+    "raw.{GITHUB_HOST}",
+    "media.{GITHUB_HOST}",
+    "codeload.{GITHUB_HOST}",
+    "npm.{GITHUB_HOST}",
+    "maven.{GITHUB_HOST}",
+    "nuget.{GITHUB_HOST}",
+    "rubygems.{GITHUB_HOST}",
+    "copilot-api.{GITHUB_HOST}",
 ];
 
 /// The variables of one sandbox.
@@ -70,6 +83,8 @@ pub struct Environment {
     pub plain: Vec<Plain>,
     /// Variables that are not delivered.
     pub problems: Vec<Problem>,
+    /// Where each of the sandbox's routes leads.
+    pub upstreams: BTreeMap<Name, Result<Upstream, NoUpstream>>,
 }
 
 /// One credential in the environment.
@@ -84,7 +99,7 @@ pub struct SecretPart {
     /// The endpoints to which the values may be sent, in order.
     pub bindings: Arc<[Binding]>,
     /// The vendor's endpoints that are not in `bindings`, because the credential is used with a
-    /// model gateway.
+    /// model gateway, or because only a user's login will tell their tenant.
     pub withheld: Vec<Binding>,
     /// The terms on which the sandbox uses the provider.
     pub attachment: Attachment,
@@ -161,10 +176,19 @@ impl<'a> EnvironmentBuilder<'a> {
         let provider = &attached.provider;
         let profile = catalog.profile_for(&provider.kind, attached.profile.as_deref());
         let routes = inputs.routes.iter().map(|input| &*input.route);
-        let destinations = ProviderDestinations::new(profile, provider, routes);
+        let refreshes = refreshes_of(attached.credentials.iter().map(Arc::as_ref));
+        let destinations =
+            ProviderDestinations::new(catalog, profile, provider, refreshes, routes.clone());
+        for route in routes.filter(|route| route.provider == provider.id) {
+            self.environment
+                .upstreams
+                .insert(route.name.clone(), destinations.upstream(route));
+        }
 
         let bindings = destinations.possible_endpoints();
-        if destinations.has_no_endpoint() && !attached.credentials.is_empty() {
+        let tenants = tenant_bindings(profile, attached).unwrap_or_default();
+        if destinations.has_no_endpoint() && tenants.is_empty() && !attached.credentials.is_empty()
+        {
             let cause = match profile {
                 Some(_) => "its profile has no endpoint for these settings",
                 None => "it has neither a profile nor a base_url, so its endpoint is unknown",
@@ -198,7 +222,8 @@ impl<'a> EnvironmentBuilder<'a> {
                 .collect();
             variables.sort_by(|a, b| a.key.cmp(&b.key));
 
-            let own = destinations.for_credential(credential);
+            let mut own = destinations.for_key(&credential.id.key);
+            own.withheld.extend_from_slice(&tenants);
             self.environment.secrets.push(SecretPart {
                 provider: Arc::clone(provider),
                 credential: Arc::clone(credential),
@@ -275,6 +300,16 @@ impl<'a> EnvironmentBuilder<'a> {
             cause: cause.into(),
         });
     }
+}
+
+/// The hosts among which a connector's user will choose by logging in. `None` once they have.
+fn tenant_bindings(profile: Option<&Profile>, attached: &AttachedInput) -> Option<Vec<Binding>> {
+    let profile = profile?;
+    let template = attached
+        .credentials
+        .iter()
+        .find(|credential| credential.is_template())?;
+    Some(profile.tenant_bindings(profile.spec_of(template)?, &attached.provider.config))
 }
 
 /// The configured base URL: `base_url`, or a setting such as `OPENAI_BASE_URL`.

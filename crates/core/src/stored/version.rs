@@ -143,6 +143,9 @@ pub enum Feature {
     InvolvedRecords,
     /// A route keeps its credential when the keys of its provider change.
     PinnedRoutes,
+    /// The `servers` of profiles, the server of a credential without a route, and the mark on a
+    /// route whose credential was pinned.
+    CredentialServers,
 }
 
 impl Feature {
@@ -196,6 +199,7 @@ impl Feature {
             | Self::SuspendedSandboxes
             | Self::InvolvedRecords
             | Self::PinnedRoutes => LEVEL_7,
+            Self::CredentialServers => LEVEL_8,
         }
     }
 }

@@ -120,6 +120,7 @@ fn catalog() -> Catalog {
         carried: BTreeMap::new(),
         refusals: Vec::new(),
         token_fields: Vec::new(),
+        servers: Vec::new(),
     }])
 }
 

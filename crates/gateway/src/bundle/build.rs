@@ -15,7 +15,7 @@ use evermint_core::environment::{Environment, Problem, SecretPart, environment};
 use evermint_core::id::{CredentialId, CredentialKey, Position};
 use evermint_core::network::IpNetwork;
 use evermint_core::profile::catalog::Catalog;
-use evermint_core::profile::route::{NoUpstream, Upstream};
+use evermint_core::profile::route::Upstream;
 use evermint_core::provider::Provider;
 use evermint_core::suggest;
 use evermint_core::time::UnixMs;
@@ -351,6 +351,7 @@ impl Assembler<'_> {
             ..Default::default()
         };
 
+        service::arrange_github_endpoints(&mut bundle.credentials);
         access::add(&mut bundle, self.inputs, self.catalog);
         access::withhold_from_older_agents(&mut bundle, self.inputs);
         bundle
@@ -369,14 +370,16 @@ impl Assembler<'_> {
             None => Err(NO_CREDENTIAL),
         };
 
-        let upstream = upstream(input, self.catalog).unwrap_or_else(|error| {
-            problems.push(Problem {
-                provider: input.provider.name.to_string(),
-                key: String::new(),
-                cause: format!("route {} has no upstream: {error}", input.route.name),
+        let upstream = self.environment.upstreams[&input.route.name]
+            .clone()
+            .unwrap_or_else(|error| {
+                problems.push(Problem {
+                    provider: input.provider.name.to_string(),
+                    key: String::new(),
+                    cause: format!("route {} has no upstream: {error}", input.route.name),
+                });
+                empty_upstream(input)
             });
-            empty_upstream(input)
-        });
 
         v1::ResolvedRoute {
             unavailable: token.as_ref().err().map(unavailable),
@@ -507,17 +510,6 @@ pub(crate) fn resolved(
         passthrough_headers: upstream.passthrough_headers,
         ..v1::ResolvedRoute::default()
     }
-}
-
-/// The upstream of a route. Without a profile, the provider's `base_url` is used.
-pub(crate) fn upstream(input: &RouteInput, catalog: &Catalog) -> Result<Upstream, NoUpstream> {
-    let provider = &input.provider;
-    let profile = catalog.profile_for(&provider.kind, input.profile.as_deref());
-    let key = input.credential.as_ref().map(|c| c.id.key.base());
-    let route = &input.route;
-    route
-        .upstream
-        .resolve(profile, provider, &route.model, key.as_ref())
 }
 
 /// An upstream without a base URL.

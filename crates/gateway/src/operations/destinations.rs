@@ -10,6 +10,7 @@ use evermint_core::profile::binding::Binding;
 use evermint_core::profile::{Profile, Scope};
 use evermint_core::provider::{Provider, Route};
 use evermint_core::suggest;
+use evermint_core::version::Feature;
 use evermint_proto::{Method as _, v1};
 
 use super::Operations;
@@ -39,12 +40,9 @@ impl Call {
 }
 
 impl Operations {
-    /// Prepares for replacing the route `name` with `new`, or for deleting it, so that the vendor
-    /// does not get the key of a gateway as a side effect.
-    ///
-    /// # Errors
-    /// If `new` would lead to the vendor only because it has no URL.
-    pub(super) async fn keep_keys_at_gateway(
+    /// Prepares for replacing the route `name` with `new`, or for deleting it. If that route is all
+    /// that shows where a credential belongs, a setting takes its place.
+    pub(super) async fn keep_keys_at_their_servers(
         &self,
         permit: &Permit,
         workspace: &Workspace,
@@ -60,52 +58,24 @@ impl Operations {
         );
         ids.dedup();
 
-        let mut exposed = Vec::new();
         for provider in ids.iter().filter_map(|id| state.providers.get(id)) {
-            let found = self.profile_of(provider);
-            let profile = found.as_ref().map(|found| found.profile());
-            let others = state
-                .routes_of(provider)
-                .filter(|route| route.name != *name);
-            let before = ProviderDestinations::new(profile, provider, state.routes_of(provider));
-            let after = ProviderDestinations::new(profile, provider, others.chain(new));
-
-            let released = after.released_since(&before);
-            let is_sent = |key| after.is_sent_by(name, key);
-            if let Some(new) =
-                new.filter(|new| new.provider == provider.id && new.upstream.url.is_none())
-            {
-                let leaves_gateway = before.leads_to_gateway(name) == Some(true)
-                    && after.leads_to_gateway(name) == Some(false)
-                    && !after.allows_vendor();
-                if leaves_gateway || released.iter().copied().any(is_sent) {
-                    return Err(missing_url(new, provider));
-                }
+            let settings = ProviderDestinations::in_state(&state, self.catalog(), provider)
+                .settings_to_keep(name, new, state.has(Feature::CredentialServers));
+            if settings.is_empty() {
+                continue;
             }
 
-            // The other routes to the gateway do not count, because another call may be deleting
-            // them right now.
-            let loses_gateway = before.relies_on(name) && after.leads_to_gateway(name).is_none();
-
-            // A route's URL can also be all that names the user's own resource at the vendor.
-            let added = after.beyond(&[&before]);
-            let loses_resource =
-                released.is_empty() && added.iter().any(|new| new.host.starts_with("*."));
-            if loses_gateway || loses_resource || !released.iter().copied().all(is_sent) {
-                exposed.push(provider);
-            }
-        }
-
-        // The routes will no longer show where these credentials belong, so a setting has to.
-        for provider in exposed {
-            let withhold = UpdateProvider {
+            let update = UpdateProvider {
                 id: provider.id,
                 expected_version: None,
-                config: BTreeMap::from([(ALLOW_VENDOR_HOSTS.to_owned(), Some(false.to_string()))]),
+                config: settings
+                    .into_iter()
+                    .map(|(name, value)| (name, Some(value)))
+                    .collect(),
                 credentials: BTreeMap::new(),
                 expires_at: BTreeMap::new(),
             };
-            self.propose(permit, Command::UpdateProvider(withhold))
+            self.propose(permit, Command::UpdateProvider(update))
                 .await?;
         }
         Ok(())
@@ -139,8 +109,7 @@ impl Operations {
             }
 
             let before = ProviderDestinations::in_state(&state, self.catalog(), provider);
-            let added = ProviderDestinations::new(Some(new), provider, state.routes_of(provider))
-                .beyond(&[&before]);
+            let added = before.with_profile(new).beyond(&[&before]);
             if !added.is_empty() {
                 call.require_new_destination(
                     &provider.workspace,
@@ -156,17 +125,35 @@ impl Operations {
     }
 }
 
-fn missing_url(route: &Route, provider: &Provider) -> Error {
-    let problem = format!(
-        "is missing, so route {} would send the key of a model gateway to the vendor; give the \
-         gateway's URL (--url), or allow the vendor with {}",
-        route.name,
-        suggest!(
+/// The error for a route that [needs a URL](ProviderDestinations::needs_url).
+pub(super) fn missing_url(
+    route: &Route,
+    provider: &Provider,
+    destinations: &ProviderDestinations<'_>,
+) -> Error {
+    let name = &route.name;
+    let Ok(upstream) = destinations.upstream(route) else {
+        let problem = format!(
+            "is missing, so route {name} would have no address; give its URL again (--url)"
+        );
+        return error::invalid_field("url", &problem);
+    };
+
+    let origin = Vec::from_iter(upstream.base_url.split('/').take(3)).join("/");
+    let mut problem = format!(
+        "is missing, so route {name} would send the key or the calls of another server to \
+         {origin}; give that server's URL (--url), or confirm this address with --url {origin}"
+    );
+    if destinations.can_suggest_vendor() {
+        let command = suggest!(
             "provider update {} --config {}=true",
             provider.name,
             ALLOW_VENDOR_HOSTS
-        )
-        .in_workspace(&provider.workspace)
-    );
+        );
+        problem += &format!(
+            ", or allow the vendor with {}",
+            command.in_workspace(&provider.workspace)
+        );
+    }
     error::invalid_field("url", &problem)
 }

@@ -5,17 +5,16 @@ use std::sync::Arc;
 
 use evermint_core::bundle::RouteInput;
 use evermint_core::command::{Command, DeleteRoute, Kind, Refusal, SetRoute};
-use evermint_core::destinations::ProviderDestinations;
-use evermint_core::id::{CredentialId, CredentialKey, Name, Position, Workspace};
-use evermint_core::profile::catalog::CatalogEntry;
-use evermint_core::profile::route::NoUpstream;
-use evermint_core::profile::{Auth, Profile};
+use evermint_core::destinations::{Choice, NoChoice, ProviderDestinations};
+use evermint_core::id::{CredentialKey, Name, Position, Workspace};
+use evermint_core::profile::Auth;
 use evermint_core::provider::{Provider, Route};
 use evermint_core::state::State;
 use evermint_core::suggest;
 use evermint_core::upstream::RouteUpstream;
 use evermint_proto::v1;
 
+use super::destinations::missing_url;
 use super::page::{List, PageRequest};
 use super::reads::readable::TokenName;
 use super::{Operations, Written};
@@ -29,7 +28,7 @@ use crate::validate::{RequestValidator, entry};
 pub(crate) struct NewRoute {
     pub(crate) name: Name,
     pub(crate) provider: Name,
-    /// `None` selects the credential that the profile uses for calls.
+    /// `None` leaves the choice to [`ProviderDestinations::choose_credential`].
     pub(crate) credential: Option<CredentialKey>,
     pub(crate) model: String,
     /// Time limit of one call; 0 leaves it to the sandbox.
@@ -38,91 +37,14 @@ pub(crate) struct NewRoute {
     pub(crate) upstream: RouteUpstream,
 }
 
-impl NewRoute {
-    /// The credential of the stored route of this name, if that has the same provider and URL.
-    fn current_credential<'s>(
-        &self,
-        state: &'s State,
-        provider: &'s Provider,
-    ) -> Option<&'s CredentialKey> {
-        let mut routes = state.routes_of(provider);
-        let stored =
-            routes.find(|route| route.name == self.name && route.upstream.url == self.upstream.url);
-        stored?.credential.as_ref().or(provider.credentials.first())
-    }
-
-    /// The credential that is stored with the route. `None` stands for the provider's first one.
-    fn choose_credential(
-        &self,
-        state: &State,
-        profile: Option<&Profile>,
-        provider: &Provider,
-    ) -> Result<Option<CredentialKey>, NoUpstream> {
-        if self.credential.is_some() {
-            return Ok(self.credential.clone());
-        }
-
-        // A credential that goes into a header of its own is the route's token only if there is no
-        // other.
-        let is_in_header = |key: &CredentialKey| {
-            self.upstream
-                .headers
-                .values()
-                .any(|value| value.credential.as_ref() == Some(key))
-        };
-        let mut candidates = provider.clone();
-        if !provider.credentials.iter().all(is_in_header) {
-            candidates.credentials.retain(|key| !is_in_header(key));
-        }
-
-        let preferred = profile
-            .map(|profile| profile.credential_of_calls(&candidates))
-            .transpose()?
-            .flatten();
-
-        // Setting a route again must not send a key that was added since to the route's server.
-        // Only the vendor's own API takes the key that its profile prefers.
-        let current = self.current_credential(state, provider);
-        let current = current.filter(|key| candidates.credentials.contains(key));
-        let destinations = ProviderDestinations::new(profile, provider, state.routes_of(provider));
-        let is_at_gateway = destinations.leads_to_gateway(&self.name) == Some(true);
-        let preferred = if self.upstream.url.is_some() || is_at_gateway {
-            current.or(preferred)
-        } else {
-            preferred.or(current)
-        };
-        if self.upstream == RouteUpstream::default() {
-            return Ok(preferred
-                .filter(|key| provider.credentials.first() != Some(key))
-                .cloned());
-        }
-
-        // The provider of a gateway often gets further keys, which must not take the place of the
-        // token.
-        let is_minted = |key: &&CredentialKey| {
-            let id = CredentialId {
-                provider: provider.id,
-                key: (*key).clone(),
-            };
-            state
-                .credentials
-                .get(&id)
-                .is_some_and(|credential| credential.refresh.is_some())
-        };
-        let minted = candidates.credentials.iter().find(is_minted);
-        Ok(preferred
-            .or(minted)
-            .or(candidates.credentials.first())
-            .cloned())
-    }
-}
-
 /// A route that was set.
 pub(crate) struct StoredRoute {
     /// `None` if it was deleted meanwhile.
     pub(crate) route: Option<Arc<Route>>,
     /// Why calls cannot use it yet.
     pub(crate) problem: Option<String>,
+    pub(crate) replaced: Option<Arc<Route>>,
+    pub(crate) warnings: Vec<String>,
 }
 
 impl Operations {
@@ -137,38 +59,19 @@ impl Operations {
         // The checks below must not miss a route to a gateway that another replica has just stored.
         self.replica.read(true).await?;
         let provider = self.find_source(&workspace, &new.provider).await?;
-        let found = self.profile_of(&provider);
-        let profile = found.as_ref().map(CatalogEntry::profile);
-
         if new.upstream.url.is_some() {
             call.require_new_destination(&workspace, "a route with its own url")?;
         }
 
-        let (credential, mut problem) =
-            match new.choose_credential(&self.state(), profile, &provider) {
-                Ok(credential) => (credential, None),
-                Err(error) => (None, Some(error.to_string())),
-            };
-        let key = credential.as_ref().or(provider.credentials.first());
-        let resolved = new.upstream.resolve(profile, &provider, &new.model, key);
-        if profile.is_some()
-            && let Err(error) = &resolved
-        {
-            problem = Some(error.to_string());
-        }
-        self.check_upstream(&new.upstream, &provider, &resolved.unwrap_or_default().auth)?;
-        if credential
-            .as_ref()
-            .is_some_and(|key| !provider.credentials.contains(key))
-        {
-            return Err(Refusal::NotFound(Kind::Credential).into());
-        }
-
-        let route = Route {
+        let state = self.state();
+        let key = (workspace.clone(), new.name.clone());
+        let replaced = state.routes.get(&key).cloned();
+        let mut route = Route {
             workspace: workspace.clone(),
             name: new.name,
             provider: provider.id,
-            credential,
+            credential: new.credential,
+            is_pinned: false,
             model: new.model,
             timeout_secs: new.timeout_secs,
             limit_models: new.limit_models,
@@ -177,24 +80,61 @@ impl Operations {
             touched: Position::default(),
             set: String::new(),
         };
-        self.keep_keys_at_gateway(&permit, &workspace, &route.name, Some(&route))
-            .await?;
 
-        let key = (workspace, route.name.clone());
-        let command = Command::SetRoute(SetRoute {
-            workspace: route.workspace,
-            name: route.name,
-            provider: route.provider,
-            credential: route.credential,
-            model: route.model,
-            timeout_secs: route.timeout_secs,
-            limit_models: route.limit_models,
-            upstream: route.upstream,
-        });
-        let written = self.propose(&permit, command).await?;
+        let destinations = ProviderDestinations::in_state(&state, self.catalog(), &provider);
+        let mut problem = None;
+        let mut warnings = Vec::new();
+        if route.credential.is_none() {
+            match destinations.choose_credential(&route) {
+                Ok(Choice::Kept(key)) if replaced.iter().any(|old| old.credential.is_some()) => {
+                    route.credential = Some(key)
+                }
+                Ok(Choice::Kept(key) | Choice::Evident(key)) => {
+                    route.credential = stored_key(&route, &provider, key)
+                }
+                Ok(Choice::Guessed(key)) => {
+                    warnings.push(format!(
+                        "route {} sends {key}; if another credential of provider {} belongs to its \
+                         server, set the route again with --credential-key",
+                        route.name, provider.name
+                    ));
+                    route.credential = stored_key(&route, &provider, key);
+                }
+                Err(NoChoice::Empty) => {}
+                Err(NoChoice::Unusable(error)) => problem = Some(error.to_string()),
+                Err(NoChoice::OtherServer(key)) => {
+                    return Err(missing_credential(&route, &provider, &key));
+                }
+            }
+        }
+
+        let resolved = destinations.upstream(&route);
+        if self.profile_of(&provider).is_some()
+            && let Err(error) = &resolved
+        {
+            problem = Some(error.to_string());
+        }
+        let upstream = resolved.unwrap_or_default();
+        self.check_upstream(&route.upstream, &provider, &upstream.auth)?;
+        if route
+            .credential
+            .as_ref()
+            .is_some_and(|key| !provider.credentials.contains(key))
+        {
+            return Err(Refusal::NotFound(Kind::Credential).into());
+        }
+        if destinations.needs_url(&route) {
+            return Err(missing_url(&route, &provider, &destinations));
+        }
+
+        self.keep_keys_at_their_servers(&permit, &workspace, &route.name, Some(&route))
+            .await?;
+        let written = self.propose(&permit, set_route_command(route)).await?;
         Ok(written.map(|_, state| StoredRoute {
             route: state.routes.get(&key).cloned(),
             problem,
+            replaced,
+            warnings,
         }))
     }
 
@@ -278,7 +218,9 @@ impl Operations {
 
         self.replica.prepare_read().await?;
         let token = self.token_for_check(call, &input.provider, key).await?;
-        let upstream = build::upstream(&input, &self.ports.catalog).unwrap_or_default();
+        let upstream = ProviderDestinations::in_state(&state, self.catalog(), &input.provider)
+            .upstream(&route)
+            .unwrap_or_default();
 
         let mut credentials = Vec::new();
         for (_, key) in upstream.credential_headers.values() {
@@ -351,10 +293,46 @@ impl Operations {
     ) -> Result<Written<bool>, Error> {
         let permit = call.require(Role::Editor, &workspace)?;
         self.replica.read(true).await?;
-        self.keep_keys_at_gateway(&permit, &workspace, &name, None)
+        self.keep_keys_at_their_servers(&permit, &workspace, &name, None)
             .await?;
 
         let command = Command::DeleteRoute(DeleteRoute { workspace, name });
         self.propose(&permit, command).await
     }
+}
+
+pub(super) fn set_route_command(route: Route) -> Command {
+    Command::SetRoute(SetRoute {
+        workspace: route.workspace,
+        name: route.name,
+        provider: route.provider,
+        credential: route.credential,
+        model: route.model,
+        timeout_secs: route.timeout_secs,
+        limit_models: route.limit_models,
+        upstream: route.upstream,
+    })
+}
+
+/// How a credential that the operator has not named is stored. `None` stands for the provider's
+/// first one, and lets the route follow when that is exchanged for another.
+fn stored_key(route: &Route, provider: &Provider, key: CredentialKey) -> Option<CredentialKey> {
+    let is_implied =
+        route.upstream == RouteUpstream::default() && provider.credentials.first() == Some(&key);
+    (!is_implied).then_some(key)
+}
+
+fn missing_credential(route: &Route, provider: &Provider, key: &CredentialKey) -> Error {
+    let keys = Vec::from_iter(provider.credentials.iter().map(CredentialKey::as_str)).join(", ");
+    let or_url = if route.upstream.url.is_none() {
+        ", or give that server's URL (--url)"
+    } else {
+        ""
+    };
+    let problem = format!(
+        "is missing, and {key} belongs to another server than route {} would call; choose one of \
+         {keys} with --credential-key{or_url}",
+        route.name
+    );
+    error::invalid_field("credential_key", &problem)
 }

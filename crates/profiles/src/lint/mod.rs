@@ -6,6 +6,7 @@
 //! URL, so a free-form value must not be able to choose its domain.
 
 mod login;
+mod servers;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -37,6 +38,7 @@ pub fn lint(profile: &Profile) -> Vec<Finding> {
     }
     lint.config();
     lint.endpoints();
+    lint.servers();
     lint.findings.extend(crate::access::warnings(profile));
     lint.refusals();
     lint.discovery();

@@ -161,8 +161,13 @@ fn endpoints(credential: &str, entered: &str) -> Vec<Binding> {
         connector: None,
         connection: None,
     };
+    let refreshes = refresh
+        .iter()
+        .map(|refresh| (key.clone(), refresh))
+        .collect();
     let destinations =
-        ProviderDestinations::new(Some(&profile), &provider, []).for_key(&key, refresh.as_ref());
+        ProviderDestinations::new(&catalog(), Some(&profile), &provider, refreshes, [])
+            .for_key(&key);
     assert_eq!(
         destinations.route_only(),
         [],

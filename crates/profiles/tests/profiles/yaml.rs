@@ -358,6 +358,7 @@ fn profile() -> impl Strategy<Value = Profile> {
                 endpoints: endpoints.0,
                 refusals: endpoints.1,
                 token_fields: endpoints.2,
+                servers: Vec::new(),
                 discovery: Discovery {
                     credentials: found.0,
                     files: found.1,

@@ -110,6 +110,7 @@ pub fn profile(id: &str) -> Profile {
         carried: BTreeMap::new(),
         refusals: Vec::new(),
         token_fields: Vec::new(),
+        servers: Vec::new(),
     }
 }
 

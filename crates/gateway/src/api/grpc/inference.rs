@@ -48,10 +48,13 @@ impl Inference for Services {
 
         let written = self.operations.set_route(&call, workspace, new).await?;
         let route = written.result.route.as_ref();
+        let replaced = written.result.replaced.as_ref();
         Ok(Response::new(v1::SetRouteResponse {
             route: route.map(|route| encode::route(&written.state, route)),
             position: written.position.0,
             problem: written.result.problem.clone().unwrap_or_default(),
+            replaced: replaced.map(|route| encode::route(&written.state, route)),
+            warnings: written.result.warnings.clone(),
         }))
     }
 

@@ -1,14 +1,18 @@
 //! Finds the [destinations](evermint_core::destinations) that changed settings add, and protects
 //! the credentials that routes use.
 
+use evermint_core::command::Command;
 use evermint_core::destinations::{ALLOW_VENDOR_HOSTS, ProviderDestinations, listed};
 use evermint_core::id::CredentialKey;
 use evermint_core::profile::binding::Binding;
 use evermint_core::provider::{Provider, Route};
 use evermint_core::suggest;
+use evermint_core::upstream::RouteUpstream;
 
 use super::Planner;
+use super::stages::Steps;
 use crate::error::{self, Error};
+use crate::operations::routes::set_route_command;
 use crate::reason::Reason;
 use crate::validate::entry;
 
@@ -32,9 +36,8 @@ impl Planner<'_> {
             return Ok(Vec::new());
         }
 
-        let destinations = |provider| {
-            ProviderDestinations::new(self.profile, provider, self.state.routes_of(stored))
-        };
+        let destinations =
+            |provider| ProviderDestinations::in_state(self.state, &self.ports.catalog, provider);
         let before = destinations(stored);
         let after = destinations(new);
         let added = after.beyond(&[&before]);
@@ -55,7 +58,8 @@ impl Planner<'_> {
         );
         let unasked = after.beyond(&[&before, &destinations(&restored)]);
         if !unasked.is_empty() {
-            let remedy = if after.released_since(&before).is_empty() {
+            let remedy = if after.released_since(&before).is_empty() || !after.can_suggest_vendor()
+            {
                 "give the value, or remove the setting with --remove-config".to_owned()
             } else {
                 format!(
@@ -98,57 +102,82 @@ impl Planner<'_> {
             .collect()
     }
 
-    /// Checks that the routes can do without a credential. Returns warnings about those that are
-    /// affected.
+    /// Checks that the routes can do without the `removed` credentials, and warns about those that
+    /// are affected. Returns the commands that move routes to one of the `remaining` credentials.
     ///
     /// # Errors
-    /// If the request deletes it by name. A declaration only gets a warning, because its files may
-    /// change the route too.
-    pub(super) fn check_removal(
+    /// If the request deletes by name what a route needs. A declaration only gets a warning, because
+    /// its files may change the route too.
+    pub(super) fn move_routes(
         &self,
-        stored: &Provider,
-        key: &CredentialKey,
-    ) -> Result<Vec<String>, Error> {
+        provider: &Provider,
+        removed: &[CredentialKey],
+        remaining: &[CredentialKey],
+        steps: &mut Steps,
+    ) -> Result<Vec<Command>, Error> {
+        // A command that waits for a mint would undo the changes that the route gets meanwhile.
+        let may_wait =
+            !steps.refreshes.is_empty() || self.credentials().any(|c| c.waiting().is_some());
+
+        let mut commands = Vec::new();
+        for key in removed {
+            let routes = self.state.routes_of(provider);
+            for route in routes
+                .filter(|route| route.token(provider) == Some(key) || route.has_in_header(key))
+            {
+                let mut successor = None;
+                if let (None, [_], [only]) = (
+                    &route.credential,
+                    provider.credentials.as_slice(),
+                    remaining,
+                ) {
+                    // `apply` moves the route itself if the only credential is exchanged.
+                    successor = Some(only);
+                } else if !may_wait && !is_named_by_operator(route) {
+                    successor =
+                        ProviderDestinations::in_state(self.state, &self.ports.catalog, provider)
+                            .successor(route, remaining);
+                    if let Some(new) = successor {
+                        commands.push(set_route_command(Route {
+                            credential: (remaining.first() != Some(new)).then(|| new.clone()),
+                            ..route.clone()
+                        }));
+                    }
+                }
+
+                steps.changes.warnings.push(match successor {
+                    Some(new) => format!("route {} uses {new} instead of {key}", route.name),
+                    None => self.check_removal(route, key)?,
+                });
+            }
+        }
+        Ok(commands)
+    }
+
+    /// The warning about a route that loses the credential `key`.
+    fn check_removal(&self, route: &Route, key: &CredentialKey) -> Result<String, Error> {
+        let name = &route.name;
         let is_explicit = self
             .change
             .delete_credentials
             .iter()
             .any(|name| name == key.as_str());
-
-        let mut warnings = Vec::new();
-        for route in self.state.routes_of(stored) {
-            let name = &route.name;
-            if names_credential(route, key) && is_explicit {
-                let message = format!(
-                    "route {name} uses {key}, so nothing was changed; set the route without it, or delete the route first"
-                );
-                return Err(error::new(Reason::FailedPrecondition, message));
-            } else if names_credential(route, key) {
-                warnings.push(format!(
-                    "route {name} uses {key}, and stops working unless it is changed too"
-                ));
-            } else if route.credential.is_none() && stored.credentials.first() == Some(key) {
-                warnings.push(format!(
-                    "route {name} uses the provider's first credential, which was {key}; unless \
-                     this change exchanges the only credential for another, set the route again \
-                     ({} shows its settings)",
-                    suggest!("inference get {}", name).in_workspace(&stored.workspace)
-                ));
-            }
+        if is_explicit && (route.credential.is_some() || route.has_in_header(key)) {
+            let message = format!(
+                "route {name} uses {key}, so nothing was changed; set the route without it \
+                 (--credential-key chooses another), or delete the route first"
+            );
+            return Err(error::new(Reason::FailedPrecondition, message));
         }
-        Ok(warnings)
+        Ok(format!(
+            "route {name} uses {key}, and stops working unless you set it again with another \
+             credential ({} shows its settings)",
+            suggest!("inference get {}", name).in_workspace(&route.workspace)
+        ))
     }
 }
 
-fn names_credential(route: &Route, key: &CredentialKey) -> bool {
-    let in_headers = route
-        .upstream
-        .headers
-        .values()
-        .flat_map(|header| &header.credential);
-    route
-        .credential
-        .iter()
-        .chain(in_headers)
-        .any(|used| used == key)
+/// Whether a route has its own credential, URL or headers, instead of those of its provider.
+fn is_named_by_operator(route: &Route) -> bool {
+    (route.credential.is_some() && !route.is_pinned) || route.upstream != RouteUpstream::default()
 }

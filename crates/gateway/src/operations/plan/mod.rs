@@ -394,6 +394,11 @@ impl<'a> Planner<'a> {
             return false;
         }
 
+        // What becomes of a route depends on the credentials that remain.
+        if !change.delete_credentials.is_empty() {
+            return false;
+        }
+
         let restates = self.restates_settings();
         let mut settings = change.config.keys().chain(&change.delete_config);
         let has_all_settings = settings.all(|name| {
@@ -582,7 +587,7 @@ pub(crate) fn broken_routes(
         .filter(|route| route.provider == before.1.id);
     let broken = routes.filter_map(|route| {
         let [was, is] = [before, after].map(|(profile, provider)| {
-            let key = route.credential.as_ref().or(provider.credentials.first());
+            let key = route.token(provider);
             route
                 .upstream
                 .resolve(Some(profile), provider, &route.model, key)

@@ -3,7 +3,7 @@
 //! This is the only part of the planner that knows which front end a change came from.
 
 use evermint_core::credential::Credential;
-use evermint_core::destinations::ALLOW_VENDOR_HOSTS;
+use evermint_core::destinations::{ALLOW_VENDOR_HOSTS, server_setting};
 use evermint_core::identity::Identity;
 use evermint_core::profile::login::setting;
 
@@ -124,9 +124,13 @@ impl<'a> Planner<'a> {
             && self.intent.omitted == Omitted::Removed
         {
             for (name, value) in &stored.config {
-                // The deletion of a route can store this restriction, which only another value
+                // The deletion of a route can store these restrictions, which only another value
                 // lifts.
-                let withholds = name == ALLOW_VENDOR_HOSTS && value == "false";
+                let withholds = (name == ALLOW_VENDOR_HOSTS && value == "false")
+                    || stored
+                        .credentials
+                        .iter()
+                        .any(|key| server_setting(key) == *name);
                 if !withholds && !self.is_discovered(name) {
                     removals.settings.push(name);
                 }

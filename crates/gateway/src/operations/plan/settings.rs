@@ -1,7 +1,7 @@
 //! Checks a provider's settings, so that none is stored that would silently have no effect.
 
 use evermint_core::command::Refusal;
-use evermint_core::destinations::ALLOW_VENDOR_HOSTS;
+use evermint_core::destinations::{ALLOW_VENDOR_HOSTS, SERVER_PREFIX};
 use evermint_core::profile::Format;
 use evermint_core::profile::login::setting;
 use evermint_core::profile::refresh::RefreshRequest;
@@ -25,6 +25,13 @@ impl Planner<'_> {
         let mut warnings = Vec::new();
         let addresses = Vec::from_iter(profile.inference.iter().flat_map(|api| &api.base_url_from));
         for (name, value) in &self.change.config {
+            if self.is_server_setting(provider, name) {
+                value
+                    .parse::<UpstreamUrl>()
+                    .map_err(|problem| error::invalid_field(&entry("config", name), problem))?;
+                continue;
+            }
+
             let is_known = profile.config.iter().any(|key| key.is_called(name))
                 || addresses.contains(&name)
                 || setting::ALL.contains(&name.as_str())
@@ -60,6 +67,17 @@ impl Planner<'_> {
             warnings.push(format!("{name} {problem}, so Evermint does not use it"));
         }
         Ok(warnings)
+    }
+
+    /// Whether a setting names the server of a credential that the provider has or gets.
+    fn is_server_setting(&self, provider: &Provider, name: &str) -> bool {
+        name.strip_prefix(SERVER_PREFIX).is_some_and(|key| {
+            provider
+                .credentials
+                .iter()
+                .any(|stored| stored.as_str() == key)
+                || self.change.credentials.contains_key(key)
+        })
     }
 
     /// Checks new base URLs with a query or plain HTTP, which depend on the replica's settings and

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use evermint_core::command::{Command, DeleteRefresh, StaticValue, UpdateProvider};
+use evermint_core::destinations::server_setting;
 use evermint_core::id::{CredentialId, CredentialKey};
 use evermint_core::provider::Provider;
 use evermint_core::secret::Secret;
@@ -268,12 +269,16 @@ impl Planner<'_> {
                 credentials.insert(key.clone(), None);
             }
         }
-        for key in credentials.keys() {
-            steps
-                .changes
-                .warnings
-                .extend(self.check_removal(stored, key)?);
-        }
+
+        let removed = Vec::from_iter(credentials.keys().cloned());
+        let kept = stored
+            .credentials
+            .iter()
+            .filter(|key| !removed.contains(key));
+        let mut remaining = Vec::from_iter(kept.chain(values.keys()).cloned());
+        remaining.sort();
+        remaining.dedup();
+        let moved_routes = self.move_routes(provider, &removed, &remaining, &mut steps)?;
 
         credentials.extend(
             self.changed_values(provider, &mut steps.changes, values)?
@@ -285,6 +290,13 @@ impl Planner<'_> {
         if self.restates_settings() && steps.refreshes.is_empty() {
             let named = self.change.config.keys().chain(&self.change.delete_config);
             config.extend(named.map(|name| (name.clone(), provider.config.get(name).cloned())));
+        }
+
+        // A later credential of the same name may belong to another server.
+        for name in removed.iter().map(server_setting) {
+            if stored.config.contains_key(&name) && !self.change.config.contains_key(&name) {
+                config.insert(name, None);
+            }
         }
 
         let expires_at = self.change.expires_at.clone();
@@ -300,6 +312,7 @@ impl Planner<'_> {
             };
             steps.command.edits.push(Command::UpdateProvider(update));
         }
+        steps.command.edits.extend(moved_routes);
         Ok(steps)
     }
 }

@@ -88,7 +88,7 @@ pub(crate) fn provider(
         config: provider.config.clone(),
         credentials: state
             .credentials_of(provider)
-            .map(|c| credential(state, c, &destinations.for_credential(c), now))
+            .map(|c| credential(state, c, &destinations.for_key(&c.id.key), now))
             .collect(),
         labels: provider.labels.clone(),
         version: provider.version,
@@ -126,11 +126,13 @@ fn credential(
 }
 
 pub(crate) fn route(state: &State, route: &Route) -> v1::Route {
+    let provider = state.providers.get(&route.provider);
     v1::Route {
         workspace: route.workspace.to_string(),
         name: route.name.to_string(),
         provider: provider_name(state, route.provider),
         credential_key: text(route.credential.as_ref()),
+        effective_credential_key: text(provider.and_then(|provider| route.token(provider))),
         model: route.model.clone(),
         timeout_secs: route.timeout_secs,
         limit_models: route.limit_models,

@@ -84,7 +84,7 @@ impl Resources for Services {
             verification: Verification::new(probe, Wait::Always).after_catching_up(),
         };
         let mut results = vec![v1::ResourceResult::default(); request.resources.len()];
-        let mut stages: [Vec<_>; 4] = Default::default();
+        let mut stages: [Vec<_>; 5] = Default::default();
         for (i, resource) in request.resources.into_iter().enumerate() {
             let stage = stage_of(&resource);
             stages[stage].push(run.apply(resource).map(move |result| (i, result)).boxed());
@@ -141,6 +141,13 @@ fn stage_of(resource: &v1::Resource) -> usize {
     {
         // After a route to a gateway, a route without a URL would be refused.
         2
+    } else if resource
+        .route
+        .as_ref()
+        .is_some_and(|route| route.credential_key.is_empty())
+    {
+        // The routes that name their credential show which one belongs to this URL.
+        4
     } else {
         3
     }

@@ -1,0 +1,208 @@
+//! Chooses the credential of a route for which the operator has named none.
+
+use super::{ModelApi, ProviderDestinations};
+use crate::id::CredentialKey;
+use crate::profile::route::NoUpstream;
+use crate::provider::Route;
+
+/// The credential for a route.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Choice {
+    /// The route had it before.
+    Kept(CredentialKey),
+    /// It is the only one, or it belongs to the route's server.
+    Evident(CredentialKey),
+    /// It is the provider's default, but another one could be meant as well.
+    Guessed(CredentialKey),
+}
+
+/// Why no credential was chosen for a route.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum NoChoice {
+    /// The provider has none yet.
+    Empty,
+    /// Calls cannot use any of them.
+    Unusable(NoUpstream),
+    /// This one would be used, but it belongs to another server, and the provider has others.
+    OtherServer(CredentialKey),
+}
+
+/// How the server of a credential relates to that of a route.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Ownership {
+    Here,
+    Elsewhere,
+    Unknown,
+}
+
+impl<'a> ProviderDestinations<'a> {
+    /// Chooses the credential for `new`, which replaces any route of its name.
+    ///
+    /// # Errors
+    /// If none fits, or the operator has to choose.
+    pub fn choose_credential(&self, new: &Route) -> Result<Choice, NoChoice> {
+        let default = self.default_credential(new)?;
+        if let Some(key) = self.kept_credential(new) {
+            return Ok(Choice::Kept(key.clone()));
+        }
+
+        let mut others = self.tokens_for(new);
+        others.retain(|key| **key != default);
+        let ownership = self.ownership(&default, new);
+        let is_expected =
+            ownership == Ownership::Unknown && self.is_expected_by_vendor(&default, new);
+        if others.is_empty() || ownership == Ownership::Here || is_expected {
+            return Ok(Choice::Evident(default));
+        }
+
+        match others
+            .into_iter()
+            .find(|key| self.ownership(key, new) == Ownership::Here)
+        {
+            Some(key) => Ok(Choice::Evident(key.clone())),
+            None if ownership == Ownership::Elsewhere => Err(NoChoice::OtherServer(default)),
+            // An edit must not exchange the route's credential on a guess.
+            None => match self.current_credential(new) {
+                Some(current) => Err(NoChoice::OtherServer(current.clone())),
+                None => Ok(Choice::Guessed(default)),
+            },
+        }
+    }
+
+    /// The credential that takes over a route when its own is removed: the only one of `remaining`
+    /// that can be meant for the route's server.
+    pub fn successor<'k>(
+        &self,
+        route: &Route,
+        remaining: &'k [CredentialKey],
+    ) -> Option<&'k CredentialKey> {
+        let mut fitting = remaining.iter().filter(|key| {
+            // Anybody's key can be stored with a vendor's type, so only its name ties it to the vendor.
+            let is_related = self.api_of(route, key).is_some_and(|api| {
+                self.is_customers(key, &api)
+                    || (self.declaration(key).is_some() && !self.withholds(key))
+            });
+            is_related
+                && self.can_be_token(key, route)
+                && self.ownership(key, route) != Ownership::Elsewhere
+        });
+        let first = fitting.next()?;
+        fitting.next().is_none().then_some(first)
+    }
+
+    /// The credential that the profile prefers, or else a minted one, or else the first.
+    fn default_credential(&self, route: &Route) -> Result<CredentialKey, NoChoice> {
+        // A credential with a header of its own is the route's token only if there is no other.
+        let mut candidates = self.provider.clone();
+        if !candidates
+            .credentials
+            .iter()
+            .all(|key| route.has_in_header(key))
+        {
+            candidates
+                .credentials
+                .retain(|key| !route.has_in_header(key));
+        }
+
+        let mut chosen = match self.profile {
+            Some(profile) => profile
+                .credential_of_calls(&candidates)
+                .map_err(NoChoice::Unusable)?,
+            None => None,
+        };
+        if chosen.is_none() && !crate::encoding::is_default(&route.upstream) {
+            chosen = candidates
+                .credentials
+                .iter()
+                .find(|key| self.refreshes.contains_key(*key));
+        }
+        chosen
+            .or(candidates.credentials.first())
+            .cloned()
+            .ok_or(NoChoice::Empty)
+    }
+
+    /// The credential of the route that `new` replaces, if `new` can still use it.
+    fn current_credential(&self, new: &Route) -> Option<&'a CredentialKey> {
+        let key = self.route(&new.name)?.route.token(self.provider)?;
+        (self.provider.credentials.contains(key) && !new.has_in_header(key)).then_some(key)
+    }
+
+    /// That credential, if the route stays at its server or its gateway has only moved.
+    fn kept_credential(&self, new: &Route) -> Option<&'a CredentialKey> {
+        let old = self.route(&new.name)?;
+        let key = self.current_credential(new)?;
+        if old.route.upstream.url == new.upstream.url {
+            return Some(key);
+        }
+        let (Some(from), Some(to)) = (&old.api, self.api_of(new, key)) else {
+            return Some(key);
+        };
+
+        let is_valid_there = to.is_among(&from.addresses)
+            || (from.is_gateway == to.is_gateway && self.ownership(key, new) == Ownership::Here);
+        let could_be_meant = |other: &CredentialKey| match self.ownership(other, new) {
+            Ownership::Here => true,
+            Ownership::Elsewhere => false,
+            Ownership::Unknown => {
+                self.declaration(other).is_none() || self.is_at_provider(other, &to)
+            }
+        };
+        let has_moved = from.is_gateway
+            && to.is_gateway
+            && !self.tokens_for(new).into_iter().any(could_be_meant);
+        (is_valid_there || has_moved).then_some(key)
+    }
+
+    pub(super) fn ownership(&self, key: &CredentialKey, route: &Route) -> Ownership {
+        let own = Vec::from_iter(self.own_apis(key).into_iter().flat_map(|api| api.addresses));
+        match self.api_of(route, key) {
+            None => Ownership::Unknown,
+            Some(_) if own.is_empty() => Ownership::Unknown,
+            Some(api) if api.is_among(&own) || api.is_among(&self.for_key(key).endpoints) => {
+                Ownership::Here
+            }
+            Some(_) => Ownership::Elsewhere,
+        }
+    }
+
+    /// Whether the profile declares a credential, and a route leads to the vendor's common API or to
+    /// the resource that the provider names.
+    fn is_expected_by_vendor(&self, key: &CredentialKey, route: &Route) -> bool {
+        self.declaration(key).is_some()
+            && self.api_of(route, key).is_none_or(|api| {
+                !api.is_gateway && (!self.is_customers(key, &api) || self.is_at_provider(key, &api))
+            })
+    }
+
+    /// Whether an API is a gateway or the customer's own host, and not common to all customers.
+    fn is_customers(&self, key: &CredentialKey, api: &ModelApi) -> bool {
+        api.is_gateway || self.vendor.is_empty() || self.has_own_hosts(key, api.addresses.first())
+    }
+
+    fn is_at_provider(&self, key: &CredentialKey, api: &ModelApi) -> bool {
+        self.provider_api(key)
+            .is_some_and(|own| api.is_among(&own.addresses))
+    }
+
+    /// The credentials that could be the token of a route.
+    pub(super) fn tokens_for(&self, route: &Route) -> Vec<&'a CredentialKey> {
+        self.provider
+            .credentials
+            .iter()
+            .filter(|key| self.can_be_token(key, route))
+            .collect()
+    }
+
+    fn can_be_token(&self, key: &CredentialKey, route: &Route) -> bool {
+        let is_in_header = route.has_in_header(key)
+            || self
+                .routes_with(key)
+                .any(|other| other.keys.first() != Some(key));
+        !is_in_header && !self.only_signs(key)
+    }
+
+    fn api_of(&self, route: &Route, token: &CredentialKey) -> Option<ModelApi> {
+        self.routed(route, Some(token)).api
+    }
+}

@@ -1,0 +1,535 @@
+//! Computes where agents may send the values of a credential.
+//!
+//! A credential belongs to the servers of its routes, or else to its provider's server. If such a
+//! server is among the profile's endpoints, the credential is valid at those endpoints that the
+//! profile's [`servers`](crate::profile::servers) leave it. Any other server is a *gateway*, whose
+//! key must not reach the vendor that it imitates.
+//!
+//! Bundles, routes, permission checks and the views of a provider all take their destinations from
+//! this module.
+
+mod changes;
+mod choice;
+
+use std::collections::BTreeMap;
+
+pub use self::choice::{Choice, NoChoice};
+use crate::credential::{Credential, RefreshConfig};
+use crate::environment::base_url;
+use crate::id::{CredentialKey, Name, ProfileId};
+use crate::network::is_loopback;
+use crate::profile::binding::Binding;
+use crate::profile::catalog::Catalog;
+use crate::profile::route::{NoUpstream, Upstream};
+use crate::profile::servers::{Server, ServerFacts, ServerRule};
+use crate::profile::{Auth, Profile, ProfileCredential};
+use crate::provider::{Provider, Route};
+use crate::state::State;
+use crate::upstream::RouteUpstream;
+
+/// The setting of a provider that gives all endpoints of its profile to every credential (`true`),
+/// or none to a credential whose server is unknown (`false`).
+pub const ALLOW_VENDOR_HOSTS: &str = "allow_vendor_hosts";
+
+/// The setting `server.KEY` has the URL of the server to which the credential `KEY` belongs while no
+/// route uses it.
+pub const SERVER_PREFIX: &str = "server.";
+
+/// Where the values of one credential may go.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Destinations {
+    /// The endpoints at which agents replace its placeholders.
+    pub endpoints: Vec<Binding>,
+    /// The addresses to which its routes send it.
+    pub model_apis: Vec<Binding>,
+    /// The vendor's endpoints, if they do not get it.
+    pub withheld: Vec<Binding>,
+}
+
+impl Destinations {
+    /// The endpoints, and the addresses of routes that are not among them.
+    pub fn all(&self) -> Vec<Binding> {
+        without_covered(self.endpoints.iter().chain(&self.model_apis).cloned())
+    }
+
+    /// The addresses at which only routes send it, so that a program's own requests do not get it.
+    pub fn route_only(&self) -> Vec<Binding> {
+        let mut all = self.all();
+        all.retain(|binding| !self.endpoints.contains(binding));
+        all
+    }
+}
+
+/// How the credentials of one provider are minted. Static ones have no entry.
+pub type Refreshes<'a> = BTreeMap<CredentialKey, &'a RefreshConfig>;
+
+/// Everything that determines the destinations of one provider's credentials.
+pub struct ProviderDestinations<'a> {
+    catalog: &'a Catalog,
+    profile: Option<&'a Profile>,
+    rules: &'a [ServerRule],
+    provider: &'a Provider,
+    refreshes: Refreshes<'a>,
+    endpoints: Vec<Binding>,
+    /// The part of `endpoints` that belongs to the vendor, and can be withheld from a credential.
+    vendor: Vec<Binding>,
+    base_url: Option<ModelApi>,
+    /// The base URL, if programs may send requests there without a route.
+    base_endpoint: Option<Binding>,
+    routes: Vec<RoutedApi<'a>>,
+    allows_vendor: Option<bool>,
+}
+
+/// The addresses of one model API.
+#[derive(Clone)]
+struct ModelApi {
+    addresses: Vec<Binding>,
+    is_gateway: bool,
+}
+
+struct RoutedApi<'a> {
+    route: &'a Route,
+    /// The credentials that the route sends: first its token, then those in its headers.
+    keys: Vec<CredentialKey>,
+    /// `None` if the route has no address.
+    api: Option<ModelApi>,
+}
+
+impl<'a> ProviderDestinations<'a> {
+    /// Computes the destinations from the provider's profile, refreshes and routes in `state`.
+    /// `provider` may have other settings than the stored ones.
+    pub fn in_state(state: &'a State, catalog: &'a Catalog, provider: &'a Provider) -> Self {
+        let id = ProfileId::new(provider.kind.as_str()).ok();
+        let custom = id.and_then(|id| state.custom_profile(&provider.workspace, &id));
+        let profile = catalog.profile_for(&provider.kind, custom.map(|custom| &**custom));
+        let refreshes = refreshes_of(
+            state
+                .credentials_of(provider)
+                .map(|credential| &**credential),
+        );
+        Self::new(
+            catalog,
+            profile,
+            provider,
+            refreshes,
+            state.routes_of(provider),
+        )
+    }
+
+    /// Computes the destinations from a given profile and routes. Ignores the `routes` of other
+    /// providers.
+    pub fn new(
+        catalog: &'a Catalog,
+        profile: Option<&'a Profile>,
+        provider: &'a Provider,
+        refreshes: Refreshes<'a>,
+        routes: impl IntoIterator<Item = &'a Route>,
+    ) -> Self {
+        let config = &provider.config;
+        let (endpoints, vendor) = match profile {
+            Some(profile) => (profile.bindings(config), profile.vendor_bindings(config)),
+            None => (
+                Vec::from_iter(base_url(provider).and_then(Binding::of_url)),
+                Vec::new(),
+            ),
+        };
+
+        let own_url = profile.and_then(|profile| profile.given_base_url(config));
+        let mut all = Self {
+            catalog,
+            profile,
+            rules: profile
+                .map(|profile| catalog.server_rules(profile))
+                .unwrap_or_default(),
+            provider,
+            refreshes,
+            base_endpoint: profile
+                .and_then(|profile| base_endpoint(profile, own_url.as_ref()?, &endpoints)),
+            endpoints,
+            base_url: own_url.map(|url| ModelApi::at(&[&url], true, &vendor)),
+            vendor,
+            routes: Vec::new(),
+            allows_vendor: config
+                .get(ALLOW_VENDOR_HOSTS)
+                .and_then(|value| value.parse().ok()),
+        };
+        let routes = routes
+            .into_iter()
+            .filter(|route| route.provider == provider.id);
+        all.routes = routes
+            .map(|route| all.routed(route, route.token(provider)))
+            .collect();
+        all
+    }
+
+    /// Where a route leads with `token` as its credential.
+    fn routed<'r>(&self, route: &'r Route, token: Option<&CredentialKey>) -> RoutedApi<'r> {
+        let mut keys = Vec::from_iter(token.cloned());
+        let api = match self.resolve(&route.upstream, &route.model, token) {
+            Ok(upstream) => {
+                keys.extend(
+                    upstream
+                        .credential_headers
+                        .into_values()
+                        .map(|(_, key)| key),
+                );
+                let urls = [
+                    upstream.base_url.as_str(),
+                    upstream.fallback_base_url.as_str(),
+                ];
+                Some(ModelApi::at(
+                    &urls,
+                    self.is_entered(&route.upstream),
+                    &self.vendor,
+                ))
+            }
+            Err(NoUpstream::OtherCloud(_)) => None,
+            // A route that still lacks a setting already shows whom its credential is for.
+            Err(_) => route
+                .upstream
+                .url
+                .as_ref()
+                .map(|url| ModelApi::at(&[&url.to_string()], true, &self.vendor)),
+        };
+        RoutedApi { route, keys, api }
+    }
+
+    /// Where and how a route of this provider sends its calls.
+    ///
+    /// # Errors
+    /// If it has no address, or one at which its credential is not valid.
+    pub fn upstream(&self, route: &Route) -> Result<Upstream, NoUpstream> {
+        self.resolve(&route.upstream, &route.model, route.token(self.provider))
+    }
+
+    fn resolve(
+        &self,
+        own: &RouteUpstream,
+        model: &str,
+        token: Option<&CredentialKey>,
+    ) -> Result<Upstream, NoUpstream> {
+        let mut upstream = own.resolve(self.profile, self.provider, model, token)?;
+        let Some(token) = token else {
+            return Ok(upstream);
+        };
+        if self.rules.is_empty() {
+            return Ok(upstream);
+        }
+
+        // An API key does not show its cloud, but a minted credential of its provider may.
+        let mut keys = vec![token];
+        if self.is_api_key(token) {
+            keys.extend(self.refreshes.keys());
+        }
+
+        for url in [&mut upstream.base_url, &mut upstream.fallback_base_url] {
+            if !self.is_entered(own)
+                && let Some(moved) = keys
+                    .iter()
+                    .find_map(|key| self.server(key, None)?.move_url(url))
+            {
+                *url = moved;
+            }
+
+            if let Some(address) = Binding::below(url)
+                && !self.allows_vendor()
+                && has_host(&self.vendor, &address)
+                && !has_host(&self.valid_endpoints(token, Some(&address)), &address)
+            {
+                return Err(NoUpstream::OtherCloud(address.host));
+            }
+        }
+        Ok(upstream)
+    }
+
+    /// Whether a route's address is a URL of the operator, and not the profile's.
+    fn is_entered(&self, own: &RouteUpstream) -> bool {
+        own.url.is_some() || self.base_url.is_some()
+    }
+
+    /// The destinations of the credential `key`. A narrowed token has those of its parent.
+    pub fn for_key(&self, key: &CredentialKey) -> Destinations {
+        let key = &key.base();
+        let mut endpoints = Vec::new();
+        let mut withheld = Vec::new();
+        match self.addresses_at_vendor(key) {
+            _ if self.allows_vendor() => endpoints.clone_from(&self.endpoints),
+            Some(addresses) if addresses.is_empty() => endpoints = self.valid_endpoints(key, None),
+            Some(addresses) => {
+                for address in &addresses {
+                    endpoints.extend(self.valid_endpoints(key, Some(address)));
+                }
+            }
+            None => {
+                endpoints = self.valid_endpoints(key, None);
+                endpoints.retain(|endpoint| {
+                    self.endpoints.contains(endpoint) && !self.vendor.contains(endpoint)
+                });
+                withheld.clone_from(&self.vendor);
+            }
+        }
+        endpoints.sort();
+        endpoints.dedup();
+
+        if let Some(endpoint) = &self.base_endpoint
+            && self.is_for_base_url(key, endpoint)
+        {
+            endpoints.push(endpoint.clone());
+        }
+
+        let apis = self.routes_with(key).flat_map(|route| &route.api);
+        Destinations {
+            endpoints,
+            model_apis: apis.flat_map(|api| api.addresses.clone()).collect(),
+            withheld,
+        }
+    }
+
+    /// The vendor's addresses to which a credential belongs. The list is empty if the settings alone
+    /// have to tell, and `None` means that the credential is not the vendor's.
+    fn addresses_at_vendor(&self, key: &CredentialKey) -> Option<Vec<Binding>> {
+        let own = self.own_apis(key);
+        if let Some(addresses) = at_vendor(&own) {
+            return Some(addresses);
+        }
+
+        // A gateway may pass on the vendor's own credential, which then stays valid at the base URL.
+        let is_vendors = self.declaration(key).is_some() || self.refreshes.contains_key(key);
+        if self.base_url.is_some() && (own.is_empty() || is_vendors) {
+            return at_vendor(&self.base_url);
+        }
+        if !own.is_empty() {
+            return None;
+        }
+
+        // Only the provider's settings and its other routes are left as evidence.
+        let others = Vec::from_iter(self.routes.iter().flat_map(|route| &route.api));
+        let followed = match self.allows_vendor {
+            Some(false) => None,
+            _ if others.is_empty() => Some(Vec::new()),
+            _ => at_vendor(others),
+        };
+        if !self.has_own_hosts(key, None) {
+            followed
+        } else if followed.is_some() {
+            Some(Vec::new())
+        } else if is_vendors {
+            at_vendor(&self.provider_api(key))
+        } else {
+            None
+        }
+    }
+
+    /// The servers that were named for a credential itself: by its routes, or else by its setting.
+    fn own_apis(&self, key: &CredentialKey) -> Vec<ModelApi> {
+        let mut apis = Vec::from_iter(self.routes_with(key).filter_map(|route| route.api.clone()));
+        if apis.is_empty()
+            && let Some(url) = self.provider.config.get(&server_setting(key))
+        {
+            apis.push(ModelApi::at(&[url], true, &self.vendor));
+        }
+        apis
+    }
+
+    /// Where a route without a URL would send a credential.
+    fn provider_api(&self, key: &CredentialKey) -> Option<ModelApi> {
+        let upstream = self
+            .resolve(&RouteUpstream::default(), "", Some(key))
+            .ok()?;
+        Some(ModelApi::at(
+            &[&upstream.base_url],
+            self.base_url.is_some(),
+            &self.vendor,
+        ))
+    }
+
+    /// Whether a credential is one that the server at the base URL expects. It is not if it only
+    /// signs requests, belongs elsewhere, or is sent only in a secret header.
+    fn is_for_base_url(&self, key: &CredentialKey, base_url: &Binding) -> bool {
+        if self.only_signs(key) {
+            return false;
+        }
+        if self.routes_with(key).next().is_none() {
+            return self
+                .own_apis(key)
+                .iter()
+                .all(|api| has_host(&api.addresses, base_url));
+        }
+        self.routes_with(key)
+            .any(|routed| routed.route.upstream.url.is_none() && routed.keys.first() == Some(key))
+    }
+
+    /// The profile's endpoints at which a credential for the address `url` is valid.
+    fn valid_endpoints(&self, key: &CredentialKey, url: Option<&Binding>) -> Vec<Binding> {
+        match self.server(key, url) {
+            Some(server) => server.narrow(&self.endpoints),
+            None => self.endpoints.clone(),
+        }
+    }
+
+    /// Whether a credential belongs to the customer's own hosts at the vendor.
+    fn has_own_hosts(&self, key: &CredentialKey, url: Option<&Binding>) -> bool {
+        self.server(key, url)
+            .is_some_and(|server| server.has_own_hosts())
+    }
+
+    fn server(&self, key: &CredentialKey, url: Option<&Binding>) -> Option<Server<'a>> {
+        let facts = ServerFacts {
+            profile: self.profile?,
+            settings: &self.provider.config,
+            is_api_key: self.is_api_key(key),
+            refresh: self.refreshes.get(key).copied(),
+            url,
+        };
+        facts.select(self.rules)
+    }
+
+    /// Whether no issuer mints a credential. For a name that the profile declares, the profile
+    /// decides, however the value gets here.
+    fn is_api_key(&self, key: &CredentialKey) -> bool {
+        match self.declaration(key) {
+            Some(declared) => declared.refresh.is_empty(),
+            None => !self.refreshes.contains_key(key),
+        }
+    }
+
+    fn only_signs(&self, key: &CredentialKey) -> bool {
+        self.declaration(key)
+            .is_some_and(|declared| declared.auth == Auth::Unspecified)
+    }
+
+    fn declaration(&self, key: &CredentialKey) -> Option<&'a ProfileCredential> {
+        self.profile?.credential_for(key)
+    }
+
+    /// The routes that send a credential somewhere.
+    fn routes_with(&self, key: &CredentialKey) -> impl Iterator<Item = &RoutedApi<'a>> {
+        self.routes
+            .iter()
+            .filter(move |route| route.api.is_some() && route.keys.contains(key))
+    }
+
+    fn route(&self, name: &Name) -> Option<&RoutedApi<'a>> {
+        self.routes.iter().find(|routed| routed.route.name == *name)
+    }
+
+    /// Whether the base URL replaces the vendor, and no route leads programs to it.
+    pub(crate) fn has_unrouted_gateway(&self) -> bool {
+        let is_gateway = self.base_url.as_ref().is_some_and(|api| api.is_gateway);
+        is_gateway && self.routes.is_empty() && !self.allows_vendor()
+    }
+
+    /// Whether there is no endpoint at which placeholders could be replaced.
+    pub(crate) fn has_no_endpoint(&self) -> bool {
+        self.endpoints.is_empty() && self.base_endpoint.is_none()
+    }
+
+    /// The endpoints of the profile, whether or not they are withheld from a credential.
+    pub(crate) fn possible_endpoints(&self) -> &[Binding] {
+        &self.endpoints
+    }
+
+    /// Whether the operator has allowed the vendor's endpoints for all credentials.
+    fn allows_vendor(&self) -> bool {
+        self.allows_vendor == Some(true)
+    }
+}
+
+impl ModelApi {
+    /// The API at `urls`. It counts as a gateway if the operator entered the address
+    /// (`is_entered`), and none of its hosts is the vendor's.
+    fn at(urls: &[&str], is_entered: bool, vendor: &[Binding]) -> Self {
+        let addresses = Vec::from_iter(urls.iter().filter_map(|url| Binding::below(url)));
+        let is_at_vendor = addresses.iter().any(|address| has_host(vendor, address));
+        Self {
+            addresses,
+            is_gateway: is_entered && !is_at_vendor,
+        }
+    }
+
+    /// Whether one of its addresses has the host and the port of one of `bindings`.
+    fn is_among(&self, bindings: &[Binding]) -> bool {
+        self.addresses
+            .iter()
+            .any(|address| has_host(bindings, address))
+    }
+}
+
+impl State {
+    /// The routes that use a provider, by name.
+    pub fn routes_of<'s>(
+        &'s self,
+        provider: &Provider,
+    ) -> impl Iterator<Item = &'s Route> + use<'s> {
+        let (workspace, id) = (provider.workspace.clone(), provider.id);
+        self.routes
+            .range((workspace.clone(), Name::least())..)
+            .map(|(_, route)| &**route)
+            .take_while(move |route| route.workspace == workspace)
+            .filter(move |route| route.provider == id)
+    }
+}
+
+/// The name of the [setting](SERVER_PREFIX) with the server of a credential.
+pub fn server_setting(key: &CredentialKey) -> String {
+    format!("{SERVER_PREFIX}{key}")
+}
+
+pub(crate) fn refreshes_of<'a>(credentials: impl Iterator<Item = &'a Credential>) -> Refreshes<'a> {
+    credentials
+        .filter_map(|credential| {
+            Some((
+                credential.id.key.base(),
+                &*credential.refresh.as_ref()?.config,
+            ))
+        })
+        .collect()
+}
+
+/// The addresses of those `apis` that are not gateways. `None` if there are none.
+fn at_vendor<'m>(apis: impl IntoIterator<Item = &'m ModelApi>) -> Option<Vec<Binding>> {
+    let apis = apis.into_iter().filter(|api| !api.is_gateway);
+    let addresses = Vec::from_iter(apis.flat_map(|api| api.addresses.clone()));
+    (!addresses.is_empty()).then_some(addresses)
+}
+
+fn has_host(bindings: &[Binding], address: &Binding) -> bool {
+    bindings.iter().any(|binding| binding.has_host_of(address))
+}
+
+/// The endpoint that the base URL `url` adds to the profile's `endpoints`, if any.
+fn base_endpoint(profile: &Profile, url: &str, endpoints: &[Binding]) -> Option<Binding> {
+    // Only routes check the network of a plain HTTP address. An endpoint on loopback would open a
+    // local server's whole port to isolated programs.
+    let address = Binding::below(url)?;
+    if !url.starts_with("https://") || is_loopback(&address.host) || address.host.contains('*') {
+        return None;
+    }
+
+    // A profile's limits on paths and requests would not apply to the new endpoint.
+    let has_limits = profile
+        .endpoints
+        .iter()
+        .any(|e| !e.path.is_empty() || !e.policy.is_empty());
+    let is_known = endpoints
+        .iter()
+        .any(|endpoint| endpoint.has_host_of(&address));
+    (!has_limits && !is_known).then_some(address)
+}
+
+/// Leaves out each binding that another one covers.
+fn without_covered(bindings: impl IntoIterator<Item = Binding>) -> Vec<Binding> {
+    let mut kept: Vec<Binding> = Vec::new();
+    for binding in bindings {
+        if !kept.iter().any(|other| other.covers(&binding)) {
+            kept.retain(|other| !binding.covers(other));
+            kept.push(binding);
+        }
+    }
+    kept
+}
+
+/// The bindings as text for a message.
+pub fn listed(bindings: &[Binding]) -> String {
+    Vec::from_iter(bindings.iter().map(Binding::to_string)).join(", ")
+}
