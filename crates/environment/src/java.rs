@@ -13,6 +13,8 @@ use crate::variables::Variables;
 /// Every JVM reads options from this variable. Those of its command line take precedence.
 const OPTIONS: &str = "JAVA_TOOL_OPTIONS";
 const TRUST_STORE: &str = "-Djavax.net.ssl.trustStore=";
+/// Without these options, Maven 3.9 and Maven 4 ignore the JVM's proxy.
+const MAVEN: &str = "-Daether.connector.http.useSystemProperties=true -Daether.transport.apache.useSystemProperties=true";
 const STORE_FILE: &str = "truststore.jks";
 /// The password of the JDK's own trust store. It protects no secret, and the JVM reads the store
 /// without it.
@@ -28,7 +30,7 @@ pub(crate) fn configure(
 ) -> Result<(), FileError> {
     let (host, port) = (proxy.ip(), proxy.port());
     let mut options = format!(
-        "-Dhttp.proxyHost={host} -Dhttp.proxyPort={port} -Dhttps.proxyHost={host} -Dhttps.proxyPort={port}"
+        "-Dhttp.proxyHost={host} -Dhttp.proxyPort={port} -Dhttps.proxyHost={host} -Dhttps.proxyPort={port} {MAVEN}"
     );
     let users = variables.inherited(OPTIONS).unwrap_or_default();
     if users.contains(TRUST_STORE) {

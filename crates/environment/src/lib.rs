@@ -18,6 +18,7 @@ pub mod protocols;
 mod remote;
 mod rivals;
 mod runtimes;
+mod switches;
 mod tls_proxy;
 mod variables;
 

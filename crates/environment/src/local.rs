@@ -12,7 +12,7 @@ use evermint_client::{PlainVariable, Snapshot};
 use crate::address::AgentAddress;
 use crate::files::{FileError, PublicFiles};
 use crate::variables::{Variables, placeholders};
-use crate::{git, models, rivals, runtimes};
+use crate::{git, models, rivals, runtimes, switches};
 
 /// An agent as such a program sees it.
 pub struct LocalAgent<'a> {
@@ -56,6 +56,7 @@ impl LocalAgent<'_> {
             &agent,
             self.google_settings.as_deref(),
         );
+        switches::warn(&variables, snapshot, self.google_settings.is_some());
         Ok(variables.into_set())
     }
 }

@@ -43,6 +43,7 @@ pub(crate) fn configure(
     }
     azure(variables, &serving(snapshot, "openai_"), agent);
     anthropic(variables, &serving(snapshot, "anthropic_"), agent);
+    foundry(variables, snapshot);
     match (serving(snapshot, "google_").first(), google) {
         (Some(&route), google) if google.is_none() || !is_vertex(route) => {
             google_by_route(variables, route, agent.models(), google.is_some());
@@ -95,6 +96,32 @@ fn azure(variables: &mut Variables, routes: &[Route<'_>], agent: &AgentAddress<'
     variables.offer("OPENAI_API_VERSION", AZURE_API_VERSION);
 }
 
+/// Gives the placeholder of an Azure key to Anthropic's clients for Foundry, if the user has pointed
+/// them at that key's resource. The agent sets no address, which would conflict with one in the
+/// program.
+fn foundry(variables: &mut Variables, snapshot: &Snapshot) {
+    const KEY: &str = "AZURE_OPENAI_API_KEY";
+    let host = match (
+        variables.inherited("ANTHROPIC_FOUNDRY_BASE_URL"),
+        variables.inherited("ANTHROPIC_FOUNDRY_RESOURCE"),
+    ) {
+        (Some(url), _) => url.split('/').nth(2).unwrap_or_default().to_owned(),
+        (None, Some(resource)) => format!("{resource}.services.ai.azure.com"),
+        (None, None) => return,
+    };
+
+    let is_own_resource = snapshot.credentials().any(|credential| {
+        credential.key() == KEY
+            && credential
+                .endpoints()
+                .iter()
+                .any(|endpoint| endpoint.host.eq_ignore_ascii_case(&host))
+    });
+    if is_own_resource && let Some(placeholder) = variables.own(KEY).map(str::to_owned) {
+        variables.impose("ANTHROPIC_FOUNDRY_API_KEY", placeholder);
+    }
+}
+
 /// A model without its publisher.
 fn bare(route: Route<'_>) -> &str {
     route.model().rsplit('/').next().unwrap_or_default()
@@ -145,9 +172,9 @@ fn google_by_route(variables: &mut Variables, route: Route<'_>, url: &str, has_m
     if route.model().contains("gemini") {
         variables.offer("GEMINI_MODEL", bare(route));
     }
-    // The bodies of the two APIs differ in details, and the agent does not translate them. But with
-    // a project or a location, the Vertex AI client of google-genai sends each call to the base URL
-    // itself, without a path.
+    // The bodies of the two APIs differ in details, and the agent converts only embeddings. But
+    // with a project or a location, the Vertex AI client of google-genai sends each call to the
+    // base URL itself, without a path.
     let has_place = variables.has("GOOGLE_CLOUD_PROJECT") || variables.has("GOOGLE_CLOUD_LOCATION");
     if is_vertex(route) && !has_place {
         variables.set("GOOGLE_VERTEX_BASE_URL", url);

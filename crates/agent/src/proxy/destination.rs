@@ -215,7 +215,7 @@ impl Destinations {
         let stream = match &proxy {
             None => self.connect(endpoint, time).await?,
             Some(proxy) => {
-                self.check_behind_proxy(endpoint).await?;
+                self.check_addresses(endpoint).await?;
                 let connected = timeout(time, TcpStream::connect(&proxy.authority)).await;
                 let connected = connected.unwrap_or_else(|late| Err(late.into()));
                 connected.map_err(|error| {
@@ -226,9 +226,9 @@ impl Destinations {
         Ok(PlainConnection { stream, proxy })
     }
 
-    /// Checks the addresses as far as they are known here: the proxy looks the name up again, and
-    /// may use any of them.
-    async fn check_behind_proxy(&self, endpoint: &ProxyTarget) -> Result<(), NoConnection> {
+    /// Checks the addresses as far as they are known here: a proxy or the connection pool looks the
+    /// name up again, and may use any of them.
+    pub(super) async fn check_addresses(&self, endpoint: &ProxyTarget) -> Result<(), NoConnection> {
         let addresses = timeout(
             LOOKUP_TIMEOUT,
             lookup_host((endpoint.host.as_str(), endpoint.port)),
@@ -257,7 +257,7 @@ impl Destinations {
         let Some(proxy) = self.proxies.for_host(&endpoint.host) else {
             return self.connect(endpoint, time).await;
         };
-        self.check_behind_proxy(endpoint).await?;
+        self.check_addresses(endpoint).await?;
 
         let other = |error: String| NoConnection::Unreachable(io::Error::other(error));
         let uri = format!("https://{endpoint}").parse();

@@ -103,19 +103,39 @@ pub(crate) fn withheld(
     endpoint: &ProxyTarget,
     target: &Target,
 ) -> Option<String> {
-    let credential = snapshot
+    let credential = snapshot.credentials().find(|c| {
+        c.login_required().is_none() && c.is_withheld_from(&endpoint.host, endpoint.port)
+    })?;
+    let provider = credential.provider();
+
+    // The setting would release all keys of the provider, and also to the vendor's other customers.
+    let has_other_keys = snapshot
         .credentials()
-        .find(|c| c.is_withheld_from(&endpoint.host, endpoint.port))?;
+        .filter(|c| c.provider() == provider)
+        .count()
+        > 1;
+    let is_wildcard = endpoint.host.split_once('.').is_some_and(|(_, domain)| {
+        credential.is_withheld_from(&format!("another-customer.{domain}"), endpoint.port)
+    });
+    let remedy = if has_other_keys || is_wildcard {
+        suggest!(
+            "inference set NAME --provider {} --credential-key {} --model MODEL --url URL",
+            provider,
+            credential.key()
+        )
+    } else {
+        suggest!(
+            "provider update {} --config {}=true",
+            provider,
+            ALLOW_VENDOR_HOSTS
+        )
+    };
     Some(format!(
-        "{} does not get {}, because that is used with a model gateway; if the vendor may see it \
-         too, run {}",
+        "{} does not get {}, because that is used with a model gateway or another server; if this \
+         host may see it too, run {}",
         endpoint.host,
         credential.key(),
-        target.aim(suggest!(
-            "provider update {} --config {}=true",
-            credential.provider(),
-            ALLOW_VENDOR_HOSTS
-        ))
+        target.aim(remedy)
     ))
 }
 

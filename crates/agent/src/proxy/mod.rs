@@ -10,6 +10,7 @@
 //! | `CONNECT`, `http://…` | `inference.local` | served as an inference call |
 //! | `CONNECT` | a bound endpoint | the agent terminates TLS with a certificate of the local CA and resolves placeholders; without TLS, as the next row |
 //! | `http://…` | a bound endpoint | placeholders are resolved on loopback; rejected elsewhere, because the secret would be sent without encryption |
+//! | `CONNECT` | an endpoint that the user's login may bind | intercepted, so that a request with the placeholder gets `login-required` |
 //! | `CONNECT` | any other | forwarded as a tunnel, or rejected, depending on the settings |
 //! | `http://…` | any other | forwarded if it contains no placeholder, or rejected, depending on the settings |
 
@@ -75,6 +76,40 @@ fn is_bound(state: &AgentState, endpoint: &ProxyTarget) -> bool {
         || snapshot.bound_until_end(&endpoint.host, endpoint.port)
 }
 
+/// The credentials that may be bound to the endpoint once the sandbox's user has logged in.
+fn awaiting_login<'a>(
+    snapshot: &'a Snapshot,
+    endpoint: &'a ProxyTarget,
+) -> impl Iterator<Item = Credential<'a>> {
+    snapshot.credentials().filter(|credential| {
+        credential.login_required().is_some()
+            && credential.is_withheld_from(&endpoint.host, endpoint.port)
+    })
+}
+
+/// Whether the agent serves the requests in a tunnel. A tunnel that it only relays could neither
+/// report a missing login, nor get the token afterwards.
+fn is_intercepted(state: &AgentState, endpoint: &ProxyTarget) -> bool {
+    is_bound(state, endpoint)
+        || awaiting_login(&state.client.snapshot(), endpoint)
+            .next()
+            .is_some()
+}
+
+/// Checks a request in an intercepted tunnel to an endpoint to which no credential is bound.
+fn check_before_login(
+    state: &AgentState,
+    endpoint: &ProxyTarget,
+    request: &OriginalRequest,
+) -> Result<(), ErrorResponse> {
+    let snapshot = state.client.snapshot();
+    let named = awaiting_login(&snapshot, endpoint).find(|credential| request.names(*credential));
+    match named.and_then(Credential::login_required) {
+        Some(login) => Err(ErrorResponse::login_required(login)),
+        None => check_allowed_hosts(state, endpoint),
+    }
+}
+
 /// Checks an endpoint without a credential. Both the sandbox and the agent have to allow it.
 fn check_unbound(state: &AgentState, endpoint: &ProxyTarget) -> Result<(), ErrorResponse> {
     check_allowed_hosts(state, endpoint).map_err(|mut refusal| {
@@ -126,7 +161,7 @@ pub(crate) async fn connect(
             ConnectionKind::Inference
         });
     }
-    if is_bound(state, &endpoint) {
+    if is_intercepted(state, &endpoint) {
         return intercept(server, state, request, endpoint, ConnectionKind::Bound);
     }
 
@@ -195,7 +230,7 @@ fn intercept(
 /// program may not be allowed to reach it without one.
 async fn until_unbound(state: Arc<AgentState>, endpoint: ProxyTarget) {
     let mut changes = state.client.subscribe();
-    while endpoint.is_inference() || is_bound(&state, &endpoint) {
+    while endpoint.is_inference() || is_intercepted(&state, &endpoint) {
         if changes.changed().await.is_err() {
             break;
         }
@@ -349,6 +384,11 @@ async fn exchange(
 
     let reading = OriginalRequest::read(state, endpoint, outgoing, body);
     let original = exchange.in_time(reading).await??;
+    if connection.is_none() && !is_bound(state, endpoint) {
+        check_before_login(state, endpoint, &original)?;
+        let checked = Box::pin(state.destinations.check_addresses(endpoint)).await;
+        checked.map_err(|error| connection_error(state, endpoint, &error))?;
+    }
 
     // If the request needs a token that the cluster is about to get, wait for it instead of
     // failing.

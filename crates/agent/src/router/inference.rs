@@ -33,6 +33,8 @@ use crate::upstream::lease;
 use crate::upstream::request_body::RequestBody;
 use crate::upstream::time_limits::TimeLimits;
 use crate::vendor::azure::AzureCall;
+use crate::vendor::vertex::Location;
+use crate::vendor::vertex_embeddings::{self, EmbeddingMethod};
 
 /// Answers one request, and records the call. Errors are written in the format of the caller's SDK.
 pub(crate) async fn serve(
@@ -45,7 +47,8 @@ pub(crate) async fn serve(
     // Reduce the path to that of the plain API, without a prefix that names a route and without
     // Azure's additions.
     let (prefixed, path) = route::prefix(head.uri.path());
-    let path = AzureCall::parse(path, head.uri.query()).map_or(path, |call| call.path);
+    let of_azure = AzureCall::parse(path, head.uri.query()).map(|call| call.versioned_path());
+    let path = of_azure.as_deref().unwrap_or(path);
     // A program can name the route in a header or in the path. The header takes precedence.
     let route_name = head
         .headers
@@ -166,14 +169,33 @@ async fn forward(
             has_fallback && !is_other,
         )
     };
+    let embedding_model = vertex_embedding_model(state, call, route_name, head);
     let mut content = {
         let _reading = Counted::new(&state.metrics.in_flight);
-        let content = CallBody::read(call, head, body, &state.limits, may_repeat);
+        let content = async {
+            if embedding_model.is_some() {
+                CallBody::parse(call, body, &state.limits).await
+            } else {
+                CallBody::read(call, head, body, &state.limits, may_repeat).await
+            }
+        };
         let limits = TimeLimits::begin(&state.limits, timeout);
         limits.read_body(std::pin::pin!(content)).await??
     };
 
-    let call = RoutedCall::new(call, head, route_name, &content);
+    let embedding = match (&embedding_model, &mut content) {
+        (Some(model), CallBody::JsonObject { members, .. }) => {
+            Some(EmbeddingMethod::convert_request(model, members)?)
+        }
+        _ => None,
+    };
+    let converted = embedding.map(|method| method.call(call));
+    let call = RoutedCall::new(
+        converted.as_ref().unwrap_or(call),
+        head,
+        route_name,
+        &content,
+    );
     let (mut attempts, timeout) = {
         let snapshot = state.client.snapshot();
         let route = route::choose(&snapshot, route_name, call.call, call.model.as_deref())?;
@@ -193,9 +215,26 @@ async fn forward(
 
         let outcome = send(state, exchange, &call, attempt, encoding, &mut content).await;
         if let Some(outcome) = attempts.judge(outcome, content.is_left()).await {
-            return outcome.map(|response| attempts.with_changes_noted(response));
+            let response = attempts.with_changes_noted(outcome?);
+            return match embedding {
+                Some(method) => Box::pin(method.convert_response(response)).await,
+                None => Ok(response),
+            };
         }
     }
+}
+
+/// The route's model, if a call for embeddings of the Gemini API goes to Vertex AI.
+fn vertex_embedding_model(
+    state: &AgentState,
+    call: &RoutableCall,
+    route_name: Option<&str>,
+    head: &Parts,
+) -> Option<String> {
+    let model = vertex_embeddings::requested_model(call, head.uri.path())?;
+    let snapshot = state.client.snapshot();
+    let route = route::choose(&snapshot, route_name, call, Some(&model)).ok()?;
+    Location::from_openapi_url(route.base_url()).map(|_| route.model().to_owned())
 }
 
 /// Whether the upstream may compress its response.

@@ -31,6 +31,9 @@ const ANTHROPIC_VERSION: (HeaderName, HeaderValue) = (
     HeaderValue::from_static("2023-06-01"),
 );
 
+/// The query parameter with the model of a Realtime session in Azure's own form.
+const DEPLOYMENT: &str = "deployment=";
+
 /// A program's call, without its body.
 pub(crate) struct RoutedCall<'a> {
     pub(crate) call: &'a RoutableCall,
@@ -107,7 +110,7 @@ impl CallBody {
         Self::parse(call, body, limits).await
     }
 
-    async fn parse(
+    pub(crate) async fn parse(
         call: &RoutableCall,
         body: RequestBody,
         limits: &UpstreamLimits,
@@ -157,7 +160,7 @@ impl<'a> RoutedCall<'a> {
             RoutableCall::Other { .. } => in_body.or_else(|| {
                 let mut parameters = head.uri.query()?.split('&');
                 parameters
-                    .find_map(|p| p.strip_prefix("model="))
+                    .find_map(|p| p.strip_prefix("model=").or(p.strip_prefix(DEPLOYMENT)))
                     .map(decoded)
             }),
             _ => in_body,
@@ -290,6 +293,11 @@ impl<'a> RoutedCall<'a> {
         if azure_call(self.head).is_some() {
             // Azure's plain API refuses a dated version, and a route to a deployment has its own.
             query = strip::query(Some(&query), Some(VERSION_PARAMETER))?;
+            if self.head.uri.path().ends_with("/realtime")
+                && !route.query().contains(VERSION_PARAMETER)
+            {
+                query = query.replacen(DEPLOYMENT, "model=", 1);
+            }
         }
 
         let Some(model) = model.map(|model| format!("model={}", segment(&model))) else {

@@ -1,0 +1,65 @@
+//! Warns about the user's variables with which a tool ignores the sandbox's routes, and calls a
+//! cloud with the user's own login. They stay set, because that may be intended.
+
+use evermint_client::Snapshot;
+
+use crate::protocols::serves;
+use crate::variables::Variables;
+
+/// `has_google_metadata` says whether Google's SDKs get the sandbox's token from the agent.
+pub(crate) fn warn(variables: &Variables, snapshot: &Snapshot, has_google_metadata: bool) {
+    let is_on = |name: &str| {
+        variables.inherited(name).is_some_and(|value| {
+            !["0", "false", "no", "off"].contains(&value.to_ascii_lowercase().as_str())
+        })
+    };
+    let has_route = |api: &str| snapshot.routes().any(|route| serves(route, api));
+    let has_claude_route = has_route("anthropic_");
+
+    if is_on("CLAUDE_CODE_USE_VERTEX")
+        && !is_on("CLAUDE_CODE_SKIP_VERTEX_AUTH")
+        && !has_google_metadata
+    {
+        if has_claude_route {
+            bypassed("CLAUDE_CODE_USE_VERTEX", "Claude Code", "Google");
+        } else if variables.own("VERTEX_AI_PROJECT_ID").is_some() {
+            tracing::warn!(
+                "CLAUDE_CODE_USE_VERTEX is set, so Claude Code uses your own Google credentials \
+                 instead of the provider's; unset it and set a route to Claude, or add --metadata \
+                 google"
+            );
+        }
+    }
+
+    // With the sandbox's credentials for these clouds, the tools work without a route.
+    let has_aws = snapshot.credentials().any(|credential| {
+        ["AWS_ACCESS_KEY_ID", "AWS_BEARER_TOKEN_BEDROCK"].contains(&credential.key())
+    });
+    let has_foundry = variables.own("ANTHROPIC_FOUNDRY_API_KEY").is_some();
+    for (name, cloud, is_served) in [
+        ("CLAUDE_CODE_USE_BEDROCK", "AWS", has_aws),
+        ("CLAUDE_CODE_USE_MANTLE", "AWS", has_aws),
+        ("CLAUDE_CODE_USE_FOUNDRY", "Azure", has_foundry),
+    ] {
+        if has_claude_route && is_on(name) && !is_served {
+            bypassed(name, "Claude Code", cloud);
+        }
+    }
+    if has_claude_route && is_on("ANTHROPIC_FOUNDRY_API_KEY") && !has_foundry {
+        tracing::warn!(
+            "ANTHROPIC_FOUNDRY_API_KEY is set, so AnthropicFoundry() ignores the route and uses \
+             your own key; unset it, and use Anthropic()"
+        );
+    }
+
+    if has_route("google_") && is_on("GOOGLE_GENAI_USE_GCA") {
+        bypassed("GOOGLE_GENAI_USE_GCA", "Gemini CLI", "Google");
+    }
+}
+
+fn bypassed(name: &str, tool: &str, cloud: &str) {
+    tracing::warn!(
+        "{name} is set, so {tool} ignores the route and uses your own {cloud} credentials; to use \
+         the route, run `unset {name}` first"
+    );
+}
