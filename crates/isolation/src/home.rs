@@ -11,9 +11,9 @@ use std::path::{Path, PathBuf};
 use aws_lc_rs::digest::{SHA256, digest};
 
 use crate::error::Error;
-use crate::failed;
 use crate::mounts::{Mount, Mounts};
 use crate::paths::{Entry, resolve};
+use crate::{CloneName, failed};
 
 /// Where an isolated command's home directory is stored.
 #[derive(Clone, Debug, Default)]
@@ -23,16 +23,30 @@ pub enum Home {
     Temporary,
     /// In the user's state directory, separately for each project.
     PerProject,
+    /// Beside that of the project, for the clone of this name. It starts as a copy of the project's.
+    PerClone(CloneName),
     /// In this directory.
     Directory(PathBuf),
 }
 
 impl Home {
+    /// The directory of which a new home is a copy.
+    pub(crate) fn template(&self, project: &Path, users_home: &Path) -> Option<PathBuf> {
+        match self {
+            Self::PerClone(_) => Self::PerProject.directory(project, users_home),
+            Self::Temporary | Self::PerProject | Self::Directory(_) => None,
+        }
+    }
+
     /// The directory on the host that holds the home; `None` for a temporary one.
     pub(crate) fn directory(&self, project: &Path, users_home: &Path) -> Option<PathBuf> {
         match self {
             Self::Temporary => None,
             Self::Directory(dir) => Some(dir.clone()),
+            Self::PerClone(name) => {
+                let shared = Self::PerProject.directory(project, users_home)?;
+                Some(shared.with_added_extension(name.to_string()))
+            }
             Self::PerProject => {
                 let hash = digest(&SHA256, project.as_os_str().as_encoded_bytes());
                 let name = project.file_name().unwrap_or_default().to_string_lossy();

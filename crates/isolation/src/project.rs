@@ -28,6 +28,8 @@ pub(crate) struct Project {
     pub(crate) write: Vec<PathBuf>,
     /// The directory that holds the command's home, unless that is temporary.
     pub(crate) kept_home: Option<PathBuf>,
+    /// The project's home, if `kept_home` belongs to one clone.
+    pub(crate) home_template: Option<PathBuf>,
 }
 
 impl Project {
@@ -50,6 +52,7 @@ impl Project {
             read: read.iter().map(|path| path.real.clone()).collect(),
             write: write.iter().map(|path| path.real.clone()).collect(),
             kept_home: home.as_ref().map(|path| path.real.clone()),
+            home_template: options.home.template(&root, &mounts.home),
             repository: None,
             working_dir,
             root,

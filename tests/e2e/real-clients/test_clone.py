@@ -12,7 +12,7 @@ CHECKOUT = "git status --short; git rev-parse HEAD; cat .git/config web/page; ls
 
 @pytest.fixture(autouse=True)
 def _no_earlier_clones(laptop):
-    laptop.run("rm -rf ~/.local/state/evermint/clones")
+    laptop.run("rm -rf ~/.local/state/evermint/clones ~/.local/state/evermint/homes")
 
 
 def branches(output):
@@ -245,3 +245,63 @@ def test_a_partial_clone_is_cloned_without_its_remote(laptop, options):
 
     assert in_clone(laptop, "ls; echo 2 >> top").stdout == laptop.run("ls")
     assert laptop.run("git merge -q isolated/task/main; cat top; git ls-files") == "1\n2\ntop\nweb/page\n"
+
+
+@pytest.fixture
+def encrypted(laptop):
+    """A project with a file that a filter in the global configuration encrypts."""
+    laptop.run("""git config --global filter.crypt.clean base64; git config --global filter.crypt.smudge 'base64 -d'
+        git config --global filter.crypt.required true; echo '*.secret filter=crypt' > .gitattributes
+        echo made-up-password > './-d b.secret'; git add .; git commit -qm secret""")
+    yield laptop
+    laptop.run("git config --global --remove-section filter.crypt")
+
+
+@pytest.mark.parametrize("options", ["", "--keep-home --read ~/.gitconfig"])
+@pytest.mark.parametrize("script", ["", "touch ./*.secret", "touch ./*.secret; git commit -qam all"])
+def test_a_global_filter_changes_no_file_that_the_program_has_not_edited(encrypted, script, options):
+    done = in_clone(encrypted, f"echo 2 > web/page; {script}", options)
+    assert encrypted.run("git diff --name-only ...isolated/task/main") == "web/page\n"
+    assert ("filter.crypt.clean" in done.stderr) == (not options)
+
+
+def test_a_file_that_was_decrypted_at_the_checkout_is_not_exported_without_its_filter(encrypted):
+    assert in_clone(encrypted, "cat ./*.secret", "--keep-home --read ~/.gitconfig").stdout == "made-up-password\n"
+    in_clone(encrypted, "git read-tree HEAD; echo 2 > web/page")
+    assert encrypted.run("git diff --name-only ...isolated/task/main") == "web/page\n"
+
+
+def test_an_edit_of_a_file_with_a_filter_is_exported(encrypted):
+    in_clone(encrypted, "echo other | base64 > './-d b.secret'")
+    assert encrypted.run("git merge -q isolated/task/main; cat ./*.secret") == "other\n"
+
+
+@pytest.mark.parametrize("first", ["", "echo 2 > web/page; git commit -qam second"])
+@pytest.mark.parametrize("ending", ["", "git switch -q main", "git switch -q main; touch more"])
+def test_merging_all_branches_keeps_a_file_that_the_program_has_moved_to_another_branch(laptop, first, ending):
+    in_clone(laptop, f"echo work > note; {first}")
+    laptop.run("git merge -q isolated/task/main")
+
+    named = branches(in_clone(laptop, f"git switch -qc feature; git add .; git commit -qm feature; {ending}").stderr)
+    if "more" not in ending:
+        assert named == ["isolated/task/feature"]
+    for branch in named + branches(in_clone(laptop, "git switch -q main").stderr):
+        assert laptop.run(f"git merge -q --no-edit {branch}; cat note") == "work\n"
+
+
+def test_a_merge_deletes_an_uncommitted_file_that_the_program_has_deleted(laptop):
+    for script in "echo work > note", "rm note":
+        in_clone(laptop, script)
+        laptop.run("git merge -q isolated/task/main")
+    assert laptop.run("ls") == "web\n"
+
+
+def test_each_named_clone_keeps_its_own_copy_of_the_projects_home(laptop):
+    laptop.run(isolated("echo project > ~/history; ln -s ~/private/notes ~/link", "--keep-home"))
+    for name in "search", "billing":
+        output = laptop.run(isolated(f"echo {name} >> ~/history; test -L ~/link", f"--clone {name} --keep-home"))
+        assert "warning" not in output
+    laptop.run(re.search("conversations: (rm -rf .*)", output)[1])
+
+    for options, history in [("--clone search", "project\nsearch\n"), ("--clone billing", "project\n"), ("", "project\n")]:
+        assert laptop.attempt(isolated("cat ~/history", f"--keep-home {options}")).stdout == history

@@ -34,7 +34,8 @@ pub(super) struct IsolationArgs {
     /// run starts in a fresh clone.
     #[arg(long, requires = "isolate", value_name = "NAME")]
     clone: Option<Option<CloneName>>,
-    /// Keep the isolated command's home directory between runs in this project.
+    /// Keep the isolated command's home directory between runs in this project. With --clone NAME,
+    /// the clone gets its own copy of that home.
     #[arg(long, requires = "isolate", conflicts_with = "home")]
     keep_home: bool,
     /// Make a port of the isolated command reachable at 127.0.0.1 (repeatable).
@@ -139,7 +140,11 @@ impl IsolationArgs {
             });
         let home = match &self.home {
             Some(dir) => Home::Directory(dir.clone()),
-            None if self.keep_home => Home::PerProject,
+            None if self.keep_home => self
+                .clone
+                .clone()
+                .flatten()
+                .map_or(Home::PerProject, Home::PerClone),
             None => Home::Temporary,
         };
         let personal = ReplicaDirectory::personal().map(|replica| replica.path);

@@ -18,6 +18,9 @@ const SCRIPT: &str = include_str!("export.sh");
 /// Where the script keeps the commits that it exports.
 const EXPORTED_REFS: &str = "refs/evermint";
 
+/// The committer of the script's snapshots.
+const SNAPSHOT_COMMITTER: &str = "<evermint@localhost>";
+
 /// How long the script may take. The command may have left a filter that never finishes.
 const SCRIPT_TIMEOUT: Duration = Duration::from_secs(300);
 const SCRIPT_POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -45,20 +48,13 @@ pub(super) fn deliver(
         })?;
     }
 
-    let prefix = fetch(name, &bundle, origin)?;
+    let (prefix, branches) = fetch(name, &bundle, origin)?;
     if prefix != format!("isolated/{name}") {
         warn(&format!(
             "isolated/{name}/… was left as it is, because it is checked out or has commits that the clone lacks"
         ));
     }
-
-    let heads = git::run(origin.git()?.args(["bundle", "list-heads"]).arg(&bundle))?;
-    let branches = heads
-        .lines()
-        .filter_map(|line| line.split_once(EXPORTED_REFS));
-    Ok(branches
-        .map(|(_, branch)| git::printable(&format!("{prefix}{branch}")))
-        .collect())
+    Ok(branches)
 }
 
 /// The script's input: the commits from which the clone started, as far as the user still has them.
@@ -123,15 +119,35 @@ fn write_bundle(mut sandbox: Command, known: File, bundle: &Path, warn: Warn) ->
     Ok(())
 }
 
-/// Fetches the branches in the bundle as `isolated/NAME/…`, and returns that prefix.
+/// Fetches the branches in the bundle as `isolated/NAME/…`, and returns that prefix and the branches.
 ///
 /// git refuses to drop commits from a branch, or to move one that is checked out. The work then
 /// goes to `isolated/NAME.2/…`, and so on.
-fn fetch(name: &CloneName, bundle: &Path, origin: &Origin) -> io::Result<String> {
+fn fetch(name: &CloneName, bundle: &Path, origin: &Origin) -> io::Result<(String, Vec<String>)> {
+    let heads = git::run(origin.git()?.args(["bundle", "list-heads"]).arg(bundle))?;
+    let heads = Vec::from_iter(
+        heads
+            .lines()
+            .filter_map(|line| line.split_once(EXPORTED_REFS)),
+    );
+
     let mut prefix = format!("isolated/{name}");
     let mut attempt = 1;
     loop {
         let branches = format!("refs/heads/{prefix}");
+        let existing = git::run(origin.git()?.args([
+            "for-each-ref",
+            "--format=%(refname) %(committeremail) %(parent)",
+            &branches,
+        ]))?;
+
+        // A branch that the command has left has nothing new if the user has a snapshot on top of it.
+        let (delivered, new): (Vec<_>, Vec<_>) =
+            heads.iter().copied().partition(|(commit, branch)| {
+                let snapshot = format!("{branches}{branch} {SNAPSHOT_COMMITTER} {}", commit.trim());
+                existing.lines().any(|line| line.starts_with(&snapshot))
+            });
+
         let fetched = git::run(
             origin
                 .git()?
@@ -149,12 +165,21 @@ fn fetch(name: &CloneName, bundle: &Path, origin: &Origin) -> io::Result<String>
                     "--show-forced-updates",
                 ])
                 .arg(bundle)
-                .arg(format!("{EXPORTED_REFS}/*:{branches}/*")),
+                .arg(format!("{EXPORTED_REFS}/*:{branches}/*"))
+                .args(
+                    delivered
+                        .iter()
+                        .map(|(_, branch)| format!("^{EXPORTED_REFS}{branch}")),
+                ),
         );
         let Err(error) = fetched else {
-            return Ok(prefix);
+            let names = Vec::from_iter(
+                new.iter()
+                    .map(|(_, branch)| git::printable(&format!("{prefix}{branch}"))),
+            );
+            return Ok((prefix, names));
         };
-        if git::run(origin.git()?.args(["for-each-ref", &branches]))?.is_empty() {
+        if existing.is_empty() {
             return Err(error);
         }
 

@@ -13,11 +13,21 @@ export GIT_AUTHOR_NAME=Evermint GIT_AUTHOR_EMAIL=evermint@localhost
 export GIT_COMMITTER_NAME=Evermint GIT_COMMITTER_EMAIL=evermint@localhost
 snapshot() { git commit-tree --no-gpg-sign -m "Uncommitted changes of an isolated command" "$@"; }
 
+# Lists the files with a filter that nobody has touched since the clone was made. git would take them
+# for changed if the filter of their checkout is missing here, or lacks its key.
+untouched_filtered_files() {
+    # shellcheck disable=SC2016
+    git ls-files -z -- . ':(exclude,attr:!filter)' | xargs -0 -r -n 200 sh -c '
+        for file; do shift; set -- "$@" "./$file"; done
+        find "$@" -prune -type f ! -cnewer .git/evermint-base -print0' sh 2>/dev/null
+}
+
 # Prints the tree of the files in the checkout. Unlike `git add --all`, it skips nested repositories.
 working_tree() (
     export GIT_INDEX_FILE="$scratch/index"
     [ ! -e .git/index ] || cp -p .git/index "$GIT_INDEX_FILE"
-    git add --update >&2 &&
+    untouched_filtered_files | git update-index --assume-unchanged -z --stdin &&
+        git add --update >&2 &&
         git ls-files -z --others --exclude-standard | git update-index --add --replace -z --stdin &&
         git write-tree
 )
@@ -28,13 +38,36 @@ is_earlier_snapshot() {
         git merge-base --is-ancestor "$1^" "$2" 2>/dev/null
 }
 
-# Exports the branch $1, whose last commit is $2, with the files of the tree $3.
-export_branch() {
+changed_paths() { git diff --name-only --no-renames "$@" -- 2>/dev/null; }
+
+# Whether a change in the snapshot $1 has left the branch with the commit $2 and the tree $3 for
+# another branch. A snapshot on top of $1 would undo that change in a merge of both branches.
+has_moved() {
+    changed_paths "$2" "$3" >"$scratch/uncommitted"
+    changed_paths "$1" "$3" | grep -Fxvf "$scratch/uncommitted" >"$scratch/undone"
+    changed_paths "$1^" "$1" | grep -Fxf "$scratch/undone" >"$scratch/left" || return 1
+    for other in $branches; do
+        if is_new "refs/heads/$other" && changed_paths "$2...refs/heads/$other" | grep -qFxf "$scratch/left"; then
+            return 0
+        fi
+    done
+    return 1
+}
+
+# Exports the commit $2 as the branch $1.
+export_commit() {
+    if is_new "$2"; then
+        echo "create refs/evermint/$1 $2" >>"$scratch/refs"
+    fi
+}
+
+# Exports the current branch $1, whose last commit is $2, with the files of the tree $3.
+export_checkout() {
     previous=$(lookup "refs/evermint/$1")
     if [ -z "$2" ]; then
         [ -n "$(git ls-tree "$3")" ] || return 0
         commit=$(snapshot ${previous:+-p "$previous"} "$3")
-    elif [ "$previous" != "$2" ] && is_earlier_snapshot "$previous" "$2"; then
+    elif [ "$previous" != "$2" ] && is_earlier_snapshot "$previous" "$2" && ! has_moved "$previous" "$2" "$3"; then
         # The user may have merged that snapshot. Without it as a parent, the next merge would conflict.
         commit=$previous
         if [ "$(lookup "$previous^") $(lookup "$previous^{tree}")" != "$2 $3" ]; then
@@ -45,10 +78,7 @@ export_branch() {
     else
         commit=$2
     fi
-
-    if is_new "$commit"; then
-        echo "create refs/evermint/$1 $commit" >>"$scratch/refs"
-    fi
+    export_commit "$1" "$commit"
 }
 
 scratch=$(mktemp -d /run/export.XXXXXX)
@@ -61,11 +91,11 @@ if ! tree=$(working_tree); then
     echo "the uncommitted changes are only in the clone" >&2
     tree=$(git rev-parse --verify 'HEAD^{tree}')
 fi
-export_branch "$current" "$(lookup HEAD)" "$tree"
+export_checkout "$current" "$(lookup HEAD)" "$tree"
 
 for branch in $branches; do
-    if [ "$branch" != "$current" ] && is_new "refs/heads/$branch"; then
-        export_branch "$branch" "$(lookup "refs/heads/$branch")" "$(lookup "refs/heads/$branch^{tree}")"
+    if [ "$branch" != "$current" ]; then
+        export_commit "$branch" "$(lookup "refs/heads/$branch")"
     fi
 done
 

@@ -6,9 +6,11 @@
 //! clone, because nothing can tell whether it holds the only copy of some work.
 
 mod export;
+mod filters;
 mod ignore;
 mod lfs;
 mod origin;
+mod own_home;
 mod populate;
 pub(crate) mod store;
 
@@ -22,7 +24,7 @@ use self::origin::Origin;
 use self::store::CloneName;
 use crate::bubblewrap::{self, FirstProgram};
 use crate::error::Error;
-use crate::git::{ActiveSetting, Git, printable};
+use crate::git::{ActiveSetting, Git};
 use crate::mounts::{Mount, Mounts};
 use crate::paths::{Entry, create_real_dir, resolve};
 use crate::project::Project;
@@ -49,6 +51,8 @@ pub(crate) struct PrivateClone {
     export_mounts: Mounts,
     export_variables: BTreeMap<String, String>,
     kept_home: Option<PathBuf>,
+    /// Whether no other clone or checkout uses `kept_home`.
+    has_own_home: bool,
 }
 
 impl PrivateClone {
@@ -75,12 +79,21 @@ impl PrivateClone {
         let lock = store::lock(&dir)?;
         let is_new = !dir.exists();
         if is_new {
-            populate::create(&dir, &origin, settings)
+            populate::create(&dir, &origin, settings, mounts)
                 .map_err(|error| failed(format!("cannot clone the project: {error}")))?;
         }
 
         prepare(&dir, project)?;
-        warn_of_missing_filters(settings, warn);
+        filters::warn_of_missing(settings, mounts, warn);
+        if let (Some(template), Some(home)) = (&project.home_template, &project.kept_home) {
+            own_home::populate(home, template, mounts, &git.scratch, warn).map_err(|error| {
+                failed(format!(
+                    "cannot create the clone's home {}: {error}",
+                    home.display()
+                ))
+            })?;
+        }
+
         let read = project.read.iter().flat_map(|path| path.strip_prefix(root));
         let mount_points = read
             .map(|path| dir.join(path))
@@ -112,6 +125,7 @@ impl PrivateClone {
             export_mounts,
             export_variables,
             kept_home: project.kept_home.clone(),
+            has_own_home: project.home_template.is_some(),
         };
         Ok((clone, lock))
     }
@@ -137,14 +151,22 @@ impl PrivateClone {
 
     /// Where the clone is, and what the user can do with it.
     pub(crate) fn directions(&self) -> String {
-        let dir = self.dir.display().to_string();
+        let quoted = |path: &Path| format!("'{}'", path.to_string_lossy().replace('\'', r"'\''"));
+        let dir = self.dir.display();
+        let home = match &self.kept_home {
+            Some(home) if self.has_own_home => format!(
+                "to delete its home, with its conversations: rm -rf {}\n  ",
+                quoted(home)
+            ),
+            Some(_) | None => String::new(),
+        };
         format!(
             "the clone is kept in {dir}\n  \
              to continue in it: repeat the command with --clone {}\n  \
-             to delete it, with its ignored files, stashes and all else that was not fetched: rm -rf '{}'\n  \
-             do not use git or an editor there outside the sandbox: they would run what the command has configured",
+             to delete it, with its ignored files, stashes and all else that was not fetched: rm -rf {}\n  \
+             {home}do not use git or an editor there outside the sandbox: they would run what the command has configured",
             self.name,
-            dir.replace('\'', r"'\''")
+            quoted(&self.dir)
         )
     }
 
@@ -182,20 +204,6 @@ impl PrivateClone {
             sandbox.args(["--setenv", name, value]);
         }
         Ok(sandbox)
-    }
-}
-
-fn warn_of_missing_filters(settings: &[ActiveSetting], warn: Warn) {
-    for ActiveSetting {
-        is_local, setting, ..
-    } in settings
-    {
-        if *is_local && setting.is_any(&["filter.*.clean"]) && !setting.is_lfs_filter() {
-            warn(&format!(
-                "the clone does not have {}; if that filter encrypts files, new ones are committed in plain text",
-                printable(&setting.key)
-            ));
-        }
     }
 }
 

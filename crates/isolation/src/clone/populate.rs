@@ -4,9 +4,11 @@ use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::Path;
 
+use super::filters;
 use super::lfs::LfsStore;
 use super::origin::{BASE_COMMITS, Origin};
 use crate::git::{self, ActiveSetting, settings};
+use crate::mounts::Mounts;
 use crate::paths::Entry;
 
 /// The settings of the user's repository that the clone gets.
@@ -14,18 +16,28 @@ const COPIED: [&str; 4] = ["branch.*", "remote.*", "user.email", "user.name"];
 
 /// Creates `dir` with the user's branches, remotes and current commit. It appears only when it is
 /// complete, so a later run never continues in half a clone.
-pub(super) fn create(dir: &Path, origin: &Origin, settings: &[ActiveSetting]) -> io::Result<()> {
+pub(super) fn create(
+    dir: &Path,
+    origin: &Origin,
+    settings: &[ActiveSetting],
+    mounts: &Mounts,
+) -> io::Result<()> {
     let mut unfinished = tempfile::Builder::new()
         .prefix("unfinished-")
         .tempdir_in(dir.with_file_name(""))?;
-    populate(unfinished.path(), origin, settings)?;
+    populate(unfinished.path(), origin, settings, mounts)?;
 
     fs::rename(&unfinished, dir)?;
     unfinished.disable_cleanup(true);
     Ok(())
 }
 
-fn populate(dir: &Path, origin: &Origin, settings: &[ActiveSetting]) -> io::Result<()> {
+fn populate(
+    dir: &Path,
+    origin: &Origin,
+    settings: &[ActiveSetting],
+    mounts: &Mounts,
+) -> io::Result<()> {
     let in_clone = |arguments: &[&str]| git::run(origin.git.command(dir)?.args(arguments));
     let has_setting = |keys: &[&str]| settings.iter().any(|active| active.setting.is_any(keys));
     let git_dir = dir.join(".git");
@@ -77,8 +89,12 @@ fn populate(dir: &Path, origin: &Origin, settings: &[ActiveSetting]) -> io::Resu
             origin.lfs.copy(id, &LfsStore::in_clone(dir))?;
         }
     }
-    in_clone(&["reset", "--quiet", "--hard"])?;
+    git::run(
+        filters::checkout_command(&origin.git, dir, settings, mounts)?
+            .args(["reset", "--quiet", "--hard"]),
+    )?;
 
+    // The export takes the time of this file for the end of the checkout.
     fs::write(
         dir.join(BASE_COMMITS),
         in_clone(&["rev-list", "--no-walk", "--all"])?,
