@@ -19,6 +19,7 @@ use evermint_protocol::owner::{Action, Event, Facts, JournalFailed, MintTask, Ow
 use ractor::{Actor, ActorProcessingErr, ActorRef};
 use tokio::sync::oneshot;
 use tokio_util::task::AbortOnDropHandle;
+use tracing::{Instrument as _, Span};
 
 use crate::app::AppState;
 use crate::{failover, mint, resting};
@@ -35,6 +36,8 @@ pub(crate) struct CredentialState {
     timer: Option<AbortOnDropHandle<()>>,
     /// Aborts the running mint.
     abort: Option<oneshot::Sender<()>>,
+    /// The log context of the running mint, until its result is proposed.
+    mint_span: Option<Span>,
     queue_position: QueuePosition,
     /// Proposals and the mint; aborted with the actor. Unlike a `JoinSet`, an empty one needs no
     /// memory.
@@ -114,6 +117,7 @@ impl Actor for CredentialActor {
             owner,
             timer: None,
             abort: None,
+            mint_span: None,
             queue_position: QueuePosition::None,
             tasks: Vec::new(),
         }))
@@ -241,6 +245,10 @@ impl CredentialState {
         let key = self.id.key.clone();
         let points = failpoints(&command);
 
+        if let (Some(span), Command::CommitMint(commit)) = (self.mint_span.take(), &command) {
+            span.in_scope(|| tracing::info!(target: "evermint_actors::mint", lifetime_ms = commit.mint.lifetime_ms, "minted"));
+        }
+
         self.spawn(async move {
             if let Some((before, _)) = points {
                 reach(before, key.as_str());
@@ -305,8 +313,12 @@ impl CredentialState {
             QueuePosition::None | QueuePosition::Waiting { .. } => None,
         };
 
+        let span = mint::span(&task);
+        self.mint_span = Some(span.clone());
         self.spawn(async move {
-            let minted = mint::run(&app, task, admission, aborted).await;
+            let minted = mint::run(&app, task, admission, aborted)
+                .instrument(span)
+                .await;
             send_event(Event::Minted(minted));
         });
     }

@@ -25,6 +25,7 @@ mod credential;
 mod deadline;
 mod derived;
 mod failover;
+mod feed;
 mod journal;
 mod journal_guard;
 mod keyed_mutex;

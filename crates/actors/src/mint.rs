@@ -41,7 +41,7 @@ use evermint_seal::{Context, refresh_token};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use tokio::sync::oneshot;
-use tracing::Instrument;
+use tracing::Span;
 
 use crate::app::AppState;
 use crate::deadline::{ClockDeadline, ResponseWriter, TicketCheck};
@@ -133,43 +133,43 @@ pub(crate) fn without_unsupported_fields(app: &AppState, mut failure: Failure) -
     failure
 }
 
+/// The context of a mint's log lines.
+pub(crate) fn span(task: &MintTask) -> Span {
+    tracing::info_span!(
+        "mint",
+        { trace::CREDENTIAL } = %task.credential.id,
+        { trace::TICKET } = %task.ticket,
+        { trace::ATTEMPT } = task.credential.attempt.0,
+        { trace::REASON } = task.credential.ticket().map(|t| t.reason.as_str()),
+    )
+}
+
 /// Runs `task` until it ends or `abort` fires. The connection is closed when this returns.
+///
+/// A success is not logged here, because its response has to reach the journal first (G5).
 pub(crate) async fn run(
     app: &AppState,
     task: MintTask,
     admission: Option<Admission>,
     abort: oneshot::Receiver<()>,
 ) -> Result<SealedMint, Failure> {
-    let span = tracing::info_span!(
-        "mint",
-        { trace::CREDENTIAL } = %task.credential.id,
-        { trace::TICKET } = %task.ticket,
-        { trace::ATTEMPT } = task.credential.attempt.0,
-        { trace::REASON } = task.credential.ticket().map(|t| t.reason.as_str()),
-    );
+    let result = tokio::select! {
+        result = mint_catching_panics(app, &task, admission) => result,
+        Ok(()) = abort => Err(failure(
+            FailureClass::Unclear,
+            "the mint was aborted because the refresh was reconfigured".to_owned(),
+        )),
+    };
 
-    async {
-        let result = tokio::select! {
-            result = mint_catching_panics(app, &task, admission) => result,
-            Ok(()) = abort => Err(failure(
-                FailureClass::Unclear,
-                "the mint was aborted because the refresh was reconfigured".to_owned(),
-            )),
-        };
-
-        match &result {
-            Ok(mint) => tracing::info!(lifetime_ms = mint.lifetime_ms, "minted"),
-            Err(failure) => tracing::warn!(
-                class = ?failure.class,
-                cause = failure.cause,
-                remedy = failure.remedy,
-                "mint failed"
-            ),
-        }
-        result.map_err(|failure| without_unsupported_fields(app, failure))
+    if let Err(failure) = &result {
+        tracing::warn!(
+            class = ?failure.class,
+            cause = failure.cause,
+            remedy = failure.remedy,
+            "mint failed"
+        );
     }
-    .instrument(span)
-    .await
+    result.map_err(|failure| without_unsupported_fields(app, failure))
 }
 
 /// Runs the mint under the credential's lock, and turns a panic into a failure of this mint alone.

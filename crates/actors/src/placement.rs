@@ -18,12 +18,12 @@ use evermint_core::port::{Change, Touched};
 use evermint_core::record::Key;
 use evermint_core::state::State;
 use evermint_core::time::millis;
-use futures::StreamExt;
 use ractor::{Actor, ActorId, ActorProcessingErr, ActorRef, SupervisionEvent};
 use tokio::sync::oneshot;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::app::AppState;
+use crate::feed;
 use crate::resting::{SEARCH_INTERVAL, is_resting};
 use crate::shard::{ShardActor, ShardMsg};
 
@@ -70,23 +70,10 @@ impl Actor for PlacementActor {
         myself: ActorRef<PlacementMsg>,
         app: Arc<AppState>,
     ) -> Result<PlacementState, ActorProcessingErr> {
-        let mut changes = app.view.changes();
-        let feed = {
-            let myself = myself.clone();
-            tokio::spawn(async move {
-                while let Some(change) = changes.next().await {
-                    if myself.cast(PlacementMsg::Changed(change)).is_err() {
-                        break;
-                    }
-                }
-            })
-        };
-
-        // Process entries that were applied before the subscription.
-        myself.cast(PlacementMsg::Changed(Change {
-            state: app.view.state(),
-            touched: Touched::Everything,
-        }))?;
+        let actor = myself.clone();
+        let feed = feed::start(&app, move |_, change| {
+            drop(actor.cast(PlacementMsg::Changed(change)))
+        });
 
         let clock = myself.send_interval(CLOCK_INTERVAL, || PlacementMsg::CheckClock);
         let search = myself.send_interval(SEARCH_INTERVAL, || PlacementMsg::WakeConnections);
@@ -96,7 +83,7 @@ impl Actor for PlacementActor {
             shards: BTreeMap::new(),
             shard_by_actor: HashMap::new(),
             drain_waiters: Vec::new(),
-            _feed: AbortOnDropHandle::new(feed),
+            _feed: feed,
             _clock: AbortOnDropHandle::new(clock),
             _search: AbortOnDropHandle::new(search),
         })

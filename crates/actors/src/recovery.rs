@@ -14,11 +14,12 @@ use evermint_core::id::CredentialId;
 use evermint_core::port::{Change, Touched};
 use evermint_core::record::Key;
 use evermint_protocol::recovery::{self, Recovery};
-use futures::StreamExt;
+use futures::StreamExt as _;
 use ractor::{Actor, ActorProcessingErr, ActorRef};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::app::AppState;
+use crate::feed;
 
 /// Delay before a failed proposal is repeated.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -53,29 +54,17 @@ impl Actor for RecoveryActor {
         myself: ActorRef<RecoveryMsg>,
         app: Arc<AppState>,
     ) -> Result<RecoveryActorState, ActorProcessingErr> {
-        let mut changes = app.view.changes();
-        let feed = {
-            let (myself, app) = (myself.clone(), Arc::clone(&app));
-            tokio::spawn(async move {
-                while let Some(change) = changes.next().await {
-                    let ids = affected(&app, &change);
-                    if !ids.is_empty() && myself.cast(RecoveryMsg::Check(ids)).is_err() {
-                        break;
-                    }
-                }
-            })
-        };
-
-        let everything = Change {
-            state: app.view.state(),
-            touched: Touched::Everything,
-        };
-        myself.cast(RecoveryMsg::Check(affected(&app, &everything)))?;
+        let feed = feed::start(&app, move |app, change| {
+            let ids = affected(app, &change);
+            if !ids.is_empty() || matches!(change.touched, Touched::Everything) {
+                drop(myself.cast(RecoveryMsg::Check(ids)));
+            }
+        });
         Ok(RecoveryActorState {
             app,
             unsettled: BTreeSet::new(),
             retry: None,
-            _feed: AbortOnDropHandle::new(feed),
+            _feed: feed,
         })
     }
 

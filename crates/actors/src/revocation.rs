@@ -14,12 +14,12 @@ use evermint_core::port::{Change, Touched};
 use evermint_core::record::Key;
 use evermint_core::revocation::RevocationId;
 use evermint_protocol::revoker::{RevocationFacts, Revoker, RevokerAction, RevokerEvent};
-use futures::StreamExt;
 use ractor::{Actor, ActorProcessingErr, ActorRef};
 use tokio::task::JoinSet;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::app::AppState;
+use crate::feed;
 use crate::revoke;
 
 /// Maximum number of simultaneous attempts for one provider or connector on this replica.
@@ -75,30 +75,17 @@ impl Actor for RevocationActor {
         myself: ActorRef<RevocationMsg>,
         app: Arc<AppState>,
     ) -> Result<RevocationState, ActorProcessingErr> {
-        let mut changes = app.view.changes();
-        let feed = {
-            let myself = myself.clone();
-            tokio::spawn(async move {
-                while let Some(change) = changes.next().await {
-                    if affects_revocations(&change)
-                        && myself.cast(RevocationMsg::Check(change)).is_err()
-                    {
-                        break;
-                    }
-                }
-            })
-        };
-
-        myself.cast(RevocationMsg::Check(Change {
-            state: app.view.state(),
-            touched: Touched::Everything,
-        }))?;
+        let feed = feed::start(&app, move |_, change| {
+            if affects_revocations(&change) {
+                drop(myself.cast(RevocationMsg::Check(change)));
+            }
+        });
         Ok(RevocationState {
             app,
             machines: BTreeMap::new(),
             lanes: BTreeMap::new(),
             tasks: JoinSet::new(),
-            _feed: AbortOnDropHandle::new(feed),
+            _feed: feed,
         })
     }
 

@@ -90,8 +90,11 @@ impl Tree {
         let (root, ended) = RootActor::spawn(None, RootActor, Arc::clone(&app)).await?;
 
         // Report a failing journal, because this replica cannot mint without one.
-        let view = Arc::clone(&app.view);
-        let watch = Arc::clone(&app.journal).watch(move |works| view.report_journal(works));
+        let watched = Arc::clone(&app);
+        let watch = evermint_runtime::supervise("journal check", move || {
+            let view = Arc::clone(&watched.view);
+            Arc::clone(&watched.journal).watch(move |works| view.report_journal(works))
+        });
         Ok(Self {
             root,
             ended,
@@ -170,7 +173,12 @@ impl Actor for RootActor {
         state: &mut RootState,
     ) -> Result<(), ActorProcessingErr> {
         match message {
-            RootMsg::Start(child_kind) => state.start(&myself, child_kind).await?,
+            RootMsg::Start(child_kind) => {
+                if let Err(error) = state.start(&myself, child_kind).await {
+                    tracing::error!(?child_kind, %error, "cannot start a supervised actor; will retry");
+                    state.restart_later(myself, child_kind);
+                }
+            }
             RootMsg::Drain(done) => {
                 // Without a placement actor there is nothing to wait for. Dropping `done` ends the
                 // wait, as an incomplete drain.
@@ -210,15 +218,20 @@ impl Actor for RootActor {
             "supervised actor exited; restarting it"
         );
 
-        state.restarts.spawn(async move {
-            tokio::time::sleep(RESTART_DELAY).await;
-            drop(myself.cast(RootMsg::Start(child_kind)));
-        });
+        state.restart_later(myself, child_kind);
         Ok(())
     }
 }
 
 impl RootState {
+    fn restart_later(&mut self, myself: ActorRef<RootMsg>, child_kind: Supervised) {
+        while self.restarts.try_join_next().is_some() {}
+        self.restarts.spawn(async move {
+            tokio::time::sleep(RESTART_DELAY).await;
+            drop(myself.cast(RootMsg::Start(child_kind)));
+        });
+    }
+
     async fn start(
         &mut self,
         myself: &ActorRef<RootMsg>,

@@ -36,7 +36,6 @@ mod local;
 mod metadata;
 mod model_api;
 mod namespace;
-mod open_files;
 mod program;
 mod proxy;
 mod quota;

@@ -61,7 +61,7 @@ impl LocalEndpoints {
             if let Served::Many(all) = served {
                 all.measure_staleness();
             }
-            let mut rendered = evermint_metrics::render(common.metrics.collectors());
+            let mut rendered = common.metrics.render();
             rendered.extend(state.map(|state| state.client.prometheus()));
             return typed(StatusCode::OK, evermint_metrics::CONTENT_TYPE, rendered);
         }

@@ -9,13 +9,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use evermint_client::SharedClients;
+use evermint_runtime::{open_files, supervise};
 
 use crate::callers::Served;
 use crate::callers::readiness::Readiness;
 use crate::callers::sandboxes::Sandboxes;
 use crate::config::Config;
 use crate::error::Error;
-use crate::open_files;
 use crate::proxy::destination::Inner;
 use crate::server::{AgentServer, ConnectionKind, bind};
 use crate::state::Common;
@@ -66,7 +66,11 @@ impl SharedAgent {
             only,
             Readiness::new(connection),
         ));
-        tokio::spawn(Arc::clone(&sandboxes).watch_readiness(config.peers.clone()));
+        let watched = Arc::clone(&sandboxes);
+        let peers = config.peers.clone();
+        tokio::spawn(supervise("readiness", move || {
+            Arc::clone(&watched).watch_readiness(peers.clone())
+        }));
 
         let server = AgentServer::new(common, Served::Many(Arc::clone(&sandboxes)), &config);
         server.listen_for_many(front, connections_max());

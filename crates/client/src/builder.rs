@@ -62,7 +62,7 @@ pub struct Builder {
     max_staleness: Duration,
     timing: Timing,
     clock: Arc<dyn Clock>,
-    resolver: Arc<dyn Resolve>,
+    pub(crate) resolver: Arc<dyn Resolve>,
     /// Supplies a new sandbox token after the current one has expired.
     issuer: Option<Arc<dyn TokenSource>>,
     /// Set if the clients of many sandboxes share their connections.
@@ -152,6 +152,9 @@ impl Builder {
     /// Supplies another [sandbox token](Self::sandbox_token) when the current one has expired
     /// before its renewal, for example while the machine was asleep. It is not asked after a
     /// revocation.
+    ///
+    /// If no first token is given, the client asks for that one too, until it gets it. With an empty
+    /// token, it calls without credentials, and asks again if the cluster refuses that.
     pub fn sandbox_token_issuer(mut self, issuer: impl TokenSource) -> Self {
         self.issuer = Some(Arc::new(issuer));
         self
@@ -283,7 +286,10 @@ impl Builder {
         // Start the tasks: one that renews the sandbox token, one for each host name that has to be
         // resolved, and the driver, which fetches the bundle.
         let (mut source, mut replaceable) = (self.source, None);
-        if let (None, Some(origin)) = (&source, self.sandbox_token) {
+        let origin = self
+            .sandbox_token
+            .or(self.issuer.is_some().then_some(InitialToken::Issued));
+        if let (None, Some(origin)) = (&source, origin) {
             let (state, clock) = (Arc::downgrade(&state), Arc::clone(&self.clock));
             let (sandbox_token, renewer) =
                 TokenRenewer::new(origin, state, self.timing.attempt, clock, jitter());

@@ -50,7 +50,11 @@ impl SharedClients {
     /// # Errors
     /// As [`Builder::build`].
     pub fn connect(&self) -> Result<AgentConnection, Error> {
-        AgentConnection::start(self.settings.own_connections()?, Arc::clone(&self.login))
+        AgentConnection::start(
+            self.settings.own_connections()?,
+            Arc::clone(&self.settings.resolver),
+            Arc::clone(&self.login),
+        )
     }
 
     /// Waits until a gateway answers to the agent's login, without a time limit.

@@ -275,10 +275,12 @@ fn hide(mut error: clap::Error) -> clap::Error {
 /// The whole program.
 pub fn main() -> ExitCode {
     let cli = parse(std::env::args_os()).unwrap_or_else(|error| error.exit());
-    run(cli).unwrap_or_else(|error| {
+    let code = run(cli).unwrap_or_else(|error| {
         exit::report("error", &error);
         exit::code(&error)
-    })
+    });
+    evermint_process::logs::flush();
+    code
 }
 
 fn run(cli: Cli) -> Result<ExitCode> {

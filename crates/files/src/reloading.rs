@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::{fmt, io};
 
 use aws_lc_rs::digest::{Context, SHA256};
+use evermint_runtime::external_file;
 use rustls::client::ResolvesClientCert;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -136,10 +137,13 @@ impl<T: Clone> Reloading<T> {
     fn digest(&self) -> Option<Vec<u8>> {
         let mut digest = Context::new(&SHA256);
         for path in &self.paths {
-            if !path.is_file() {
-                return None;
-            }
-            let content = read(path, CERTIFICATES_MAX).ok()?;
+            let file = path.clone();
+            let read_if_regular = move || {
+                file.is_file()
+                    .then(|| read(&file, CERTIFICATES_MAX).ok())
+                    .flatten()
+            };
+            let content = external_file::access_blocking(path, read_if_regular).ok()??;
             digest.update(&content.len().to_be_bytes());
             digest.update(&content);
         }

@@ -53,7 +53,7 @@ pub struct Config {
     pub ca_certificates: Vec<String>,
     /// The files that `ca_certificates` were read from. New connections follow their changes.
     pub ca_files: Vec<PathBuf>,
-    /// Timeout for DNS, TCP connection and TLS handshake together, in milliseconds.
+    /// Timeout for the TCP connection and the TLS handshake together, in milliseconds.
     pub connect_timeout_ms: u64,
     /// Maximum number of simultaneous requests from this replica to one issuer.
     pub concurrency: u32,

@@ -6,6 +6,7 @@
 pub mod duration;
 pub mod exit;
 pub mod input;
+mod log_queue;
 pub mod logs;
 pub mod memory;
 pub mod otlp;

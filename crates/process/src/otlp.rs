@@ -1,8 +1,11 @@
 //! Sends spans and log records to an OpenTelemetry collector, by OTLP over HTTP.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use evermint_runtime::catch_panic;
+use evermint_runtime::incidents::Incident;
 use opentelemetry::logs::{Logger as _, LoggerProvider as _};
 use opentelemetry::{InstrumentationScope, KeyValue};
 use opentelemetry_otlp::{
@@ -13,6 +16,7 @@ use opentelemetry_sdk::logs::{LogBatch, LogExporter as _, SdkLogRecord, SdkLogge
 use opentelemetry_sdk::trace::{SpanData, SpanExporter as _};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
+use tokio::time::timeout;
 
 /// Spans that wait for the export. Further ones are dropped.
 const WAITING_MAX: usize = 4_096;
@@ -28,7 +32,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// The exporter repeats a request after a lost connection, and after the statuses that the
 /// specification lists.
 fn configured<B: WithExportConfig + WithHttpConfig>(builder: B, endpoint: &str) -> Result<B> {
-    let http = reqwest::Client::builder().no_proxy().timeout(EXPORT);
+    let http = evermint_net::http::client().timeout(EXPORT);
     let retries = RetryPolicy::default()
         .with_max_retries(usize::MAX)
         .with_max_delay(PAUSE_MAX);
@@ -93,19 +97,38 @@ pub fn start_export(
         .with_service_name(service)
         .with_attribute(KeyValue::new("service.instance.id", instance));
     exporter.set_resource(&resource.build());
-    let (spans, waiting) = mpsc::channel(WAITING_MAX);
-    Ok((spans, tokio::spawn(export(exporter, waiting))))
+    let (spans, mut waiting) = mpsc::channel(WAITING_MAX);
+    let task = tokio::spawn(async move {
+        while catch_panic("trace export", export(&exporter, &mut waiting))
+            .await
+            .is_none()
+        {}
+    });
+    Ok((spans, task))
 }
 
 /// Sends spans in batches until the channel is closed. Warns once for each run of failures.
-async fn export(exporter: SpanExporter, mut waiting: mpsc::Receiver<SpanData>) {
+async fn export(exporter: &SpanExporter, waiting: &mut mpsc::Receiver<SpanData>) {
     let mut works = true;
     loop {
         let mut batch = Vec::new();
         if waiting.recv_many(&mut batch, BATCH_MAX).await == 0 {
             return;
         }
-        let exported = exporter.export(batch).await;
+
+        // The exporter retries for a minute, but operators should see the problem sooner.
+        let mut exporting = pin!(exporter.export(batch));
+        let exported = match timeout(EXPORT, &mut exporting).await {
+            Ok(exported) => exported,
+            Err(_) => {
+                Incident::Traces.record("the trace collector is slow or unavailable");
+                exporting.await
+            }
+        };
+
+        if exported.is_err() {
+            Incident::Traces.record("the trace collector did not accept spans");
+        }
         if let Err(error) = &exported
             && works
         {

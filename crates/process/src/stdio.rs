@@ -16,6 +16,5 @@ pub fn write(text: &str) -> Result<()> {
 
 /// Writes a line to standard error.
 pub fn note(text: &str) {
-    // If this fails, there is no other place for the message.
-    let _ = writeln!(std::io::stderr().lock(), "{text}");
+    crate::logs::write_message(format!("{text}\n"));
 }

@@ -97,7 +97,9 @@ pub fn next_voters(
 
     // Try the largest set first: it has the most copies.
     for size in (1..=VOTERS_MAX).rev().step_by(2) {
-        if size > candidates.len() {
+        // Lost voters may return, and have to count as soon as they do. So only the removal of a
+        // replica makes the set smaller.
+        if size > candidates.len() || (is_valid && size < voters.len()) {
             continue;
         }
         let set: BTreeSet<_> = candidates.iter().take(size).map(|(_, id)| *id).collect();
@@ -348,9 +350,11 @@ mod tests {
         check(&[1, 2, 3], &with(4, 3, Lost), Some(&[1, 2, 4]));
         check(&[1, 2, 3], &with(4, 3, Silent), None);
         check(&[1, 2, 3], &with(3, 3, Lost), None);
-        // With two lost voters of five: three voters tolerate one more failure, five none.
+        // Two lost voters of five keep their votes, like one of three, unless a standby takes one.
         let two_lost = [(1, Stable), (2, Lost), (3, Stable), (4, Lost), (5, Stable)];
-        check(&[1, 2, 3, 4, 5], &two_lost, Some(&[1, 3, 5]));
+        check(&[1, 2, 3, 4, 5], &two_lost, None);
+        let with_standby = [&two_lost[..], &[(6, Stable)]].concat();
+        check(&[1, 2, 3, 4, 5], &with_standby, Some(&[1, 2, 3, 5, 6]));
         // Removed voters lose their vote; the leader keeps its own.
         check(&[1, 2, 3, 4, 5], &all(4), Some(&[1, 2, 3]));
         check(&[1, 2, 3], &all(2), Some(&[1]));

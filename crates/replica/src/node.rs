@@ -241,46 +241,57 @@ impl Node {
         let taken = state.local.set(local.clone());
         debug_assert!(taken.is_ok(), "set once");
 
-        node.spawn(rejoin::run(
-            local.clone(),
-            node.0.peer_address.clone(),
-            configured,
-        ));
-        node.spawn(progress::run(local.clone()));
+        let address = node.0.peer_address.clone();
+        node.spawn("history check", move |local| {
+            rejoin::run(local, address.clone(), configured.clone())
+        });
+        node.spawn("progress check", progress::run);
 
         join::bootstrap_if_first(&local, &config, &identity, &node.0.peer_address).await?;
         if let Security::BuiltIn(built_in) = security {
             if identity.is_first_replica() {
                 certificates::create_ca(&built_in, &local).await?;
             }
-            node.spawn(certificates::run_renewal(built_in, local.clone()));
+            node.spawn("certificate renewal", move |local| {
+                certificates::run_renewal(built_in.clone(), local)
+            });
         }
 
         // The remaining background tasks run until the replica stops.
-        node.spawn(heartbeat::run(local.clone()));
-        node.spawn(settle::run(local.clone()));
-        node.spawn(progress::probe_disk(local.clone(), config.data_dir.clone()));
-        node.spawn(leader_tasks::run(local.clone()));
-        node.spawn(members::run(local.clone()));
-        node.spawn(search::run(local.clone(), config.peers.clone()));
-        node.spawn(log_purge::run(local.clone(), purged, config.log_bytes));
-        node.spawn(refused_audit::record(local.clone()));
-        node.spawn(upgrade::run(local.clone()));
-        node.spawn(certificates::run_ca_change(local.clone()));
-        node.spawn(correction::run(local.clone()));
-        node.spawn(join::announce(
-            local.clone(),
-            identity,
-            node.0.peer_address.clone(),
-            config.api_address.clone(),
-        ));
+        node.spawn("heartbeats", heartbeat::run);
+        node.spawn("read leases", settle::run);
+        node.spawn("disk probe", move |local| {
+            progress::probe_disk(local, config.data_dir.clone())
+        });
+        node.spawn("leader tasks", leader_tasks::run);
+        node.spawn("membership", members::run);
+        node.spawn("peer search", move |local| {
+            search::run(local, config.peers.clone())
+        });
+        node.spawn("log purge", move |local| {
+            log_purge::run(local, purged.clone(), config.log_bytes)
+        });
+        node.spawn("audit of refused peers", refused_audit::record);
+        node.spawn("feature level", upgrade::run);
+        node.spawn("CA change", certificates::run_ca_change);
+        node.spawn("clock correction", correction::run);
+        let address = node.0.peer_address.clone();
+        node.spawn("registration", move |local| {
+            join::announce(local, identity, address.clone(), config.api_address.clone())
+        });
         Ok(node)
     }
 
-    /// Runs a background task, and cancels it when the replica stops.
-    fn spawn(&self, part: impl Future<Output = ()> + Send + 'static) {
-        let stop = self.0.stop.clone();
-        self.0.tasks.spawn(stop.run_until_cancelled_owned(part));
+    /// Runs a background task, restarts it after a panic, and cancels it when the replica stops.
+    fn spawn<F>(&self, name: &'static str, start: impl Fn(Arc<Local>) -> F + Send + 'static)
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let local = self.0.local.clone();
+        let task = evermint_runtime::supervise(name, move || start(local.clone()));
+        self.0
+            .tasks
+            .spawn(self.0.stop.clone().run_until_cancelled_owned(task));
     }
 
     /// The id of its cluster. A restored or recovered cluster has a new one.

@@ -15,6 +15,7 @@ use crate::local::Local;
 use crate::membership::members;
 use crate::mutex::lock;
 use crate::network::peer_status::ReplicaStatus;
+use crate::network::search;
 
 /// The status of a replica and its cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -117,6 +118,22 @@ pub(crate) fn collect(local: &Local, disk_bytes: u64) -> Status {
     }
 
     let voters = membership.voter_ids().map(ReplicaId).collect();
+    let tolerated_failures = tolerated_failures(&voters, &health);
+
+    // Without a leader, operators have to see which replicas have survived.
+    if leader.is_none() {
+        for (id, health) in &mut health {
+            let responds = if *id == local.me.replica {
+                !is_failed
+            } else {
+                search::has_found(local, *id)
+            };
+            if responds {
+                *health = VoterHealth::Settling.min(*health);
+            }
+        }
+    }
+
     Status {
         replica: local.me.replica,
         session: local.session,
@@ -143,7 +160,7 @@ pub(crate) fn collect(local: &Local, disk_bytes: u64) -> Status {
         },
         voters: membership.voter_ids().map(ReplicaId).collect(),
         learners: membership.non_write_voter_ids().map(ReplicaId).collect(),
-        tolerated_failures: tolerated_failures(&voters, &health),
+        tolerated_failures,
         health,
         shards,
         lag: match leads {

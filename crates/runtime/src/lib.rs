@@ -1,15 +1,23 @@
-//! The threads of a replica, and the one place at which a simulation takes them over.
+//! The threads and long-lived tasks of a process, and the one place at which a simulation takes
+//! them over.
 //!
 //! `replica` and `actors` start their threads only through this crate. Under a [`Simulator`], the
 //! same work runs as tasks on a single thread, so that a seed decides the order of all events.
 
+pub mod external_file;
+pub mod incidents;
+pub mod open_files;
+mod pool;
 mod simulator;
+mod supervisor;
 
 use std::{io, thread};
 
+pub use pool::ThreadPool;
 #[cfg(feature = "simulation")]
 pub use simulator::install;
 pub use simulator::{Simulator, simulator};
+pub use supervisor::{catch_panic, panic_if_planted, supervise};
 use tokio::task::JoinHandle;
 
 /// Runs a long computation outside of the threads that handle requests.

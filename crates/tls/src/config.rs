@@ -4,9 +4,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use evermint_files::{ListedServers, reloading_authorities, reloading_identity};
+use evermint_net::tls::provider;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::ServerCertVerifier;
-use rustls::crypto::CryptoProvider;
 use rustls::pki_types::CertificateDer;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
@@ -41,11 +41,6 @@ pub struct ClientFiles {
     pub ca: Option<PathBuf>,
     /// The client certificate and its key.
     pub identity: Option<Files>,
-}
-
-/// The crypto provider that all crates use.
-pub fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::aws_lc_rs::default_provider())
 }
 
 /// The configuration of a server. Sessions are not resumed, so every connection presents its

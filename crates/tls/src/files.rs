@@ -10,6 +10,8 @@ use std::time::Duration;
 
 use aws_lc_rs::digest::{Context, Digest, SHA256};
 use evermint_files::{CERTIFICATES_MAX, PrivateKey, Problem, leaf_first, shown};
+use evermint_runtime::incidents::Incident;
+use evermint_runtime::{catch_panic, external_file};
 use rustls::RootCertStore;
 use rustls::pki_types::CertificateDer;
 use rustls::sign::CertifiedKey;
@@ -87,13 +89,27 @@ impl Files {
 /// Checks `files` periodically and calls `take` when their content differs from `current`. Runs
 /// until the future is dropped.
 pub async fn follow(files: Files, mut current: ParsedFiles, mut take: impl FnMut(&ParsedFiles)) {
+    while catch_panic("certificate files", reload(&files, &mut current, &mut take))
+        .await
+        .is_none()
+    {}
+}
+
+async fn reload(files: &Files, current: &mut ParsedFiles, take: &mut impl FnMut(&ParsedFiles)) {
     let mut problem = None;
     loop {
         tokio::time::sleep(RELOAD_EVERY).await;
-        match files.read() {
+        let paths = files.clone();
+        let reading = external_file::access(&files.certificate, move || paths.read()).await;
+        let hung = |source| Error::Read {
+            path: files.certificate.clone(),
+            source,
+        };
+
+        match reading.map_err(hung).flatten() {
             Ok(material) if material.content.as_ref() != current.content.as_ref() => {
                 take(&material);
-                current = material;
+                *current = material;
                 problem = None;
                 let certificate = files.certificate.display();
                 tracing::info!(%certificate, "reloaded certificate files");
@@ -101,6 +117,7 @@ pub async fn follow(files: Files, mut current: ParsedFiles, mut take: impl FnMut
             Ok(_) => problem = None,
             Err(error) => {
                 let error = error.to_string();
+                Incident::File.record(&error);
                 if problem.as_ref() != Some(&error) {
                     tracing::warn!(
                         error,

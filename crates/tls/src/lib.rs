@@ -16,11 +16,10 @@ mod newest;
 
 pub use accept::incoming;
 pub use balancer::IsBalancer;
-pub use config::{
-    ClientAuth, ClientFiles, client_config, following, provider, server_config, trusting,
-};
+pub use config::{ClientAuth, ClientFiles, client_config, following, server_config, trusting};
 pub use connect::Connector;
 pub use error::Error;
+pub use evermint_net::tls::provider;
 pub use files::{Files, ParsedFiles, RELOAD_EVERY, follow};
 pub use limiter::{ConnectionLimiter, ConnectionLimits, LimitedStream, OnDrop, network};
 pub use newest::NewestCalls;

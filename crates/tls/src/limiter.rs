@@ -28,6 +28,10 @@ use crate::balancer::{Balancers, IsBalancer};
 /// ([RFC 9113 §3.4](https://www.rfc-editor.org/rfc/rfc9113#section-3.4)).
 const PREFACE: usize = 24;
 
+/// The pause after an error of the listener. Without free file descriptors, each attempt fails
+/// immediately, and a loop would take a whole core.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
+
 /// Minimum time between two warnings about dropped connections.
 const WARN_EVERY: Duration = Duration::from_secs(60);
 
@@ -74,6 +78,8 @@ pub struct ConnectionLimiter {
     pub(crate) on_drop: Option<OnDrop>,
     /// When the log last named a limit.
     warned: Option<Instant>,
+    /// The pause after an error of the listener.
+    backoff: Option<Pin<Box<Sleep>>>,
 }
 
 /// Called with the reason for each connection that is not served: `limit` (refused or replaced),
@@ -93,6 +99,7 @@ impl ConnectionLimiter {
             is_proxy: None,
             on_drop: None,
             warned: None,
+            backoff: None,
             connections: Arc::new(connections),
         }
     }
@@ -168,12 +175,22 @@ impl Stream for ConnectionLimiter {
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         loop {
-            let accepted = ready!(self.poll_accept(cx));
-            if let Some(Err(error)) = &accepted {
-                self.dropped("accept", format_args!("{error}"));
+            if let Some(backoff) = &mut self.backoff {
+                ready!(backoff.as_mut().poll(cx));
+                self.backoff = None;
             }
-            let Some((io, client)) = accepted.transpose()? else {
-                return Poll::Ready(None);
+
+            let (io, client) = match ready!(self.poll_accept(cx)) {
+                Some(Ok(accepted)) => accepted,
+                None => return Poll::Ready(None),
+                Some(Err(error)) => {
+                    self.dropped("accept", format_args!("{error}"));
+                    evermint_runtime::open_files::record_if_exhausted(&error);
+                    if error.kind() != io::ErrorKind::ConnectionAborted {
+                        self.backoff = Some(Box::pin(tokio::time::sleep(ACCEPT_BACKOFF)));
+                    }
+                    continue;
+                }
             };
             let is_proxy = self
                 .is_proxy

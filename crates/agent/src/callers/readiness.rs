@@ -13,8 +13,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use evermint_client::{AgentConnection, Error};
+use evermint_net::dns;
 use http::Request;
-use tokio::net::{TcpStream, lookup_host};
+use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
@@ -116,7 +117,11 @@ impl Readiness {
 async fn is_any_ready(peers: &[String]) -> bool {
     let mut probes = JoinSet::new();
     for peer in peers {
-        for address in lookup_host(peer).await.into_iter().flatten() {
+        for address in dns::lookup_authority(peer, dns::TIMEOUT)
+            .await
+            .into_iter()
+            .flatten()
+        {
             probes.spawn(is_ready(address));
         }
     }

@@ -16,9 +16,8 @@ use std::time::Duration;
 use evermint_client::placeholder::host_matches;
 use evermint_core::network::{IpNetwork, SpecialAddress, is_loopback};
 use evermint_core::proxy::Proxies;
-use hyper_util::client::legacy::connect::HttpConnector;
-use tokio::net::{TcpStream, lookup_host};
-use tokio::task::JoinSet;
+use evermint_net::{dns, tcp};
+use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::config::{Config, Unbound};
@@ -26,7 +25,7 @@ use crate::error::Error;
 use crate::proxy::ca::host_of;
 use crate::proxy::target::ProxyTarget;
 use crate::upstream::PlainConnection;
-use crate::upstream::connector::{through, unused_proxy_hint};
+use crate::upstream::connector::{NextHop, unused_proxy_hint};
 
 /// Which addresses are protected as local, besides link-local addresses and metadata services.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -59,10 +58,6 @@ pub(crate) struct Destinations {
     /// Those for `http://` URLs.
     plain_proxies: Proxies,
 }
-
-/// Time after which the next address of a host is tried too
-/// ([RFC 8305 §5](https://www.rfc-editor.org/rfc/rfc8305#section-5)).
-const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
 /// Limits the DNS lookup of a host behind a proxy. Such networks often resolve only internal names.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -172,36 +167,23 @@ impl Destinations {
         endpoint: &ProxyTarget,
         time: Duration,
     ) -> Result<TcpStream, NoConnection> {
-        let connecting = async {
-            let mut last_error = NoConnection::Unreachable(io::ErrorKind::NotFound.into());
-            let mut addresses = match lookup_host((endpoint.host.as_str(), endpoint.port)).await {
-                Err(_) if !self.is_listed(endpoint) => return Err(NoConnection::Unlisted),
-                found => found?,
-            };
-
-            let mut attempts = JoinSet::new();
-            loop {
-                let next = addresses
-                    .next()
-                    .map(|address| self.check(endpoint, address).map(|()| address));
-                match next {
-                    Some(Ok(address)) => drop(attempts.spawn(TcpStream::connect(address))),
-                    Some(Err(refused)) => last_error = refused,
-                    None if attempts.is_empty() => return Err(last_error),
-                    None => {}
-                }
-
-                // A slow attempt keeps running while the next address is tried.
-                match timeout(ATTEMPT_DELAY, attempts.join_next()).await {
-                    Ok(Some(Ok(Ok(stream)))) => return Ok(stream),
-                    Ok(Some(Ok(Err(error)))) => last_error = error.into(),
-                    _ => {}
-                }
-            }
+        let found = match dns::lookup(&endpoint.host, endpoint.port, dns::TIMEOUT).await {
+            Err(_) if !self.is_listed(endpoint) => return Err(NoConnection::Unlisted),
+            found => found.map_err(io::Error::from)?,
         };
 
-        let late = |_| io::Error::new(io::ErrorKind::TimedOut, "the connection timed out");
-        timeout(time, connecting).await.map_err(late)?
+        let mut allowed = Vec::new();
+        let mut refusal = None;
+        for address in found {
+            match self.check(endpoint, address) {
+                Ok(()) => allowed.push(address),
+                Err(refused) => refusal = Some(refused),
+            }
+        }
+        match refusal {
+            Some(refused) if allowed.is_empty() => Err(refused),
+            _ => Ok(tcp::connect(allowed, time).await?),
+        }
     }
 
     /// Connects for an `http://` URL. A proxy gets the request itself, since most allow tunnels
@@ -216,8 +198,8 @@ impl Destinations {
             None => self.connect(endpoint, time).await?,
             Some(proxy) => {
                 self.check_addresses(endpoint).await?;
-                let connected = timeout(time, TcpStream::connect(&proxy.authority)).await;
-                let connected = connected.unwrap_or_else(|late| Err(late.into()));
+                let addresses = dns::lookup_authority(&proxy.authority, dns::TIMEOUT).await?;
+                let connected = tcp::connect(addresses, time).await;
                 connected.map_err(|error| {
                     io::Error::other(format!("the proxy {}: {error}", proxy.authority))
                 })?
@@ -229,12 +211,15 @@ impl Destinations {
     /// Checks the addresses as far as they are known here: a proxy or the connection pool looks the
     /// name up again, and may use any of them.
     pub(super) async fn check_addresses(&self, endpoint: &ProxyTarget) -> Result<(), NoConnection> {
-        let addresses = timeout(
-            LOOKUP_TIMEOUT,
-            lookup_host((endpoint.host.as_str(), endpoint.port)),
-        )
-        .await;
-        let addresses = Vec::from_iter(addresses.into_iter().flatten().flatten());
+        // Only its addresses can allow a host that is not listed.
+        let limit = if self.is_listed(endpoint) {
+            LOOKUP_TIMEOUT
+        } else {
+            dns::TIMEOUT
+        };
+        let addresses = dns::lookup(&endpoint.host, endpoint.port, limit)
+            .await
+            .unwrap_or_default();
         if addresses.is_empty() && !self.is_listed(endpoint) {
             return Err(NoConnection::Unlisted);
         }
@@ -263,9 +248,9 @@ impl Destinations {
         let uri = format!("https://{endpoint}").parse();
         let uri = uri.map_err(|e: http::uri::InvalidUri| other(e.to_string()))?;
 
-        let opening = through(proxy.clone(), HttpConnector::new(), uri);
+        let opening = NextHop::look_up(&uri, &self.proxies).await?.open(uri);
         match timeout(time, opening).await {
-            Ok(Ok(stream)) => Ok(stream.into_inner()),
+            Ok(Ok(stream)) => Ok(stream),
             Ok(Err(error)) => Err(other(error.to_string())),
             Err(_) => Err(other(format!(
                 "the proxy {} does not answer",

@@ -14,6 +14,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Once};
 use std::time::Duration;
 
+use evermint_runtime::open_files;
 use http::uri::Scheme;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -35,8 +36,8 @@ use crate::local::LocalEndpoints;
 use crate::proxy::ca::{HostCertificate, OWN_HOSTS};
 use crate::proxy::target::ProxyTarget;
 use crate::state::{AgentState, Common};
+use crate::system;
 use crate::upstream::{CONNECTION_WINDOW, HEADER_LIST_MAX, HEADERS_MAX};
-use crate::{open_files, system};
 
 /// Maximum number of connections that wait in the kernel's queue.
 const BACKLOG: u32 = 1024;
@@ -153,10 +154,12 @@ impl AgentServer {
         let server = self.clone();
         self.spawn(async move {
             let accept = async {
+                let mut is_failing = false;
                 loop {
                     let permit = Arc::clone(&server.connections).acquire_owned().await;
                     match listener.accept().await {
                         Ok((stream, _)) => {
+                            is_failing = false;
                             raise_file_limit();
                             let connection = server.clone().visit(stream, kind.clone());
                             server.spawn(async move {
@@ -164,7 +167,13 @@ impl AgentServer {
                                 drop(permit);
                             });
                         }
-                        Err(_) => sleep(ACCEPT_BACKOFF).await,
+                        Err(error) => {
+                            if !is_failing {
+                                tracing::warn!(%error, "cannot accept connections");
+                            }
+                            is_failing = true;
+                            sleep(ACCEPT_BACKOFF).await;
+                        }
                     }
                 }
             };
@@ -294,7 +303,7 @@ impl AgentServer {
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
-        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+        let provider = evermint_net::tls::provider();
         let shown = HostCertificate {
             ca: Arc::clone(&self.common.ca),
             has_any_name: matches!(self.served, Served::Many(_)),

@@ -1,5 +1,7 @@
 //! Metrics of the agent.
 
+use evermint_runtime::incidents::Incident;
+
 evermint_metrics::metrics! {
     /// Metrics since the agent was started.
     pub struct Metrics {
@@ -32,6 +34,10 @@ evermint_metrics::metrics! {
         /// Requests that were refused because of their caller: another user, a wrong secret, or too
         /// many at once.
         turned_away: IntCounter = "evermint_agent_turned_away_total";
+        /// Log lines that were dropped, because standard error was stalled, closed or full.
+        dropped_log_lines: IntCounter = "evermint_agent_dropped_log_lines_total";
+        /// Panics in this process. Each one is a bug.
+        panics: IntCounter = "evermint_agent_panics_total";
         /// Sandboxes that a shared agent follows.
         sandboxes: IntGauge = "evermint_agent_sandboxes";
         /// The longest time since the cluster has confirmed one of these sandboxes. Heartbeats keep
@@ -39,5 +45,22 @@ evermint_metrics::metrics! {
         staleness: IntGauge = "evermint_agent_staleness_seconds";
         /// Running calls.
         in_flight: IntGauge = "evermint_agent_in_flight";
+    }
+}
+
+impl Metrics {
+    /// All metrics in Prometheus's text format, with the current counts of the process.
+    pub(crate) fn render(&self) -> String {
+        let unused = Self::default();
+        let scraped = Self {
+            dropped_log_lines: unused.dropped_log_lines,
+            panics: unused.panics,
+            ..self.clone()
+        };
+        scraped
+            .dropped_log_lines
+            .inc_by(Incident::DroppedLogLine.count());
+        scraped.panics.inc_by(Incident::Panic.count());
+        evermint_metrics::render(scraped.collectors())
     }
 }

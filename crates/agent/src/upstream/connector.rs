@@ -2,6 +2,7 @@
 
 use std::future::Future;
 use std::io;
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -10,27 +11,32 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use evermint_core::proxy::{Proxies, Proxy};
+use evermint_net::{dns, tcp};
+use futures::TryFutureExt as _;
 use http::uri::Scheme;
 use http::{HeaderValue, Uri};
 use hyper_rustls::{HttpsConnector, MaybeHttpsStream};
-use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::connect::proxy::Tunnel;
 use hyper_util::rt::TokioIo;
-use rustls::AlertDescription;
+use rustls::{AlertDescription, ClientConfig};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
+use tower::service_fn;
 use tower_service::Service;
 
 use crate::upstream::body::BoxError;
+use crate::upstream::socket::UpstreamSocket;
 
-type Stream = MaybeHttpsStream<TokioIo<TcpStream>>;
+type Stream = MaybeHttpsStream<TokioIo<UpstreamSocket>>;
 
 /// Opens connections, with TLS if the URL asks for it.
 #[derive(Clone, Debug)]
 pub(super) struct TlsConnector {
-    pub(super) https: HttpsConnector<TcpConnector>,
-    /// Replaces `https` for a server that does not agree to its HTTP version in the TLS handshake.
-    pub(super) fallback: Option<HttpsConnector<TcpConnector>>,
+    pub(super) tls: Arc<ClientConfig>,
+    /// Replaces `tls` for a server that does not agree to its HTTP version in the TLS handshake.
+    pub(super) fallback: Option<Arc<ClientConfig>>,
+    /// Connections for https go through the proxy of their host, if there is one.
+    pub(super) proxies: Arc<Proxies>,
     /// Covers TCP, the tunnel of a proxy, and the TLS handshake.
     pub(super) timeout: Duration,
 }
@@ -40,30 +46,43 @@ impl Service<Uri> for TlsConnector {
     type Error = BoxError;
     type Future = Pin<Box<dyn Future<Output = Result<Self::Response, BoxError>> + Send>>;
 
-    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
-        self.https.poll_ready(cx)
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
+        Poll::Ready(Ok(()))
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
-        let limit = self.timeout;
-        let connecting = timeout(limit, self.clone().connect(uri));
-        Box::pin(async move {
-            connecting.await.map_err(|_| {
-                format!(
-                    "no connection within {limit:?}; the agent's --connect-timeout sets this limit"
-                )
-            })?
-        })
+        Box::pin(self.clone().connect(uri))
     }
 }
 
 impl TlsConnector {
-    async fn connect(mut self, uri: Uri) -> Result<Stream, BoxError> {
-        let connected = self.https.call(uri.clone()).await;
-        match &mut self.fallback {
+    async fn connect(self, uri: Uri) -> Result<Stream, BoxError> {
+        let hop = NextHop::look_up(&uri, &self.proxies).await?;
+        let through = match &hop.proxy {
+            Some(proxy) => format!(" through the proxy {}", proxy.authority),
+            None => String::new(),
+        };
+
+        let limit = self.timeout;
+        timeout(limit, self.negotiate(hop, uri)).await.map_err(|_| {
+format!("no connection{through} within {limit:?}; the agent's --connect-timeout sets this limit")
+})?
+    }
+
+    async fn negotiate(self, hop: NextHop, uri: Uri) -> Result<Stream, BoxError> {
+        let sockets = service_fn(move |uri| {
+            hop.clone()
+                .open(uri)
+                .map_ok(|stream| TokioIo::new(UpstreamSocket::new(stream)))
+        });
+
+        let connected = HttpsConnector::from((sockets.clone(), self.tls))
+            .call(uri.clone())
+            .await;
+        match self.fallback {
             Some(fallback) if lacks_protocol(&connected) => {
                 drop(connected);
-                fallback.call(uri).await
+                HttpsConnector::from((sockets, fallback)).call(uri).await
             }
             _ => connected,
         }
@@ -91,37 +110,49 @@ fn lacks_protocol(connected: &Result<Stream, BoxError>) -> bool {
     }
 }
 
-/// Opens TCP connections. Those for https go through the proxy of their host, if there is one.
+/// Where a TCP connection goes: to the API itself, or to its proxy.
 #[derive(Clone, Debug)]
-pub(crate) struct TcpConnector {
-    tcp: HttpConnector,
-    proxies: Arc<Proxies>,
+pub(crate) struct NextHop {
+    addresses: Vec<SocketAddr>,
+    proxy: Option<Proxy>,
 }
 
-impl TcpConnector {
-    pub(crate) fn new(tcp: HttpConnector, proxies: Arc<Proxies>) -> Self {
-        Self { tcp, proxies }
+impl NextHop {
+    pub(crate) async fn look_up(uri: &Uri, proxies: &Proxies) -> io::Result<Self> {
+        let host = uri.host().unwrap_or_default();
+        let is_https = uri.scheme() == Some(&Scheme::HTTPS);
+        if is_https && let Some(proxy) = proxies.for_host(host) {
+            let addresses = dns::lookup_authority(&proxy.authority, dns::TIMEOUT).await?;
+            return Ok(Self {
+                addresses,
+                proxy: Some(proxy.clone()),
+            });
+        }
+
+        let port = uri.port_u16().unwrap_or(if is_https { 443 } else { 80 });
+        let addresses = dns::lookup(host, port, dns::TIMEOUT).await?;
+        Ok(Self {
+            addresses,
+            proxy: None,
+        })
     }
-}
 
-impl Service<Uri> for TcpConnector {
-    type Response = TokioIo<TcpStream>;
-    type Error = BoxError;
-    type Future = Pin<Box<dyn Future<Output = Result<Self::Response, BoxError>> + Send>>;
+    /// Connects, and asks a proxy for a tunnel to `uri`. The caller limits the time.
+    pub(crate) async fn open(self, uri: Uri) -> Result<TcpStream, BoxError> {
+        let Some(proxy) = self.proxy else {
+            return Ok(tcp::connect(self.addresses, Duration::MAX).await?);
+        };
 
-    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
-        self.tcp.poll_ready(cx).map_err(Into::into)
-    }
-
-    fn call(&mut self, uri: Uri) -> Self::Future {
-        let proxy = uri.host().and_then(|host| self.proxies.for_host(host));
-        let proxy = proxy.filter(|_| uri.scheme() == Some(&Scheme::HTTPS));
-        match proxy {
-            Some(proxy) => Box::pin(through(proxy.clone(), self.tcp.clone(), uri)),
-            None => {
-                let connecting = self.tcp.call(uri);
-                Box::pin(async { Ok(connecting.await?) })
-            }
+        let connect = service_fn(move |_: Uri| {
+            tcp::connect(self.addresses.clone(), Duration::MAX).map_ok(TokioIo::new)
+        });
+        let mut tunnel = Tunnel::new(proxy.url().parse()?, connect);
+        if let Some(login) = login(&proxy) {
+            tunnel = tunnel.with_auth(login);
+        }
+        match tunnel.call(uri).await {
+            Ok(stream) => Ok(stream.into_inner()),
+            Err(error) => Err(format!("the proxy {}: {error}", proxy.authority).into()),
         }
     }
 }
@@ -146,23 +177,6 @@ pub(crate) fn login(proxy: &Proxy) -> Option<HeaderValue> {
     Some(basic.try_into().expect("base64 is printable"))
 }
 
-/// Asks a proxy for a tunnel to the host and port of `uri`.
-///
-/// # Errors
-/// The problem of the connection or of the proxy.
-pub(crate) async fn through(
-    proxy: Proxy,
-    tcp: HttpConnector,
-    uri: Uri,
-) -> Result<TokioIo<TcpStream>, BoxError> {
-    let mut tunnel = Tunnel::new(proxy.url().parse()?, tcp);
-    if let Some(login) = login(&proxy) {
-        tunnel = tunnel.with_auth(login);
-    }
-    let opened = tunnel.call(uri).await;
-    opened.map_err(|error| format!("the proxy {}: {error}", proxy.authority).into())
-}
-
 #[cfg(test)]
 mod tests {
     use evermint_core::secret::Secret;
@@ -177,10 +191,15 @@ mod tests {
         let rule = format!("http://{}", listener.local_addr().unwrap());
         let credentials = Secret::from("me:hunter2");
         let proxies = Proxies::new(&[rule.parse().unwrap()], Some(&credentials), |_| None);
-        let mut tcp = HttpConnector::new();
-        tcp.enforce_http(false);
-        let mut connector = TcpConnector::new(tcp, Arc::new(proxies.unwrap()));
-        let opening = connector.call(Uri::from_static("https://api.test/v1"));
+        let proxies = proxies.unwrap();
+        let open = async |uri| {
+            NextHop::look_up(&uri, &proxies)
+                .await
+                .unwrap()
+                .open(uri)
+                .await
+        };
+        let opening = open(Uri::from_static("https://api.test/v1"));
         let serving = async {
             let (mut client, _) = listener.accept().await.unwrap();
             let mut head = Vec::new();
@@ -199,7 +218,7 @@ mod tests {
         // Loopback is always reached directly.
         let own = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let uri = format!("https://{}/", own.local_addr().unwrap());
-        let (opened, accepted) = tokio::join!(connector.call(uri.parse().unwrap()), own.accept());
+        let (opened, accepted) = tokio::join!(open(uri.parse().unwrap()), own.accept());
         opened.unwrap();
         accepted.unwrap();
     }

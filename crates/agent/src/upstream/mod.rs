@@ -17,6 +17,7 @@ pub(crate) mod refusal;
 pub(crate) mod rejected_token;
 pub(crate) mod request_body;
 pub(crate) mod response_body;
+mod socket;
 pub(crate) mod strip;
 pub(crate) mod time_limits;
 pub(crate) mod trust;
@@ -32,8 +33,6 @@ use http::header::{HOST, PROXY_AUTHORIZATION};
 use http::{HeaderValue, Request, Response, Uri};
 use hyper::body::Incoming;
 use hyper::client::conn::http1;
-use hyper_rustls::HttpsConnector;
-use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::{self, Client};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use rustls::ClientConfig;
@@ -41,13 +40,13 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
 
 use crate::upstream::body::Body;
-use crate::upstream::connector::{TcpConnector, TlsConnector};
+use crate::upstream::connector::TlsConnector;
 use crate::upstream::http2_pool::{Http2Pool, HttpClient};
 
 /// Limits of calls to upstreams.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct UpstreamLimits {
-    /// Timeout for opening a connection, including its TLS handshake.
+    /// Timeout for opening a connection, including its TLS handshake but not the DNS lookup.
     pub connect: Duration,
     /// How long a response may send nothing while the caller reads; zero for no limit.
     pub idle: Duration,
@@ -80,9 +79,6 @@ const POOL_IDLE: Duration = Duration::from_secs(60);
 /// Maximum number of idle connections for each host.
 const POOL_MAX: usize = 64;
 
-/// Time between TCP's keep-alive probes, and their number. They find a dead upstream of a silent
-/// stream. HTTP/2 pings are not used, because they would cut calls during a short network pause.
-const KEEPALIVE: (Duration, u32) = (Duration::from_secs(30), 3);
 /// Maximum number of header lines in HTTP/1.1.
 pub(crate) const HEADERS_MAX: usize = 512;
 /// Maximum size in bytes of the headers in HTTP/2.
@@ -139,20 +135,12 @@ pub(crate) struct Connectors {
 
 impl Connectors {
     pub(crate) fn new(connect: Duration, proxies: Arc<Proxies>, tls: ClientConfig) -> Self {
-        let mut tcp = HttpConnector::new();
-        tcp.enforce_http(false);
-        tcp.set_nodelay(true);
-        tcp.set_connect_timeout(Some(connect));
-        tcp.set_keepalive(Some(KEEPALIVE.0));
-        tcp.set_keepalive_interval(Some(KEEPALIVE.0));
-        tcp.set_keepalive_retries(Some(KEEPALIVE.1));
-        let tcp = TcpConnector::new(tcp, proxies);
-
         let offering = |protocols: &[&str]| {
             let mut tls = tls.clone();
             tls.alpn_protocols = protocols.iter().map(|&name| name.into()).collect();
             TlsConnector {
-                https: HttpsConnector::from((tcp.clone(), tls)),
+                tls: Arc::new(tls),
+                proxies: Arc::clone(&proxies),
                 fallback: None,
                 timeout: connect,
             }
@@ -160,7 +148,7 @@ impl Connectors {
         let negotiated = offering(&["h2", "http/1.1"]);
         Self {
             http1: TlsConnector {
-                fallback: Some(negotiated.https.clone()),
+                fallback: Some(Arc::clone(&negotiated.tls)),
                 ..offering(&["http/1.1"])
             },
             http1_only: offering(&[]),
@@ -226,6 +214,8 @@ impl UpstreamClient {
         };
         match answer {
             Ok(Ok(mut response)) => {
+                socket::RunningResponse::note_upgrade(&response);
+
                 // `ResponseBody` gives the client back.
                 if let Some(borrowed) = borrowed {
                     response.extensions_mut().insert(borrowed);

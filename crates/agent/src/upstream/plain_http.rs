@@ -5,9 +5,9 @@
 //! differently for them, or change later.
 
 use evermint_core::network::IpNetwork;
+use evermint_net::dns;
 use http::header::HOST;
 use http::{Request, Uri};
-use tokio::net::lookup_host;
 
 use crate::upstream::body::{Body, BoxError};
 
@@ -33,8 +33,8 @@ impl AllowedNetworks {
         let host = authority.host().trim_matches(['[', ']']);
 
         // Model servers often listen only on IPv4, even if their name has both kinds of addresses.
-        let addresses = lookup_host((host, authority.port_u16().unwrap_or(80))).await?;
-        let allowed = addresses.filter(|address| {
+        let addresses = dns::lookup(host, authority.port_u16().unwrap_or(80), dns::TIMEOUT).await?;
+        let allowed = addresses.into_iter().filter(|address| {
             self.0
                 .iter()
                 .any(|network| network.contains(address.ip().to_canonical()))

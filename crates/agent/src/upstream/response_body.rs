@@ -20,6 +20,7 @@ use crate::upstream::body;
 use crate::upstream::body::BoxError;
 use crate::upstream::http2_pool::BorrowedClient;
 use crate::upstream::lease::{Cut, Lease};
+use crate::upstream::socket::RunningResponse;
 use crate::upstream::time_limits::{Exceeded, TimeLimits, log_cut};
 
 /// Maximum size in bytes of a body that is inspected before it is passed on, also after
@@ -40,6 +41,7 @@ pub(crate) struct ResponseBody {
     ended: bool,
     /// The client whose connection this response occupies.
     borrowed: Option<BorrowedClient>,
+    _running: Option<RunningResponse>,
     upstream: Uri,
     limits: TimeLimits,
     /// Completes at the deadline of the call.
@@ -62,7 +64,9 @@ impl ResponseBody {
         limits: TimeLimits,
     ) -> Response<Self> {
         let borrowed = response.extensions_mut().remove();
+        let running = RunningResponse::begin(&response);
         response.map(|rest| Self {
+            _running: running,
             borrowed,
             ahead: VecDeque::new(),
             rest,

@@ -5,9 +5,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use evermint_files::{ListedServers, reloading_authorities};
+use evermint_net::tls::provider;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::client::{VerifierBuilderError, WebPkiServerVerifier};
-use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::pki_types::CertificateDer;
 use rustls::{ClientConfig, RootCertStore};
 
@@ -21,7 +21,7 @@ pub(crate) fn client_config(
     system.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
 
     // The empty root store only completes the builder. The verifier below replaces it.
-    let mut tls = ClientConfig::builder_with_provider(Arc::new(default_provider()))
+    let mut tls = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .expect("the provider speaks TLS 1.2 and 1.3")
         .with_root_certificates(RootCertStore::empty())
@@ -45,7 +45,7 @@ fn verifier(
     let mut roots = system.clone();
     roots.add_parsable_certificates(listed.iter().cloned());
 
-    let provider = Arc::new(default_provider());
-    let chains = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider).build()?;
+    let chains =
+        WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider()).build()?;
     Ok(Arc::new(ListedServers::new(chains, listed)))
 }

@@ -4,6 +4,7 @@
 use std::fmt;
 
 use evermint_core::suggest;
+use evermint_core::suggestion::inert;
 use evermint_proto::v1;
 
 /// The sandbox's user has no working grant at a connector. After the login, the client receives the
@@ -46,7 +47,7 @@ impl fmt::Display for LoginRequired {
             )?,
         }
         match &self.connect_url {
-            Some(url) => write!(f, "; ask the user to connect at {url}"),
+            Some(url) => write!(f, "; ask the user to connect at {}", inert(url)),
             None => write!(
                 f,
                 "; the user needs a link, from {} or POST {}",

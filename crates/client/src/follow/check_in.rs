@@ -13,6 +13,8 @@ use evermint_core::provider::SANDBOX_SECRET_PREFIX;
 use evermint_proto::v1;
 use evermint_proto::v1::bundles_client::BundlesClient;
 use evermint_proto::v1::calls_client::CallsClient;
+use evermint_runtime::catch_panic;
+use futures::future::join_all;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout};
@@ -23,7 +25,7 @@ use crate::error::{Error, PermanentError};
 use crate::follow::connections::{Connections, authenticated, header};
 use crate::follow::endpoints::EndpointAddress;
 use crate::follow::failure::CallFailure;
-use crate::follow::resolve::{Resolve as _, SystemResolver};
+use crate::follow::resolve::Resolve;
 use crate::login::agent::{AgentLogin, ShownSecret};
 
 /// Time between two check-ins without reports.
@@ -61,17 +63,27 @@ struct Contact {
 }
 
 impl AgentConnection {
-    pub(crate) fn start(connections: Connections, login: Arc<AgentLogin>) -> Result<Self, Error> {
+    pub(crate) fn start(
+        connections: Connections,
+        resolver: Arc<dyn Resolve>,
+        login: Arc<AgentLogin>,
+    ) -> Result<Self, Error> {
         let runtime = Handle::try_current().map_err(|e| Error::setting("runtime", e))?;
-        let (reports, queue) = mpsc::channel(REPORTS_MAX);
+        let (reports, mut queue) = mpsc::channel(REPORTS_MAX);
         let (publisher, contact) = watch::channel(Contact::default());
 
-        let task = CheckIns {
+        let mut task = CheckIns {
+            resolver,
             connections,
             login,
             current: None,
         };
-        runtime.spawn(task.run(queue, publisher));
+        runtime.spawn(async move {
+            while catch_panic("check-ins", task.run(&mut queue, &publisher))
+                .await
+                .is_none()
+            {}
+        });
         Ok(Self { reports, contact })
     }
 
@@ -132,6 +144,7 @@ impl AgentConnection {
 
 /// The background task.
 struct CheckIns {
+    resolver: Arc<dyn Resolve>,
     connections: Connections,
     login: Arc<AgentLogin>,
     /// The replica of the last check-in, if it had a leader.
@@ -141,13 +154,13 @@ struct CheckIns {
 impl CheckIns {
     /// Checks in until the last `AgentConnection` is dropped.
     async fn run(
-        mut self,
-        mut queue: mpsc::Receiver<(v1::SandboxReport, Confirmation)>,
-        contact: watch::Sender<Contact>,
+        &mut self,
+        queue: &mut mpsc::Receiver<(v1::SandboxReport, Confirmation)>,
+        contact: &watch::Sender<Contact>,
     ) {
         let mut next = None;
         loop {
-            let (request, confirmations) = batch(next, &mut queue);
+            let (request, confirmations) = batch(next, queue);
             let response = self.send_to_any(&request).await;
 
             contact.send_modify(|contact| {
@@ -182,7 +195,7 @@ impl CheckIns {
         request: &v1::CheckInRequest,
     ) -> Result<v1::CheckInResponse, Error> {
         let mut best = Err(Error::Unanswered(
-            "the cluster's host names have no address".to_owned(),
+            "the cluster's host names have no address in DNS".to_owned(),
         ));
         let previous = self.current.take();
         if let Some(target) = previous {
@@ -279,18 +292,22 @@ impl CheckIns {
 
     /// The addresses of all replicas in random order, so that agents spread over them.
     async fn addresses(&self) -> Vec<EndpointAddress> {
-        let mut targets = Vec::new();
-        for (url, endpoint) in self.connections.urls.iter().enumerate() {
-            let mut addresses = Vec::from_iter(endpoint.address());
-            if let Some((host, port)) = endpoint.name()
-                && let Ok(Ok(found)) = timeout(
-                    self.connections.timing.attempt,
-                    SystemResolver.resolve(host, port),
-                )
-                .await
-            {
-                addresses = found;
+        let lookups = self.connections.urls.iter().map(|url| async move {
+            match url.name() {
+                Some((host, port)) => {
+                    // A slower lookup continues, and the next check-in uses its result.
+                    let lookup = timeout(
+                        self.connections.timing.attempt,
+                        self.resolver.resolve(host, port),
+                    );
+                    lookup.await.ok().and_then(Result::ok).unwrap_or_default()
+                }
+                None => Vec::from_iter(url.address()),
             }
+        });
+
+        let mut targets = Vec::new();
+        for (url, addresses) in join_all(lookups).await.into_iter().enumerate() {
             targets.extend(
                 addresses
                     .into_iter()

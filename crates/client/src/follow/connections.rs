@@ -149,19 +149,22 @@ impl Connections {
             .origin(url.origin().clone())
             .user_agent(concat!("evermint-client/", env!("CARGO_PKG_VERSION")))
             .map_err(CallFailure::transient)?
-            .connect_timeout(self.timing.connect)
-            .tcp_keepalive(Some(self.timing.keepalive))
             .http2_keep_alive_interval(self.timing.keepalive)
             .keep_alive_timeout(self.timing.keepalive_timeout)
             .keep_alive_while_idle(true);
+        let connector = self.connector(url)?.connect_timeout(self.timing.connect);
+        Ok(endpoint.connect_with_connector_lazy(connector))
+    }
+
+    fn connector(&self, url: &Url) -> Result<Connector, CallFailure> {
         let Some(name) = url.certified() else {
-            return Ok(endpoint.connect_lazy());
+            return Ok(Connector::plain());
         };
         let name = ServerName::try_from(name).map_err(CallFailure::transient)?;
         let ca = self.ca.as_ref().map(AsRef::as_ref);
         let configs = evermint_tls::following(ca, self.certificate.clone(), &self.tls_files);
         let configs = configs.map_err(CallFailure::transient)?;
-        Ok(endpoint.connect_with_connector_lazy(Connector::new(configs, name)))
+        Ok(Connector::new(configs, name))
     }
 }
 
@@ -180,9 +183,11 @@ pub(crate) async fn authenticated<T>(
             .token()
             .await
             .map_err(|e| CallFailure::transient(format!("no sandbox token: {e}")))?;
-        request
-            .metadata_mut()
-            .insert("authorization", header("Bearer ", &token)?);
+        if !token.expose().is_empty() {
+            request
+                .metadata_mut()
+                .insert("authorization", header("Bearer ", &token)?);
+        }
         let more = source
             .metadata()
             .await

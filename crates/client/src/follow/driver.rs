@@ -12,6 +12,7 @@ use evermint_core::port::Clock;
 use evermint_core::time::{MonoMs, millis};
 use evermint_failpoint::{Defect, has_defect};
 use evermint_proto::v1;
+use evermint_runtime::catch_panic;
 use futures::future::{BoxFuture, Fuse, FusedFuture as _, FutureExt as _};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -86,6 +87,13 @@ pub(crate) struct Driver {
 impl Driver {
     /// Runs until the task is aborted.
     pub(crate) async fn run(mut self) {
+        while catch_panic("bundle updates", self.keep_updating())
+            .await
+            .is_none()
+        {}
+    }
+
+    async fn keep_updating(&mut self) {
         self.update_addresses();
         loop {
             if self.addresses.has_changed().unwrap_or(false) {

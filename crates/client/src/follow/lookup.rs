@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use evermint_runtime::catch_panic;
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 
@@ -15,8 +16,6 @@ use crate::state::ClientState;
 /// The addresses of each endpoint, in the order of the endpoints.
 pub(crate) type Addresses = Vec<Vec<SocketAddr>>;
 
-/// Timeout of one lookup.
-const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Minimum interval between lookups of one name.
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// Maximum number of addresses used for one name.
@@ -40,6 +39,13 @@ pub(crate) struct PeriodicLookup {
 impl PeriodicLookup {
     /// Runs until the task is aborted.
     pub(crate) async fn run(mut self) {
+        while catch_panic("DNS lookups", self.keep_looking_up())
+            .await
+            .is_none()
+        {}
+    }
+
+    async fn keep_looking_up(&mut self) {
         loop {
             self.look_up().await;
 
@@ -55,7 +61,11 @@ impl PeriodicLookup {
 
     /// Resolves the name once. After a failure, the previous addresses stay in use.
     async fn look_up(&self) {
-        let answer = timeout(LOOKUP_TIMEOUT, self.resolver.resolve(&self.host, self.port)).await;
+        let answer = timeout(
+            evermint_net::dns::TIMEOUT,
+            self.resolver.resolve(&self.host, self.port),
+        )
+        .await;
         let cause = match answer {
             Ok(Ok(found)) if !found.is_empty() => {
                 self.state.counters.resolutions.inc();
@@ -64,7 +74,7 @@ impl PeriodicLookup {
             }
             Ok(Ok(_)) => "the name has no address".to_owned(),
             Ok(Err(error)) => error.to_string(),
-            Err(_) => "no answer in time".to_owned(),
+            Err(_) => "the DNS lookup timed out".to_owned(),
         };
         self.state.counters.resolutions_failed.inc();
         tracing::warn!(

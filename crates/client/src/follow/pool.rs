@@ -10,19 +10,23 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use evermint_net::dns;
 use tokio::sync::OnceCell;
 use tokio::time::Instant;
 use tonic::transport::Channel;
 
 use crate::follow::endpoints::EndpointAddress;
 use crate::follow::failure::CallFailure;
-use crate::follow::resolve::{Resolve, SystemResolver};
+use crate::follow::resolve::Resolve;
 
 /// Maximum number of clients in a group. Each has one stream open and sometimes sends a report, and
 /// a replica allows 512 concurrent streams per connection.
 const GROUP_MAX: usize = 128;
 /// How long the result of a lookup is used.
 const LOOKUP_AGE_MAX: Duration = Duration::from_secs(2);
+
+/// How long a lookup may take before the known addresses are used.
+const RENEWAL_WAIT: Duration = Duration::from_millis(600);
 
 /// When a lookup began, and its result. All clients that wait for it share its error.
 type Lookup = (
@@ -34,6 +38,8 @@ type Lookup = (
 pub(crate) struct Pool {
     groups: Mutex<Vec<Weak<Group>>>,
     lookups: Mutex<HashMap<(String, u16), Lookup>>,
+    /// The result of each name's last successful lookup.
+    known: Mutex<HashMap<(String, u16), Vec<SocketAddr>>>,
 }
 
 /// One connection to each endpoint. They close with the last client of the group.
@@ -78,6 +84,28 @@ impl Group {
     }
 }
 
+impl Pool {
+    /// Falls back on the known addresses, so that new sandboxes are admitted while DNS is down.
+    async fn current_or_known(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+        let key = (host.to_owned(), port);
+        let known = || self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let previous = known().get(&key).cloned();
+        let limit = if previous.is_some() {
+            RENEWAL_WAIT
+        } else {
+            dns::TIMEOUT
+        };
+
+        match dns::lookup(host, port, limit).await {
+            Ok(addresses) => {
+                known().insert(key, addresses.clone());
+                Ok(addresses)
+            }
+            Err(error) => previous.ok_or_else(|| error.into()),
+        }
+    }
+}
+
 #[async_trait]
 impl Resolve for Pool {
     /// Clients that ask for the same name at about the same time share one lookup.
@@ -90,7 +118,7 @@ impl Resolve for Pool {
                 .or_insert_with(|| (Instant::now(), Arc::default()))
                 .clone()
         };
-        let look_up = || async { SystemResolver.resolve(host, port).await.map_err(Arc::new) };
+        let look_up = || async { self.current_or_known(host, port).await.map_err(Arc::new) };
         lookup
             .get_or_init(look_up)
             .await

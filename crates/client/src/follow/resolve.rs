@@ -4,6 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 
 use async_trait::async_trait;
+use evermint_net::dns;
 
 /// Resolves host names.
 #[async_trait]
@@ -22,6 +23,6 @@ pub struct SystemResolver;
 #[async_trait]
 impl Resolve for SystemResolver {
     async fn resolve(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
-        Ok(tokio::net::lookup_host((host, port)).await?.collect())
+        Ok(dns::lookup(host, port, dns::TIMEOUT).await?)
     }
 }

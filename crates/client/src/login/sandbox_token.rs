@@ -19,7 +19,7 @@ use evermint_core::secret::Secret;
 use evermint_core::time::MonoMs;
 use evermint_proto::v1;
 use evermint_proto::v1::sandbox_tokens_client::SandboxTokensClient;
-use tokio::task::spawn_blocking;
+use evermint_runtime::{catch_panic, external_file};
 use tokio::time::{sleep, timeout};
 use tonic::Code;
 use tonic::transport::Channel;
@@ -52,12 +52,16 @@ pub enum Renewals {
 pub(crate) enum InitialToken {
     Given(Secret),
     File(TokenFile, Renewals),
+    /// The source from `Builder::sandbox_token_issuer` supplies it.
+    Issued,
 }
 
 /// The current token, for calls.
 #[derive(Debug, Default)]
 pub(crate) struct CurrentToken {
     token: ArcSwapOption<Secret>,
+    /// Why the issuer has not supplied the first token.
+    issuer_error: ArcSwapOption<String>,
     /// Set when the cluster rejects the token, so that the renewer reads the file again.
     refused: AtomicBool,
     /// Set when the token has expired, so that the renewer asks the source from
@@ -69,7 +73,10 @@ pub(crate) struct CurrentToken {
 impl TokenSource for CurrentToken {
     async fn token(&self) -> Result<Secret, BoxError> {
         let token = self.token.load_full().map(|token| (*token).clone());
-        token.ok_or_else(|| "no token has been provided yet".into())
+        token.ok_or_else(|| match self.issuer_error.load_full() {
+            Some(error) => error.as_str().into(),
+            None => "no token has been provided yet".into(),
+        })
     }
 
     fn refused(&self) {
@@ -128,6 +135,7 @@ impl TokenRenewer {
             logged: None,
         };
         match origin {
+            InitialToken::Issued => {}
             InitialToken::Given(token) => renewer.set_current(token),
             InitialToken::File(file, renewals) => {
                 let read = file.read();
@@ -140,23 +148,52 @@ impl TokenRenewer {
 
     /// Runs until the task is aborted. `issuer` replaces an expired token.
     pub(crate) async fn run(mut self, issuer: Option<Arc<dyn TokenSource>>) {
+        while catch_panic("sandbox token", self.keep_renewing(issuer.as_deref()))
+            .await
+            .is_none()
+        {}
+    }
+
+    async fn keep_renewing(&mut self, issuer: Option<&dyn TokenSource>) {
         loop {
             self.read_file_if_needed().await;
             self.renew().await;
-            if let Some(issuer) = issuer
-                .as_deref()
-                .filter(|_| self.current.expired.swap(false, Ordering::AcqRel))
-            {
-                self.replace(issuer).await;
+            if let Some(issuer) = issuer {
+                let has_expired = self.current.expired.swap(false, Ordering::AcqRel);
+                if has_expired {
+                    self.replace(issuer).await;
+                } else if self.needs_first_token() {
+                    self.log_in(issuer).await;
+                }
             }
             self.write().await;
             sleep(CHECK_INTERVAL).await;
         }
     }
 
+    fn needs_first_token(&self) -> bool {
+        match self.current.token.load().as_deref() {
+            None => self.file.is_none(),
+            Some(token) => {
+                token.expose().is_empty() && self.current.refused.load(Ordering::Acquire)
+            }
+        }
+    }
+
+    async fn log_in(&mut self, issuer: &dyn TokenSource) {
+        match issuer.token().await {
+            Ok(token) => self.set_current(token),
+            Err(error) => self
+                .current
+                .issuer_error
+                .store(Some(Arc::new(error.to_string()))),
+        }
+    }
+
     /// Gets a new token from `issuer`, because an expired one cannot be renewed.
     async fn replace(&mut self, issuer: &dyn TokenSource) {
         match issuer.token().await {
+            Ok(token) if token.expose().is_empty() => {}
             Ok(token) => {
                 self.set_current(token);
                 self.renew_at = MonoMs(0);
@@ -173,8 +210,9 @@ impl TokenRenewer {
         let refused = self.current.refused.load(Ordering::Acquire);
         let needed = refused || self.current.token.load().is_none();
         if let Some((file, _)) = self.file.clone().filter(|_| needed) {
-            let read = spawn_blocking(move || file.read()).await;
-            self.use_file_token(read.unwrap_or_else(|error| Err(error.into())));
+            let path = file.path().to_owned();
+            let read = external_file::access(&path, move || file.read()).await;
+            self.use_file_token(read.flatten());
         }
     }
 
@@ -214,7 +252,7 @@ impl TokenRenewer {
         else {
             return;
         };
-        if requested_at < self.renew_at {
+        if requested_at < self.renew_at || token_in_use.expose().is_empty() {
             return;
         }
 
@@ -261,8 +299,8 @@ impl TokenRenewer {
 
         let path = file.path().to_owned();
         let writing = Arc::clone(&token_in_use);
-        let written = spawn_blocking(move || file.replace(&writing)).await;
-        match written.unwrap_or_else(|error| Err(error.into())) {
+        let written = external_file::access(&path, move || file.replace(&writing)).await;
+        match written.flatten() {
             Ok(()) => {
                 self.seen = Some((*token_in_use).clone());
                 self.write_at = None;

@@ -84,7 +84,9 @@ fn create_private(path: &Path) -> io::Result<File> {
 impl TokenSource for TokenFile {
     async fn token(&self) -> Result<Secret, BoxError> {
         let file = self.clone();
-        let read = tokio::task::spawn_blocking(move || file.read()).await?;
+        let read = evermint_runtime::external_file::access(&self.0, move || file.read())
+            .await
+            .flatten();
         read.map_err(|error| format!("{}: {error}", evermint_files::shown(&self.0)).into())
     }
 }

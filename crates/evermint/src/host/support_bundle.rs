@@ -148,10 +148,7 @@ fn without_secrets(settings: &Settings) -> Result<Value> {
 
 /// Fetches the metrics of the replica on this host.
 async fn metrics(settings: &Settings) -> Result<String> {
-    let http = reqwest::Client::builder()
-        .no_proxy()
-        .timeout(METRICS)
-        .build()?;
+    let http = evermint_net::http::client().timeout(METRICS).build()?;
     let url = format!("http://{}/metrics", settings.admin_listen);
     let answer = http.get(url).send().await?.error_for_status()?;
     Ok(answer.text().await?)

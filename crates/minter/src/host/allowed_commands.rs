@@ -1,8 +1,10 @@
 //! The commands that the owner of a replica's host has allowed.
 
+use evermint_runtime::external_file;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 
 use crate::config::Config;
 use crate::host::command::{CommandLine, InvalidCommand};
@@ -18,6 +20,8 @@ const FILE_MAX: usize = 64 << 10;
 pub(crate) struct AllowedCommands {
     configured: BTreeMap<String, CommandLine>,
     directory: Option<PathBuf>,
+    /// The commands that the directory had when it last responded.
+    listed: Mutex<BTreeMap<String, CommandLine>>,
 }
 
 impl AllowedCommands {
@@ -25,6 +29,7 @@ impl AllowedCommands {
         Self {
             configured: config.commands.clone(),
             directory: config.commands_dir.clone(),
+            listed: Mutex::new(config.commands_dir.as_deref().map(list).unwrap_or_default()),
         }
     }
 
@@ -33,15 +38,25 @@ impl AllowedCommands {
     /// Names come from a listing of the directory, so a name that an editor chooses never becomes
     /// part of a path.
     pub(crate) fn all(&self) -> BTreeMap<String, CommandLine> {
-        let listing = self.directory.iter().flat_map(fs::read_dir).flatten();
-        let mut all: BTreeMap<_, _> = listing
-            .flatten()
-            .filter_map(|entry| read_command(&entry.path()))
-            .collect();
+        let listed = || self.listed.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(directory) = &self.directory {
+            let path = directory.clone();
+            if let Ok(commands) = external_file::access_blocking(directory, move || list(&path)) {
+                *listed() = commands;
+            }
+        }
 
+        let mut all = listed().clone();
         all.extend(self.configured.clone());
         all
     }
+}
+
+fn list(directory: &Path) -> BTreeMap<String, CommandLine> {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    entries
+        .filter_map(|entry| read_command(&entry.path()))
+        .collect()
 }
 
 /// Reads the file `NAME.json`. A file that cannot be used is logged, and does not affect the

@@ -121,7 +121,8 @@ pub(crate) async fn run(
         .command
         .split_first()
         .ok_or_else(|| NotRun::Unstarted(std::io::Error::other("no command is configured")))?;
-    let mut child = Command::new(program)
+    let mut command = Command::new(program);
+    command
         .args(arguments)
         .env_clear()
         .envs(line.environment())
@@ -129,9 +130,16 @@ pub(crate) async fn run(
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .process_group(0)
-        .kill_on_drop(true)
-        .spawn()
-        .map_err(NotRun::Unstarted)?;
+        .kill_on_drop(true);
+
+    // Starting a program blocks until its file is loaded.
+    let runtime = tokio::runtime::Handle::current();
+    let start = move || {
+        let _entered = runtime.enter();
+        command.spawn()
+    };
+    let started = evermint_runtime::external_file::access(program.as_ref(), start).await;
+    let mut child = started.flatten().map_err(NotRun::Unstarted)?;
     let stdout = child.stdout.take();
     let stderr = child.stderr.take();
 

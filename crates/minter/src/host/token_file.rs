@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use evermint_core::id::Workspace;
 use evermint_core::mint::{Failure, FailureClass, MintDeadline};
 use evermint_core::secret::Secret;
+use evermint_runtime::external_file;
 
 use crate::context::{Attempt, Setup};
 use crate::host::allowed_workspaces::TokenDirectory;
@@ -83,11 +84,13 @@ impl TokenFiles {
         field: &'static str,
         path: &str,
     ) -> Result<Secret, Failure> {
-        let (files, path) = (self.clone(), path.to_owned());
-        let reading = tokio::task::spawn_blocking(move || files.read_blocking(field, &path));
+        let (files, file) = (self.clone(), path.to_owned());
+        let reading =
+            external_file::access(Path::new(path), move || files.read_blocking(field, &file));
         match within_deadline(deadline, reading).await {
             Some(Ok(read)) => read,
-            Some(Err(_)) | None => Err(unreadable_file(field, "was not read before the deadline")),
+            Some(Err(error)) => Err(unreadable_file(field, &format!("cannot be read: {error}"))),
+            None => Err(unreadable_file(field, "was not read before the deadline")),
         }
     }
 

@@ -20,7 +20,7 @@ use crate::ANSWER_MAX;
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The API server of the cluster, and the service account of the replica's pod.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct KubernetesApi {
     keys_url: Url,
     /// The directory with `token` and `ca.crt`. The kubelet replaces them, so each download reads
@@ -83,6 +83,11 @@ impl KubernetesApi {
         claims.ok().and_then(issuer).ok_or_else(problem)
     }
 
+    /// Like [`issuer`](Self::issuer), without blocking. `None` if the token cannot be read.
+    pub async fn current_issuer(&self) -> Option<String> {
+        self.with_timeout(Self::issuer).await.ok()
+    }
+
     /// Downloads the key set (JWKS). Kubernetes lets every service account read it.
     pub async fn keys(&self) -> Result<Vec<u8>, KubernetesError> {
         let url = &self.keys_url;
@@ -90,10 +95,12 @@ impl KubernetesApi {
             url: url.to_string(),
             error,
         };
-        let client = reqwest::Client::builder()
+        let authorities = self.with_timeout(Self::authorities).await?;
+        let token = self.with_timeout(|api| api.read("token")).await?;
+
+        let client = evermint_net::http::client()
             .user_agent(concat!("evermint/", env!("CARGO_PKG_VERSION")))
-            .tls_certs_only(self.authorities()?)
-            .no_proxy()
+            .tls_certs_only(authorities)
             .redirect(Policy::none())
             .timeout(TIMEOUT)
             .build()
@@ -101,7 +108,7 @@ impl KubernetesApi {
         let request = client
             .get(url.clone())
             .header(ACCEPT, "application/jwk-set+json")
-            .bearer_auth(self.read("token")?.trim());
+            .bearer_auth(token.trim());
         let mut response = request.send().await.map_err(failed)?;
         if !response.status().is_success() {
             return Err(KubernetesError::Refused {
@@ -120,6 +127,21 @@ impl KubernetesApi {
             }
         }
         Ok(body)
+    }
+
+    /// Reads from the service account's directory, which may hang.
+    async fn with_timeout<T: Send + 'static>(
+        &self,
+        read: fn(&Self) -> Result<T, KubernetesError>,
+    ) -> Result<T, KubernetesError> {
+        let api = self.clone();
+        let reading = evermint_runtime::external_file::access(&self.account, move || read(&api));
+        reading
+            .await
+            .map_err(|error| KubernetesError::UnreadableFile {
+                path: self.account.clone(),
+                error,
+            })?
     }
 
     fn authorities(&self) -> Result<Vec<Certificate>, KubernetesError> {

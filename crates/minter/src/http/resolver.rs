@@ -4,16 +4,18 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use std::time::Duration;
 
+use evermint_net::dns;
 use futures::future::BoxFuture;
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
-use tokio::net::lookup_host;
 
 use crate::http::address::{AddressRules, RefusedKind};
 
-/// Resolves a name. The ports in the result are ignored.
-pub(crate) type Lookup =
-    Arc<dyn Fn(String) -> BoxFuture<'static, std::io::Result<Vec<SocketAddr>>> + Send + Sync>;
+/// Resolves a name within a time limit. The ports in the result are ignored.
+pub(crate) type Lookup = Arc<
+    dyn Fn(String, Duration) -> BoxFuture<'static, std::io::Result<Vec<SocketAddr>>> + Send + Sync,
+>;
 
 /// All addresses of the name are rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -27,7 +29,16 @@ pub(crate) struct AddressRefused {
     address: IpAddr,
 }
 
-/// A DNS resolver for the HTTP client that returns only allowed addresses.
+/// Why a name has no address to connect to.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum NoAddress {
+    #[error(transparent)]
+    Refused(#[from] AddressRefused),
+    #[error(transparent)]
+    Lookup(#[from] std::io::Error),
+}
+
+/// A DNS resolver that returns only allowed addresses.
 #[derive(Clone)]
 pub(crate) struct CheckedResolver {
     rules: AddressRules,
@@ -37,28 +48,35 @@ pub(crate) struct CheckedResolver {
 impl CheckedResolver {
     /// Uses the resolver of the operating system.
     pub(crate) fn system(rules: AddressRules) -> Self {
-        let lookup = |name: String| async { Ok(lookup_host((name, 0)).await?.collect()) };
-        Self::new(rules, Arc::new(move |name| Box::pin(lookup(name))))
+        let lookup = |name: String, limit| async move { Ok(dns::lookup(&name, 0, limit).await?) };
+        Self::new(
+            rules,
+            Arc::new(move |name, limit| Box::pin(lookup(name, limit))),
+        )
     }
 
     pub(crate) fn new(rules: AddressRules, lookup: Lookup) -> Self {
         Self { rules, lookup }
     }
 
-    /// Why the name may not be used. `None` if it has an allowed address, or none that is known
-    /// here.
-    pub(crate) async fn refusal(&self, name: &str) -> Option<AddressRefused> {
+    /// The allowed addresses of a name.
+    pub(crate) async fn allowed(
+        &self,
+        name: &str,
+        limit: Duration,
+    ) -> Result<Vec<SocketAddr>, NoAddress> {
         let name = name.trim_matches(['[', ']']);
-        let addresses = (self.lookup)(name.to_owned()).await.ok()?;
-
-        let mut refused = None;
-        for address in addresses {
+        let (mut allowed, mut refused) = (Vec::new(), None);
+        for address in (self.lookup)(name.to_owned(), limit).await? {
             match check(&self.rules, name, address.ip().to_canonical()) {
-                Ok(()) => return None,
+                Ok(()) => allowed.push(address),
                 Err(error) => refused = Some(error),
             }
         }
-        refused
+        match refused {
+            Some(error) if allowed.is_empty() => Err(error.into()),
+            _ => Ok(allowed),
+        }
     }
 }
 
@@ -68,24 +86,28 @@ impl std::fmt::Debug for CheckedResolver {
     }
 }
 
-impl Resolve for CheckedResolver {
-    fn resolve(&self, name: Name) -> Resolving {
-        let name = name.as_str().to_owned();
-        let rules = self.rules.clone();
-        let found = (self.lookup)(name.clone());
-        Box::pin(async move {
-            let (mut allowed, mut refused) = (Vec::new(), None);
-            for address in found.await? {
-                match check(&rules, &name, address.ip().to_canonical()) {
-                    Ok(()) => allowed.push(address),
-                    Err(error) => refused = Some(error),
-                }
-            }
-            match refused {
-                Some(error) if allowed.is_empty() => Err(error.into()),
-                _ => Ok(Box::new(allowed.into_iter()) as Addrs),
-            }
-        })
+tokio::task_local! {
+    static PREPARED: Vec<SocketAddr>;
+}
+
+/// Gives reqwest the addresses that were looked up before the request. A lookup inside reqwest
+/// would count against the connect timeout.
+pub(crate) struct PreparedAddresses;
+
+impl PreparedAddresses {
+    /// Makes `request` connect to `addresses`.
+    pub(crate) fn scope<F: Future>(
+        addresses: Vec<SocketAddr>,
+        request: F,
+    ) -> impl Future<Output = F::Output> {
+        PREPARED.scope(addresses, request)
+    }
+}
+
+impl Resolve for PreparedAddresses {
+    fn resolve(&self, _: Name) -> Resolving {
+        let addresses = PREPARED.try_with(Vec::clone);
+        Box::pin(async { Ok(Box::new(addresses?.into_iter()) as Addrs) })
     }
 }
 
@@ -118,13 +140,13 @@ mod tests {
             .collect();
         let resolver = CheckedResolver::new(
             rules,
-            Arc::new(move |_| {
+            Arc::new(move |_, _| {
                 let answer = answer.clone();
                 Box::pin(async move { Ok(answer) })
             }),
         );
-        match resolver.resolve(name.parse().unwrap()).await {
-            Ok(found) => Ok(found.map(|a| a.ip().to_string()).collect()),
+        match resolver.allowed(name, dns::TIMEOUT).await {
+            Ok(found) => Ok(found.iter().map(|a| a.ip().to_string()).collect()),
             Err(error) => Err(error.to_string()),
         }
     }

@@ -11,6 +11,7 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use crate::config::Config;
+use crate::limits::app_shares::{AppShares, Share};
 use crate::limits::breaker::{Breaker, BreakerRules};
 use crate::limits::queue::{QueueHead, UrgencyQueue};
 use crate::limits::scoped_breakers::{Scope, ScopedBreakers, is_suspect, scopes};
@@ -96,6 +97,7 @@ pub(crate) struct IssuerLimiter {
     /// Orders the mints that wait. Only its head competes for a slot.
     queue: Arc<UrgencyQueue>,
     slots: Arc<Semaphore>,
+    shares: Arc<AppShares>,
     /// Keep-alives are mints that only prevent an unused grant from expiring. They wait here, and
     /// only the head of this queue joins `queue`.
     keep_alives: Arc<UrgencyQueue>,
@@ -128,6 +130,7 @@ impl IssuerLimiter {
             issuer: issuer.to_owned(),
             queue: Arc::default(),
             slots: Arc::new(Semaphore::new(limits.concurrency as usize)),
+            shares: Arc::new(AppShares::new(limits.concurrency as usize)),
             keep_alives: Arc::default(),
             suspects: Arc::default(),
             background_slots: Arc::new(Semaphore::new(
@@ -171,6 +174,8 @@ impl IssuerLimiter {
         needed_by: UnixMs,
     ) -> IssuerPermit {
         let workspace = &requester.workspace;
+        let is_background = !matches!(lane, Lane::Regular);
+        let mut app_turn = None;
         loop {
             // Other mints wait for a probe, so it must not wait in the background.
             let probe_turns = self.wait_for_breakers(lane, requester, needed_by).await;
@@ -193,8 +198,28 @@ impl IssuerLimiter {
                     .ok();
             }
 
-            let _turn = lane.wait_in(&self.queue, requester, needed_by).await;
+            let turn = lane.wait_in(&self.queue, requester, needed_by).await;
+            let Some(share) = self.shares.try_take(requester) else {
+                // A background mint keeps its place in the background, so only one of them waits here.
+                drop((turn, background_slot, probe_turns));
+                if app_turn.is_none() {
+                    app_turn = Some(
+                        lane.wait_in(&self.shares.queue(requester), requester, needed_by)
+                            .await,
+                    );
+                }
+                self.shares.room(requester).await;
+
+                // The other mints of the app must not wait behind one with a lower priority.
+                if is_background {
+                    app_turn = None;
+                }
+                continue;
+            };
+
+            app_turn = None;
             if let Some(mut permit) = self.next_permit(requester).await {
+                permit.share = Some(share);
                 permit._background_slot = background_slot;
                 return permit;
             }
@@ -347,6 +372,7 @@ impl IssuerLimiter {
             limiter: self,
             requester: requester.cloned(),
             probed,
+            share: None,
             _slot: slot,
             _background_slot: None,
         })
@@ -388,6 +414,8 @@ pub(crate) struct IssuerPermit {
     requester: Option<Requester>,
     /// The scopes whose probe it is; empty after the result was reported.
     probed: Vec<Scope>,
+    /// `None` for a request that did not wait in the queue.
+    share: Option<Share>,
     _slot: OwnedSemaphorePermit,
     _background_slot: Option<OwnedSemaphorePermit>,
 }
@@ -401,6 +429,9 @@ impl IssuerPermit {
     /// The issuer answered.
     pub(crate) fn succeeded(mut self) {
         self.probed.clear();
+        if let Some(share) = &self.share {
+            share.set_responded(true);
+        }
         let has_recovered = locked(&self.limiter.breakers).succeeded(self.requester.as_ref());
         if has_recovered {
             tracing::info!(issuer = self.limiter.issuer, "issuer has recovered");
@@ -415,6 +446,9 @@ impl IssuerPermit {
 
     /// The issuer did not answer, or answered with a server error.
     pub(crate) fn failed(mut self) {
+        if let Some(share) = &self.share {
+            share.set_responded(false);
+        }
         let probed = std::mem::take(&mut self.probed);
         let blamed = self.requester.as_ref();
         let Some(backoff) = locked(&self.limiter.breakers).failed(blamed, &probed, Instant::now())

@@ -1,5 +1,6 @@
 //! Limits of the requests to each issuer.
 
+mod app_shares;
 pub(crate) mod breaker;
 pub(crate) mod issuer_limiter;
 pub(crate) mod queue;

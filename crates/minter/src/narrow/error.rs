@@ -1,6 +1,7 @@
 //! The reasons for refusing a narrowing.
 
 use evermint_core::strategy::Strategy;
+use evermint_core::suggestion::inert;
 
 use crate::material::MaterialError;
 
@@ -29,7 +30,7 @@ pub(super) enum NarrowingError {
     BoundaryWithOtherKeys,
 
     // The value asks for more than the provider has.
-    #[error("contains {scope}, which is wider than the provider's scopes: {}", parent.join(" "))]
+    #[error("contains {}, which is wider than the provider's scopes: {}", inert(scope), inert(&parent.join(" ")))]
     WiderScope { scope: String, parent: Vec<String> },
     #[error("differs from the provider's {key}, so it would not narrow the token")]
     OtherTarget { key: String },

@@ -48,6 +48,7 @@ pub(crate) async fn probe_disk(local: Arc<Local>, data_dir: PathBuf) {
             synced
         });
         if let Ok(Err(error)) = probe.await {
+            evermint_runtime::open_files::record_if_exhausted(&error);
             tracing::warn!(%error, "cannot write to the data directory");
         }
     }

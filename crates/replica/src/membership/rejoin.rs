@@ -49,6 +49,11 @@ pub(crate) async fn before_start(
     configured: &[String],
 ) -> Result<(), Error> {
     let me = survey.me.replica;
+
+    // A slow resolver must not make a peer with newer data look as if it were down.
+    survey
+        .look_up(state, configured, evermint_net::dns::TIMEOUT)
+        .await;
     let findings = survey.run(state, configured).await;
 
     // Call this replica's own known addresses. If another process responds as this replica, one of
@@ -109,7 +114,11 @@ async fn watch_histories(local: &Local, configured: &[String]) -> Error {
         let strangers = callers::strangers(local);
         let mut addresses = configured.to_vec();
         addresses.extend(strangers.iter().filter_map(|id| local.address(*id)));
-        findings = Survey::from_local(local).run(&state, &addresses).await;
+
+        // Followers first connect to each other in an election, which must not wait for DNS.
+        let survey = Survey::from_local(local);
+        survey.look_up(&state, &[], Duration::ZERO).await;
+        findings = survey.run(&state, &addresses).await;
 
         let voters = members::voters(&membership(&local.raft));
         if let Err(error) = fork::check(&state, &voters, local.trust.log.committed(), &findings) {

@@ -24,6 +24,7 @@ use crate::local::Local;
 use crate::membership::members;
 use crate::network::peer_status::PeerStatus;
 use crate::network::peers::{PeerClients, TrafficClass};
+use crate::network::transport;
 use crate::raft::LogId;
 use crate::raft::instance::membership;
 use crate::raft::stored::{from_wire, to_wire};
@@ -79,6 +80,18 @@ impl<'a> Survey<'a> {
             trust: &local.trust,
             timeout: RESPONSE_TIMEOUT,
         }
+    }
+
+    /// Waits up to `limit` for the DNS lookups of all members and `configured` addresses.
+    pub(crate) async fn look_up(&self, state: &State, configured: &[String], limit: Duration) {
+        let mut addresses = configured.to_vec();
+        addresses.extend(
+            state
+                .replicas
+                .keys()
+                .filter_map(|id| self.peer_status.address(*id)),
+        );
+        transport::look_up(addresses, limit).await;
     }
 
     /// Compares `state` with all members, and with the replicas at the `configured` addresses.

@@ -43,6 +43,8 @@ pub(crate) struct PeerStatus {
 struct Sender {
     address: Option<ReportedAddress>,
     wall: Option<PeerWall>,
+    /// When it last responded to the search of a replica without a leader.
+    found_at: Option<MonoMs>,
 }
 
 /// The address that a replica reported.
@@ -186,6 +188,19 @@ impl PeerStatus {
             address,
             registered,
         });
+    }
+
+    /// Records that a member has responded to this replica's search.
+    pub(crate) fn set_found(&self, replica: ReplicaId) {
+        lock(&self.senders).entry(replica).or_default().found_at = Some(self.clock.boot());
+    }
+
+    /// Whether a member has responded to a search within the last `age_max`.
+    pub(crate) fn was_found(&self, replica: ReplicaId, age_max: Duration) -> bool {
+        let found_at = lock(&self.senders)
+            .get(&replica)
+            .and_then(|sender| sender.found_at);
+        found_at.is_some_and(|at| self.clock.boot().since(at) <= age_max)
     }
 
     /// The time at which a request is sent, for [`set_wall`](Self::set_wall).

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use evermint_core::id::ReplicaId;
+use evermint_net::dns;
 use evermint_proto::replica::v1::admission_client::AdmissionClient;
 use evermint_proto::replica::v1::replica_client::ReplicaClient;
 use evermint_proto::replica::v1::{HelloRequest, HelloResponse};
@@ -35,6 +36,8 @@ pub(crate) enum PeerError {
     },
     #[error(transparent)]
     InvalidHost(#[from] InvalidHost),
+    #[error(transparent)]
+    Lookup(dns::LookupError),
     #[error("no answer in time")]
     Timeout,
     #[error("{}", .0.message())]
@@ -53,9 +56,6 @@ impl PeerError {
 /// Maximum length of a message between replicas, in bytes: more than an append of one entry of the
 /// maximum size, or a chunk of a snapshot.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 8 * 1024 * 1024;
-
-/// Time limit for establishing a connection.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Time limit for a `Hello` call, which asks which replica is at an address.
 pub(crate) const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
@@ -141,7 +141,10 @@ impl PeerClients {
     pub(crate) async fn hello(&self, address: &str) -> Result<HelloResponse, PeerError> {
         let mut client = self.joining_client(address)?;
         let asked = tokio::time::timeout(HELLO_TIMEOUT, client.hello(HelloRequest {}));
-        let answer = asked.await.map_err(|_| PeerError::Timeout)?;
+        let answer = asked.await.map_err(|_| {
+            let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+            dns::unanswered(host).map_or(PeerError::Timeout, PeerError::Lookup)
+        })?;
         Ok(answer.map_err(PeerError::call)?.into_inner())
     }
 
@@ -172,20 +175,17 @@ fn channel(
             address: address.to_owned(),
             cause,
         })?
-        .connect_timeout(CONNECT_TIMEOUT)
-        .tcp_nodelay(true)
         .http2_keep_alive_interval(KEEP_ALIVE)
         .keep_alive_timeout(KEEP_ALIVE)
         .keep_alive_while_idle(true)
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW);
-    Ok(match (configs, name) {
-        (Some(configs), Some(name)) => {
-            endpoint.connect_with_connector_lazy(Connector::new(configs, name))
-        }
+    let connector = match (configs, name) {
+        (Some(configs), Some(name)) => Connector::new(configs, name),
         (Some(_), None) => return Err(PeerError::NoCertificate),
-        (None, _) => transport::plain_channel(&endpoint, address),
-    })
+        (None, _) => Connector::plain(),
+    };
+    Ok(transport::channel(endpoint, address, connector))
 }
 
 /// Whether a call certainly did not reach the other side.

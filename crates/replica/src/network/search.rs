@@ -35,6 +35,12 @@ pub(crate) async fn run(local: Arc<Local>, peers: Vec<String>) {
     }
 }
 
+/// Whether `replica` has responded in the latest round of the search.
+pub(crate) fn has_found(local: &Local, replica: ReplicaId) -> bool {
+    let round_max = local.timing.election_timeout_max + 2 * HELLO_TIMEOUT;
+    local.peer_status.was_found(replica, round_max)
+}
+
 /// Asks which replica is at `address`. The response is not authenticated, so it is used only to
 /// send a heartbeat to that replica.
 async fn probe_address(local: &Local, address: &str) -> Result<(), PeerError> {
@@ -49,5 +55,6 @@ async fn probe_address(local: &Local, address: &str) -> Result<(), PeerError> {
     let announced = tokio::time::timeout(HELLO_TIMEOUT, announced).await;
     announced.map_err(|_| PeerError::Timeout)??;
     local.peer_status.set_address(replica, address);
+    local.peer_status.set_found(replica);
     Ok(())
 }

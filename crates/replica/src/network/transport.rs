@@ -2,13 +2,20 @@
 //! simulation.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
+use evermint_net::dns;
 use evermint_runtime::simulator;
+use evermint_tls::Connector;
+use futures::future::join_all;
 use hyper_util::rt::TokioIo;
 use tonic::transport::server::TcpIncoming;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::error::Error;
+
+/// Time limit for establishing a connection, after the DNS lookup.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The peer port of a replica.
 pub(crate) enum Listener {
@@ -32,12 +39,27 @@ impl Listener {
     }
 }
 
-/// Returns a channel without TLS that connects to `address` when it is used.
-pub(crate) fn plain_channel(endpoint: &Endpoint, address: &str) -> Channel {
+/// Waits for the DNS lookups of these peers, at most for `limit`. If the resolver is slow, the
+/// connections of the next minute then need not wait for it.
+pub(crate) async fn look_up(addresses: Vec<String>, limit: Duration) {
+    if simulator().is_none() {
+        // A connection to the address reports the error.
+        join_all(
+            addresses
+                .iter()
+                .map(|address| dns::lookup_authority(address, limit)),
+        )
+        .await;
+    }
+}
+
+/// Returns a channel that connects to `address` when it is used. A simulation has no TLS.
+pub(crate) fn channel(endpoint: Endpoint, address: &str, connector: Connector) -> Channel {
     let Some(simulator) = simulator() else {
-        return endpoint.connect_lazy();
+        return endpoint.connect_with_connector_lazy(connector.connect_timeout(CONNECT_TIMEOUT));
     };
 
+    let endpoint = endpoint.connect_timeout(CONNECT_TIMEOUT);
     let address = address.to_owned();
     endpoint.connect_with_connector_lazy(tower::service_fn(move |_| {
         let connecting = simulator.connect(&address);

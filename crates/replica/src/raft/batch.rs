@@ -12,6 +12,7 @@ use evermint_core::command::{Answer, Batch, Command, Proposal};
 use evermint_core::encoding::encoded_len;
 use evermint_core::id::{ReplicaId, RequestId};
 use evermint_core::state::State;
+use evermint_runtime::catch_panic;
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::ClientWriteError;
@@ -85,9 +86,19 @@ pub(crate) struct Batcher {
 impl Batcher {
     /// Starts the task that collects proposals; it ends when the last handle is dropped.
     pub(crate) fn start(raft: Raft, stamper: Stamper) -> Self {
-        let (queue, waiting) = mpsc::channel(WAITING_MAX);
+        let (queue, mut waiting) = mpsc::channel(WAITING_MAX);
         let is_closed = Arc::<AtomicBool>::default();
-        tokio::spawn(gather(waiting, raft, stamper, Arc::clone(&is_closed)));
+        let closed = Arc::clone(&is_closed);
+        tokio::spawn(async move {
+            let slots = Arc::new(Semaphore::new(IN_FLIGHT_MAX as usize));
+            while catch_panic(
+                "group commit",
+                gather(&mut waiting, &slots, &raft, &stamper, &closed),
+            )
+            .await
+            .is_none()
+            {}
+        });
         Self {
             queue,
             is_closed,
@@ -182,13 +193,12 @@ fn may_use_reserve(command: &Command) -> bool {
 /// Collects proposals into batches, and writes each batch as one entry. Runs until the queue is
 /// closed.
 async fn gather(
-    mut queue: mpsc::Receiver<Waiting>,
-    raft: Raft,
-    stamper: Stamper,
-    is_closed: Arc<AtomicBool>,
+    queue: &mut mpsc::Receiver<Waiting>,
+    slots: &Arc<Semaphore>,
+    raft: &Raft,
+    stamper: &Stamper,
+    is_closed: &AtomicBool,
 ) {
-    let slots = Arc::new(Semaphore::new(IN_FLIGHT_MAX as usize));
-
     // A proposal that did not fit into the previous batch.
     let mut held: Option<Waiting> = None;
     let mut linger_until = Instant::now();
@@ -205,7 +215,7 @@ async fn gather(
         let mut bytes = first.bytes;
         let mut batch = vec![first];
         while batch.len() < PROPOSALS_MAX
-            && let Some(next) = next_proposal(&mut queue, &batch, linger_until).await
+            && let Some(next) = next_proposal(queue, &batch, linger_until).await
         {
             if bytes + next.bytes > BATCH_BYTES {
                 held = Some(next);
@@ -229,7 +239,7 @@ async fn gather(
 
         let (mut proposals, mut answers): (Vec<_>, Answers) =
             batch.into_iter().map(|w| (w.proposal, w.answer)).unzip();
-        let is_open = leads(&raft) && !is_closed.load(Ordering::Relaxed);
+        let is_open = leads(raft) && !is_closed.load(Ordering::Relaxed);
         let stamp = if is_open { stamper.stamp() } else { None };
         let Some(at) = stamp else {
             answer_all(answers, &SubmitError::NotLeader);

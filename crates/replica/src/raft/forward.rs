@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use evermint_core::id::ReplicaId;
 use evermint_proto::replica::v1 as wire;
+use evermint_runtime::catch_panic;
 use tokio::sync::{mpsc, oneshot};
 use tonic::Status;
 
@@ -25,8 +26,13 @@ type Reply = oneshot::Sender<Result<wire::ProposalOutcome, Status>>;
 impl Forwarder {
     /// Starts the task that collects proposals; it ends when this is dropped.
     pub(crate) fn start() -> Self {
-        let (queue, waiting) = mpsc::channel(WAITING_MAX);
-        tokio::spawn(collect(waiting));
+        let (queue, mut waiting) = mpsc::channel(WAITING_MAX);
+        tokio::spawn(async move {
+            while catch_panic("forwarding", collect(&mut waiting))
+                .await
+                .is_none()
+            {}
+        });
         Self(queue)
     }
 
@@ -47,7 +53,7 @@ impl Forwarder {
 
 /// Groups the queued proposals into calls. Each call runs in its own task, because an earlier one
 /// may hang at a former leader.
-async fn collect(mut queue: mpsc::Receiver<(Forwarded, Reply)>) {
+async fn collect(queue: &mut mpsc::Receiver<(Forwarded, Reply)>) {
     while let Some(first) = queue.recv().await {
         // Let the tasks that are ready add their proposals.
         tokio::task::yield_now().await;

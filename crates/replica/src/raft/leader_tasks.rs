@@ -29,6 +29,9 @@ pub(crate) async fn run(local: Arc<Local>) {
     // The term in which this replica leads, if it does. It changes if leadership was lost and won
     // again.
     let mut leading: Option<u64> = None;
+
+    // The leadership may have ended while this task was being restarted.
+    local.leader_tasks.with(|leader| leader.lost_leadership());
     loop {
         // The clock is read after the state, so that no timer starts before its ticket was applied.
         let state: Arc<State> = applied.borrow_and_update().state.clone();

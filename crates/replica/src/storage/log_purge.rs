@@ -54,6 +54,7 @@ const BATCH_TIME_EACH: Duration = Duration::from_millis(50);
 const BATCH_TIME_MAX: Duration = Duration::from_secs(3_600);
 
 /// The parts of a data directory that a purge uses.
+#[derive(Clone)]
 pub(crate) struct Purged {
     pub(crate) cache: LogCache,
     pub(crate) queue: Queue,

@@ -25,7 +25,7 @@ use crate::mutex::lock;
 use crate::raft::stored::EncodedBatch;
 use crate::raft::{Entry, LogId, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::storage::durable::{Damage, StoreError};
-use crate::storage::probe::{FULL_RETRY_INTERVAL, is_full};
+use crate::storage::probe::{FULL_RETRY_INTERVAL, is_shortage};
 use crate::storage::snapshot::SnapshotData;
 use crate::storage::state::checkpoint::Checkpoint;
 use crate::storage::state::recorder::{RecordChanges, Recorder, Rewrites, StoreHome};
@@ -199,8 +199,8 @@ impl Machine {
     }
 }
 
-/// Stores a snapshot from the leader. Waits for space on a full disk, because Raft stops for good
-/// after an error.
+/// Stores a snapshot from the leader. Waits for disk space and file descriptors, because Raft
+/// stops for good after an error.
 async fn write_checkpoint(
     checkpoint: &Checkpoint,
     meta: &SnapshotMeta,
@@ -213,7 +213,7 @@ async fn write_checkpoint(
             .await
             .map_err(|e| Damage::new("checkpoint", e.to_string()))?
         {
-            Err(StoreError::Io { source, .. }) if is_full(&source) => {
+            Err(StoreError::Io { source, .. }) if is_shortage(&source) => {
                 tokio::time::sleep(FULL_RETRY_INTERVAL).await
             }
             result => return result,
@@ -234,6 +234,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
         S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
     {
         hold(Point::BeforeApply).await;
+        evermint_runtime::panic_if_planted("Raft");
         let entries: Vec<_> = entries.try_collect().await?;
         let (entries, responders): (Vec<_>, Vec<_>) = entries.into_iter().unzip();
         for (answers, responder) in self.try_apply(entries)?.into_iter().zip(responders) {

@@ -71,6 +71,11 @@ pub(crate) fn is_full(error: &io::Error) -> bool {
     )
 }
 
+/// Whether a write has failed for lack of room or of file descriptors, and can succeed later.
+pub(crate) fn is_shortage(error: &io::Error) -> bool {
+    is_full(error) || evermint_runtime::open_files::are_exhausted(error)
+}
+
 fn sync(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut options = File::options();
     options.write(true).create(true).truncate(false);

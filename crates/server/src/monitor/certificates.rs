@@ -10,6 +10,7 @@ use evermint_core::state::State;
 use evermint_core::time::CalendarMs;
 use evermint_files::validity;
 use evermint_proto::v1::ClusterCheck;
+use evermint_runtime::external_file;
 
 use super::{critical, warning};
 use crate::settings::Settings;
@@ -26,38 +27,28 @@ pub(crate) struct Certificates {
 }
 
 impl Certificates {
-    /// Reads the configured certificates, and skips those that cannot be read. Blocks.
-    pub(super) fn read(settings: &Settings, state: &State) -> Self {
-        let own = |certificate: &Option<PathBuf>, key: &Option<PathBuf>| {
-            let files = TlsFiles {
-                certificate: certificate.clone()?,
-                key: key.clone()?,
-                ca: None,
-            };
-            validity(files.read().ok()?.identity.cert.first()?)
-        };
-
-        // While a CA is being replaced, its file also has the old one, so the latest expiry counts.
-        let authority = |path: &Option<PathBuf>| {
-            let all = evermint_process::input::certificates(path.as_ref()?).ok()?;
-            all.iter()
-                .filter_map(|der| validity(der))
-                .max_by_key(|valid| valid.end)
-        };
+    /// Reads the configured certificates, and skips those that cannot be read.
+    pub(super) async fn read(settings: &Settings, state: &State) -> Self {
         let built_in = || validity(&state.cluster_ca.as_ref()?.certificate);
 
         let found = [
-            ("api", own(&settings.api_tls_cert, &settings.api_tls_key)),
+            (
+                "api",
+                own(&settings.api_tls_cert, &settings.api_tls_key).await,
+            ),
             (
                 "console",
-                own(&settings.console_tls_cert, &settings.console_tls_key),
+                own(&settings.console_tls_cert, &settings.console_tls_key).await,
             ),
-            ("peer", own(&settings.peer_tls_cert, &settings.peer_tls_key)),
+            (
+                "peer",
+                own(&settings.peer_tls_cert, &settings.peer_tls_key).await,
+            ),
             (
                 "peer-ca",
-                authority(&settings.peer_tls_ca).or_else(built_in),
+                authority(&settings.peer_tls_ca).await.or_else(built_in),
             ),
-            ("client-ca", authority(&settings.api_client_ca)),
+            ("client-ca", authority(&settings.api_client_ca).await),
         ];
 
         let by_use = found
@@ -114,6 +105,33 @@ impl Certificates {
             }
         }
     }
+}
+
+/// The validity of a certificate that matches its key.
+async fn own(certificate: &Option<PathBuf>, key: &Option<PathBuf>) -> Option<Range<i64>> {
+    let path = certificate.as_ref()?;
+    let files = TlsFiles {
+        certificate: path.clone(),
+        key: key.clone()?,
+        ca: None,
+    };
+    let parsed = external_file::access(path, move || files.read())
+        .await
+        .ok()?;
+    validity(parsed.ok()?.identity.cert.first()?)
+}
+
+/// While a CA is being replaced, its file also has the old one, so the latest expiry counts.
+async fn authority(path: &Option<PathBuf>) -> Option<Range<i64>> {
+    let file = path.clone()?;
+    let read = move || evermint_process::input::certificates(&file);
+    let all = external_file::access(path.as_ref()?, read)
+        .await
+        .ok()?
+        .ok()?;
+    all.iter()
+        .filter_map(|der| validity(der))
+        .max_by_key(|valid| valid.end)
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@
 
 mod certificates;
 mod identities;
+mod incidents;
 mod state;
 
 use std::collections::VecDeque;
@@ -18,6 +19,7 @@ use evermint_core::port::StateView as _;
 use evermint_metrics::total;
 use evermint_proto::v1::ClusterCheck;
 use evermint_replica::{DiskSpace, Node};
+use evermint_runtime::external_file;
 use tokio::sync::watch;
 
 use self::certificates::Certificates;
@@ -91,8 +93,36 @@ impl Monitor {
 
     /// Takes samples forever.
     pub(crate) async fn run(self: Arc<Self>) {
+        tokio::join!(
+            self.keep_sampling(),
+            self.watch_certificates(),
+            self.watch_backup_directory()
+        );
+    }
+
+    /// Separate from the other samples, because the files may hang.
+    async fn watch_certificates(&self) {
         loop {
-            let monitor = Arc::clone(&self);
+            let certificates = Certificates::read(&self.settings, &self.node.state()).await;
+            self.samples()
+                .certificates
+                .update(certificates, self.node.wall());
+            tokio::time::sleep(SAMPLE_EVERY).await;
+        }
+    }
+
+    /// Makes a hanging directory an incident. The backups themselves report every other problem.
+    async fn watch_backup_directory(&self) {
+        while let Some(directory) = &self.settings.backup_directory {
+            let path = directory.clone();
+            let _ = external_file::access(directory, move || std::fs::read_dir(path).is_ok()).await;
+            tokio::time::sleep(SAMPLE_EVERY).await;
+        }
+    }
+
+    async fn keep_sampling(self: &Arc<Self>) {
+        loop {
+            let monitor = Arc::clone(self);
             if let Err(error) = tokio::task::spawn_blocking(move || monitor.sample()).await {
                 tracing::error!(%error, "cannot check this replica");
             }
@@ -107,7 +137,6 @@ impl Monitor {
     /// Takes one sample. Blocks.
     fn sample(&self) {
         let state = self.node.state();
-        let certificates = Certificates::read(&self.settings, &state);
         let disk = (
             DiskSpace::measure(&self.settings.data_dir).ok(),
             self.node.disk_bytes(),
@@ -115,7 +144,6 @@ impl Monitor {
         let (calls, dropped) = (&self.api.requests, &self.api.dropped_connections);
 
         let mut samples = self.samples();
-        samples.certificates.update(certificates, self.node.wall());
         (samples.space, samples.store_bytes) = disk;
 
         samples.counters.push_back([
@@ -155,6 +183,7 @@ impl Monitor {
             export,
             "restore the target of `audit.export` before the cluster drops the records",
         ));
+        checks.extend(incidents::checks());
         checks.extend(state::checks(&self.node.state(), self.node.now()));
         checks
     }

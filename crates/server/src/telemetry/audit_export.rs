@@ -5,7 +5,9 @@
 //! long as the cluster keeps it. After a crash, some records are written twice, which a receiver
 //! can tell by their numbers.
 
-use std::io::ErrorKind;
+use std::fs::OpenOptions;
+use std::io::{self, ErrorKind, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,9 +17,10 @@ use async_trait::async_trait;
 use evermint_core::id::Position;
 use evermint_core::port::StateView;
 use evermint_gateway::AuditExport;
+use evermint_net::{dns, tcp};
 use evermint_report::chain::ExportedRecord;
+use evermint_runtime::external_file;
 use futures::StreamExt as _;
-use tokio::fs::OpenOptions;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::watch;
@@ -117,7 +120,7 @@ impl Exporter {
     }
 
     /// Writes each record as soon as this replica has applied it, until `stop`.
-    pub(crate) async fn run(mut self, stop: CancellationToken) {
+    pub(crate) async fn run(&mut self, stop: CancellationToken) {
         let view = Arc::clone(&self.view);
         let mut changes = view.changes();
         loop {
@@ -197,11 +200,8 @@ impl Exporter {
             if text.is_empty() {
                 return Ok(());
             }
-            let mut options = OpenOptions::new();
-            let file = options.append(true).create(true).mode(0o600).open(path);
-            let mut file = file.await?;
-            file.write_all(text).await?;
-            return Ok(file.sync_data().await?);
+            let (file, text) = (path.clone(), text.to_vec());
+            return Ok(external_file::access(path, move || append(&file, &text)).await??);
         }
 
         if self.connection.as_ref().is_some_and(Connection::is_closed) {
@@ -210,7 +210,7 @@ impl Exporter {
         if self.connection.is_none() {
             self.connection = Some(match &self.target {
                 ExportTarget::Unix(path) => Connection::Unix(UnixStream::connect(path).await?),
-                ExportTarget::Tcp(address) => Connection::Tcp(TcpStream::connect(address).await?),
+                ExportTarget::Tcp(address) => Connection::Tcp(connect(address).await?),
                 ExportTarget::File(_) => return Ok(()),
             });
         }
@@ -222,6 +222,22 @@ impl Exporter {
         }
         Ok(())
     }
+}
+
+fn append(path: &Path, text: &[u8]) -> io::Result<()> {
+    let mut file = OpenOptions::new()
+        .append(true)
+        .create(true)
+        .mode(0o600)
+        .open(path)?;
+    file.write_all(text)?;
+    file.sync_data()
+}
+
+/// A lookup that is too slow for one attempt continues, and the next attempt uses its result.
+async fn connect(address: &str) -> io::Result<TcpStream> {
+    let addresses = dns::lookup_authority(address, BOUND / 2).await?;
+    tcp::connect(addresses, BOUND).await
 }
 
 impl Connection {

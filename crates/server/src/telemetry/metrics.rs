@@ -16,6 +16,7 @@ use evermint_core::time::{UnixMs, millis};
 use evermint_core::webhook::{expires_soon, fixed_expiry};
 use evermint_gateway::{MemberRole, RaftStatus};
 use evermint_metrics::Collectors;
+use evermint_runtime::incidents::Incident;
 
 use super::metered::{self, ISSUERS_MAX};
 use crate::probes::Observed;
@@ -89,6 +90,10 @@ evermint_metrics::metrics! {
         /// Tokens of a provider that should have been replaced: less than half of the planned time
         /// is left.
         late_tokens: IntGaugeVec = "evermint_late_tokens", "workspace", "provider";
+        /// Log lines that were dropped, because standard error was stalled, closed or full.
+        dropped_log_lines: IntCounter = "evermint_dropped_log_lines_total";
+        /// Panics in this process. Each one is a bug.
+        panics: IntCounter = "evermint_panics_total";
         /// 1 if this replica pauses requests to the issuer, because it does not answer.
         breaker_open: IntGaugeVec = "evermint_issuer_breaker_open", "issuer";
     }
@@ -133,6 +138,11 @@ impl Observed {
             None => f64::INFINITY,
         });
         snapshot.store_size.set(count(self.node.disk_bytes()));
+
+        snapshot
+            .dropped_log_lines
+            .inc_by(Incident::DroppedLogLine.count());
+        snapshot.panics.inc_by(Incident::Panic.count());
 
         let raft = self.raft.borrow().clone();
         snapshot.raft(&raft);

@@ -41,6 +41,7 @@ const ROUND_EVENTS_MAX: usize = 100;
 const ROUND_TIME: Duration = Duration::from_secs(1);
 
 /// Delivers the stored events of all webhooks.
+#[derive(Clone)]
 pub(crate) struct Courier {
     pub(crate) proposer: Arc<dyn Proposer>,
     pub(crate) view: Arc<dyn StateView>,

@@ -4,11 +4,12 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use evermint_core::secret::Secret;
 use evermint_gateway::AdminToken;
 use evermint_process::exit::{advised, usage};
-use tokio_util::sync::CancellationToken;
+use evermint_runtime::external_file;
+use evermint_runtime::incidents::Incident;
 
 /// The shortest admin token, in characters.
 const TOKEN_MIN: usize = 16;
@@ -16,6 +17,7 @@ const TOKEN_MIN: usize = 16;
 /// Interval between checks of the file.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
+#[derive(Clone)]
 pub(super) struct AdminTokenFile {
     path: PathBuf,
     /// The token's text, to notice when it changes.
@@ -48,23 +50,29 @@ impl AdminTokenFile {
         self.token.clone()
     }
 
-    /// Reads a changed token from the file, until `stop`. The old one stays valid while the file
+    /// Reads a changed token from the file. The old one stays valid while the file
     /// has no valid one.
-    pub(super) async fn follow(mut self, stop: CancellationToken) {
+    pub(super) async fn follow(mut self) {
         let mut problem = String::new();
-        let pause = || stop.run_until_cancelled(tokio::time::sleep(POLL_INTERVAL));
-        while pause().await.is_some() {
-            match read(&self.path) {
+        loop {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let path = self.path.clone();
+            let reading = external_file::access(&self.path, move || read(&path)).await;
+            match reading
+                .with_context(|| format!("cannot read {}", self.path.display()))
+                .flatten()
+            {
                 Ok(text) => {
                     problem.clear();
+                    self.token.replace(&text);
                     if text.expose() != self.text.expose() {
-                        self.token.replace(&text);
                         self.text = text;
                         tracing::info!("the admin token was replaced");
                     }
                 }
                 Err(error) => {
                     let error = format!("{error:#}");
+                    Incident::File.record(&error);
                     if error != problem {
                         tracing::warn!(error, "keeping the old admin token");
                     }

@@ -154,6 +154,7 @@ fn log_if_locked_out(keyring: &Keyring, state: &State) {
 }
 
 /// The leader's task that rewraps data keys and reseals secrets.
+#[derive(Clone)]
 pub(crate) struct KeyRotator {
     pub(crate) proposer: Arc<dyn Proposer>,
     pub(crate) view: Arc<dyn StateView>,

@@ -11,6 +11,7 @@
 mod admin_token;
 mod cluster_keys;
 pub(crate) mod config;
+mod consensus;
 pub(crate) mod keys;
 mod listeners;
 mod parts;
@@ -30,7 +31,7 @@ use evermint_minter::HostVariables;
 use evermint_replica::Node;
 use evermint_seal::Keyring;
 use parts::Parts;
-use port::{poll_status, raft_status};
+use port::raft_status;
 pub(crate) use remedy::explain;
 use services::{Outbound, Services};
 use tokio::sync::watch;
@@ -111,8 +112,12 @@ impl RunningReplica {
         // Start everything that runs on top of the node.
         let mut parts = Parts::default();
         let (tell, raft) = watch::channel(raft_status(node.status().await));
-        let consensus = poll_status(node.clone(), tell, parts.stop.clone());
-        parts.spawn("consensus", async { consensus.await.map(|()| true) });
+        let watched = node.clone();
+        let max_staleness = settings.max_staleness.get();
+        let consensus = evermint_runtime::supervise("consensus", move || {
+            consensus::watch(watched.clone(), tell.clone(), max_staleness)
+        });
+        parts.until_stop_or_error("consensus", consensus);
         let services = Services {
             settings: &settings,
             node: &node,

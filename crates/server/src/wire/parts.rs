@@ -1,5 +1,5 @@
 //! Supervises the *parts* of a replica: its long-running tasks, such as the API and the actors. If
-//! one ends unexpectedly, the whole replica stops.
+//! one returns unexpectedly, the whole replica stops.
 
 use anyhow::{Result, anyhow};
 use futures::FutureExt as _;
@@ -37,19 +37,29 @@ impl Parts {
             .spawn_on(run.map(move |outcome| (name, outcome)), runtime);
     }
 
-    /// Runs a part that is dropped at `stop`.
-    pub(super) fn until_stop(
+    /// Runs a part that is restarted after a panic, and dropped at `stop`. Each start gets a clone
+    /// of `part`.
+    pub(super) fn until_stop<P, F>(
         &mut self,
         name: &'static str,
-        run: impl Future<Output = ()> + Send + 'static,
+        part: P,
+        run: impl Fn(P) -> F + Send + 'static,
+    ) where
+        P: Clone + Send + 'static,
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let task = evermint_runtime::supervise(name, move || run(part.clone()));
+        self.until_stop_or_error(name, task.map(Ok));
+    }
+
+    /// Runs a part that is dropped at `stop`, and whose error stops the replica.
+    pub(super) fn until_stop_or_error(
+        &mut self,
+        name: &'static str,
+        run: impl Future<Output = Result<()>> + Send + 'static,
     ) {
-        self.spawn(
-            name,
-            self.stop
-                .clone()
-                .run_until_cancelled_owned(run)
-                .map(|_| Ok(true)),
-        );
+        let task = self.stop.clone().run_until_cancelled_owned(run);
+        self.spawn(name, task.map(|ended| ended.transpose().map(|_| true)));
     }
 
     /// Waits until a part ends. Cancel safe.

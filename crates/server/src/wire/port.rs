@@ -5,9 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
 
-use anyhow::{Result, anyhow};
+use anyhow::Result;
 use async_trait::async_trait;
 use evermint_actors::Responses;
 use evermint_core::attachment::Narrowing;
@@ -28,12 +27,8 @@ use evermint_minter::{HttpMinter, refresher};
 use evermint_replica::{Error, Node, Status};
 use evermint_seal::Keyring;
 use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
 
 use crate::monitor::Monitor;
-
-/// How old the status of the Raft group may be.
-const STATUS_EVERY: Duration = Duration::from_millis(100);
 
 /// Checks refresh configurations for the gateway, with the minter.
 pub(super) struct Policy(pub(super) Arc<HttpMinter>);
@@ -93,7 +88,7 @@ impl evermint_gateway::Web for MinterWeb {
 
     async fn cluster_keys(&self, issuer: &str) -> Option<Result<Vec<u8>, String>> {
         let api = self.1.as_ref()?;
-        if api.issuer().ok()? != issuer {
+        if api.current_issuer().await? != issuer {
             return None;
         }
         Some(api.keys().await.map_err(|error| error.to_string()))
@@ -183,25 +178,6 @@ fn refused(error: Error) -> ControlError {
         Error::Propose(error) => ControlError::Propose(error),
         error @ Error::StillMints { .. } => ControlError::Minting(error.to_string()),
         error => ControlError::Refused(error.to_string()),
-    }
-}
-
-/// Keeps a recent status of the Raft group, and fails when consensus has stopped permanently.
-pub(super) async fn poll_status(
-    node: Node,
-    tell: watch::Sender<RaftStatus>,
-    stop: CancellationToken,
-) -> Result<()> {
-    loop {
-        tokio::select! {
-            () = stop.cancelled() => return Ok(()),
-            () = tokio::time::sleep(STATUS_EVERY) => {}
-        }
-        let status = node.status_without_disk();
-        if let Some(why) = status.stopped {
-            return Err(anyhow!(why));
-        }
-        tell.send_replace(raft_status(status));
     }
 }
 

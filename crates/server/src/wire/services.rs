@@ -15,6 +15,7 @@ use evermint_environment::RemoteAgent;
 use evermint_gateway::{AuditExport, LocalApi, Ports, ProgramSetting, RaftStatus};
 use evermint_minter::{HttpMinter, KubernetesApi, WebClient};
 use evermint_replica::{Node, SystemClock};
+use evermint_runtime::{catch_panic, supervise};
 use evermint_seal::Keyring;
 use tokio::net::TcpListener;
 use tokio::runtime::{self, Runtime};
@@ -106,7 +107,7 @@ impl Services<'_> {
             self.local.clone(),
         );
         if let Some(admin) = admin {
-            parts.until_stop("the admin token", admin.follow(parts.stop.clone()));
+            parts.until_stop("the admin token", admin, AdminTokenFile::follow);
         }
         serve_api(parts, listener, self.ports(monitor, export), config)
     }
@@ -120,13 +121,13 @@ impl Services<'_> {
     /// is loaded.
     fn keys(&self, parts: &mut Parts) -> watch::Receiver<bool> {
         let (loaded, has_key) = watch::channel(self.keyring.active().is_some());
-        let keys = keys::follow_data_keys(
-            self.port(),
-            Arc::clone(self.keyring),
-            loaded,
-            parts.stop.clone(),
-        );
-        parts.spawn("the keyring", async { keys.await.map(|()| true) });
+        let view = self.port();
+        let keyring = Arc::clone(self.keyring);
+        let stop = parts.stop.clone();
+        let keys = supervise("the keyring", move || {
+            keys::follow_data_keys(view.clone(), keyring.clone(), loaded.clone(), stop.clone())
+        });
+        parts.until_stop_or_error("the keyring", keys);
 
         let rotation = KeyRotator {
             proposer: self.port(),
@@ -135,7 +136,10 @@ impl Services<'_> {
             raft: self.raft.clone(),
             resealed: None,
         };
-        parts.until_stop("the rotation of keys", rotation.run(parts.stop.clone()));
+        let stop = parts.stop.clone();
+        parts.until_stop("the rotation of keys", rotation, move |rotation| {
+            rotation.run(stop.clone())
+        });
         has_key
     }
 
@@ -145,7 +149,9 @@ impl Services<'_> {
             .map(|to| Traces::start(to, self.node.identity().0))
             .transpose()?;
         if let Some(traces) = traces.clone() {
-            parts.until_stop("the traces", traces.follow(self.port()));
+            parts.until_stop("the traces", self.port(), move |view| {
+                traces.clone().follow(view)
+            });
         }
 
         let metrics = &self.mint_metrics;
@@ -174,9 +180,15 @@ impl Services<'_> {
             return;
         };
         let finding = monitor.foreign_backups.clone();
-        let search = schedule.clone().report_foreign(finding);
-        parts.until_stop("the search for other clusters' backups", search);
-        parts.until_stop("the scheduled backups", schedule.run(parts.stop.clone()));
+        parts.until_stop(
+            "the search for other clusters' backups",
+            schedule.clone(),
+            move |schedule| schedule.report_foreign(finding.clone()),
+        );
+        let stop = parts.stop.clone();
+        parts.until_stop("the scheduled backups", schedule, move |schedule| {
+            schedule.run(stop.clone())
+        });
     }
 
     /// Starts the delivery of webhooks and the export of audit records. Returns the progress of the
@@ -188,18 +200,24 @@ impl Services<'_> {
             keyring: Arc::clone(self.keyring),
             client: Arc::clone(&self.outbound.receivers),
         };
-        parts.until_stop("the webhooks", courier.run(self.raft.clone()));
+        parts.until_stop("the webhooks", self.raft.clone(), move |raft| {
+            courier.clone().run(raft)
+        });
 
-        let export = Exporter::new(
+        let mut export = Exporter::new(
             self.settings.audit_export.clone()?,
             self.port(),
             &self.settings.data_dir,
         );
         let progress = export.progress();
-        parts.until_stop(
-            "the export of audit records",
-            export.run(parts.stop.clone()),
-        );
+        let name = "the export of audit records";
+        let stop = parts.stop.clone();
+        parts.spawn(name, async move {
+            while catch_panic(name, export.run(stop.clone())).await.is_none()
+                && !stop.is_cancelled()
+            {}
+            Ok(true)
+        });
         Some(progress)
     }
 
@@ -211,14 +229,16 @@ impl Services<'_> {
             self.api_metrics.clone(),
             export,
         ));
-        parts.until_stop("the monitor", Arc::clone(&monitor).run());
+        parts.until_stop("the monitor", Arc::clone(&monitor), Monitor::run);
 
-        let hosts = Arc::clone(&monitor.hosts).run(
-            self.node.clone(),
-            Arc::clone(&self.outbound.minter),
-            Arc::clone(self.keyring),
+        let node = self.node.clone();
+        let minter = Arc::clone(&self.outbound.minter);
+        let keyring = Arc::clone(self.keyring);
+        parts.until_stop(
+            "the check of the hosts' identities",
+            Arc::clone(&monitor.hosts),
+            move |hosts| hosts.run(node.clone(), minter.clone(), keyring.clone()),
         );
-        parts.until_stop("the check of the hosts' identities", hosts);
 
         let observed = Observed {
             node: self.node.clone(),

@@ -19,6 +19,8 @@ log = logging.getLogger("evermint")
 
 # All in seconds.
 CONNECT_TIMEOUT = 2.0
+# asyncio counts the DNS lookup against the connect timeout, and glibc waits five seconds for a dead name server.
+SLOW_LOOKUP_CONNECT_TIMEOUT = 8.0
 FIRST_ROUND_TIMEOUT = 4.0
 # A replica may wait 10 seconds for a mint.
 LATER_ROUND_TIMEOUT = 15.0
@@ -60,6 +62,7 @@ class Read:
         self._problems: dict[str, str] = {}
         self._known: Entry | None = None
         self._has_moved = False
+        self._has_response = False
         self._is_token_missing = False
 
     @property
@@ -67,12 +70,15 @@ class Read:
         """The replica of the current request."""
         return (self._first + self._failures) % len(self._target.replicas.urls)
 
-    def request(self) -> httpx.Request:
+    def request(self, *, is_async: bool = False) -> httpx.Request:
         target, self._known = self._target, self._target.cache.entry
         if not self._failures:
             self._first = target.replicas.preferred
         headers, query = {"Accept": "application/json", **target.login.headers()}, dict(target.query)
-        limit = FIRST_ROUND_TIMEOUT if self._failures < len(target.replicas.urls) else LATER_ROUND_TIMEOUT
+        is_first_round = self._failures < len(target.replicas.urls)
+        limit = FIRST_ROUND_TIMEOUT if is_first_round else LATER_ROUND_TIMEOUT
+        suspects_dns = is_async and not is_first_round and not self._has_response
+        connect = SLOW_LOOKUP_CONNECT_TIMEOUT if suspects_dns else CONNECT_TIMEOUT
         if self._known:
             # A replica that does not know this token yet refuses, and never answers with an older one.
             headers["If-None-Match"] = self._known.tag
@@ -83,7 +89,7 @@ class Read:
                 is_current = target.replicas.current == self.index
                 query["wait"] = str(self._wait if is_current else min(self._wait, STALE_PAUSE))
         limit = max(0.01, min(limit + self._wait, self._deadline - time.monotonic()))
-        timeout = httpx.Timeout(limit, connect=min(limit, CONNECT_TIMEOUT)).as_dict()
+        timeout = httpx.Timeout(limit, connect=min(limit, connect)).as_dict()
         url = target.replicas.urls[self.index] + target.path
         return httpx.Request("GET", url, params=query, headers=headers, extensions={"timeout": timeout})
 
@@ -94,6 +100,7 @@ class Read:
     def outcome(self, answer: httpx.Response | httpx.RequestError) -> Token | float:
         """The token, or the pause before the next request."""
         target = self._target
+        self._has_response |= isinstance(answer, httpx.Response)
         better = target.replicas.current
         if is_stale(answer) and better is not None and not self._has_moved:
             # Start again there. If that fails, the round comes back to this replica.

@@ -197,7 +197,7 @@ class TokenSource:
             async with slot, httpx.AsyncClient(verify=self._tls.context(), trust_env=False) as client:
                 answer: httpx.Response | httpx.RequestError
                 try:
-                    answer = await client.send(read.request())
+                    answer = await client.send(read.request(is_async=True))
                 except httpx.RequestError as error:
                     answer = error
                 except asyncio.CancelledError:

@@ -76,7 +76,7 @@ fn each_main_dependency_stays_in_its_crates() {
                 "evermint-cli",
                 "evermint-harness",
                 "evermint-minter",
-                "evermint-process",
+                "evermint-net",
                 "evermint-server",
             ],
         ),
@@ -104,11 +104,16 @@ fn core_imports_no_sibling_and_state_machines_do_no_io() {
     assert!(ours("evermint-proto").is_empty());
     assert!(ours("evermint-issuer").is_empty());
     assert!(ours("evermint-failpoint").is_empty());
-    assert!(ours("evermint-files").is_empty());
+    assert!(ours("evermint-runtime").is_empty());
+    assert_eq!(ours("evermint-net"), ["evermint-runtime"]);
+    assert_eq!(ours("evermint-files"), ["evermint-runtime"]);
     assert_eq!(ours("evermint-seal"), ["evermint-core", "evermint-files"]);
     assert_eq!(ours("evermint-profiles"), ["evermint-core"]);
     assert_eq!(ours("evermint-clock"), ["evermint-core"]);
-    assert_eq!(ours("evermint-tls"), ["evermint-files"]);
+    assert_eq!(
+        ours("evermint-tls"),
+        ["evermint-files", "evermint-net", "evermint-runtime"]
+    );
     assert_eq!(
         ours("evermint-client"),
         [
@@ -117,7 +122,9 @@ fn core_imports_no_sibling_and_state_machines_do_no_io() {
             "evermint-failpoint",
             "evermint-files",
             "evermint-metrics",
+            "evermint-net",
             "evermint-proto",
+            "evermint-runtime",
             "evermint-tls"
         ]
     );
@@ -128,7 +135,9 @@ fn core_imports_no_sibling_and_state_machines_do_no_io() {
             "evermint-core",
             "evermint-environment",
             "evermint-files",
-            "evermint-metrics"
+            "evermint-metrics",
+            "evermint-net",
+            "evermint-runtime"
         ]
     );
     assert_eq!(

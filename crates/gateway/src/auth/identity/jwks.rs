@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
+use evermint_runtime::incidents::Incident;
 use jsonwebtoken::jwk::{Jwk, PublicKeyUse};
 use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey};
 use serde::Deserialize;
@@ -21,6 +22,8 @@ use crate::ports::Web;
 pub const KEEP: Duration = Duration::from_secs(24 * 3_600);
 /// Shortest time between two fetches that unknown keys cause.
 pub(crate) const RETRY_AFTER: Duration = Duration::from_secs(10);
+/// How long a call waits for the renewal of keys that are still valid.
+const RENEWAL_WAIT: Duration = Duration::from_secs(1);
 /// Maximum number of cached keys per provider.
 const KEYS_MAX: usize = 100;
 
@@ -179,6 +182,10 @@ impl Keys {
             let delay = if fetch.succeeded {
                 self.ttl
             } else {
+                Incident::OpenId.record(format!(
+                    "cannot fetch the keys of the OpenID provider {}",
+                    self.issuer
+                ));
                 RETRY_AFTER.min(self.ttl)
             };
             tokio::select! {
@@ -190,7 +197,7 @@ impl Keys {
 
     /// Fetches the keys again if they are older than their TTL: for providers without
     /// [`follow`](Self::follow). One caller does it; the others use the cached keys.
-    pub(crate) async fn renew(&self) {
+    pub(crate) async fn renew(self: &Arc<Self>) {
         let fetched = {
             let cache = self.cache.read().unwrap_or_else(PoisonError::into_inner);
             cache.fetched
@@ -198,11 +205,17 @@ impl Keys {
         if fetched.is_none_or(|at| at.elapsed() < self.ttl) {
             return;
         }
-        if let Ok(mut last_fetch) = self.last_fetch.try_lock()
-            && last_fetch.is_none_or(|last| last.at.elapsed() >= RETRY_AFTER)
-        {
-            self.refresh(&mut last_fetch).await;
-        }
+
+        // The fetch continues without this caller, who can use the cached keys if the provider hangs.
+        let keys = Arc::clone(self);
+        let renewal = tokio::spawn(async move {
+            if let Ok(mut last_fetch) = keys.last_fetch.try_lock()
+                && last_fetch.is_none_or(|last| last.at.elapsed() >= RETRY_AFTER)
+            {
+                keys.refresh(&mut last_fetch).await;
+            }
+        });
+        let _ = tokio::time::timeout(RENEWAL_WAIT, renewal).await;
     }
 
     fn cached(&self, kid: &str) -> Option<Arc<PublicKey>> {

@@ -17,6 +17,7 @@ mod no_answer;
 mod reach;
 mod request;
 mod response;
+mod route;
 pub(crate) mod trust;
 
 use std::pin::pin;
@@ -39,15 +40,12 @@ use crate::http::deadline::{
     DeadlineBody, NotWritten, ResponseDeadline, RevokeOnDrop, SendRight, within_deadline,
 };
 use crate::http::endpoint::{CheckedEndpoint, EndpointRules};
-use crate::http::resolver::CheckedResolver;
+use crate::http::resolver::{CheckedResolver, PreparedAddresses};
 use crate::limits::issuer_limiter::{IssuerLimiter, IssuerLimiters, IssuerPermit};
 
 /// After the time for the response, time to read one that may already have arrived while the
 /// process was stopped. The response is still useful, and nothing more can be sent.
 const LATE_RESPONSE_TIMEOUT: Duration = Duration::from_millis(100);
-
-/// Time for the lookup of an issuer behind a proxy: such networks often know only their own names.
-const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Sends requests to issuers.
 #[derive(Debug)]
@@ -106,7 +104,7 @@ impl Transport {
         };
 
         let failed = |e: reqwest::Error| Error::Client(root_cause(&e));
-        let direct = builder().dns_resolver(Arc::new(resolver.clone())).build();
+        let direct = builder().build();
 
         let through = |proxy: &Proxy| -> Result<_, Error> {
             let mut route = reqwest::Proxy::all(proxy.url()).map_err(failed)?;
@@ -115,7 +113,6 @@ impl Transport {
                 let (user, password) = text.split_once(':').unwrap_or((text, ""));
                 route = route.basic_auth(user, password);
             }
-            // The operator chose the proxy, so it may have any address.
             let client = builder().proxy(route).build().map_err(failed)?;
             Ok((proxy.clone(), client))
         };
@@ -150,35 +147,6 @@ impl Transport {
     pub(crate) fn explanation(&self) -> Option<String> {
         let kept = self.explanation.as_ref()?;
         kept.lock().unwrap_or_else(PoisonError::into_inner).clone()
-    }
-
-    /// Selects the direct or the proxied client for an endpoint. Also returns how errors should
-    /// name the destination.
-    ///
-    /// # Errors
-    /// If the endpoint's name has an address that is not allowed. The proxy resolves the name
-    /// again, and names that are unknown here are left to it.
-    async fn select_client(
-        &self,
-        endpoint: &CheckedEndpoint,
-    ) -> Result<(&reqwest::Client, String), NoAnswer> {
-        let name = endpoint.url.host_str().unwrap_or_default();
-        let Some(proxy) = self.proxies.for_host(name) else {
-            return Ok((&self.client, endpoint.authority.clone()));
-        };
-
-        let looked_up = timeout(LOOKUP_TIMEOUT, self.resolver.refusal(name)).await;
-        if let Ok(Some(refused)) = looked_up {
-            return Err(unsent(refused.to_string()));
-        }
-
-        let client = self.proxied.iter().find(|(known, _)| known == proxy);
-        let client = client.map_or(&self.client, |(_, client)| client);
-        let route = format!(
-            "{} through the proxy {}",
-            endpoint.authority, proxy.authority
-        );
-        Ok((client, route))
     }
 
     /// The limiter of an endpoint's issuer; `None` if the endpoint is not allowed.
@@ -240,16 +208,22 @@ impl Transport {
         };
         let permit = Self::permit(&**deadline, &issuer, limiters).await?;
 
-        let Some(route) = within_deadline(&**deadline, self.select_client(&endpoint)).await else {
+        let Some(route) =
+            within_deadline(&**deadline, self.route(&endpoint, &**deadline, permit)).await
+        else {
             return Err(unsent(format!(
                 "the deadline passed during the DNS lookup of {issuer}"
             )));
         };
-        let (client, issuer) = route?;
+        let (route, permit) = route?;
+        let issuer = route.name;
 
         let right = Arc::new(SendRight::default());
         let revoke = RevokeOnDrop(Arc::clone(&right));
-        let mut exchange = pin!(exchange(client, endpoint, request, deadline, &right));
+        let mut exchange = pin!(PreparedAddresses::scope(
+            route.addresses,
+            exchange(route.client, endpoint, request, deadline, &right)
+        ));
         let mut ended = within_deadline(&**deadline, exchange.as_mut()).await;
 
         // Once the request is sent, its response may hold the only copy of a new refresh token, so
@@ -304,9 +278,9 @@ impl Transport {
 
 /// The settings that all clients share. The module's documentation gives the reasons for them.
 fn client_builder(config: &Config) -> reqwest::ClientBuilder {
-    reqwest::Client::builder()
+    evermint_net::http::client()
         .user_agent(concat!("evermint/", env!("CARGO_PKG_VERSION")))
-        .no_proxy()
+        .dns_resolver(Arc::new(PreparedAddresses))
         .redirect(Policy::none())
         .retry(reqwest::retry::never())
         .http1_only()
@@ -378,7 +352,7 @@ mod tests {
         let transport = Transport::with_resolver(&Config::default(), |rules| {
             CheckedResolver::new(
                 rules.addresses.clone(),
-                Arc::new(move |_| Box::pin(async move { Ok(vec![address]) })),
+                Arc::new(move |_, _| Box::pin(async move { Ok(vec![address]) })),
             )
         });
         let deadline: Arc<dyn MintDeadline> = Arc::new(Endless);
@@ -409,7 +383,7 @@ mod tests {
             let inward = vec!["10.0.0.1:0".parse().unwrap()];
             CheckedResolver::new(
                 rules.addresses.clone(),
-                Arc::new(move |_| {
+                Arc::new(move |_, _| {
                     let inward = inward.clone();
                     Box::pin(async move { Ok(inward) })
                 }),
@@ -447,7 +421,7 @@ mod tests {
         let transport = Transport::with_resolver(&config, |rules| {
             CheckedResolver::new(
                 rules.addresses.clone(),
-                Arc::new(move |_| {
+                Arc::new(move |_, _| {
                     let turn = counted.fetch_add(1, std::sync::atomic::Ordering::SeqCst);
                     let answer = answers[turn].clone();
                     Box::pin(async move { Ok(answer) })

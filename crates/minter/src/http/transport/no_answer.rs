@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-use evermint_core::cause::{find_cause, root_cause};
+use evermint_core::cause::root_cause;
 
 use super::trust;
 use crate::http::endpoint::EndpointRefused;
-use crate::http::resolver::AddressRefused;
 use crate::limits::issuer_limiter::LimitError;
 
 /// Why there is no complete response. Contains no secret.
@@ -69,9 +68,6 @@ pub(super) fn unsent_by_limit(issuer: &str, limited: LimitError) -> NoAnswer {
 
 /// Describes an error of the HTTP client. Its own text would contain the URL.
 pub(super) fn describe(issuer: &str, error: &reqwest::Error, delivery: Delivery) -> NoAnswer {
-    if let Some(refused) = find_cause::<AddressRefused>(error) {
-        return unsent(refused.to_string());
-    }
     let (why, remedy) = if error.is_timeout() && error.is_connect() {
         ("the connection was not established in time".to_owned(), "")
     } else {

@@ -6,6 +6,7 @@ use http::StatusCode;
 use super::Transport;
 use super::no_answer::{Delivery, NoAnswer, describe, unsent, unsent_by_limit};
 use crate::http::deadline::within_deadline;
+use crate::http::resolver::PreparedAddresses;
 
 impl Transport {
     /// Sends a HEAD request to a token endpoint. Any status is a success, because token endpoints
@@ -35,10 +36,13 @@ impl Transport {
             .ok_or_else(late)?
             .map_err(|limited| unsent_by_limit(&issuer, limited))?;
 
-        let route = within_deadline(deadline, self.select_client(&endpoint)).await;
-        let (client, issuer) = route.ok_or_else(late)??;
+        let route = within_deadline(deadline, self.route(&endpoint, deadline, permit)).await;
+        let (route, permit) = route.ok_or_else(late)??;
+        let issuer = route.name;
 
-        let response = within_deadline(deadline, client.head(endpoint.url).send()).await;
+        let request = async { route.client.head(endpoint.url).send().await };
+        let response =
+            within_deadline(deadline, PreparedAddresses::scope(route.addresses, request)).await;
         match response {
             // Drop the permit without a result: this says nothing about token requests.
             Some(Ok(answer)) => Ok((issuer, answer.status())),

@@ -4,9 +4,9 @@
 use std::sync::Arc;
 
 use evermint_files::{ListedServers, certificates, reloading_authorities};
+use evermint_net::tls::provider;
 use rustls::ClientConfig;
 use rustls::client::danger::ServerCertVerifier;
-use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::pki_types::CertificateDer;
 use rustls_platform_verifier::Verifier;
 
@@ -30,7 +30,7 @@ pub(super) fn client_config(config: &Config) -> Result<Option<ClientConfig>, Err
     if !config.ca_files.is_empty() {
         servers = reloading_authorities(servers, config.ca_files.clone(), verifier);
     }
-    let mut tls = ClientConfig::builder_with_provider(Arc::new(default_provider()))
+    let mut tls = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .map_err(|error| Error::Client(error.to_string()))?
         .dangerous()
@@ -43,7 +43,7 @@ pub(super) fn client_config(config: &Config) -> Result<Option<ClientConfig>, Err
 fn verifier(
     listed: Vec<CertificateDer<'static>>,
 ) -> Result<Arc<dyn ServerCertVerifier>, rustls::Error> {
-    let chains = Verifier::new_with_extra_roots(listed.clone(), Arc::new(default_provider()))?;
+    let chains = Verifier::new_with_extra_roots(listed.clone(), provider())?;
     Ok(Arc::new(ListedServers::new(Arc::new(chains), listed)))
 }
 

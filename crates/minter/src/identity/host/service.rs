@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime};
 use evermint_core::cause::root_cause;
 use evermint_core::mint::{Failure, FailureClass, Minted};
 use evermint_core::secret::Secret;
+use evermint_net::dns;
 use http::Method;
 use reqwest::redirect::Policy;
 use serde_json::Value;
@@ -90,8 +91,15 @@ impl MetadataRequest<'_> {
             ))
         };
 
-        let mut builder = reqwest::Client::builder()
-            .no_proxy()
+        // The connect timeout is too short for a slow lookup, whose result the client then reuses.
+        let lookup = dns::lookup(url.host_str().unwrap_or_default(), 0, dns::TIMEOUT).await;
+        lookup.map_err(|error| {
+            failed(format!(
+                "cannot reach the metadata service {service}: {error}"
+            ))
+        })?;
+
+        let mut builder = evermint_net::http::client()
             .redirect(Policy::none())
             .connect_timeout(CONNECT_TIMEOUT);
         if url.scheme() == "http" {
@@ -207,8 +215,11 @@ pub(super) fn time_until(end: &Value) -> Option<Duration> {
 /// Reads a token that the platform keeps in a file.
 pub(super) async fn read_file(path: &str) -> Result<Secret, Failure> {
     let own = std::path::PathBuf::from(path);
-    let read = tokio::task::spawn_blocking(move || evermint_files::read_secret(&own)).await;
-    let token = read.unwrap_or_else(|error| Err(error.into()));
+    let read = evermint_runtime::external_file::access(path.as_ref(), move || {
+        evermint_files::read_secret(&own)
+    })
+    .await;
+    let token = read.flatten();
     token
         .map(|token| Secret::from(token.as_str()))
         .map_err(|error| failed(format!("cannot read {path}: {error}")))

@@ -521,3 +521,40 @@ async fn an_outage_gets_few_requests_from_any_number_of_apps_and_workspaces() {
         );
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn apps_whose_requests_hang_delay_no_other_app() {
+    for concurrency in [2, 4, 16, 64] {
+        for healthy in [requester("a", 9), requester("b", 0)] {
+            let limiter = limiters(|c| c.concurrency = concurrency).for_issuer("issuer");
+            for app in 0..concurrency.div_ceil(8) {
+                let hanging = std::iter::repeat_n(requester("a", app.into()), 100);
+                keep_failing(&limiter, hanging, LONG_WAIT);
+                sleep(Duration::from_secs(1)).await;
+            }
+
+            assert_eq!(
+                longest_wait(&limiter, healthy).await,
+                Duration::ZERO,
+                "{concurrency} slots"
+            );
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_app_uses_all_unreserved_slots_in_the_order_of_urgency() {
+    let limiter = limiters(|_| ()).for_issuer("issuer");
+    let began = Instant::now();
+
+    let mints = (0..140).map(|number| {
+        let admission = Arc::clone(&limiter).admit(requester("a", 0), UnixMs(number));
+        async move {
+            let permit = admission.await;
+            assert_eq!(began.elapsed().as_secs(), number / 14);
+            sleep(Duration::from_secs(1)).await;
+            permit.succeeded();
+        }
+    });
+    join_all(mints).await;
+}

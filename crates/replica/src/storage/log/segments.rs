@@ -226,10 +226,12 @@ impl Segments {
 
     /// Removes the entries from `index` on, durably. A crash leaves no hole.
     pub(super) fn truncate(&self, index: u64) -> io::Result<()> {
+        // Opened first, so that a lack of file descriptors cannot leave a removal unsynced.
+        let dir = File::open(&self.dir)?;
         let pop = || lock(&self.list).pop_if(|last| last.first >= index);
         while let Some(segment) = pop() {
             fs::remove_file(self.path(segment.first))?;
-            self.sync_dir()?;
+            dir.sync_all()?;
         }
         let rest = lock(&self.list).last_mut().map(|last| {
             last.len = last.offset(index);

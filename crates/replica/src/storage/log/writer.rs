@@ -14,7 +14,7 @@ use crate::raft::stored::{Ballot, StoredLogId};
 use crate::storage::activity::DiskActivity;
 use crate::storage::durable::slots::SlotFile;
 use crate::storage::durable::{Hold, StoreError};
-use crate::storage::probe::{FULL_RETRY_INTERVAL, is_full};
+use crate::storage::probe::{FULL_RETRY_INTERVAL, is_shortage};
 
 /// A change of the log.
 pub(super) enum Job {
@@ -122,18 +122,18 @@ impl Writer {
         }
     }
 
-    /// Retries a job for as long as the disk is full. Raft stops for good after an error, and reads
-    /// would stop with it.
+    /// Retries a job for as long as the disk is full or no file can be opened. Raft stops for good
+    /// after an error, and reads would stop with it.
     ///
     /// Unlike a repeated sync, this is safe: each attempt writes all of the job's bytes again.
     async fn write_when_there_is_room(&mut self, job: &Job, queue: &Jobs) -> io::Result<()> {
         let mut has_warned = false;
         loop {
             match self.write(job) {
-                Err(error) if is_full(&error) && !queue.is_closed() => {
+                Err(error) if is_shortage(&error) && !queue.is_closed() => {
                     if !has_warned {
                         has_warned = true;
-                        tracing::error!(%error, "cannot write the log; writes wait until the disk has space");
+                        tracing::error!(%error, "cannot write the log; writes wait until the disk has space and files can be opened");
                     }
                     tokio::time::sleep(FULL_RETRY_INTERVAL).await;
                 }

@@ -1,0 +1,49 @@
+//! Passes the changes of the replicated state to an actor.
+
+use std::sync::Arc;
+
+use evermint_core::port::{Change, Touched};
+use evermint_runtime::catch_panic;
+use futures::StreamExt as _;
+use futures::stream::BoxStream;
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::app::AppState;
+
+/// Calls `deliver` with the whole state before it returns, and then with each change, until the
+/// result is dropped.
+pub(crate) fn start(
+    app: &Arc<AppState>,
+    deliver: impl Fn(&AppState, Change) + Send + Sync + 'static,
+) -> AbortOnDropHandle<()> {
+    let app = Arc::clone(app);
+    let mut first_subscription = Some(subscribe(&app, &deliver));
+
+    AbortOnDropHandle::new(tokio::spawn(async move {
+        loop {
+            let feed = async {
+                let mut changes = first_subscription
+                    .take()
+                    .unwrap_or_else(|| subscribe(&app, &deliver));
+                while let Some(change) = changes.next().await {
+                    deliver(&app, change);
+                }
+            };
+            if catch_panic("changes for an actor", feed).await.is_some() {
+                return;
+            }
+        }
+    }))
+}
+
+fn subscribe(app: &AppState, deliver: &impl Fn(&AppState, Change)) -> BoxStream<'static, Change> {
+    let changes = app.view.changes();
+
+    // This covers the entries that were applied before the subscription.
+    let everything = Change {
+        state: app.view.state(),
+        touched: Touched::Everything,
+    };
+    deliver(app, everything);
+    changes
+}
