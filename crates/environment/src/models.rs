@@ -181,6 +181,10 @@ fn google_by_route(variables: &mut Variables, route: Route<'_>, url: &str, has_m
         variables.set(USE_VERTEX, "true");
         return;
     }
+    // A client for Vertex AI uses the preview version by default, and one for the Gemini API does not.
+    if is_vertex(route) {
+        variables.offer("GOOGLE_GENAI_API_VERSION", "v1beta1");
+    }
     for name in [USE_VERTEX, "GOOGLE_GENAI_USE_ENTERPRISE"] {
         if variables.has(name) {
             variables.set(name, "false");

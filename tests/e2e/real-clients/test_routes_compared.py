@@ -16,6 +16,7 @@ DIFFERENT_HEADERS = {
     "authorization": "The route's token replaces the program's key.",
     "content-length": "The agent writes the JSON body again, without white space.",
     "transfer-encoding": "The agent sends a body whose length it knows with that length.",
+    "sec-websocket-key": "It is random.",
     "connection": "It describes a single connection.",
     "accept-encoding": "Vertex AI's refusals have to be readable for the agent, so it asks for no compression.",
     "user-agent": "Anthropic's SDK names its client class, and the program uses another class under a route.",
@@ -31,7 +32,7 @@ def comparable(request):
     if boundary := re.search(r"boundary=(\w+)", headers.get("content-type", "")):
         headers["content-type"] = "multipart/form-data"
         body = body.replace(boundary[1].encode(), b"")
-    elif body:
+    elif body and "json" in headers.get("content-type", ""):
         body = json.loads(body)
     return request | {"headers": headers, "body": body}
 

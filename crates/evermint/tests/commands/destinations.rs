@@ -353,10 +353,7 @@ async fn an_azure_key_does_not_reach_other_resources_after_its_route_is_gone() {
 async fn setting_a_route_again_keeps_the_key_that_its_base_url_gets() {
     let env = TestEnv::start().await;
     // One name comes before the vendor's key in the alphabet, and one after it.
-    for (name, key, expected) in [
-        ("one", "GATEWAY_KEY", "(first)"),
-        ("two", "PROXY_KEY", "PROXY_KEY"),
-    ] {
+    for (name, key) in [("one", "GATEWAY_KEY"), ("two", "PROXY_KEY")] {
         let options = format!("--credential {key}=own --config base_url={GATEWAY}");
         run_ok(
             &env,
@@ -370,10 +367,89 @@ async fn setting_a_route_again_keeps_the_key_that_its_base_url_gets() {
             &format!("provider update {name} --credential OPENAI_API_KEY=vendor"),
         );
         let shown = run_ok(&env, &set).out;
-        assert!(
-            shown.contains(&format!("credential  {expected}\n")),
-            "{shown}"
+        assert!(shown.contains(&format!("credential  {key}\n")), "{shown}");
+    }
+    env.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_route_follows_a_key_that_is_replaced_in_two_steps_unless_it_names_its_key() {
+    let env = env_with_provider(&format!("--config base_url={GATEWAY}")).await;
+    run_ok(&env, "inference set --provider corp --model m");
+
+    // One name comes before its predecessor in the alphabet, and one after it.
+    for (old, new) in [("OPENAI_API_KEY", "KEY_1"), ("KEY_1", "KEY_2")] {
+        run_ok(&env, &format!("provider update corp --credential {new}=k"));
+        assert_eq!(key_of_route(&env), old);
+        let removed = run_ok(
+            &env,
+            &format!("provider update corp --remove-credential {old}"),
         );
+        assert!(
+            removed
+                .err
+                .contains(&format!("uses {new} instead of {old}")),
+            "{removed:#?}"
+        );
+        assert_eq!(key_of_route(&env), new);
+    }
+
+    run_ok(
+        &env,
+        "inference set --provider corp --model m --credential-key KEY_2",
+    );
+    run_ok(&env, "provider update corp --credential KEY_3=k");
+    refused(
+        &env,
+        "provider update corp --remove-credential KEY_2",
+        "route inference.local uses",
+    );
+    env.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_setting_names_the_server_of_a_key_until_that_key_is_removed() {
+    let env = env_with_provider("").await;
+    let add = "provider update corp --credential PROXY_KEY=k --config server.PROXY_KEY";
+    refused(&env, &format!("{add}=llm.corp.example"), "server.PROXY_KEY");
+    run_ok(&env, &format!("{add}={GATEWAY}"));
+    assert!(vendor_gets(&env, "OPENAI_API_KEY") && !vendor_gets(&env, "PROXY_KEY"));
+
+    run_ok(
+        &env,
+        &format!("inference set --provider corp --model m --url {GATEWAY}"),
+    );
+    assert_eq!(key_of_route(&env), "PROXY_KEY");
+
+    run_ok(&env, "inference delete inference.local");
+    run_ok(&env, "provider update corp --remove-credential PROXY_KEY");
+    assert!(!run_ok(&env, "provider get corp").out.contains("PROXY_KEY"));
+    env.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn setting_a_route_says_what_it_has_guessed_and_replaced() {
+    let env = env_with_provider("--credential PROXY_KEY=k").await;
+    let set = format!("inference set --provider corp --model m --limit-models --url {GATEWAY}");
+    assert!(
+        run_ok(&env, &set)
+            .err
+            .contains("sends OPENAI_API_KEY; if another")
+    );
+    assert_eq!(run_ok(&env, &set).err, "");
+
+    run_ok(
+        &env,
+        "provider create other --type openai --credential KEY=k",
+    );
+    let said = run_ok(&env, "inference set --provider other --model m").err;
+    for lost in [
+        "the provider corp",
+        GATEWAY,
+        "--limit-models",
+        "give each route a name",
+    ] {
+        assert!(said.contains(lost), "{said}");
     }
     env.stop().await;
 }

@@ -5,11 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use evermint_core::destinations::ProviderDestinations;
 use evermint_core::id::{CredentialKey, Position, ProviderId, Workspace};
+use evermint_core::profile::Profile;
 use evermint_core::profile::binding::Binding;
 use evermint_core::profile::refresh::RefreshRequest;
 use evermint_core::provider::Provider;
 use evermint_core::time::CalendarMs;
-use evermint_profiles::catalog;
+use evermint_profiles::{catalog, read, write};
 
 /// The type with an optional `/KEY`, what the user has entered, the hosts that get the credential,
 /// and those that must not. The user's company is Acme, and Globex is another customer.
@@ -35,6 +36,10 @@ const ROWS: &[(&str, &str, &str, &str)] = &[
     ("azure-openai/AZURE_OPENAI_API_KEY", "resource=Acme", "acme.openai.azure.com acme.services.ai.azure.com acme.cognitiveservices.azure.com", "globex.openai.azure.com globex.services.ai.azure.com"),
     ("azure-openai/AZURE_OPENAI_API_KEY", "endpoint=https://acme.openai.azure.us", "acme.openai.azure.us", "acme.openai.azure.com globex.openai.azure.us"),
     ("azure-openai/AZURE_OPENAI_API_KEY", "endpoint=https://acme.azure-api.net", "acme.azure-api.net", "acme.openai.azure.com globex.azure-api.net"),
+    ("azure-openai/EU_KEY", "resource=acme", "acme.openai.azure.com", "globex.openai.azure.com"),
+    ("azure-openai/EU_KEY", "resource=acme server.EU_KEY=https://acme-eu.openai.azure.com", "acme-eu.openai.azure.com", "acme.openai.azure.com globex.openai.azure.com"),
+    ("azure-openai/AZURE_OPENAI_API_KEY", "resource=acme allow_vendor_hosts=false", "acme.openai.azure.com", "globex.openai.azure.com acme.openai.azure.us"),
+    ("azure-openai", "token_url=https://login.microsoftonline.us/t", "acme.openai.azure.us acme.services.ai.azure.us", "acme.services.ai.azure.com"),
     ("bitbucket", "", "api.bitbucket.org bitbucket.org", ""),
     ("box", "", "api.box.com upload.box.com", "globex.app.box.com"),
     ("calendly", "", "api.calendly.com", ""),
@@ -50,9 +55,11 @@ const ROWS: &[(&str, &str, &str, &str)] = &[
     ("dropbox", "", "api.dropboxapi.com content.dropboxapi.com", ""),
     ("dynamics-365", "param.scope=https://acme.crm4.dynamics.com/.default", "acme.crm4.dynamics.com acme.api.crm4.dynamics.com", "globex.crm4.dynamics.com acme.crm.dynamics.com"),
     ("dynamics-365", "param.scope=https://api.businesscentral.dynamics.com/.default", "api.businesscentral.dynamics.com", ""),
+    ("dynamics-365", "param.scope=https://acme.api.crm.dynamics.cn/.default", "acme.crm.dynamics.cn acme.api.crm.dynamics.cn", "globex.crm.dynamics.cn"),
+    ("dynamics-365", "param.scope=https://globaldisco.crm.dynamics.com/.default", "globaldisco.crm.dynamics.com disco.crm4.dynamics.com", ""),
     ("figma", "", "api.figma.com", ""),
     ("generic-oauth2", "api_host=api.acme.example base_url=https://llm.acme.example", "api.acme.example llm.acme.example", "api.openai.com"),
-    ("github", "", "api.github.com github.com", "globex.github.io globex.ghe.com"),
+    ("github", "", "api.github.com github.com api.githubcopilot.com", "globex.github.io globex.ghe.com"),
     ("github-app", "", "api.github.com raw.githubusercontent.com", "globex.ghe.com"),
     ("github-app", "GH_HOST=GitHub.com", "api.github.com github.com", ""),
     ("github-app", "GH_HOST=git.acme.example", "git.acme.example", "api.github.com github.com raw.githubusercontent.com npm.pkg.github.com"),
@@ -61,7 +68,10 @@ const ROWS: &[(&str, &str, &str, &str)] = &[
     ("github-app", "GH_HOST=mirror.acme.example token_url=", "mirror.acme.example api.github.com", ""),
     ("github-app", "token_url=https://git.acme.example/api/v3", "", "api.github.com"),
     ("github-app", "token_url=https://proxy.acme.example/github", "api.github.com", "proxy.acme.example"),
-    ("github-user", "", "api.github.com", ""),
+    ("github-app", "GH_HOST=acme.ghe.com token_url=https://api.acme.ghe.com", "api.acme.ghe.com copilot-api.acme.ghe.com", "api.globex.ghe.com api.githubcopilot.com"),
+    ("github-app", "token_url=http://127.0.0.1:8080/api/v3", "api.github.com", ""),
+    ("github-user", "github_host=git.acme.example", "raw.git.acme.example uploads.git.acme.example", "pages.git.acme.example api.githubcopilot.com"),
+    ("github-user", "", "api.github.com api.githubcopilot.com", ""),
     ("github-user", "github_host=git.acme.example", "git.acme.example", "api.github.com github.com"),
     ("gitlab", "", "gitlab.com", "globex.gitlab.io"),
     ("gitlab", "gitlab_host=git.acme.example", "git.acme.example", "gitlab.com"),
@@ -91,9 +101,9 @@ const ROWS: &[(&str, &str, &str, &str)] = &[
     ("oracle-cloud", "identity_domain=idcs-1", "idcs-1.identity.oraclecloud.com acme.integration.ocp.oraclecloud.com", ""),
     ("pagerduty", "", "api.pagerduty.com api.eu.pagerduty.com", "globex.pagerduty.com"),
     ("paypal", "host=api-m.sandbox.paypal.com", "api-m.sandbox.paypal.com", "api-m.paypal.com"),
-    ("pingone", "auth_host=auth.pingone.com.au api_host=api.acme.example", "api.pingone.com.au api.acme.example", "api.pingone.com"),
+    ("pingone", "auth_host=auth.pingone.com.au api_host=api.acme.example", "api.pingone.com.au api.acme.example", ""),
     ("pipedrive", "", "api.pipedrive.com acme.pipedrive.com", ""),
-    ("pipedrive", "api_domain=https://acme.pipedrive.com", "acme.pipedrive.com api.pipedrive.com", "globex.pipedrive.com"),
+    ("pipedrive", "api_domain=https://acme.pipedrive.com", "acme.pipedrive.com acme-renamed.pipedrive.com api.pipedrive.com", ""),
     ("quickbooks", "", "quickbooks.api.intuit.com", ""),
     ("reddit", "", "oauth.reddit.com", ""),
     ("salesforce", "domain=acme", "acme.my.salesforce.com", "login.salesforce.com globex.my.salesforce.com"),
@@ -113,7 +123,7 @@ const ROWS: &[(&str, &str, &str, &str)] = &[
     ("xero", "", "api.xero.com", ""),
     ("zendesk", "subdomain=acme", "acme.zendesk.com", "globex.zendesk.com"),
     ("zoho", "", "www.zohoapis.com www.zohoapis.eu", ""),
-    ("zoho", "accounts_host=accounts.zohocloud.ca", "www.zohoapis.ca", "www.zohoapis.com www.zohoapis.com.cn"),
+    ("zoho", "accounts_host=accounts.zohocloud.ca", "www.zohoapis.ca", ""),
     ("zoom", "", "api.zoom.us", "globex.zoom.us"),
 ];
 
@@ -161,13 +171,23 @@ fn endpoints(credential: &str, entered: &str) -> Vec<Binding> {
         connector: None,
         connection: None,
     };
-    let refreshes = refresh
-        .iter()
-        .map(|refresh| (key.clone(), refresh))
-        .collect();
-    let destinations =
-        ProviderDestinations::new(&catalog(), Some(&profile), &provider, refreshes, [])
-            .for_key(&key);
+    let destinations_with = |profile: &Profile| {
+        let refreshes = refresh
+            .iter()
+            .map(|refresh| (key.clone(), refresh))
+            .collect();
+        ProviderDestinations::new(&catalog(), Some(profile), &provider, refreshes, []).for_key(&key)
+    };
+    let destinations = destinations_with(&profile);
+
+    // Neither a copy with another name nor one from an earlier release has other destinations.
+    let mut copy = read(&write(&profile)).remove(0).profile.unwrap();
+    copy.id = "copy".parse().unwrap();
+    assert_eq!(destinations_with(&copy), destinations, "{credential}");
+    copy.id = profile.id.clone();
+    copy.servers.clear();
+    assert_eq!(destinations_with(&copy), destinations, "{credential}");
+
     assert_eq!(
         destinations.route_only(),
         [],
@@ -201,4 +221,68 @@ fn every_built_in_profile_has_a_row() {
         .map(|row| row.0.split('/').next().unwrap().to_owned());
     let built_in = BTreeSet::from_iter(catalog().builtin().map(|profile| profile.id.to_string()));
     assert_eq!(BTreeSet::from_iter(tested), built_in);
+}
+
+#[test]
+fn a_server_rule_that_could_not_work_is_refused() {
+    for (rule, wrong_field) in [
+        ("{}", None),
+        (
+            "{when: {url: ['{a}.crm.example']}, replaces: [crm.example], hosts: ['{a}.crm.example']}",
+            None,
+        ),
+        ("{when: {region: [eu]}}", Some("when")),
+        ("{when: {token_url: ['https://id.example']}}", Some("when")),
+        ("{when: {url: ['{a}-eu.crm.example']}}", Some("when")),
+        ("{replaces: ['*.crm.example']}", Some("replaces")),
+        ("{hosts: [a.crm.example]}", Some("replaces")),
+        (
+            "{replaces: [crm.example], hosts: ['{a}.crm.example']}",
+            Some("hosts"),
+        ),
+        (
+            "{replaces: [crm.example], route_domain: 'a.example/b'}",
+            Some("route_domain"),
+        ),
+    ] {
+        let document = read(&format!("id: crm\nservers: [{rule}]")).remove(0);
+        let mut fields = document.findings.iter().map(|finding| &finding.error.field);
+        assert_eq!(
+            fields.find_map(|field| field.strip_prefix("servers[0].")),
+            wrong_field,
+            "{rule}"
+        );
+        assert_eq!(document.profile.is_some(), wrong_field.is_none(), "{rule}");
+    }
+}
+
+#[test]
+fn an_app_without_a_secret_sends_none() {
+    let texts = |pairs: &[(&str, &str)]| {
+        BTreeMap::from_iter(
+            pairs
+                .iter()
+                .map(|(name, value)| ((*name).to_owned(), (*value).to_owned())),
+        )
+    };
+    for id in ["x", "cognito"] {
+        let profile = catalog()
+            .builtin_named(&id.parse().unwrap())
+            .unwrap()
+            .clone();
+        let request = RefreshRequest {
+            material: texts(&[("client_id", "app")]),
+            secrets: [("refresh_token".to_owned(), "made-up".into())].into(),
+            ..RefreshRequest::default()
+        };
+        let settings = texts(&[("domain", "acme"), ("region", "us-east-1")]);
+        let plan = profile.plan(
+            profile.credentials[0].refresh.last().unwrap(),
+            &settings,
+            request,
+        );
+
+        assert!(plan.errors.is_empty(), "{id}: {:?}", plan.errors);
+        assert!(!plan.config.material.contains_key("client_auth"), "{id}");
+    }
 }

@@ -543,6 +543,10 @@ fn rules_that_the_last_release_cannot_store_wait_for_the_feature_level() {
         ("refusals: [{status: 403}]", LEVEL_3),
         ("token_fields: [token]", LEVEL_3),
         (
+            "servers: [{replaces: [crm.example]}]",
+            evermint_core::version::LEVEL_8,
+        ),
+        (
             "credentials: [{name: t, refresh: {strategy: oauth2-refresh-token, login: {pkce: false}}}]",
             LEVEL_3,
         ),

@@ -283,6 +283,7 @@ HOSTS = {
     "api.anthropic.com": [post("/v1/messages", anthropic)],
     "api.openai.com": openai("openai", "/v1"),
     "contoso.openai.azure.com": openai("azure", "/openai/v1"),
+    "contoso.services.ai.azure.com": [post("/anthropic/v1/messages", anthropic)],
     "us-south.ml.cloud.ibm.com": [
         post("/ml/v1/text/chat", watsonx_chat),
         Route("/ml/v1/foundation_model_specs", watsonx_models),

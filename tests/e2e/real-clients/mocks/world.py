@@ -25,6 +25,7 @@ class World:
         self.call_id = "call_1"  # of Claude's tool call; each prompt in a conversation needs its own
         self.fault = None
         self.recorded = None  # if it is a list, the model APIs only append their requests to it
+        self.response = {}  # what they respond then
 
     def next_prompt(self, command):
         """Makes Claude call its shell tool once more in a conversation that has a receipt already."""

@@ -1,0 +1,95 @@
+//! Checks that a key reaches its own server and no other, after random changes to providers, routes
+//! and profiles, by commands and by `apply`.
+//!
+//! The test knows the true server of each key. It uses only the command line, and none of the
+//! product's rules. No request goes to those servers: bundles and generated configurations are the
+//! evidence.
+//!
+//! | Variable | Meaning |
+//! | --- | --- |
+//! | `SEEDS`, `FIRST_SEED` | How many sequences to run, and the first one |
+//! | `EVERMINT_BIN` | Another program to check |
+//! | `UPGRADE_FROM` | The commit of a release that runs the sequences. The upgrade from it is checked. |
+
+#![allow(clippy::unwrap_used, reason = "a test that fails to unwrap has failed")]
+#![allow(
+    clippy::print_stderr,
+    reason = "the test reports how much it has judged"
+)]
+
+mod judge;
+mod site;
+mod truth;
+mod user;
+
+use std::path::PathBuf;
+
+use judge::{Judged, Observed};
+use site::Site;
+use user::User;
+
+const STEPS: usize = 16;
+
+fn number(variable: &str, default: u64) -> u64 {
+    std::env::var(variable).map_or(default, |text| text.parse().unwrap())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_key_reaches_only_its_own_server() {
+    let program = std::env::var_os("EVERMINT_BIN")
+        .map_or_else(|| env!("CARGO_BIN_EXE_evermint").into(), PathBuf::from);
+    let first = number("FIRST_SEED", 0);
+    let seeds = Vec::from_iter(first..first + number("SEEDS", 24));
+
+    let mut judged = Judged::default();
+    let mut faults = Vec::new();
+    if let Ok(commit) = std::env::var("UPGRADE_FROM") {
+        let mut site = Site::start(evermint_harness::release(&commit)).await;
+        let before = Vec::from_iter(seeds.iter().map(|seed| {
+            // The release has faults of its own, which end a sequence early.
+            let mut user = User::new(&site, *seed);
+            let _ = run_sequence(&mut user, &mut Judged::default());
+            (
+                Observed::read(&user.shell),
+                user.truth,
+                user.shell.history(),
+            )
+        }));
+
+        site.restart_as(program);
+        for (seed, (before, truth, history)) in seeds.iter().zip(before) {
+            let after = Observed::read(&site.shell(*seed));
+            if let Err(fault) = judged.upgrade(&truth, &before, &after) {
+                faults.push(format!("seed {seed}: {fault}\n{history}"));
+            }
+        }
+    } else {
+        let site = Site::start(program).await;
+        for seed in &seeds {
+            let mut user = User::new(&site, *seed);
+            if let Err(fault) = run_sequence(&mut user, &mut judged) {
+                faults.push(format!("seed {seed}: {fault}\n{}", user.shell.history()));
+            }
+        }
+    }
+
+    eprintln!(
+        "{} of {} sequences failed; {judged:?}",
+        faults.len(),
+        seeds.len()
+    );
+    assert!(faults.is_empty(), "{}", faults.join("\n\n"));
+    assert!(
+        judged.routes > 0 && judged.foreign_hosts > 0 && judged.own_hosts > 0,
+        "too little was judged"
+    );
+}
+
+fn run_sequence(user: &mut User<'_>, judged: &mut Judged) -> Result<(), String> {
+    user.create_provider()?;
+    for _ in 0..STEPS {
+        judged.state(user)?;
+        user.step()?;
+    }
+    judged.state(user)
+}

@@ -1,0 +1,172 @@
+//! A replica as a child process, so that it can be of any release, and a shell for each sequence.
+
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use evermint_harness::launch;
+use evermint_issuer::{Client, Config, Issuer, Running};
+use evermint_ports::free_address;
+use tempfile::TempDir;
+
+use crate::truth::CLOUDS;
+
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+
+pub(crate) struct Site {
+    program: PathBuf,
+    dir: TempDir,
+    url: String,
+    serve: String,
+    replica: Option<Child>,
+    _issuer: Running,
+}
+
+impl Site {
+    pub(crate) async fn start(program: PathBuf) -> Self {
+        let mut config = Config::default();
+        config.policy.access_ttl = Duration::from_secs(86_400);
+        let issuer = Issuer::start(config).await.unwrap();
+        let scopes =
+            CLOUDS.map(|cloud| format!("https://cognitiveservices.{}/.default", cloud.domain));
+        let scopes = scopes.each_ref().map(String::as_str);
+        issuer
+            .handle()
+            .register(Client::new("app").secret("made-up").scopes(&scopes));
+
+        // The local issuer stands in for each of Entra's clouds.
+        let overrides = CLOUDS.map(|cloud| {
+            format!(
+                "https://{}/acme/oauth2/v2.0/token={}",
+                cloud.authority,
+                issuer.token_url()
+            )
+        });
+        let api = free_address();
+        let mut site = Self {
+            program: program.clone(),
+            dir: tempfile::tempdir().unwrap(),
+            url: format!("http://{api}"),
+            serve: format!(
+                "serve --data-dir data --kek-file kek --insecure-loopback --api-listen {api} \
+                 --peer-listen {} --admin-listen {} --issuers-allow-loopback \
+                 --issuers-endpoint-overrides {}",
+                free_address(),
+                free_address(),
+                overrides.join(",")
+            ),
+            replica: None,
+            _issuer: issuer,
+        };
+        for line in ["keygen --out kek", "cluster init --data-dir data"] {
+            assert!(
+                site.command(line).output().unwrap().status.success(),
+                "{line}"
+            );
+        }
+        site.restart_as(program);
+        site
+    }
+
+    pub(crate) fn restart_as(&mut self, program: PathBuf) {
+        self.stop();
+        self.program = program;
+        self.replica = Some(
+            self.command(&self.serve)
+                .stderr(Stdio::null())
+                .spawn()
+                .unwrap(),
+        );
+
+        // A write succeeds only when the replica leads, and has applied its log.
+        let started = Instant::now();
+        while let Err(error) = self.shell(0).read("inference delete unknown") {
+            assert!(started.elapsed() < START_TIMEOUT, "{error}");
+            std::thread::sleep(Duration::from_millis(100));
+        }
+    }
+
+    fn stop(&mut self) {
+        if let Some(mut replica) = self.replica.take() {
+            replica.kill().unwrap();
+            replica.wait().unwrap();
+        }
+    }
+
+    fn command(&self, line: &str) -> Command {
+        let mut command = Command::new(&self.program);
+        launch::isolate(&mut command, self.dir.path())
+            .args(line.split_whitespace())
+            .current_dir(self.dir.path())
+            .stdin(Stdio::null());
+        command
+    }
+
+    pub(crate) fn shell(&self, seed: u64) -> Shell<'_> {
+        Shell {
+            site: self,
+            seed,
+            history: Vec::new(),
+        }
+    }
+}
+
+impl Drop for Site {
+    fn drop(&mut self) {
+        self.stop();
+    }
+}
+
+/// Runs commands in the workspace of one sequence.
+pub(crate) struct Shell<'s> {
+    site: &'s Site,
+    seed: u64,
+    history: Vec<String>,
+}
+
+impl Shell<'_> {
+    /// Returns the output of a command, or why it failed.
+    pub(crate) fn read(&self, line: &str) -> Result<String, String> {
+        let mut command = self.site.command(line);
+        command
+            .env("EVERMINT_GATEWAY", &self.site.url)
+            .env("EVERMINT_WORKSPACE", format!("seed-{}", self.seed))
+            .env("EVERMINT_NO_CHECK", "true");
+        let output = command.output().unwrap();
+        if output.status.success() {
+            Ok(String::from_utf8(output.stdout).unwrap())
+        } else {
+            Err(format!(
+                "`{line}` failed: {}",
+                String::from_utf8_lossy(&output.stderr).trim()
+            ))
+        }
+    }
+
+    /// Runs a change, and adds it to the history.
+    pub(crate) fn run(&mut self, line: &str) -> Result<(), String> {
+        let outcome = self.read(line).map(drop);
+        let mark = if outcome.is_ok() { "" } else { "  # refused" };
+        self.history.push(format!("  {line}{mark}"));
+        outcome
+    }
+
+    pub(crate) fn write(&self, name: &str, content: &str) {
+        std::fs::write(self.site.dir.path().join(name), content).unwrap();
+    }
+
+    pub(crate) fn apply(
+        &mut self,
+        declaration: &serde_json::Value,
+        options: &str,
+    ) -> Result<(), String> {
+        self.write("file.yaml", &declaration.to_string());
+        self.history
+            .push(format!("  echo '{declaration}' > file.yaml"));
+        self.run(&format!("apply -f file.yaml {options}"))
+    }
+
+    pub(crate) fn history(&self) -> String {
+        self.history.join("\n")
+    }
+}
