@@ -50,7 +50,7 @@ pub(crate) async fn run(step: Duration, rounds: usize) -> anyhow::Result<()> {
         ..Config::default()
     };
     let logged = Config {
-        call_log: Some(log),
+        call_logs: vec![log],
         ..Config::default()
     };
     let (plain, _gateway) = start(None, unrecorded).await;

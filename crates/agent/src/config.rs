@@ -67,8 +67,8 @@ pub struct Config {
     pub spans: Option<mpsc::Sender<SpanData>>,
     /// Records calls, and reports them to the cluster.
     pub record_calls: bool,
-    /// Receives a copy of these records. Records are dropped while it is full.
-    pub call_log: Option<mpsc::Sender<Vec<Call>>>,
+    /// Each receives a copy of these records, and misses them while it is full.
+    pub call_logs: Vec<mpsc::Sender<Vec<Call>>>,
     /// The cluster and the workspace for the commands that errors suggest. Programs can read it.
     pub target: Target,
 }
@@ -96,7 +96,7 @@ impl Default for Config {
             limits: UpstreamLimits::default(),
             spans: None,
             record_calls: true,
-            call_log: None,
+            call_logs: Vec::new(),
             target: Target::default(),
         }
     }

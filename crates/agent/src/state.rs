@@ -43,7 +43,7 @@ pub(crate) struct Common {
     /// An agent for many sandboxes has this connection to the cluster in its own name.
     pub(crate) connection: Option<AgentConnection>,
     record_calls: bool,
-    call_log: Option<mpsc::Sender<Vec<Call>>>,
+    call_logs: Vec<mpsc::Sender<Vec<Call>>>,
     pub(crate) target: Target,
 }
 
@@ -93,7 +93,7 @@ impl Common {
             spans: config.spans.clone(),
             connection: None,
             record_calls: config.record_calls,
-            call_log: config.call_log.clone(),
+            call_logs: config.call_logs.clone(),
             target: config.target.clone(),
         })
     }
@@ -110,7 +110,7 @@ impl Common {
             Recording::start(
                 recorder,
                 client.clone(),
-                self.call_log.clone(),
+                self.call_logs.clone(),
                 self.connection.clone(),
                 &self.metrics,
             )

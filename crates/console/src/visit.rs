@@ -99,6 +99,14 @@ impl Visit {
         })
     }
 
+    /// The same page in another workspace.
+    pub(crate) fn in_workspace(mut self, workspace: Workspace) -> Self {
+        self.query
+            .insert("workspace".to_owned(), workspace.to_string());
+        self.workspace = workspace;
+        self
+    }
+
     /// Calls the API as the user.
     pub(crate) async fn call<M: Method>(&self, request: M) -> Result<M::Response, Status> {
         call(self.api.clone(), request)

@@ -23,6 +23,7 @@ use evermint_proto::v1::resources_server::ResourcesServer;
 use evermint_proto::v1::sandbox_tokens_server::SandboxTokensServer;
 use evermint_proto::v1::sandboxes_server::SandboxesServer;
 use evermint_proto::v1::webhooks_server::WebhooksServer;
+use evermint_runtime::supervise;
 use evermint_tls::{ClientAuth, ConnectionLimiter, Files, ParsedFiles, ServerConfigs};
 use futures::future::BoxFuture;
 use tokio::net::TcpListener;
@@ -202,22 +203,32 @@ async fn run(
             None => connections::serve(incoming, routes, &bounds, is_behind_balancer, stop).await,
         }
     };
-    let is_serving = health::start(&replica, &reporter).await;
+    health::start(&replica, &reporter).await;
     // Ends `DRAIN_TIMEOUT` after the shutdown, which cuts off the calls that are still running.
     let background = async {
+        let chores = async {
+            tokio::join!(
+                supervise("rate limits", || middleware.rates.sweep()),
+                supervise("denied calls", || middleware
+                    .denied_calls
+                    .record(&operations)),
+                supervise("client reads", || operations.record_client_reads()),
+                supervise("operator reads", || operations.retry_operator_reads()),
+                supervise("sandbox expiry", || operations.expire_sandboxes()),
+                supervise("token expiry", || operations.drop_expired_tokens()),
+            )
+        };
         tokio::join!(
             async {
                 if let Some(oidc) = oidc {
-                    oidc.keys.follow(shutdown.clone()).await;
+                    supervise("OpenID keys", || oidc.keys.follow(shutdown.clone())).await;
                 }
             },
-            shutdown.run_until_cancelled(middleware.rates.sweep()),
-            operations.bundles.follow(shutdown.clone()),
-            health::report(&replica, &reporter, is_serving, shutdown.clone()),
-            shutdown.run_until_cancelled(middleware.denied_calls.record(&operations)),
-            shutdown.run_until_cancelled(operations.record_client_reads()),
-            shutdown.run_until_cancelled(operations.expire_sandboxes()),
-            shutdown.run_until_cancelled(operations.drop_expired_tokens()),
+            supervise("bundles", || operations.bundles.follow(shutdown.clone())),
+            supervise("gRPC health", || health::report(
+                &replica, &reporter, &shutdown
+            )),
+            shutdown.run_until_cancelled(Box::pin(chores)),
             async {
                 shutdown.cancelled().await;
                 tokio::time::sleep(DRAIN_TIMEOUT).await;
@@ -228,7 +239,10 @@ async fn run(
         () = serving => {}
         () = background => {}
     }
-    operations.flush_client_reads().await;
+    tokio::join!(
+        operations.flush_client_reads(),
+        operations.flush_operator_reads()
+    );
     Ok(())
 }
 

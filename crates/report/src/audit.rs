@@ -4,7 +4,7 @@ use evermint_proto::v1;
 use evermint_proto::v1::audit_record::Event;
 use evermint_proto::v1::mint_event::End;
 
-use crate::page::{Cell, Tone};
+use crate::page::{Cell, Tone, absolute};
 use crate::words::{name, text_or};
 
 /// The name of a credential. If its provider was deleted, `provider` is empty, and the id is shown
@@ -29,6 +29,26 @@ pub fn caller(who: &str, name: &str) -> String {
     } else {
         format!("{who} ({name})")
     }
+}
+
+/// Where a route sends its key, or when a read that was recorded late took place.
+pub fn change_detail(destination: Option<&str>, read_at_ms: Option<u64>) -> Option<String> {
+    match destination {
+        Some(destination) => Some(format!("to {destination}")),
+        None => Some(format!("read at {}", absolute(read_at_ms?))),
+    }
+}
+
+/// The period that the trail covers, in Unix milliseconds. `kept_since` has the times from which
+/// the security and the routine records are complete, if older ones were dropped.
+pub fn kept_period(oldest: u64, kept_since: [Option<u64>; 2]) -> String {
+    if kept_since == [None, None] {
+        return format!("all records since {}", absolute(oldest));
+    }
+    let [security, routine] = kept_since.map(|since| absolute(since.unwrap_or(oldest)));
+    format!(
+        "security records since {security} and routine records since {routine}; older ones were dropped"
+    )
 }
 
 /// The event, its object and its result.
@@ -69,7 +89,14 @@ pub fn summary(record: &v1::AuditRecord) -> (String, String, Cell) {
             {
                 object = format!("{object} user={user}");
             }
-            (change.command.clone(), object, Cell::none())
+            let field = |name: &str| record.fields.get(name).map(String::as_str);
+            let read_at_ms = field("read_at_ms").and_then(|ms| ms.parse().ok());
+            let detail = change_detail(field("destination"), read_at_ms);
+            (
+                change.command.clone(),
+                object,
+                detail.map_or_else(Cell::none, Cell::from),
+            )
         }
         Some(Event::Refused(refused)) => {
             let result = match refused.count {

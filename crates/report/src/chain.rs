@@ -3,10 +3,13 @@
 //!
 //! The records form hash chains, so a changed or missing record breaks a digest. `Chains::add`
 //! verifies an export line by line.
+//!
+//! A restore forks the chains: the new cluster continues them from the last records in its backup,
+//! and its first record says which those are.
 
 use std::collections::BTreeMap;
 
-use evermint_core::audit::{AuditDigest, AuditRecord, digest};
+use evermint_core::audit::{AuditDigest, AuditRecord, RestorePoint, digest};
 use evermint_proto::v1;
 use serde::{Deserialize, Serialize};
 
@@ -20,6 +23,13 @@ pub struct ExportedRecord {
     pub previous: String,
     /// Its own digest, in hex.
     pub digest: String,
+}
+
+impl ExportedRecord {
+    fn number(&self) -> Result<u64, BrokenChain> {
+        let number = self.fields.get("number").and_then(|text| text.parse().ok());
+        number.ok_or(BrokenChain::NoNumber)
+    }
 }
 
 impl From<&AuditRecord> for ExportedRecord {
@@ -65,6 +75,14 @@ pub enum BrokenChain {
         /// The number of the chain's last record.
         last: u64,
     },
+    /// The export lacks the last record of a backup that was restored.
+    #[error("record {restore} restores the trail up to record {saved}, which is missing")]
+    MissingBeforeRestore {
+        /// The number of the restore's record.
+        restore: u64,
+        /// The number of the missing record.
+        saved: u64,
+    },
     /// The record belongs to neither part of the trail.
     #[error("there is no trail {0:?}")]
     UnknownTrail(String),
@@ -83,15 +101,22 @@ pub struct RecordChain {
     pub last: u64,
     /// Digest of the last record, in hex.
     pub head: String,
+    /// The digests of all records by number, because a restore can continue from any of them.
+    #[serde(skip)]
+    digests: BTreeMap<u64, AuditDigest>,
+    /// The digest that the next record has to follow; `None` if that record is not in the export.
+    #[serde(skip)]
+    expected: Option<AuditDigest>,
+    /// The error for records that begin again at an earlier number, unless a restore follows. The
+    /// replica of a restored cluster exports its whole trail again.
+    #[serde(skip)]
+    repetition: Option<BrokenChain>,
 }
 
 impl RecordChain {
     /// Checks that a record is unchanged and follows the last one, and adds it.
-    pub fn add(&mut self, line: &ExportedRecord) -> Result<(), BrokenChain> {
-        let number = line.fields.get("number").map(|n| n.parse::<u64>());
-        let Some(Ok(number)) = number else {
-            return Err(BrokenChain::NoNumber);
-        };
+    fn add(&mut self, line: &ExportedRecord) -> Result<(), BrokenChain> {
+        let number = line.number()?;
         let no_digest = || BrokenChain::NoDigest(number);
         let before = parse(&line.previous).ok_or_else(no_digest)?;
         let own = parse(&line.digest).ok_or_else(no_digest)?;
@@ -99,21 +124,86 @@ impl RecordChain {
             return Err(BrokenChain::Changed(number));
         }
 
-        if self.records == 0 {
-            self.first = number;
-            self.anchor.clone_from(&line.previous);
-        } else if line.previous != self.head {
-            return Err(BrokenChain::Gap {
+        let is_known = self.digests.get(&number) == Some(&own);
+        if self.expected.is_some_and(|expected| expected != before) {
+            let gap = BrokenChain::Gap {
                 number,
                 last: self.last,
-            });
+            };
+            if self.repetition.is_some() || !(is_known || number < self.first) {
+                return Err(self.repetition.take().unwrap_or(gap));
+            }
+            self.repetition = Some(gap);
+        }
+        self.expected = Some(own);
+        if is_known {
+            return Ok(());
         }
 
+        if self.digests.insert(number, own).is_some() {
+            return Err(BrokenChain::Changed(number));
+        }
+        if self.records == 0 || number < self.first {
+            self.first = number;
+            self.anchor.clone_from(&line.previous);
+        }
+        if number > self.last {
+            self.last = number;
+            self.head.clone_from(&line.digest);
+        }
         self.records += 1;
-        self.last = number;
-        self.head.clone_from(&line.digest);
         Ok(())
     }
+
+    /// Lets the chain continue from the record `saved`, as the record `restore` announces. Returns
+    /// the end of the records that the backup lacks, if there are any.
+    fn fork(&mut self, saved: u64, restore: u64) -> Result<Option<AbandonedEnd>, BrokenChain> {
+        let digest = self.digests.get(&saved).copied();
+        let is_before_export = self.records == 0 || saved < self.first;
+        if digest.is_none() && !is_before_export {
+            return Err(BrokenChain::MissingBeforeRestore { restore, saved });
+        }
+
+        // Repeated records have to be those of the backup.
+        if let Some(repetition) = self.repetition.take()
+            && self.expected != digest
+        {
+            return Err(repetition);
+        }
+
+        self.expected = if saved == 0 {
+            Some(AuditDigest::default())
+        } else {
+            digest
+        };
+        Ok((self.last > saved).then(|| AbandonedEnd {
+            saved,
+            last: self.last,
+            head: self.head.clone(),
+        }))
+    }
+}
+
+/// The end of a chain that a restore has left behind. No later digest covers its records.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct AbandonedEnd {
+    /// Number of the chain's last record in the backup.
+    pub saved: u64,
+    /// Number of the last record before the restore.
+    pub last: u64,
+    /// Digest of that record, in hex.
+    pub head: String,
+}
+
+/// A restore or a recovery of the cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Restore {
+    /// Number of the new cluster's first record.
+    pub number: u64,
+    /// The security records that the new cluster lacks.
+    pub security: Option<AbandonedEnd>,
+    /// The routine records that the new cluster lacks.
+    pub routine: Option<AbandonedEnd>,
 }
 
 /// The two parts of the trail, each of which is a chain.
@@ -123,16 +213,40 @@ pub struct Chains {
     pub security: RecordChain,
     /// Mints, revocations and renewed sandbox tokens.
     pub routine: RecordChain,
+    /// Oldest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub restores: Vec<Restore>,
 }
 
 impl Chains {
-    /// Adds the next record to its chain.
+    /// Adds the next record to its chain. Call [`finish`](Self::finish) after the last one.
     pub fn add(&mut self, line: &ExportedRecord) -> Result<(), BrokenChain> {
+        let number = line.number()?;
+        if let Some(point) = RestorePoint::from_fields(&line.fields)
+            && number > self.security.last
+        {
+            self.restores.push(Restore {
+                number,
+                security: self.security.fork(point.security, number)?,
+                routine: self.routine.fork(point.routine, number)?,
+            });
+        }
+
         match line.fields.get("trail").map(String::as_str) {
             None => self.security.add(line),
             Some("routine") => self.routine.add(line),
             Some(other) => Err(BrokenChain::UnknownTrail(other.to_owned())),
         }
+    }
+
+    /// Fails if records were repeated, and no restore explains that.
+    pub fn finish(&self) -> Result<(), BrokenChain> {
+        let repetition = self
+            .security
+            .repetition
+            .as_ref()
+            .or(self.routine.repetition.as_ref());
+        repetition.cloned().map_or(Ok(()), Err)
     }
 }
 
@@ -179,15 +293,16 @@ mod tests {
     }
 
     fn check(lines: &[ExportedRecord]) -> Result<RecordChain, BrokenChain> {
-        let mut chain = RecordChain::default();
+        let mut chains = Chains::default();
         for line in lines {
             // The format of a line in a file.
             let text = serde_json::to_string(line).unwrap();
             let read: ExportedRecord = serde_json::from_str(&text).unwrap();
             assert_eq!(read, *line);
-            chain.add(&read)?;
+            chains.add(&read)?;
         }
-        Ok(chain)
+        chains.finish()?;
+        Ok(chains.security)
     }
 
     #[test]
@@ -217,11 +332,59 @@ mod tests {
                     continue;
                 };
                 if chain.add(&line).is_ok() {
-                    let last = usize::try_from(chain.last).unwrap();
-                    assert_eq!(line.fields, lines[last - 1].fields);
+                    let number = usize::try_from(line.number().unwrap()).unwrap();
+                    assert_eq!(line.fields, lines[number - 1].fields);
                 }
             }
         });
+    }
+
+    /// The record `number` of a restore, from a backup that ends with `saved`.
+    fn restore(number: u64, saved: &ExportedRecord) -> ExportedRecord {
+        let object = format!("replica 2 security={} routine=0", saved.fields["number"]);
+        let fields = BTreeMap::from([
+            ("number".to_owned(), number.to_string()),
+            ("command".to_owned(), "restart-cluster".to_owned()),
+            ("object".to_owned(), object),
+        ]);
+        ExportedRecord {
+            digest: digest(&parse(&saved.digest).unwrap(), &fields).to_string(),
+            previous: saved.digest.clone(),
+            fields,
+        }
+    }
+
+    #[test]
+    fn a_restore_explains_a_fork_and_a_repetition_but_no_missing_record() {
+        let mut all = BTreeMap::from_iter((1_u64..).zip(trail(1, 5)));
+        for (number, saved) in [(100, 3), (200, 3), (300, 100)] {
+            all.insert(number, restore(number, &all[&saved]));
+        }
+        let of_other_cluster = ExportedRecord {
+            digest: all[&2].digest.clone(),
+            ..all[&3].clone()
+        };
+        all.insert(400, restore(400, &of_other_cluster));
+
+        for (numbers, is_valid) in [
+            (&[1, 2, 3, 100][..], true),
+            (&[1, 2, 3, 4, 5, 100, 200, 300], true),
+            (&[4, 5, 100], true),
+            (&[1, 2, 3, 4, 1, 2, 3, 100, 1, 2, 3, 100, 300], true),
+            (&[4, 5, 1, 2, 3, 100], true),
+            (&[1, 2, 1, 2, 3, 100], true),
+            (&[1, 2, 100], false),
+            (&[1, 3, 100], false),
+            (&[1, 2, 3, 5, 100], false),
+            (&[1, 2, 3, 200, 300], false),
+            (&[1, 2, 3, 100, 4], false),
+            (&[1, 2, 3, 100, 100], false),
+            (&[1, 2, 3, 4, 1, 100], false),
+            (&[1, 2, 3, 400], false),
+        ] {
+            let checked = check(&Vec::from_iter(numbers.iter().map(|n| all[n].clone())));
+            assert_eq!(checked.is_ok(), is_valid, "{numbers:?}: {checked:?}");
+        }
     }
 
     #[test]

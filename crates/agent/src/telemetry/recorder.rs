@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use evermint_client::{AgentConnection, Call, CallReport, CallTotals, Client, Error};
 use evermint_metrics::IntCounter;
+use evermint_runtime::supervise;
 use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
@@ -67,7 +68,7 @@ struct Outputs {
     user: OnceLock<String>,
     recorder: Arc<Recorder>,
     client: Client,
-    log: Option<mpsc::Sender<Vec<Call>>>,
+    logs: Vec<mpsc::Sender<Vec<Call>>>,
     /// The metrics for calls that are missing in the log and in the cluster.
     unlogged: IntCounter,
     unreported: IntCounter,
@@ -102,7 +103,7 @@ impl Recording {
     pub(crate) fn start(
         recorder: Arc<Recorder>,
         client: Client,
-        log: Option<mpsc::Sender<Vec<Call>>>,
+        logs: Vec<mpsc::Sender<Vec<Call>>>,
         connection: Option<AgentConnection>,
         metrics: &Metrics,
     ) -> Self {
@@ -118,7 +119,7 @@ impl Recording {
             user: OnceLock::new(),
             recorder,
             client,
-            log,
+            logs,
             unlogged: metrics.unlogged.clone(),
             report: Mutex::new(CallReport {
                 agent: u64::from_le_bytes(agent),
@@ -167,8 +168,8 @@ impl Recording {
 impl Outputs {
     async fn run(self: Arc<Self>, stop: CancellationToken) {
         tokio::select! {
-            () = self.collect() => {}
-            () = self.keep_reporting() => {}
+            () = supervise("call records", || self.collect()) => {}
+            () = supervise("call reports", || self.keep_reporting()) => {}
             () = stop.cancelled() => {}
         }
     }
@@ -231,17 +232,20 @@ impl Outputs {
 
         add(&mut lock(&self.report), &calls, &outcomes);
         self.has_unreported.notify_one();
-        let count = calls.len() as u64;
-        if self.log.is_some() {
+        if let Some((last, others)) = self.logs.split_last() {
             for call in &mut calls {
                 call.sandbox.clone_from(&self.sandbox);
             }
+            for log in others {
+                self.write(log, calls.clone());
+            }
+            self.write(last, calls);
         }
-        if self
-            .log
-            .as_ref()
-            .is_some_and(|log| log.try_send(calls).is_err())
-        {
+    }
+
+    fn write(&self, log: &mpsc::Sender<Vec<Call>>, calls: Vec<Call>) {
+        let count = calls.len() as u64;
+        if log.try_send(calls).is_err() {
             if self.unlogged.get() == 0 {
                 tracing::warn!("the call log is too slow, so calls are missing in it");
             }

@@ -1,8 +1,8 @@
 //! Writes a record of each API call that passes through the agent: as JSON lines to a file, and as
 //! OTLP logs to a collector.
 //!
-//! A thread writes the file, and hands the records on to a task that exports them. The queues
-//! between them are bounded, so a slow output loses records instead of delaying calls.
+//! Each output has a bounded queue of its own, so a slow one loses records instead of delaying calls
+//! or the other output.
 
 use std::fs::OpenOptions;
 use std::io::{self, Write};
@@ -14,10 +14,13 @@ use anyhow::{Context as _, Result};
 use evermint_process::exit::usage;
 use evermint_process::otlp::Logs;
 use evermint_proto::v1::Call;
+use evermint_runtime::catch_panic;
 use opentelemetry::KeyValue;
 use opentelemetry::logs::{LogRecord, Severity};
 use tokio::sync::{mpsc, oneshot};
 use url::Url;
+
+use crate::common::output_file::{self, Content, Inputs};
 
 /// Batches that wait for each output. The agent sends at most 5 per second and sandbox.
 const WAITING_MAX: usize = 4_096;
@@ -37,69 +40,98 @@ pub(super) struct CallLogArgs {
     call_log_endpoint: Option<Url>,
 }
 
-/// The running outputs.
+/// A running output.
 pub(super) struct CallLog {
     pub(super) batches: mpsc::Sender<Vec<Call>>,
     /// Closed after the last record, when `batches` is gone.
     pub(super) written: oneshot::Receiver<()>,
 }
 
+/// The output's own end of a [`CallLog`].
+struct Queue {
+    batches: mpsc::Receiver<Vec<Call>>,
+    /// The sandbox as the command line names it. `None` in an agent for many.
+    sandbox: Option<String>,
+    _written: oneshot::Sender<()>,
+}
+
 impl CallLogArgs {
-    /// `None` without an output.
-    pub(super) fn start(&self, workspace: &str, sandbox: Option<&str>) -> Result<Option<CallLog>> {
-        if self.call_log.is_none() && self.call_log_endpoint.is_none() {
-            return Ok(None);
+    pub(super) fn start(
+        &self,
+        workspace: &str,
+        sandbox: Option<&str>,
+        inputs: &Inputs,
+    ) -> Result<Vec<CallLog>> {
+        let mut logs = Vec::new();
+
+        if let Some(path) = &self.call_log {
+            let file = open_log_file(path, inputs)?;
+            let (log, queue) = Queue::new(sandbox);
+            // A write to a pipe may block forever. A plain thread, unlike a blocking task, does not
+            // keep the process from exiting.
+            std::thread::spawn(move || append(file, queue));
+            logs.push(log);
         }
-        let mut lines = self.call_log.as_deref().map(open_log_file).transpose()?;
-        let collector = self.call_log_endpoint.as_ref();
-        let collector = collector
-            .map(|url| create_exporter(url, workspace, sandbox.unwrap_or("shared")))
-            .transpose()?;
 
-        let (batches, mut waiting) = mpsc::channel::<Vec<Call>>(WAITING_MAX);
-        let (to_export, exported) = mpsc::channel(WAITING_MAX);
-        let (done, written) = oneshot::channel();
-        let has_collector = collector.is_some();
-        tokio::spawn(async move {
-            export(collector, exported).await;
-            drop(done);
-        });
-
-        let sandbox = sandbox.map(str::to_owned);
-
-        // A write to a pipe may block forever. A plain thread, unlike a blocking task, does not
-        // keep the process from exiting.
-        std::thread::spawn(move || {
-            let (mut file, mut queue) = (OutageLogger::default(), OutageLogger::default());
-            while let Some(mut calls) = waiting.blocking_recv() {
-                if let Some(sandbox) = &sandbox {
-                    for call in &mut calls {
-                        call.sandbox.clone_from(sandbox);
-                    }
-                }
-                if let Some(lines) = &mut lines {
-                    file.note(
-                        "--call-log",
-                        write_json_lines(lines, &calls).map_err(Into::into),
-                    );
-                }
-                if has_collector {
-                    let sent = to_export
-                        .try_send(calls)
-                        .ok()
-                        .context("the collector is too slow");
-                    queue.note("--call-log-endpoint", sent);
-                }
-            }
-        });
-        Ok(Some(CallLog { batches, written }))
+        if let Some(url) = &self.call_log_endpoint {
+            let collector = create_exporter(url, workspace, sandbox.unwrap_or("shared"))?;
+            let (log, mut queue) = Queue::new(sandbox);
+            tokio::spawn(async move {
+                while catch_panic("call export", export(&collector, &mut queue))
+                    .await
+                    .is_none()
+                {}
+            });
+            logs.push(log);
+        }
+        Ok(logs)
     }
 }
 
-fn open_log_file(path: &Path) -> Result<Box<dyn Write + Send>> {
+impl Queue {
+    fn new(sandbox: Option<&str>) -> (CallLog, Self) {
+        let (sender, batches) = mpsc::channel(WAITING_MAX);
+        let (done, written) = oneshot::channel();
+        let queue = Self {
+            batches,
+            sandbox: sandbox.map(str::to_owned),
+            _written: done,
+        };
+        (
+            CallLog {
+                batches: sender,
+                written,
+            },
+            queue,
+        )
+    }
+
+    fn name_sandbox(&self, calls: &mut [Call]) {
+        if let Some(sandbox) = &self.sandbox {
+            for call in calls {
+                call.sandbox.clone_from(sandbox);
+            }
+        }
+    }
+}
+
+fn append(mut file: impl Write, mut queue: Queue) {
+    let mut outage = OutageLogger::default();
+    while let Some(mut calls) = queue.batches.blocking_recv() {
+        queue.name_sandbox(&mut calls);
+        outage.note(
+            "--call-log",
+            write_json_lines(&mut file, &calls).map_err(Into::into),
+        );
+    }
+}
+
+fn open_log_file(path: &Path, inputs: &Inputs) -> Result<Box<dyn Write + Send>> {
     if path == Path::new("-") {
         return Ok(Box::new(io::stderr()));
     }
+    output_file::check(path, Content::Log, inputs)?;
+
     let file = OpenOptions::new()
         .append(true)
         .create(true)
@@ -132,14 +164,12 @@ impl OutageLogger {
     }
 }
 
-async fn export(collector: Option<Logs>, mut waiting: mpsc::Receiver<Vec<Call>>) {
+async fn export(collector: &Logs, queue: &mut Queue) {
     let mut outage = OutageLogger::default();
     let mut batches = Vec::new();
-    while waiting.recv_many(&mut batches, WAITING_MAX).await > 0 {
-        let calls: Vec<Call> = batches.drain(..).flatten().collect();
-        let Some(collector) = &collector else {
-            continue;
-        };
+    while queue.batches.recv_many(&mut batches, WAITING_MAX).await > 0 {
+        let mut calls: Vec<Call> = batches.drain(..).flatten().collect();
+        queue.name_sandbox(&mut calls);
         for part in calls.chunks(EXPORTED_MAX) {
             outage.note("--call-log-endpoint", collector.send(part, describe).await);
         }

@@ -159,8 +159,7 @@ impl AgentEnvArgs {
 /// Returns their directory, or `None` if the agent cannot be reached from this machine.
 async fn fetch_files(url: &str) -> Result<Option<PathBuf>> {
     let fetch = async {
-        let http = reqwest::Client::builder()
-            .no_proxy()
+        let http = evermint_net::http::client()
             .timeout(FETCH_TIMEOUT)
             .build()?;
         http.get(format!("{url}/ca-cert.pem"))

@@ -5,7 +5,9 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
+use std::sync::{Mutex, PoisonError};
 
+use anyhow::Result;
 use evermint_client::{BoxError, Builder, TokenSource};
 use evermint_core::secret::Secret;
 use evermint_proto::v1;
@@ -48,8 +50,8 @@ pub(super) fn variables(client: &ClientArgs) -> BTreeSet<String> {
 /// Makes the agent authenticate with sandbox tokens, which are issued with the operator's
 /// credentials.
 ///
-/// Returns `builder` unchanged if there are no such credentials or no token is issued. That is not
-/// an error, because the cluster may have authentication disabled.
+/// Returns `builder` unchanged if there are no such credentials. If the first login fails, the
+/// client repeats it.
 pub(super) async fn as_sandbox(builder: Builder, sandbox: &str, operator: &ClientArgs) -> Builder {
     if operator.admin_token_file.is_none() && operator.client_cert.is_none() {
         return builder;
@@ -57,13 +59,11 @@ pub(super) async fn as_sandbox(builder: Builder, sandbox: &str, operator: &Clien
     let issuer = OperatorTokenIssuer {
         operator: operator.clone(),
         sandbox: sandbox.to_owned(),
+        last_warning: Mutex::default(),
     };
     match issuer.token().await {
         Ok(token) => builder.sandbox_token(token).sandbox_token_issuer(issuer),
-        Err(error) => {
-            tracing::warn!("cannot get a token for the sandbox with your credentials: {error}");
-            builder
-        }
+        Err(_) => builder.sandbox_token_issuer(issuer),
     }
 }
 
@@ -71,24 +71,60 @@ pub(super) async fn as_sandbox(builder: Builder, sandbox: &str, operator: &Clien
 struct OperatorTokenIssuer {
     operator: ClientArgs,
     sandbox: String,
+    last_warning: Mutex<String>,
 }
 
 #[tonic::async_trait]
 impl TokenSource for OperatorTokenIssuer {
     async fn token(&self) -> Result<Secret, BoxError> {
+        match self.request().await {
+            Ok(Ok(token)) => Ok(token),
+            // The agent then tries without a token, because authentication may be disabled.
+            Ok(Err(refusal)) => {
+                self.warn(&refusal);
+                Ok(Secret::from(""))
+            }
+            Err(outage) => {
+                self.warn(&outage);
+                Err(outage.into())
+            }
+        }
+    }
+}
+
+impl OperatorTokenIssuer {
+    /// The outer error means that the cluster is unavailable.
+    async fn request(&self) -> Result<Result<Secret>> {
         let request = v1::IssueSandboxTokenRequest {
             workspace: self.operator.workspace.clone(),
             sandbox: self.sandbox.clone(),
             ..Default::default()
         };
-        let (gateways, runtime) = (
-            Gateways::new(&self.operator)?,
-            tokio::runtime::Handle::current(),
-        );
+        let gateways = match Gateways::new(&self.operator) {
+            Ok(gateways) => gateways,
+            Err(error) => return Ok(Err(error)),
+        };
+
+        let runtime = tokio::runtime::Handle::current();
 
         // The future of a call is not `Send`, as this trait requires, so it runs on a thread of its
         // own.
-        let issued = tokio::task::spawn_blocking(move || runtime.block_on(gateways.write(request)));
-        Ok(issued.await??.token.into())
+        let issued = tokio::task::spawn_blocking(move || {
+            runtime.block_on(gateways.write_or_refusal(request))
+        });
+        Ok(issued.await??.map(|response| response.token.into()))
+    }
+
+    /// Logs an error, unless the last attempt had the same one.
+    fn warn(&self, error: &anyhow::Error) {
+        let warning = error.to_string();
+        let mut last = self
+            .last_warning
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        if *last != warning {
+            tracing::warn!("cannot get a token for the sandbox with your credentials: {warning}");
+            *last = warning;
+        }
     }
 }

@@ -23,6 +23,7 @@ use tokio::time::timeout;
 use super::{call_log, login};
 use crate::common::gateways::ClientArgs;
 use crate::common::hints::{self, hint};
+use crate::common::output_file::Inputs;
 
 /// The variable of --sandbox.
 pub(super) const SANDBOX: &str = "EVERMINT_SANDBOX";
@@ -191,8 +192,16 @@ impl AgentArgs {
         let export = endpoint
             .map(|to| start_export(to, "evermint-agent", sandbox.unwrap_or("shared").to_owned()));
         let (spans, traces) = export.transpose()?.unzip();
-        let log = self.call_log.start(&client.workspace, sandbox)?;
-        let (call_log, calls) = log.map(|log| (log.batches, log.written)).unzip();
+        let inputs = Inputs::from_options(client)
+            .with(&self.sandbox_token_file)
+            .with(&self.identity_token_file)
+            .with(&self.proxy_credentials_file)
+            .with(&self.upstream_ca);
+        let logs = self.call_log.start(&client.workspace, sandbox, &inputs)?;
+        let (call_logs, calls) = logs
+            .into_iter()
+            .map(|log| (log.batches, log.written))
+            .unzip();
         let authorities = self
             .upstream_ca
             .as_deref()
@@ -232,7 +241,7 @@ impl AgentArgs {
                 ..UpstreamLimits::default()
             },
             spans,
-            call_log,
+            call_logs,
             ..base
         };
         Ok((config, Exports { traces, calls }))
@@ -286,14 +295,14 @@ impl AgentArgs {
 /// Each ends after its last record.
 pub(super) struct Exports {
     traces: Option<JoinHandle<()>>,
-    calls: Option<oneshot::Receiver<()>>,
+    calls: Vec<oneshot::Receiver<()>>,
 }
 
 /// Waits for the export of the last spans and calls.
 pub(super) async fn finish(exports: Exports) {
     let both = futures::future::join(
         OptionFuture::from(exports.traces),
-        OptionFuture::from(exports.calls),
+        futures::future::join_all(exports.calls),
     );
     // Lost records are no error of the command.
     if timeout(EXPORT, both).await.is_err() {

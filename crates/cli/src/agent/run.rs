@@ -127,7 +127,7 @@ impl AgentRunArgs {
     ) -> Result<ExitCode> {
         let state_dir = tempfile::Builder::new().prefix("evermint-agent-").tempdir();
         let state_dir = state_dir
-            .context("cannot create a directory for the agent's authority; set --state-dir")?;
+            .context("cannot create a directory for the agent's authority; set TMPDIR to a writable directory")?;
         // The command may change its user. The key in the directory stays private.
         fs::set_permissions(state_dir.path(), Permissions::from_mode(0o755))?;
 

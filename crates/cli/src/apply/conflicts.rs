@@ -7,10 +7,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use anyhow::Context as _;
+use evermint_process::exit::in_one_line;
 use evermint_proto::v1;
 use evermint_proto::v1::resource_result::Action;
 
 use super::files::{Files, Kind, ObjectName};
+use crate::common::output_file::{Content, Inputs, OutputFile, comparable_path, directory};
 
 /// What a run would do with each object.
 pub(super) type Results<'f> = BTreeMap<&'f ObjectName, v1::ResourceResult>;
@@ -135,9 +138,14 @@ pub(super) fn beyond_quotas(files: &Files, plan: &Results<'_>, room: &Room) -> V
     problems.collect()
 }
 
-/// Finds each `secret_file` of a new object that cannot be written, or that another object uses
-/// too. This has to be known in advance, because the cluster returns a generated secret only once.
-pub(super) fn secret_files(files: &Files, plan: &Results<'_>) -> Vec<String> {
+/// Returns the `secret_file` of each new object, or the problems of those that must not or cannot be
+/// written. This has to be known in advance, because the cluster returns a generated secret only
+/// once.
+pub(super) fn secret_files<'f>(
+    files: &Files,
+    plan: &Results<'f>,
+    inputs: &Inputs,
+) -> Result<BTreeMap<&'f ObjectName, OutputFile>, Vec<String>> {
     let mut dependents: BTreeMap<PathBuf, Vec<&ObjectName>> = BTreeMap::new();
     for (name, declared) in &files.objects {
         if let Some(path) = &declared.secret_file {
@@ -147,19 +155,36 @@ pub(super) fn secret_files(files: &Files, plan: &Results<'_>) -> Vec<String> {
                 .push(name);
         }
     }
-    let problems = new_objects(plan).filter_map(|name| {
+
+    let mut outputs = BTreeMap::new();
+    let mut problems = Vec::new();
+    for name in new_objects(plan) {
         let declared = &files.objects[name];
-        let path = comparable_path(declared.secret_file.as_ref()?);
-        let problem = match dependents[&path].iter().find(|other| **other != name) {
-            Some(other) => format!("is also that of {other}"),
-            None => format!("cannot be written: {}", check_writable(&path).err()?),
+        let Some(path) = &declared.secret_file else {
+            continue;
         };
-        Some(format!(
-            "{}: {name}: secret_file {problem}",
-            declared.place("secret_file")
-        ))
-    });
-    problems.collect()
+
+        let mut users = dependents.get(&comparable_path(path)).into_iter().flatten();
+        let output = match users.find(|other| **other != name) {
+            Some(other) => Err(format!("is also that of {other}")),
+            None => prepare_file(path, inputs)
+                .map_err(|error| format!("cannot be written: {}", in_one_line(&error))),
+        };
+        match output {
+            Ok(output) => {
+                outputs.insert(name, output);
+            }
+            Err(problem) => problems.push(format!(
+                "{}: {name}: secret_file {problem}",
+                declared.place("secret_file")
+            )),
+        }
+    }
+    if problems.is_empty() {
+        Ok(outputs)
+    } else {
+        Err(problems)
+    }
 }
 
 fn new_objects<'f>(plan: &Results<'f>) -> impl Iterator<Item = &'f ObjectName> {
@@ -167,18 +192,8 @@ fn new_objects<'f>(plan: &Results<'f>) -> impl Iterator<Item = &'f ObjectName> {
     new.map(|(name, _)| *name)
 }
 
-/// Resolves the directory of a file that may not exist yet, so that two spellings of a path compare
-/// equal.
-fn comparable_path(path: &Path) -> PathBuf {
-    let dir = path.parent().and_then(|dir| dir.canonicalize().ok());
-    dir.zip(path.file_name())
-        .map_or_else(|| path.to_owned(), |(dir, name)| dir.join(name))
-}
-
-/// Creates the directory of a file, and checks that it takes new files.
-fn check_writable(path: &Path) -> std::io::Result<()> {
-    let dir = path.parent().filter(|_| !path.is_dir());
-    let dir = dir.ok_or(std::io::ErrorKind::IsADirectory)?;
-    std::fs::create_dir_all(dir)?;
-    tempfile::tempfile_in(dir).map(drop)
+fn prepare_file(path: &Path, inputs: &Inputs) -> anyhow::Result<OutputFile> {
+    let dir = directory(path);
+    std::fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
+    OutputFile::new(path, Content::Secret, inputs)
 }

@@ -188,6 +188,8 @@ pub(super) struct Files {
     pub(super) workspaces: BTreeSet<String>,
     /// The files that hold only white space, as after a template step that failed.
     pub(super) blank: Vec<PathBuf>,
+    /// The YAML files, and the files from which their secrets come.
+    pub(super) inputs: BTreeSet<PathBuf>,
     secrets: Secrets,
     problems: Vec<String>,
 }
@@ -202,7 +204,6 @@ impl Files {
         }
 
         let mut files = Self::default();
-        let mut seen = BTreeSet::new();
         for path in paths {
             let mut found = Vec::new();
             collect_yaml_files(path, 0, &mut found)?;
@@ -213,11 +214,16 @@ impl Files {
                 )));
             }
             for file in found {
-                if seen.insert(file.canonicalize().unwrap_or_else(|_| file.clone())) {
+                if files
+                    .inputs
+                    .insert(file.canonicalize().unwrap_or_else(|_| file.clone()))
+                {
                     files.add_file(&file, workspace)?;
                 }
             }
         }
+        files.inputs.append(&mut files.secrets.files);
+
         if files.problems.is_empty() {
             Ok(files)
         } else {

@@ -25,7 +25,6 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result};
 use clap::Args;
-use evermint_client::TokenFile;
 use evermint_core::secret::Secret;
 use evermint_process::duration::Time;
 use evermint_process::exit::NO_OUTCOME;
@@ -41,6 +40,7 @@ use self::send::{Sender, is_change};
 use self::view::{Change, Changed, Report};
 use crate::common::context::ClientContext;
 use crate::common::hints::{self, hint};
+use crate::common::output_file::OutputFile;
 use crate::common::prompt::confirm;
 use crate::provider::consent::{ConsentArgs, is_without_grant};
 
@@ -184,10 +184,9 @@ impl ApplyArgs {
         };
         let plan = sender.plan().await?;
 
-        let problems = conflicts::secret_files(&files, &plan);
-        if !problems.is_empty() {
-            return Err(files::refusal(&problems));
-        }
+        let inputs = client.inputs.clone().with(&files.inputs);
+        let outputs = conflicts::secret_files(&files, &plan, &inputs)
+            .map_err(|problems| files::refusal(&problems))?;
         let warnings = print_warnings(&files, &plan, pruning.left_alone);
         let obsolete = pruning.obsolete;
         confirm_lost_grants(&plan, &obsolete, ConsentArgs { yes: self.yes }, client)?;
@@ -199,7 +198,12 @@ impl ApplyArgs {
         let mut result = sender
             .execute(&plan, |name, result| {
                 has_failed |= !result.problems.is_empty() && !result.pending;
-                changes.extend(describe_applied(name, &plan[name], result, &files));
+                changes.extend(describe_applied(
+                    name,
+                    &plan[name],
+                    result,
+                    outputs.get(name),
+                ));
             })
             .await;
         if result.is_ok() {
@@ -293,7 +297,7 @@ fn describe_applied(
     name: &ObjectName,
     planned: &v1::ResourceResult,
     result: v1::ResourceResult,
-    files: &Files,
+    secret_file: Option<&OutputFile>,
 ) -> Option<Changed> {
     // If a response was lost, the retry finds the change already made, so only the plan describes
     // it.
@@ -304,11 +308,7 @@ fn describe_applied(
     let mut changed = describe_change(name, action, reported)?;
     changed.pending = result.pending;
     if name.kind.has_secret() && action == Action::Create {
-        keep_secret(
-            &mut changed,
-            result,
-            files.objects[name].secret_file.as_deref(),
-        );
+        keep_secret(&mut changed, result, secret_file);
     }
     Some(changed)
 }
@@ -361,7 +361,7 @@ fn describe_deletion(name: &ObjectName, obsolete: &Obsolete) -> Changed {
 
 /// Writes the secret of a new client or webhook to its file. If there is none, or that fails, the
 /// report shows the secret.
-fn keep_secret(changed: &mut Changed, result: v1::ResourceResult, file: Option<&Path>) {
+fn keep_secret(changed: &mut Changed, result: v1::ResourceResult, file: Option<&OutputFile>) {
     let ObjectName { kind, name, .. } = &changed.object;
     if result.action() != Action::Create {
         return note(&format!(
@@ -372,16 +372,13 @@ fn keep_secret(changed: &mut Changed, result: v1::ResourceResult, file: Option<&
 
     changed.client_id = result.client_id;
     changed.client_secret = result.client_secret;
-    let Some(path) = file else { return };
-    match TokenFile::new(path).replace(&Secret::from(changed.client_secret.clone())) {
+    let Some(file) = file else { return };
+    match file.write(Secret::from(changed.client_secret.clone()).expose()) {
         Ok(()) => {
             changed.client_secret = String::new();
-            changed.client_secret_file = Some(path.to_owned());
+            changed.client_secret_file = Some(file.path().to_owned());
         }
-        Err(error) => note(&format!(
-            "warning: cannot write {}: {error}",
-            path.display()
-        )),
+        Err(error) => note(&format!("warning: {error:#}")),
     }
 }
 

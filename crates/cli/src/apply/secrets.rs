@@ -1,7 +1,7 @@
 //! Resolves the secret references in the files of `apply`: `{file: …}`, `{env: …}` and
 //! `{command: […]}`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -15,6 +15,8 @@ use crate::common::value::KeyValue;
 pub(super) struct Secrets {
     /// The output of each command, by its working directory and its arguments.
     printed: BTreeMap<(PathBuf, Vec<String>), String>,
+    /// The files from which secrets come, including optional ones that do not exist yet.
+    pub(super) files: BTreeSet<PathBuf>,
 }
 
 impl Secrets {
@@ -24,6 +26,7 @@ impl Secrets {
         let source = match (&*secret.file, &*secret.env, &*secret.command) {
             (file, "", []) if !file.is_empty() => {
                 let path = resolve(dir, file);
+                self.files.insert(path.clone());
                 if secret.optional && !path.try_exists().unwrap_or(true) {
                     return Ok(String::new());
                 }
@@ -38,6 +41,14 @@ impl Secrets {
             ("", "", [program, arguments @ ..]) => {
                 let command = (dir.to_owned(), secret.command.clone());
                 if !self.printed.contains_key(&command) {
+                    // As in `[sops, -d, FILE]`.
+                    let words = secret.command.iter();
+                    self.files.extend(
+                        words
+                            .map(|word| resolve(dir, word))
+                            .filter(|path| path.is_file()),
+                    );
+
                     let printed = run_command(key, program, arguments, dir)?;
                     self.printed.insert(command.clone(), printed);
                 }

@@ -4,6 +4,7 @@
 //! record includes the digest of its predecessor, so verification detects a changed, removed or
 //! inserted record.
 
+mod coverage;
 pub mod view;
 
 use std::fs::File;
@@ -13,6 +14,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow};
 use clap::{Subcommand, ValueEnum};
+use evermint_core::audit::RestorePoint;
 use evermint_process::exit::advised;
 use evermint_process::stdio;
 use evermint_proto::v1;
@@ -127,6 +129,9 @@ impl AuditArgs {
                 for file in &files {
                     verify_file(file, &mut chains).with_context(|| file.display().to_string())?;
                 }
+                chains
+                    .finish()
+                    .map_err(|problem| tampering_error(problem.to_string()))?;
                 if chains == Chains::default() {
                     return Err(advised(
                         "nothing was verified, because there is no record",
@@ -158,6 +163,11 @@ impl AuditListArgs {
         };
         let answer = client.gateways.read(request.clone()).await?;
         if !self.follow {
+            if answer.records.is_empty() && !client.out.is_for_programs() {
+                return client
+                    .out
+                    .say(&coverage::no_match(&request, &answer, client).await?);
+            }
             client.out.show(&answer)?;
             let last = answer.records.last().map_or(0, |r| r.position);
             let hint = match request.newest {
@@ -199,7 +209,14 @@ async fn for_each_record(
         let mut answer = client.gateways.read(request.clone()).await?;
         for record in std::mem::take(&mut answer.records) {
             request.since_number = record.number;
-            take(ExportedRecord::from(record))?;
+            let line = ExportedRecord::from(record);
+            if after > 0 && RestorePoint::from_fields(&line.fields).is_some() {
+                stdio::note(&format!(
+                    "the cluster was restored: its records continue at number {}",
+                    request.since_number
+                ));
+            }
+            take(line)?;
         }
         if !answer.more {
             return Ok(answer);
@@ -215,6 +232,9 @@ async fn verify(client: &ClientContext) -> Result<()> {
             .map_err(|problem| tampering_error(problem.to_string()))
     })
     .await?;
+    chains
+        .finish()
+        .map_err(|problem| tampering_error(problem.to_string()))?;
     check_end(&chains.security, end.head, end.anchor)?;
     check_end(&chains.routine, end.routine_head, end.routine_anchor)?;
     client.out.show(&chains)
@@ -246,6 +266,8 @@ fn tampering_error(problem: String) -> anyhow::Error {
 }
 
 async fn export(path: Option<PathBuf>, after: u64, client: &ClientContext) -> Result<()> {
+    coverage::check_continuation(after, client).await?;
+
     let Some(path) = &path else {
         let write =
             |line: ExportedRecord| stdio::write(&format!("{}\n", serde_json::to_string(&line)?));

@@ -2,7 +2,7 @@
 
 use evermint_proto::v1;
 use evermint_report::audit::{caller, summary};
-use evermint_report::chain::{Chains, RecordChain};
+use evermint_report::chain::{Chains, RecordChain, Restore};
 use evermint_report::page::{Cell, Page, Row, Tone, absolute};
 
 use crate::common::out::Render;
@@ -36,6 +36,27 @@ impl Render for Chains {
     fn render(&self, page: &mut Page) {
         render_chain(page, "security", &self.security);
         render_chain(page, "routine", &self.routine);
+        for restore in &self.restores {
+            render_restore(page, restore);
+        }
+    }
+}
+
+fn render_restore(page: &mut Page, restore: &Restore) {
+    page.line(Cell::new(
+        format!("the cluster was restored at record {}", restore.number),
+        Tone::Warn,
+    ));
+    for (kind, end) in [
+        ("security", &restore.security),
+        ("routine", &restore.routine),
+    ] {
+        if let Some(end) = end {
+            page.line(format!(
+                "  it lacks the {kind} records after {}, up to {} with the digest {}",
+                end.saved, end.last, end.head
+            ));
+        }
     }
 }
 

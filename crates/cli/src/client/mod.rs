@@ -9,7 +9,6 @@ use std::path::PathBuf;
 
 use anyhow::{Result, bail};
 use clap::{Args, Subcommand};
-use evermint_client::TokenFile;
 use evermint_core::secret::Secret;
 use evermint_process::duration::Time;
 use evermint_process::exit::{advised, usage};
@@ -19,6 +18,7 @@ use evermint_proto::v1::create_client_request::Login;
 use crate::client::view::ClientView;
 use crate::common::context::ClientContext;
 use crate::common::hints::{self, hint};
+use crate::common::output_file::OutputFile;
 use crate::common::value::{KeyValue, ValueReader, unique};
 use crate::common::{DeleteArgs, GetArgs, ListArgs, PAGE, all_pages, delete_all, labels};
 
@@ -122,31 +122,27 @@ pub struct SecretArgs {
     out: Option<PathBuf>,
 }
 
-impl SecretArgs {
-    /// Converts the answer about a client, and writes its new secret to a file if that was
-    /// requested.
-    fn into_view(
-        self,
-        client: Option<v1::Client>,
-        secret: String,
-        position: u64,
-    ) -> Result<ClientView> {
-        let Some(path) = self.out.filter(|_| !secret.is_empty()) else {
-            return Ok(ClientView::new(client, secret, position));
-        };
-        let written = TokenFile::new(&path).replace(&Secret::from(secret));
-        written.map_err(|error| {
-            let name = client.as_ref().map_or("NAME", |client| &client.name);
-            advised(
-                format!("cannot write the secret to {}: {error}", path.display()),
-                format!(
-                    "{} makes another secret",
-                    hint!("client rotate {} --out FILE", name)
-                ),
-            )
-        })?;
-        Ok(ClientView::new(client, String::new(), position).with_file(path))
-    }
+/// Converts the answer about a client, and writes its new secret to `file`.
+fn view_with_secret(
+    file: Option<OutputFile>,
+    client: Option<v1::Client>,
+    secret: String,
+    position: u64,
+) -> Result<ClientView> {
+    let Some(file) = file else {
+        return Ok(ClientView::new(client, secret, position));
+    };
+    file.write(Secret::from(secret).expose()).map_err(|error| {
+        let name = client.as_ref().map_or("NAME", |client| &client.name);
+        advised(
+            format!("{error:#}"),
+            format!(
+                "{} makes another secret",
+                hint!("client rotate {} --out FILE", name)
+            ),
+        )
+    })?;
+    Ok(ClientView::new(client, String::new(), position).with_file(file.path().to_owned()))
 }
 
 #[derive(Args, Debug)]
@@ -254,6 +250,18 @@ async fn create(args: ClientCreateArgs, client: &ClientContext) -> Result<()> {
         agent: args.agent,
         expires_at_ms: None,
     };
+
+    // A client with another login gets no secret.
+    let file = match request.login {
+        Some(_) => None,
+        None => OutputFile::for_secret(
+            args.secret.out.as_deref(),
+            &client
+                .inputs
+                .clone()
+                .with(args.narrow.iter().filter_map(KeyValue::file)),
+        )?,
+    };
     let answer = client.gateways.write(request).await?;
 
     // An older gateway ignores the narrowing. The client would then get unrestricted tokens, so it
@@ -269,9 +277,7 @@ async fn create(args: ClientCreateArgs, client: &ClientContext) -> Result<()> {
     hints::warn(&answer.warnings);
     client.out.say(&format!("client {} created", args.name))?;
     let stored = answer.client.as_ref().map(|c| c.labels.clone());
-    let created = args
-        .secret
-        .into_view(answer.client, answer.secret, answer.position)?;
+    let created = view_with_secret(file, answer.client, answer.secret, answer.position)?;
     client.out.show(&created)?;
     labels::check_stored(stored.as_ref(), &wanted)
 }
@@ -302,6 +308,8 @@ async fn list(args: ListArgs, client: &ClientContext) -> Result<()> {
 }
 
 async fn rotate(args: ClientRotateArgs, client: &ClientContext) -> Result<()> {
+    let file = OutputFile::for_secret(args.secret.out.as_deref(), &client.inputs)?;
+
     let name = args.name;
     let request = v1::RotateClientSecretRequest {
         workspace: client.workspace.clone(),
@@ -317,9 +325,7 @@ async fn rotate(args: ClientRotateArgs, client: &ClientContext) -> Result<()> {
     client.out.say(&format!(
         "client {name} has a new secret; the old one is {old}"
     ))?;
-    let rotated = args
-        .secret
-        .into_view(answer.client, answer.secret, answer.position)?;
+    let rotated = view_with_secret(file, answer.client, answer.secret, answer.position)?;
     client.out.show(&rotated)
 }
 

@@ -2,7 +2,7 @@
 //! output.
 
 use std::io::{self, IsTerminal, Write};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use anyhow::{Context, Result};
 use clap::Args;
@@ -10,15 +10,15 @@ use evermint_process::exit::usage;
 use evermint_proto::v1;
 use evermint_proto::v1::cluster_client::ClusterClient;
 use serde_json::json;
-use tempfile::NamedTempFile;
 use tonic::Streaming;
 
 use crate::common::context::ClientContext;
+use crate::common::output_file::{Content, OutputFile};
 
 #[derive(Args, Debug)]
 pub struct BackupArgs {
-    /// File to write, readable by its owner only. An existing file is replaced. Without it, the
-    /// backup is written to standard output.
+    /// File to write, readable by its owner only. An existing file is replaced, unless it holds a
+    /// key or settings. Without it, the backup is written to standard output.
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
 }
@@ -31,6 +31,11 @@ pub async fn backup(args: BackupArgs, client: &ClientContext) -> Result<()> {
         ));
     }
 
+    let file = args
+        .out
+        .map(|path| OutputFile::new(&path, Content::Backup, &client.inputs))
+        .transpose()?;
+
     let chunks = client
         .gateways
         .open(async |connection| {
@@ -39,20 +44,18 @@ pub async fn backup(args: BackupArgs, client: &ClientContext) -> Result<()> {
                 .await
         })
         .await?;
-    let Some(path) = args.out else {
+    let Some(file) = file else {
         copy(chunks, &mut io::stdout().lock()).await?;
         return Ok(());
     };
 
-    // Write to a temporary file first, so that a failed backup does not replace a good one.
-    let write_failed = || format!("cannot write {}", path.display());
-    let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
-    let file = NamedTempFile::new_in(dir.unwrap_or(Path::new(".")));
-    let mut file = file.with_context(write_failed)?;
-    let bytes = copy(chunks, &mut file).await.with_context(write_failed)?;
-    file.as_file().sync_all().with_context(write_failed)?;
-    file.persist(&path).with_context(write_failed)?;
+    let mut draft = file.begin()?;
+    let bytes = copy(chunks, &mut draft)
+        .await
+        .with_context(|| file.failure())?;
+    file.commit(draft)?;
 
+    let path = file.path();
     let text = format!("backup of {bytes} bytes written to {}", path.display());
     let result = json!({ "file": path, "bytes": bytes });
     client.out.show_as(&result, |page| page.line(text))

@@ -26,6 +26,7 @@ use crate::common::ReadArgs;
 use crate::common::context::ClientContext;
 use crate::common::gateways::{AFTER_THE_MINT, ClientArgs};
 use crate::common::out::Render as _;
+use crate::common::output_file::OutputFile;
 use crate::common::prompt::{ProgressLine, confirm};
 use crate::sandbox::token::view::IssuedToken;
 
@@ -69,7 +70,7 @@ pub struct JoinTokenArgs {
     )]
     lifetime: Time,
     /// Write the token to this file, readable by its owner only, instead of standard output. An
-    /// existing file is replaced.
+    /// existing file is replaced, unless it holds a key, settings or a backup.
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
 }
@@ -150,6 +151,10 @@ async fn remove(args: RemoveArgs, client: &ClientContext) -> Result<()> {
         }
     };
 
+    if removed {
+        warn_of_single_voter(client).await;
+    }
+
     let text = if removed {
         Cell::from(format!(
             "replica {replica} removed; its id and its data directory cannot be used again"
@@ -161,11 +166,26 @@ async fn remove(args: RemoveArgs, client: &ClientContext) -> Result<()> {
     client.out.show_as(&result, |page| page.line(text))
 }
 
+/// The removal is done, so a failure to read the status is no error.
+async fn warn_of_single_voter(client: &ClientContext) {
+    let status = client.gateways.read(v1::GetClusterStatusRequest::default());
+    if let Ok(Ok(status)) = tokio::time::timeout(SURVEY_WAIT, status).await
+        && status.replicas.len() < 3
+    {
+        note(
+            "warning: the cluster now has only one voter, and stops minting if that replica fails; \
+             add replicas until it has three",
+        );
+    }
+}
+
 async fn join_token(args: JoinTokenArgs, client: &ClientContext) -> Result<()> {
+    let file = OutputFile::for_secret(args.out.as_deref(), &client.inputs)?;
+
     let request = v1::CreateJoinTokenRequest {
         lifetime_secs: args.lifetime.as_millis().div_ceil(1_000),
     };
     let answer = client.gateways.write(request).await?;
-    let token = IssuedToken::new(None, answer.token, answer.expires_at_ms, args.out)?;
+    let token = IssuedToken::new(None, answer.token, answer.expires_at_ms, file)?;
     client.out.show(&token)
 }

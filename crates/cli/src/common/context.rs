@@ -4,6 +4,7 @@ use anyhow::Result;
 
 use crate::common::gateways::{ClientArgs, Gateways};
 use crate::common::out::OutputFormat;
+use crate::common::output_file::Inputs;
 
 /// The cluster, the workspace and the output format of one command, from its global options.
 pub struct ClientContext {
@@ -13,6 +14,8 @@ pub struct ClientContext {
     pub workspace: String,
     /// The format of results.
     pub out: OutputFormat,
+    /// The files of the global options, which no output may replace.
+    pub(crate) inputs: Inputs,
 }
 
 impl ClientContext {
@@ -36,6 +39,7 @@ impl ClientContext {
             gateways: Gateways::new(args)?,
             workspace: args.workspace.clone(),
             out: args.output,
+            inputs: Inputs::from_options(args),
         })
     }
 }

@@ -7,6 +7,7 @@ pub mod hints;
 pub mod labels;
 mod lists;
 pub mod out;
+pub(crate) mod output_file;
 pub(crate) mod prompt;
 pub mod queries;
 pub(crate) mod release;
@@ -120,11 +121,8 @@ pub fn only_key(provider: &str, keys: impl IntoIterator<Item = String>) -> Resul
         0 => Err(advised(
             format!("provider {provider} has no such credential"),
             format!(
-                "{} adds one",
-                hint!(
-                    "provider refresh configure {} --credential-key KEY",
-                    provider
-                )
+                "{} shows how to add one",
+                hint!("provider refresh configure --help")
             ),
         )),
         1 => Ok(keys.remove(0)),

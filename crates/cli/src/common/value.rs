@@ -47,6 +47,14 @@ pub struct KeyValue {
 }
 
 impl KeyValue {
+    /// The file that has the value, if it comes from one.
+    pub(crate) fn file(&self) -> Option<&PathBuf> {
+        match &self.source {
+            ValueSource::File(path) => Some(path),
+            _ => None,
+        }
+    }
+
     /// The value of the environment variable `variable` under `key`.
     pub fn from_env(key: impl Into<String>, variable: impl Into<String>) -> Self {
         Self {

@@ -8,10 +8,9 @@ pub mod view;
 
 use std::time::Duration;
 
-use anyhow::{Result, anyhow};
+use anyhow::Result;
+use evermint_net::{dns, tcp};
 use evermint_proto::v1;
-use tokio::net::TcpStream;
-use tokio::time::timeout;
 use tonic::Code;
 
 use crate::common::ListArgs;
@@ -38,7 +37,7 @@ pub async fn workspaces(client: &ClientContext) -> ListArgs {
 
 /// Whether `address` accepts a connection.
 pub async fn connect(address: &str) -> Result<()> {
-    let connecting = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
-    connecting.map_err(|_| anyhow!("no answer within {CONNECT_TIMEOUT:?}"))??;
+    let addresses = dns::lookup_authority(address, dns::TIMEOUT).await?;
+    tcp::connect(addresses, CONNECT_TIMEOUT).await?;
     Ok(())
 }

@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use clap::ValueEnum;
-use evermint_client::TokenFile;
 use evermint_core::secret::Secret;
 use evermint_process::input::read_file;
+use evermint_process::logs::{LogFormat, log_to_stderr};
 use evermint_process::stdio::note;
 use evermint_process::stop::Stop;
+use evermint_proto::v1;
 use jiff::Timestamp;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::Command;
@@ -17,7 +18,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::env::{self, EnvFormat};
 use super::source::{CredentialSource, SECRET};
-use crate::common::gateways::ClientArgs;
+use crate::common::gateways::{ClientArgs, Gateways};
+use crate::common::output_file::{Content, OutputFile, kek_name};
 use crate::helpers::tokens::{FetchedToken, TokenReader};
 
 const EXAMPLES: &str = "\
@@ -37,6 +39,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// serves old tokens for `max_staleness`, 5 minutes by default. After that, an older generation
 /// means that the credential was deleted and registered again.
 const IGNORE_OLDER: Duration = Duration::from_secs(600);
+/// Time for the cluster to name its key-encryption keys.
+const KEY_STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time for the command after a change.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -93,22 +97,27 @@ fn signal(text: &str) -> Result<Signal> {
 
 impl FileArgs {
     pub async fn run(self, client: &ClientArgs) -> Result<()> {
+        if !self.once {
+            // A stalled log must not stop the renewals.
+            log_to_stderr(LogFormat::Text, "off")?;
+        }
         let mut stop = Stop::new()?;
         let reader = self.source.reader(client)?;
         // The file is written without a pause for other tasks, so a signal does not interrupt it.
         tokio::select! {
-            done = self.follow(&reader) => done,
+            done = self.follow(&reader, client) => done,
             _ = stop.wait() => Ok(()),
         }
     }
 
     /// Writes the current token, and then each newer one that long polling finds.
-    async fn follow(&self, reader: &TokenReader) -> Result<()> {
+    async fn follow(&self, reader: &TokenReader, client: &ClientArgs) -> Result<()> {
         let mut last = reader.read().await?;
         if matches!(self.format, FileFormat::Env) {
             env::warn_of_misreading_programs(&last);
         }
-        self.write_token(&last).await?;
+        let output = self.output(&last, client).await?;
+        self.write_token(&last, &output).await?;
         if self.once {
             return Ok(());
         }
@@ -139,7 +148,7 @@ impl FileArgs {
 
             match answer {
                 Ok(Some(token)) if is_newer(&token, &last, confirmed.elapsed()) => {
-                    self.write_token(&token).await?;
+                    self.write_token(&token, &output).await?;
                     (last, confirmed) = (token, Instant::now());
                     continue;
                 }
@@ -151,21 +160,53 @@ impl FileArgs {
         }
     }
 
-    /// Writes the file if its content differs, and notifies the program that uses it.
-    async fn write_token(&self, token: &FetchedToken) -> Result<()> {
-        let content = match self.format {
+    /// Checks that the first token may replace the file.
+    async fn output(&self, token: &FetchedToken, client: &ClientArgs) -> Result<OutputFile> {
+        let value = self.content(token)?;
+
+        // An earlier token can look exactly like a key. Only the cluster knows which it is.
+        let mut cluster_keks = Vec::new();
+        if self.source.is_operator() && kek_name(&self.out).is_some() && !self.is_written(&value) {
+            let gateways = Gateways::new(client)?;
+            let status = gateways.read(v1::GetKeyStatusRequest::default());
+            if let Ok(Ok(status)) = timeout(KEY_STATUS_TIMEOUT, status).await {
+                cluster_keks.extend(status.keks.into_iter().map(|kek| kek.name));
+            }
+        }
+
+        let content = Content::Credential {
+            value: value.expose(),
+            cluster_keks: &cluster_keks,
+        };
+        OutputFile::new(
+            &self.out,
+            content,
+            &self.source.inputs(client).with(&self.pid_file),
+        )
+    }
+
+    fn content(&self, token: &FetchedToken) -> Result<Secret> {
+        Ok(match self.format {
             FileFormat::Value => Secret::from(token.value()),
             FileFormat::Env => Secret::from(env::variables(EnvFormat::Shell, token)?),
             FileFormat::Docker => Secret::from(env::variables(EnvFormat::Docker, token)?),
             FileFormat::Dotenv => Secret::from(env::variables(EnvFormat::Dotenv, token)?),
-        };
+        })
+    }
+
+    fn is_written(&self, content: &Secret) -> bool {
         let present = std::fs::read(&self.out).map(Secret::new);
-        if present.is_ok_and(|present| present.expose() == content.expose()) {
+        present.is_ok_and(|present| present.expose() == content.expose())
+    }
+
+    /// Writes the file if its content differs, and notifies the program that uses it.
+    async fn write_token(&self, token: &FetchedToken, output: &OutputFile) -> Result<()> {
+        let content = self.content(token)?;
+        if self.is_written(&content) {
             return Ok(());
         }
-        TokenFile::new(&self.out)
-            .replace(&content)
-            .with_context(|| format!("cannot write {}", self.out.display()))?;
+        output.write(content.expose())?;
+
         // The file is valid even if the notification failed. The next change repeats it.
         if let Err(error) = self.notify_program().await {
             note(&format!(

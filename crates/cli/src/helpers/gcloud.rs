@@ -4,15 +4,16 @@
 //! The libraries read standard output and, in Python, standard error as one text. So an error is
 //! also a response, and the exit code is 0: otherwise its message is not shown.
 
-use std::path::PathBuf;
+use std::path::Path;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use evermint_core::secret::Secret;
 use evermint_process::{exit, stdio};
 use serde_json::{Value, json};
 
 use super::source::CredentialSource;
 use crate::common::gateways::ClientArgs;
+use crate::common::output_file::{Content, Inputs, OutputFile};
 use crate::helpers::tokens::FetchedToken;
 
 /// The kind of token that the configuration of the external account names.
@@ -35,7 +36,7 @@ pub async fn run(source: &CredentialSource, client: &ClientArgs) -> Result<()> {
         std::env::var_os(OUTPUT_FILE_VARIABLE),
         answer["success"] == true,
     ) {
-        (Some(path), true) => match save(PathBuf::from(path), &answer) {
+        (Some(path), true) => match save(path.as_ref(), &answer, &source.inputs(client)) {
             Ok(()) => answer,
             Err(error) => failure(&error),
         },
@@ -62,8 +63,7 @@ fn failure(error: &anyhow::Error) -> Value {
     json!({ "version": 1, "success": false, "code": "EVERMINT", "message": message })
 }
 
-fn save(path: PathBuf, response: &Value) -> Result<()> {
-    let file = evermint_client::TokenFile::new(path);
-    file.replace(&Secret::from(response.to_string()))
-        .with_context(|| format!("cannot write {}", file.path().display()))
+fn save(path: &Path, response: &Value, inputs: &Inputs) -> Result<()> {
+    let file = OutputFile::new(path, Content::Secret, inputs)?;
+    file.write(Secret::from(response.to_string()).expose())
 }

@@ -12,6 +12,7 @@ use jiff::Timestamp;
 
 use super::program;
 use crate::common::gateways::{ClientArgs, absolute};
+use crate::common::output_file::Inputs;
 use crate::common::value::user_id;
 use crate::helpers::tokens::{FetchedToken, TokenLogin, TokenReader, secret_file};
 
@@ -68,6 +69,21 @@ impl CredentialSource {
         let credential = (self.provider.as_str(), self.credential_key.as_deref());
         let reader = TokenReader::new(client, credential, login)?;
         Ok(reader.for_user(self.for_user.as_deref()))
+    }
+
+    /// Whether the [reader](Self::reader) uses the operator's credentials.
+    pub(super) fn is_operator(&self) -> bool {
+        self.token_file.is_none() && self.client_id.is_none()
+    }
+
+    /// The files that the [reader](Self::reader) uses.
+    pub(super) fn inputs(&self, client: &ClientArgs) -> Inputs {
+        let login = match (&self.token_file, &self.client_id) {
+            (Some(_), _) => &self.token_file,
+            (None, Some(_)) => &self.client_secret_file,
+            (None, None) => &client.admin_token_file,
+        };
+        Inputs::for_tls(client).with(login)
     }
 
     pub(super) fn secret(&self) -> Result<Secret> {

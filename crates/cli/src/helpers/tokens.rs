@@ -221,8 +221,7 @@ impl TokenReader {
         });
         let urls = urls.collect::<Result<Vec<_>>>()?;
 
-        let mut http = reqwest::Client::builder()
-            .no_proxy()
+        let mut http = evermint_net::http::client()
             // A load balancer can move only a new connection away from a replica that is cut off.
             .pool_max_idle_per_host(0)
             .redirect(reqwest::redirect::Policy::none())
@@ -548,7 +547,11 @@ fn parse_refusal(status: StatusCode, body: &[u8]) -> (String, String) {
 /// The innermost cause of an error: the outer ones repeat the address.
 fn root_cause(error: &reqwest::Error) -> String {
     if error.is_timeout() {
-        return "no answer in time".to_owned();
+        let host = error.url().and_then(Url::host_str);
+        return match host.and_then(evermint_net::dns::unanswered) {
+            Some(lookup) => lookup.to_string(),
+            None => "no answer in time".to_owned(),
+        };
     }
     evermint_core::cause::root_cause(error)
 }

@@ -75,11 +75,8 @@ impl Render for v1::Provider {
         page.table(
             &self.credentials,
             &format!(
-                "no credentials; add a minted one with {}",
-                hint!(
-                    "provider refresh configure {} --credential-key KEY",
-                    self.name
-                )
+                "no credentials; {} shows how to add a minted one",
+                hint!("provider refresh configure --help")
             ),
             credential,
         );

@@ -162,8 +162,8 @@ impl Render for v1::GetRefreshStatusResponse {
         page.table(
             &self.refreshes,
             &format!(
-                "no refreshes; add one with {}",
-                hint!("provider refresh configure PROVIDER --credential-key KEY")
+                "no refreshes; {} shows how to add one",
+                hint!("provider refresh configure --help")
             ),
             row,
         );

@@ -139,7 +139,7 @@ async fn submit(action: Arc<Action>, site: Site, request: Request) -> Result<Res
     };
     let work = {
         let visit = visit.clone();
-        async move { run(&action, &visit, &typed).await }
+        async move { run(&action, visit, &typed).await }
     };
     once(visit, &body, work.boxed()).await
 }
@@ -177,11 +177,32 @@ pub(crate) async fn once(
     Ok(task.await.map_err(failed)?)
 }
 
-/// Runs a form. The error is the page that says why it failed.
-async fn run(action: &Action, visit: &Visit, typed: &Typed) -> Result<Done, Response> {
-    let form = (action.form)(visit.clone()).await;
-    let form = form.map_err(|status| Refusal::from(status).into_response());
-    let mut form = form?.with_basis();
+async fn describe(action: &Action, visit: &Visit) -> Result<Form, Response> {
+    match (action.form)(visit.clone()).await {
+        Ok(form) => Ok(form.with_basis()),
+        Err(status) => Err(Refusal::from(status).into_response()),
+    }
+}
+
+/// Runs a form. The error is the page to show instead, usually the form with its problem.
+async fn run(action: &Action, mut visit: Visit, typed: &Typed) -> Result<Done, Response> {
+    let mut form = describe(action, &visit).await?;
+    if form.has_workspace && typed.is_on("workspace") {
+        match typed.get("workspace").parse() {
+            Ok(workspace) => visit = visit.in_workspace(workspace),
+            Err(error) => {
+                let rejected = Rejected::field("workspace", format!("is not valid: {error}"));
+                return Err(rejection(form, &visit, typed, rejected));
+            }
+        }
+        form = describe(action, &visit).await?;
+    }
+
+    // This button only loads the choices of the typed workspace, such as its providers.
+    if typed.is_on("switch") {
+        form.fill(&typed.without_secrets());
+        return Err(html(&form));
+    }
 
     let values = typed.restricted_to(&form.fields);
     let mut required = form.fields.iter().filter(|field| field.is_required);
@@ -196,16 +217,19 @@ async fn run(action: &Action, visit: &Visit, typed: &Typed) -> Result<Done, Resp
         (action.run)(visit.clone(), values).await
     };
 
-    result.map_err(|mut rejected| {
-        for error in &mut rejected.fields {
-            error.problem = visit.target().complete(&error.problem);
-        }
+    result.map_err(|rejected| rejection(form, &visit, typed, rejected))
+}
 
-        let code = http_status(rejected.code);
-        form.fill(&typed.without_secrets());
-        form.reject(rejected);
-        (code, html(&form)).into_response()
-    })
+/// The form with the typed values and their problems.
+fn rejection(mut form: Form, visit: &Visit, typed: &Typed, mut rejected: Rejected) -> Response {
+    for error in &mut rejected.fields {
+        error.problem = visit.target().complete(&error.problem);
+    }
+
+    let code = http_status(rejected.code);
+    form.fill(&typed.without_secrets());
+    form.reject(rejected);
+    (code, html(&form)).into_response()
 }
 
 /// Stores the note or the secret for the next page, and returns where the browser goes.

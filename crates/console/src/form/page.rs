@@ -23,8 +23,8 @@ pub(crate) struct Form {
     back: String,
     /// Paragraphs before the fields.
     about: Vec<String>,
-    /// The fields of the workspace selector; empty if the form has none.
-    switch: Vec<Field>,
+    /// Whether the user can type another workspace than that of the URL.
+    pub(super) has_workspace: bool,
     /// Links to other forms for the same purpose.
     pub(crate) groups: Vec<Group>,
     pub(crate) fields: Vec<Field>,
@@ -53,7 +53,7 @@ impl Form {
             action: visit.with(&[]),
             back: back.into(),
             about: Vec::new(),
-            switch: Vec::new(),
+            has_workspace: false,
             groups: Vec::new(),
             fields: Vec::new(),
             submit,
@@ -89,11 +89,13 @@ impl Form {
 
     /// Lets the user select the workspace.
     pub(crate) fn anywhere(mut self, visit: &Visit) -> Self {
-        let others = visit.query.iter().filter(|(name, _)| *name != "workspace");
-        self.switch = others.map(|(k, v)| Field::hidden(k, v)).collect();
-        let workspace = Field::text("workspace", "Workspace").value(visit.workspace.as_str());
-        self.switch.push(workspace);
-        self
+        let workspace = visit.workspace.as_str();
+        self.has_workspace = true;
+        self.field(
+            Field::text("workspace", "Workspace")
+                .value(workspace)
+                .placeholder(workspace),
+        )
     }
 
     /// Computes `basis` from the object and the current values of the fields.

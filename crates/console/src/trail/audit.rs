@@ -1,10 +1,11 @@
 //! Searches the audit trail, the newest record first.
 
 use axum::response::Response;
-use evermint_core::audit::{AuditEvent, AuditRecord, EventKind, MintEnd};
+use evermint_core::audit::{AuditEvent, AuditRecord, EventKind, MintEnd, Trail};
 use evermint_core::id::CredentialId;
 use evermint_core::state::State;
 use evermint_proto::v1;
+use evermint_report::audit::{change_detail, kept_period};
 use evermint_report::page::{Cell, Tone, absolute};
 use jiff::civil::DateTime;
 use jiff::tz::Offset;
@@ -68,6 +69,19 @@ pub(crate) async fn search(visit: Visit) -> Result<Response, Refusal> {
 
         let time = |name, label| Field::new(Kind::Moment, name, label).value(visit.param(name));
         let mut page = Sheet::new(visit.frame("Audit trail"));
+        if records.is_empty() {
+            let kept_since = [Trail::Security, Trail::Routine].map(|trail| {
+                let dropped = state.meta.anchor(trail).number;
+                let (_, next) = state.audit.range(dropped + 1..).next()?;
+                (dropped > 0).then_some(next.at.0)
+            });
+            let oldest = state.audit.get_min().map_or(0, |(_, record)| record.at.0);
+            let text = format!(
+                "All workspaces were searched. The cluster has {}.",
+                kept_period(oldest, kept_since)
+            );
+            page.notices.push(Cell::new(text, Tone::Plain));
+        }
         page.tables.push(Table {
             filters: vec![
                 Field::search(visit.param("q"), "Object, caller or result"),
@@ -158,7 +172,13 @@ fn row(state: &State, record: &AuditRecord) -> Row {
             let id = object.split_once(':');
             let known = id.and_then(|(id, key)| subject(state, id.parse().ok()?, key));
             let object = known.map_or((object.clone(), None), |(name, link)| (name, Some(link)));
-            (object, command.as_str().into(), String::new())
+            let detail = record.involved.as_ref().and_then(|involved| {
+                change_detail(
+                    involved.destination.as_deref(),
+                    involved.read_at.map(|at| at.0),
+                )
+            });
+            (object, command.as_str().into(), detail.unwrap_or_default())
         }
         AuditEvent::Refused(calls) => {
             let detail = format!("{} × {}", calls.count, calls.reason);

@@ -11,14 +11,18 @@ use std::time::Duration;
 use super::Tx;
 use super::provider::check_count;
 use crate::audit::{
-    AuditEvent, AuditRecord, Link, Origin, READS_MAX, REFUSED_MAX, RefusedCalls, TEXT_MAX, Trail,
+    AuditEvent, AuditRecord, Link, Origin, READS_MAX, REFUSED_MAX, RefusedCalls, RestorePoint,
+    TEXT_MAX, Trail,
 };
 use crate::command::{
-    Access, Done, Kind, Outcome, RecordAccess, RecordClientReads, RecordDeniedCalls, Refusal,
+    Access, Done, Kind, Outcome, ReadSecret, RecordAccess, RecordClientReads, RecordDeniedCalls,
+    RecordLateRead, Refusal,
 };
+use crate::id::ReplicaId;
 use crate::involved::Involved;
 use crate::provider::Sandbox;
 use crate::record::Key;
+use crate::time::CalendarMs;
 use crate::version::Feature;
 
 /// Maximum number of records that one command removes, to limit its duration.
@@ -39,7 +43,12 @@ const OF_TASKS: [&str; 9] = [
 ];
 
 /// Other frequent commands that concern somebody's tokens.
-const ALWAYS_ROUTINE: [&str; 3] = ["connect", "delete-connection", "renew-sandbox-token"];
+const ALWAYS_ROUTINE: [&str; 4] = [
+    "connect",
+    "create-link",
+    "delete-connection",
+    "renew-sandbox-token",
+];
 
 impl Tx<'_> {
     /// Appends one security record per group of denied calls. Skips groups with an overlong text.
@@ -71,9 +80,9 @@ impl Tx<'_> {
             if by.who.len().max(by.from.len()) <= TEXT_MAX {
                 let event = change("read-token", reads);
                 let involved = reads.provider_id.map(|id| Involved {
-                    workspace: reads.workspace.clone(),
                     providers: vec![(id, reads.provider.clone())],
                     user: reads.user.clone(),
+                    ..Involved::in_workspace(reads.workspace.clone())
                 });
                 self.append(Trail::Routine, Some(by.clone()), event, involved);
             }
@@ -108,21 +117,65 @@ impl Tx<'_> {
         Ok(Done::Ok)
     }
 
+    pub(super) fn record_late_read(&mut self, command: &RecordLateRead) -> Outcome {
+        let (name, trail) = match command.secret {
+            ReadSecret::Token => ("read-token", Trail::Security),
+            ReadSecret::IssuerResponse => ("read-issuer-response", Trail::Security),
+            ReadSecret::Bundle => ("read-bundle", Trail::Security),
+            ReadSecret::TaskBundle => ("read-bundle", Trail::Routine),
+        };
+        let event = change(name, &command.object);
+        self.append(
+            trail,
+            self.by.cloned(),
+            event,
+            Some(command.involved.clone()),
+        );
+        Ok(Done::Ok)
+    }
+
+    /// Writes the first record of a cluster that continues a saved state.
+    ///
+    /// Its number has to exceed those of the old cluster, and those of earlier restores of the same
+    /// state. The state knows neither, so the number is the time in microseconds: no cluster writes
+    /// records that fast, and the number stays exact as a double.
+    pub(super) fn audit_restart(&mut self, replica: ReplicaId, now: CalendarMs) {
+        let newest = self.newest_number();
+        let microseconds = now.0.saturating_mul(1_000);
+        let number = if microseconds > newest {
+            microseconds
+        } else {
+            // The clock is wrong, or was at an earlier restore.
+            newest + now.0 + 1
+        };
+
+        let point = RestorePoint {
+            security: self.state.meta.audit_head.number,
+            routine: self.state.meta.routine_head.number,
+        };
+        let event = change(
+            RestorePoint::COMMAND,
+            format_args!("replica {replica} {point}"),
+        );
+        self.append_as(number, Trail::Security, None, event, None);
+    }
+
     pub(super) fn audit_routine(&mut self, event: AuditEvent) {
         self.append(Trail::Routine, self.by.cloned(), event, None);
     }
 
-    /// Records that `command` changed `object`.
+    /// Records that `command` changed `object`, with the providers of the running command.
     pub(super) fn audit_change(&mut self, command: &str, object: impl std::fmt::Display) {
         self.append(
             self.trail_of(command),
             self.by.cloned(),
             change(command, object),
-            None,
+            self.involved.clone(),
         );
     }
 
-    /// Like [`audit_change`](Self::audit_change), and also records whose tokens it concerns.
+    /// Like [`audit_change`](Self::audit_change), for a handler that knows best whose tokens it
+    /// concerns.
     pub(super) fn audit_involving(
         &mut self,
         involved: Involved,
@@ -160,7 +213,12 @@ impl Tx<'_> {
         self.audit_routine(change(command, object));
     }
 
-    /// Adds a record to one chain, and removes records that are too old or too many from both.
+    /// Both chains share one sequence of numbers, so that they can be listed together in order.
+    fn newest_number(&self) -> u64 {
+        let meta = &self.state.meta;
+        meta.audit_head.number.max(meta.routine_head.number)
+    }
+
     fn append(
         &mut self,
         trail: Trail,
@@ -168,12 +226,21 @@ impl Tx<'_> {
         event: AuditEvent,
         involved: Option<Involved>,
     ) {
-        // Both chains share one sequence of numbers, so that they can be listed together in order.
-        let meta = &self.state.meta;
-        let newest = meta.audit_head.number.max(meta.routine_head.number);
-        let head = meta.head(trail);
+        self.append_as(self.newest_number() + 1, trail, by, event, involved);
+    }
+
+    /// Adds a record to one chain, and removes records that are too old or too many from both.
+    fn append_as(
+        &mut self,
+        number: u64,
+        trail: Trail,
+        by: Option<Origin>,
+        event: AuditEvent,
+        involved: Option<Involved>,
+    ) {
+        let head = self.state.meta.head(trail);
         let record = AuditRecord {
-            number: newest + 1,
+            number,
             position: self.stamp.position,
             at: self.date(),
             by,

@@ -224,9 +224,7 @@ impl Tx<'_> {
     /// refresh token.
     pub(super) fn record_token_read(&mut self, command: &RecordTokenRead) -> Outcome {
         let provider = self.provider(command.credential.provider)?;
-        let key = &command.credential.key;
-        let mut object = format!("{}/{} {key}", provider.workspace, provider.name);
-        object.extend(provider.user().map(|user| format!(" user={user}")));
+        let object = provider.audited_token(&command.credential.key);
 
         let name = match command.is_response {
             true => "read-issuer-response",

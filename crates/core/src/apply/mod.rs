@@ -13,6 +13,7 @@ mod cluster;
 mod connector;
 mod failover;
 mod idempotency;
+mod involved;
 mod managed;
 mod mint;
 mod plan;
@@ -28,13 +29,14 @@ use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
-pub use cluster::restart::{Restart, Restarted, is_restarted, restart};
+pub use cluster::restart::{Restart, Restarted, is_after_restart, is_restarted, restart};
 
 use self::refresh::change::Testing;
 use crate::audit::Origin;
 use crate::command::{Answer, Command, Done, Kind, Outcome, Proposal, Refusal};
 use crate::credential::{Credential, Value};
 use crate::id::{CredentialId, Position, ProviderId, RequestId};
+use crate::involved::Involved;
 use crate::provider::{Provider, Sandbox};
 use crate::record::Key;
 use crate::settings::Settings;
@@ -135,6 +137,7 @@ impl<'a> Tx<'a> {
             state,
             stamp,
             by: proposal.by.as_ref(),
+            involved: None,
             touched: BTreeSet::from([Key::Meta]),
         }
     }
@@ -212,6 +215,8 @@ struct Tx<'a> {
     stamp: Stamp,
     /// The caller that the audit trail names; `None` for the cluster's own commands.
     by: Option<&'a Origin>,
+    /// The providers that the audit records of the running command name.
+    involved: Option<Involved>,
     /// The keys of the records that were written or removed.
     touched: BTreeSet<Key>,
 }
@@ -223,6 +228,17 @@ impl Tx<'_> {
             return Err(Refusal::NotBootstrapped);
         }
 
+        // Commands nest: a plan executes its steps, and a mint the edits that have waited for it.
+        let outer = self.involved.take();
+        if self.state.has(Feature::CompleteRecords) {
+            self.involved = involved::in_command(self.state, command);
+        }
+        let outcome = self.dispatch(command);
+        self.involved = outer;
+        outcome
+    }
+
+    fn dispatch(&mut self, command: &Command) -> Outcome {
         match command {
             Command::Bootstrap(c) => self.bootstrap(c),
             Command::RegisterReplica(c) => self.register_replica(c),
@@ -282,6 +298,7 @@ impl Tx<'_> {
             Command::Reseal(c) => self.reseal(c),
             Command::RecordDeniedCalls(c) => self.record_denied_calls(c),
             Command::RecordAccess(c) => self.record_access(c),
+            Command::RecordLateRead(c) => self.record_late_read(c),
             Command::RaiseFeatureLevel(c) => self.raise_feature_level(c),
             Command::SetLabels(c) => self.set_labels(c),
             Command::UpdateClient(c) => self.update_client(c),

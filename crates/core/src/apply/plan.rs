@@ -121,6 +121,7 @@ impl Tx<'_> {
             state: &mut self.state.clone(),
             stamp: self.stamp,
             by: self.by,
+            involved: None,
             touched: BTreeSet::new(),
         })
     }
@@ -193,6 +194,7 @@ impl Tx<'_> {
                 state: self.state,
                 stamp: self.stamp,
                 by: by.as_ref(),
+                involved: None,
                 touched: BTreeSet::new(),
             };
             let outcome = tx.execute(edit);

@@ -43,6 +43,7 @@ impl Command {
                 .fold(Feature::Plans.level(), u32::max),
             Self::RenameProvider(_) | Self::AssignSet(_) => Feature::Plans.level(),
             Self::UseAssertion(_) => Feature::IdentityGuards.level(),
+            Self::RecordLateRead(_) => Feature::CompleteRecords.level(),
             Self::RecordClientReads(_) => Feature::ClientReads.level(),
             Self::ExpireSandboxes(_) => Feature::Attachments.level(),
             Self::SetAttachment(c) => highest(&[

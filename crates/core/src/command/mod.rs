@@ -6,6 +6,7 @@
 
 mod connector;
 mod features;
+mod late_read;
 mod managed;
 pub(crate) mod outcome;
 mod payload;
@@ -15,6 +16,7 @@ mod webhook;
 use std::collections::BTreeMap;
 
 pub use connector::*;
+pub use late_read::*;
 pub use managed::*;
 pub use outcome::*;
 pub use payload::*;
@@ -135,6 +137,7 @@ pub enum Command {
     #[strum(serialize = "record-refusals")]
     RecordDeniedCalls(RecordDeniedCalls),
     RecordAccess(RecordAccess),
+    RecordLateRead(Box<RecordLateRead>),
 
     // Upgrades.
     RaiseFeatureLevel(RaiseFeatureLevel),

@@ -71,6 +71,37 @@ pub struct Link {
     pub digest: AuditDigest,
 }
 
+/// The numbers of the last records in a saved state, from which a restored cluster continues the
+/// two chains. They are part of a record's object, so that clusters of any feature level can store
+/// them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Display)]
+#[display("security={security} routine={routine}")]
+pub struct RestorePoint {
+    /// The last security record.
+    pub security: u64,
+    /// The last routine record; 0 if there was none.
+    pub routine: u64,
+}
+
+impl RestorePoint {
+    /// The command in the first record of a restored cluster.
+    pub const COMMAND: &str = "restart-cluster";
+
+    /// Reads the exported fields of a record. `None` for other events, and for restores by releases
+    /// before 0.1.7.
+    pub fn from_fields(fields: &BTreeMap<String, String>) -> Option<Self> {
+        if fields.get("command")? != Self::COMMAND {
+            return None;
+        }
+        let (_, numbers) = fields.get("object")?.split_once(" security=")?;
+        let (security, routine) = numbers.split_once(" routine=")?;
+        Some(Self {
+            security: security.parse().ok()?,
+            routine: routine.parse().ok()?,
+        })
+    }
+}
+
 /// The two parts of the audit trail. Each is a chain, and has its own maximum number of records:
 /// routine records never displace security events.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -85,7 +116,7 @@ pub enum Trail {
 /// A record of the audit trail.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditRecord {
-    /// Sequence number in the cluster, from 1.
+    /// Sequence number in the cluster, from 1. It jumps ahead at a restore.
     pub number: u64,
     /// The position of the command that caused the record.
     pub position: Position,

@@ -5,9 +5,11 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::connector::UserId;
-use crate::id::{Name, ProviderId, Workspace};
+use crate::id::{CredentialKey, Name, ProviderId, Workspace};
+use crate::labels::Labels;
 use crate::provider::{Provider, Sandbox};
 use crate::state::State;
+use crate::time::CalendarMs;
 
 /// The providers and the user of an event, as they were at its time. They can be renamed or deleted
 /// while the record stays.
@@ -19,15 +21,36 @@ pub struct Involved {
     pub providers: Vec<(ProviderId, Name)>,
     /// The user of a connection or a sandbox.
     pub user: Option<UserId>,
+    /// The labels by which a client selects providers, before and after a change.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub selections: Vec<Labels>,
+    /// The scheme, host and port of a route's own URL. Its path and query may hold a secret.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub destination: Option<String>,
+    /// When the tokens were read, if that was recorded late.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub read_at: Option<CalendarMs>,
 }
 
 impl Involved {
+    /// Without providers and without a user.
+    pub fn in_workspace(workspace: Workspace) -> Self {
+        Self {
+            workspace,
+            providers: Vec::new(),
+            user: None,
+            selections: Vec::new(),
+            destination: None,
+            read_at: None,
+        }
+    }
+
     /// For an event of a provider, a connector or a connection.
     pub fn from_provider(provider: &Provider) -> Self {
         Self {
-            workspace: provider.workspace.clone(),
             providers: vec![(provider.audited_id(), provider.name.clone())],
             user: provider.user().cloned(),
+            ..Self::in_workspace(provider.workspace.clone())
         }
     }
 
@@ -35,9 +58,9 @@ impl Involved {
     pub(crate) fn from_sandbox(state: &State, sandbox: &Sandbox, providers: &[ProviderId]) -> Self {
         let providers = providers.iter().filter_map(|id| state.providers.get(id));
         Self {
-            workspace: sandbox.workspace.clone(),
             providers: providers.map(|p| (p.id, p.name.clone())).collect(),
             user: sandbox.user.clone(),
+            ..Self::in_workspace(sandbox.workspace.clone())
         }
     }
 
@@ -52,10 +75,33 @@ impl Involved {
         if let Some(user) = &self.user {
             fields.insert("user", user.to_string());
         }
+        if !self.selections.is_empty() {
+            let selections = Vec::from_iter(self.selections.iter().map(selection_text));
+            fields.insert("labels", selections.join(" "));
+        }
+        if let Some(destination) = &self.destination {
+            fields.insert("destination", destination.clone());
+        }
+        if let Some(read_at) = self.read_at {
+            fields.insert("read_at_ms", read_at.0.to_string());
+        }
     }
 }
 
+fn selection_text(labels: &Labels) -> String {
+    Vec::from_iter(labels.iter().map(|(name, value)| format!("{name}={value}"))).join(",")
+}
+
 impl Provider {
+    /// The object of a record about an operator's read of the credential `key`.
+    pub(crate) fn audited_token(&self, key: &CredentialKey) -> String {
+        let token = format!("{}/{} {key}", self.workspace, self.name);
+        match self.user() {
+            Some(user) => format!("{token} user={user}"),
+            None => token,
+        }
+    }
+
     /// The id under which [`Involved`] lists it: for a connection, that of its connector.
     pub fn audited_id(&self) -> ProviderId {
         self.connection

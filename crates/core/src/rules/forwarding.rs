@@ -133,6 +133,7 @@ fn allowed_sender(command: &Command) -> AllowedSender<'_> {
         | Command::RevokeRefresh(_)
         | Command::RevokeValue(_)
         | Command::RecordAccess(_)
+        | Command::RecordLateRead(_)
         | Command::SetLabels(_)
         | Command::UpdateClient(_)
         | Command::CreateForSet(_)

@@ -143,6 +143,9 @@ pub enum Feature {
     InvolvedRecords,
     /// A route keeps its credential when the keys of its provider change.
     PinnedRoutes,
+    /// Audit records of routes, clients and profiles name their providers, and reads of secrets can
+    /// be recorded late.
+    CompleteRecords,
     /// The `servers` of profiles, the server of a credential without a route, and the mark on a
     /// route whose credential was pinned.
     CredentialServers,
@@ -199,7 +202,7 @@ impl Feature {
             | Self::SuspendedSandboxes
             | Self::InvolvedRecords
             | Self::PinnedRoutes => LEVEL_7,
-            Self::CredentialServers => LEVEL_8,
+            Self::CredentialServers | Self::CompleteRecords => LEVEL_8,
         }
     }
 }

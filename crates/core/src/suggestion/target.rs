@@ -94,13 +94,26 @@ impl Target {
 }
 
 /// Prepares the text of a user or an issuer for a message of our own, so that no part of it is
-/// taken for a suggested command.
+/// taken for a suggested command. An open double quote is replaced too, because it would swap the
+/// quoted and the unquoted parts of the rest of the message.
 pub fn inert(text: &str) -> Cow<'_, str> {
-    if text.contains('`') {
+    if has_open_quote(text) {
+        Cow::Owned(text.replace(['`', '"'], "'"))
+    } else if text.contains('`') {
         Cow::Owned(text.replace('`', "'"))
     } else {
         Cow::Borrowed(text)
     }
+}
+
+fn has_open_quote(mut text: &str) -> bool {
+    while let Some(start) = text.find('"') {
+        let Some(length) = span_length(&text[start..]) else {
+            return true;
+        };
+        text = &text[start + length..];
+    }
+    false
 }
 
 /// The length of the span that the first byte of `text` opens, with both delimiters.

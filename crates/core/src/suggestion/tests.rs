@@ -103,3 +103,15 @@ fn a_stored_remedy_gets_its_credential() {
          --context prod`"
     );
 }
+
+#[test]
+fn inert_text_does_not_change_which_later_commands_are_completed() {
+    let rest = "; \"`evermint provider delete a`\" fails, see `evermint provider get a`";
+    for foreign in ["\"", "`", "\"a\\\"", "\"a\" \"", "\"`\"", "\\"] {
+        let foreign = inert(foreign);
+        assert_eq!(
+            prod().complete(&format!("{foreign}{rest}")),
+            format!("{foreign}{}", prod().complete(rest))
+        );
+    }
+}

@@ -114,3 +114,18 @@ fn a_provider_is_not_deleted_while_a_client_reads_it() {
     );
     w.done(delete);
 }
+
+#[test]
+fn a_client_names_its_provider_in_the_audit_trail_only_once_all_replicas_can_store_that() {
+    use evermint_core::command::RaiseFeatureLevel;
+    use evermint_core::version::{LEVEL_7, LEVEL_8};
+
+    let mut w = World::new(ReplayPolicy::Safe);
+    for (level, expected) in [(LEVEL_7, false), (LEVEL_8, true)] {
+        w.done(Command::RaiseFeatureLevel(RaiseFeatureLevel { level }));
+        w.done(create_client(level.into(), &format!("c{level}"), "secret"));
+
+        let (_, record) = w.state.audit.get_max().unwrap();
+        assert_eq!(record.fields().contains_key("providers"), expected);
+    }
+}

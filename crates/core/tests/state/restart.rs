@@ -113,3 +113,20 @@ fn ids_and_join_tokens_of_the_lost_cluster_are_not_used_again() {
     assert!(w.state.join_tokens.is_empty());
     assert_eq!(w.state.meta.next_replica, lost + 1);
 }
+
+#[test]
+fn each_restore_of_a_state_numbers_its_audit_records_beyond_the_previous_one() {
+    let newest = |w: &World| w.state.audit.get_max().unwrap().0;
+    let mut w = saved(Strategy::OAuth2ClientCredentials, ReplayPolicy::Safe);
+
+    // The second backup is one of a restored cluster.
+    for _ in 0..2 {
+        let backup = w.state.clone();
+        for _ in 0..2 {
+            let used = newest(&w);
+            w.state = backup.clone();
+            begin_again(&mut w, None);
+            assert!((used + 1_000_000_000..1 << 53).contains(&newest(&w)));
+        }
+    }
+}

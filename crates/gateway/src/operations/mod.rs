@@ -45,7 +45,7 @@ use crate::error::{self, Error};
 use crate::limits::bounds::Bounds;
 use crate::limits::quotas;
 use crate::operations::login::address::LoginConfig;
-use crate::operations::reads::{assertions, client_reads};
+use crate::operations::reads::{assertions, client_reads, operator_reads};
 use crate::operations::sandboxes::calls::records::CallRecords;
 use crate::operations::secrets::Sealer;
 use crate::ports::Ports;
@@ -73,6 +73,7 @@ pub(crate) struct Operations {
     copy: Option<Arc<resources::StateCopy>>,
     assertions: assertions::LocalAssertions,
     client_reads: client_reads::ReadGroups,
+    unrecorded_reads: Arc<operator_reads::UnrecordedReads>,
     shutdown: CancellationToken,
 }
 
@@ -120,6 +121,7 @@ impl Operations {
             copy: None,
             assertions: assertions::LocalAssertions::default(),
             client_reads: client_reads::ReadGroups::default(),
+            unrecorded_reads: Arc::default(),
             shutdown,
         }
     }
@@ -143,6 +145,7 @@ impl Operations {
             copy: self.copy.clone(),
             assertions: assertions::LocalAssertions::default(),
             client_reads: client_reads::ReadGroups::default(),
+            unrecorded_reads: Arc::clone(&self.unrecorded_reads),
             shutdown: self.shutdown.clone(),
         }
     }

@@ -36,9 +36,9 @@ pub(crate) async fn start(replica: &ReplicaState, reporter: &HealthReporter) -> 
 pub(crate) async fn report(
     replica: &ReplicaState,
     reporter: &HealthReporter,
-    mut is_serving: bool,
-    shutdown: CancellationToken,
+    shutdown: &CancellationToken,
 ) {
+    let mut is_serving = start(replica, reporter).await;
     let mut had_lost_leader = false;
     loop {
         tokio::select! {

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use evermint_core::audit::{AuditDigest, digest};
+use evermint_core::command::{Command, DeleteProvider, RaiseFeatureLevel};
 use evermint_core::secret::Secret;
+use evermint_core::version::LEVEL_8;
 use evermint_gateway::{AdminToken, Bounds, Config, Web};
 use evermint_proto::v1;
 use evermint_proto::v1::audit_record::Event;
@@ -296,4 +298,39 @@ async fn every_kind_of_caller_is_named_where_it_changed_something_and_where_it_w
     }
     let (method, _) = refused(&harness, "admin-token:admin").await;
     assert_eq!(method, "/evermint.v1.Providers/CreateProvider");
+}
+
+#[tokio::test]
+async fn a_read_without_a_leader_is_recorded_later_even_if_its_provider_is_gone() {
+    let harness = Harness::start().await;
+    let cluster = &harness.cluster;
+    cluster.apply(Command::RaiseFeatureLevel(RaiseFeatureLevel {
+        level: LEVEL_8,
+    }));
+    harness.provider("crm", "KEY", "live").await;
+    let id = *cluster.committed().providers.keys().next().unwrap();
+
+    cluster.cut_off();
+    let read = http(&harness, Method::GET, "/v1/token/crm/KEY")
+        .send()
+        .await;
+    assert_eq!(read.unwrap().text().await.unwrap(), "live");
+    cluster.push_clock(Duration::from_secs(60));
+    cluster
+        .apply(Command::DeleteProvider(DeleteProvider { id }))
+        .outcome
+        .unwrap();
+    cluster.reconnect();
+
+    let recorded = async || {
+        let fields = cluster.committed().audit.get_max()?.1.fields();
+        (fields["command"] == "read-token").then_some(fields)
+    };
+    let fields = soon("the read is recorded", recorded).await;
+    assert_eq!(
+        [&fields["object"], &fields["providers"], &fields["who"]],
+        ["default/crm KEY", "crm", "anyone"]
+    );
+    let time = |name: &str| fields[name].parse::<u64>().unwrap();
+    assert!(time("read_at_ms") + 60_000 <= time("at_ms"), "{fields:?}");
 }

@@ -10,7 +10,7 @@ use super::wire::{Link, World, full, live, response, text};
 fn logging() -> (Config, mpsc::Receiver<Vec<v1::Call>>) {
     let (log, batches) = mpsc::channel(1_000);
     let config = Config {
-        call_log: Some(log),
+        call_logs: vec![log],
         ..Config::default()
     };
     (config, batches)

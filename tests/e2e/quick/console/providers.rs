@@ -230,3 +230,37 @@ async fn a_maintainer_adds_a_provider_by_a_login_and_logs_in_again_with_one_clic
     let secrets: Vec<_> = codes.map(|request| &request["client_secret"]).collect();
     assert_eq!(secrets, ["app-secret"; 2]);
 }
+
+#[tokio::test]
+async fn a_new_object_is_created_in_the_typed_workspace() {
+    let replica = Replica::start().await;
+    let admin = replica.admin().await;
+    let form = "/provider/new?workspace=default&type=openai&way=static";
+    let values = |workspace| {
+        [
+            ("workspace", workspace),
+            ("name", "billing"),
+            ("secret.OPENAI_API_KEY", "made-up"),
+        ]
+    };
+
+    admin
+        .submit(form, &values("no name"))
+        .await
+        .shows(400, "Workspace is not valid");
+    admin.submit(form, &values("acme")).await.shows(200, "acme");
+    admin
+        .get("/provider?workspace=acme&provider=billing")
+        .await
+        .shows(200, "billing");
+    admin
+        .get("/provider?workspace=default&provider=billing")
+        .await
+        .shows(404, "not found");
+
+    let typed = [("workspace", "acme"), ("name", "box"), ("switch", "on")];
+    let switched = admin.submit("/sandbox/new", &typed).await;
+    switched.shows(200, "billing");
+    let created = admin.send(&switched, &[("providers", "billing")]).await;
+    created.shows(200, "acme").shows(200, "box");
+}

@@ -7,6 +7,7 @@ use anyhow::Result;
 use evermint_client::choice::Probed;
 use evermint_core::network::is_loopback;
 use evermint_core::suggestion::origin;
+use evermint_net::dns;
 use evermint_process::exit::usage;
 use evermint_proto::metadata::NO_LEADER;
 use evermint_tls::Connector;
@@ -27,16 +28,28 @@ pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 pub(super) struct Gateway {
     pub(super) url: String,
     endpoint: Endpoint,
-    pub(super) tls: Option<Connector>,
+    connector: Connector,
 }
 
 impl Gateway {
+    pub(super) fn has_tls(&self) -> bool {
+        self.connector.has_tls()
+    }
+
     pub(super) async fn connect(&self) -> Result<Channel, Status> {
-        let channel = match &self.tls {
-            Some(tls) => self.endpoint.connect_with_connector(tls.clone()).await,
-            None => self.endpoint.connect().await,
-        };
+        let channel = self
+            .endpoint
+            .connect_with_connector(self.connector.clone())
+            .await;
         channel.map_err(connection_failure)
+    }
+
+    /// The error of a caller that has stopped waiting for this gateway.
+    pub(super) fn timed_out(&self) -> Status {
+        match self.endpoint.uri().host().and_then(dns::unanswered) {
+            Some(lookup) => Status::unavailable(lookup.to_string()),
+            None => Status::unavailable("no response in time"),
+        }
     }
 
     /// Connects and sends a health check. A connection alone proves nothing, because the kernel
@@ -72,14 +85,14 @@ pub(super) fn parse_gateway(url: &str, args: &ClientArgs) -> Result<Gateway> {
     };
     let uri: Uri = url.parse().map_err(|_| wrong())?;
     let host = uri.host().ok_or_else(wrong)?;
-    let (address, tls) = match uri.scheme_str() {
-        Some("http") => (url.to_owned(), None),
+    let (address, connector) = match uri.scheme_str() {
+        Some("http") => (url.to_owned(), Connector::plain()),
         Some("https") => {
             let name = host.trim_start_matches('[').trim_end_matches(']');
             let name = ServerName::try_from(name.to_owned()).map_err(|_| wrong())?;
             // The connector does TLS, so tonic sees a plain connection.
             let address = format!("http://{host}:{}", uri.port_u16().unwrap_or(443));
-            (address, Some(Connector::new(args.tls()?, name)))
+            (address, Connector::new(args.tls()?, name))
         }
         Some(_) | None => return Err(wrong()),
     };
@@ -92,15 +105,14 @@ pub(super) fn parse_gateway(url: &str, args: &ClientArgs) -> Result<Gateway> {
         } else {
             url.to_owned()
         },
-        endpoint: endpoint
-            .origin(uri)
+        endpoint: endpoint.origin(uri).timeout(args.deadline.get()),
+        connector: connector
             .connect_timeout(CONNECT_TIMEOUT)
-            .timeout(args.deadline.get()),
-        tls,
+            .lookup_timeout(args.deadline.get()),
     })
 }
 
 /// Whether the connection is encrypted or local, so that secrets can be sent.
 pub(super) fn is_private(gateway: &Gateway) -> bool {
-    gateway.tls.is_some() || gateway.endpoint.uri().host().is_some_and(is_loopback)
+    gateway.has_tls() || gateway.endpoint.uri().host().is_some_and(is_loopback)
 }

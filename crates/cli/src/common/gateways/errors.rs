@@ -65,8 +65,8 @@ fn remedy(url: &str, code: Code, reason: &str) -> Option<String> {
             "set login.public_url on each replica to the HTTPS address at which browsers reach the cluster"
         }
         (_, "no-refresh") => &format!(
-            "{} adds a refresh to a credential",
-            hint!("provider refresh configure PROVIDER --credential-key KEY")
+            "{} shows how to add a refresh to a credential",
+            hint!("provider refresh configure --help")
         ),
         (_, "stopped") => &format!(
             "{} says what has to be corrected; reconfigure it then",

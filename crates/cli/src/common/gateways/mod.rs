@@ -143,7 +143,7 @@ impl Gateways {
         let mut endpoints = Vec::new();
         for url in &args.gateway {
             let gateway = parse_gateway(url, args)?;
-            if args.client_cert.is_some() && gateway.tls.is_none() {
+            if args.client_cert.is_some() && !gateway.has_tls() {
                 return Err(usage(format!(
                     "a client certificate is not sent to {url}: use https"
                 )));
@@ -193,6 +193,26 @@ impl Gateways {
         refuse_conflicts(&self.conflicts)?;
         self.open(async |connection| self.send_write(connection, request.clone()).await)
             .await
+    }
+
+    /// Like [`write_again`](Self::write_again), but tells two errors apart. The inner one is a
+    /// refusal. The outer one means that the cluster is unavailable.
+    pub(crate) async fn write_or_refusal<M: Method>(
+        &self,
+        request: M,
+    ) -> Result<Result<M::Response>> {
+        if let Err(conflict) = refuse_conflicts(&self.conflicts) {
+            return Ok(Err(conflict));
+        }
+        self.open(
+            async |connection| match self.send_write(connection, request.clone()).await {
+                Err(status) if is_refusal(&status) => {
+                    Ok(Response::new(Err(explain(self.first(), &status))))
+                }
+                result => Ok(result?.map(Ok)),
+            },
+        )
+        .await
     }
 
     /// Sends idempotent writes concurrently on one connection, and then retries the failed ones one
@@ -421,7 +441,7 @@ impl Gateways {
                 Ok(Ok(Probed::Current(channel))) => Ok(Probed::Current((index, channel))),
                 Ok(Ok(Probed::Stale(channel))) => Ok(Probed::Stale((index, channel))),
                 Ok(Err(status)) => Err((index, status)),
-                Err(_) => Err((index, Status::unavailable("no response in time"))),
+                Err(_) => Err((index, gateways[index].timed_out())),
             }
         });
         choose(probes).await
@@ -462,6 +482,19 @@ fn is_destructive(path: &str) -> bool {
     ["/Delete", "/Detach", "/Remove", "/Revoke"]
         .iter()
         .any(|verb| path.contains(verb))
+}
+
+/// Whether a gateway has decided against a call, as opposed to being unable to serve it.
+fn is_refusal(status: &Status) -> bool {
+    !matches!(
+        status.code(),
+        Code::Unavailable
+            | Code::Unknown
+            | Code::Internal
+            | Code::Cancelled
+            | Code::DeadlineExceeded
+            | Code::ResourceExhausted
+    )
 }
 
 /// Whether a failed call may be sent to another gateway.

@@ -74,8 +74,8 @@ async fn credential_keys(client: &ClientContext, name: &str) -> Result<Vec<Strin
         return Err(advised(
             format!("provider {name} has no credential"),
             format!(
-                "{} adds one that is minted, {} a static one",
-                hint!("provider refresh configure {} --credential-key KEY", name),
+                "{} shows how to add one that is minted, and {} adds a static one",
+                hint!("provider refresh configure --help"),
                 hint!("provider update {} --credential KEY=@FILE", name)
             ),
         ));

@@ -55,12 +55,9 @@ impl ExplainArgs {
             return Err(advised(
                 format!("provider {provider} has no credential{key} with a refresh"),
                 format!(
-                    "{} shows its credentials, and {} adds a refresh",
+                    "{} shows its credentials, and {} how to add a refresh",
                     hint!("provider get {}", provider),
-                    hint!(
-                        "provider refresh configure {} --credential-key KEY",
-                        provider
-                    )
+                    hint!("provider refresh configure --help")
                 ),
             ));
         }

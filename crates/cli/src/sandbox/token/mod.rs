@@ -12,6 +12,7 @@ use evermint_proto::v1;
 use serde_json::json;
 
 use crate::common::context::ClientContext;
+use crate::common::output_file::OutputFile;
 use crate::sandbox::token::view::IssuedToken;
 
 #[derive(Args, Debug)]
@@ -31,12 +32,17 @@ pub struct IssueArgs {
     #[arg(long, value_name = "FILE")]
     certificate: Option<PathBuf>,
     /// Write the token to this file, readable by its owner only, instead of standard output. An
-    /// existing file is replaced.
+    /// existing file is replaced, unless it holds a key, settings or a backup.
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
 }
 
 pub async fn issue(args: IssueArgs, client: &ClientContext) -> Result<()> {
+    let file = OutputFile::for_secret(
+        args.out.as_deref(),
+        &client.inputs.clone().with(&args.certificate),
+    )?;
+
     let certificate = args.certificate.as_deref().map(input::bundle).transpose()?;
     let request = v1::IssueSandboxTokenRequest {
         workspace: client.workspace.clone(),
@@ -46,7 +52,7 @@ pub async fn issue(args: IssueArgs, client: &ClientContext) -> Result<()> {
     };
     let sandbox = Some(request.sandbox.clone());
     let answer = client.gateways.write(request).await?;
-    let token = IssuedToken::new(sandbox, answer.token, answer.expires_at_ms, args.out)?;
+    let token = IssuedToken::new(sandbox, answer.token, answer.expires_at_ms, file)?;
     client.out.show(&token)
 }
 

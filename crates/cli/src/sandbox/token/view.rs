@@ -2,14 +2,14 @@
 
 use std::path::PathBuf;
 
-use anyhow::{Context, Result};
-use evermint_client::TokenFile;
+use anyhow::Result;
 use evermint_core::secret::Secret;
 use evermint_proto::json::Date;
 use evermint_report::page::{Page, absolute};
 use serde::Serialize;
 
 use crate::common::out::Render;
+use crate::common::output_file::OutputFile;
 
 /// The answer of `sandbox token` and `cluster join-token`. It is not `Debug`, because it contains
 /// the token.
@@ -28,22 +28,20 @@ pub struct IssuedToken {
 
 impl IssuedToken {
     /// Writes the token to the file `out`, or keeps it to show it.
-    pub fn new(
+    pub(crate) fn new(
         sandbox: Option<String>,
         token: String,
         expires_at_ms: u64,
-        out: Option<PathBuf>,
+        out: Option<OutputFile>,
     ) -> Result<Self> {
         let mut token = Some(token);
-        if let Some(path) = &out {
-            TokenFile::new(path)
-                .replace(&Secret::from(token.take().unwrap_or_default()))
-                .with_context(|| format!("cannot write {}", path.display()))?;
+        if let Some(file) = &out {
+            file.write(Secret::from(token.take().unwrap_or_default()).expose())?;
         }
         Ok(Self {
             sandbox,
             token,
-            file: out,
+            file: out.map(|file| file.path().to_owned()),
             expires_at: Date(expires_at_ms),
         })
     }

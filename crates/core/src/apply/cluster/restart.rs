@@ -51,10 +51,15 @@ pub struct Restarted {
     pub keyless: usize,
 }
 
-/// Whether a cluster continues the saved state of another one. A cluster that started empty never
-/// reaches the positions that [`restart`] skips to.
+/// Whether a cluster continues the saved state of another one.
 pub fn is_restarted(state: &State) -> bool {
-    state.meta.position.0 >= SKIPPED
+    is_after_restart(state.meta.position)
+}
+
+/// Whether a position is one of a restarted cluster. A cluster that started empty never reaches the
+/// positions that [`restart`] skips to.
+pub fn is_after_restart(position: Position) -> bool {
+    position.0 >= SKIPPED
 }
 
 /// Converts `state` to that of a new cluster with one replica.
@@ -71,6 +76,7 @@ pub fn restart(state: &mut State, restart: &Restart, now: CalendarMs) -> Restart
         state,
         stamp,
         by: None,
+        involved: None,
         touched: BTreeSet::new(),
     };
     tx.note_clock_jump(saved_at);
@@ -87,7 +93,7 @@ pub fn restart(state: &mut State, restart: &Restart, now: CalendarMs) -> Restart
         .filter_map(|credential| tx.restart_credential(credential, restart.survivor))
         .collect();
 
-    tx.audit_change("restart-cluster", format_args!("replica {replica}"));
+    tx.audit_restart(replica, now);
     Restarted {
         replica,
         stopped,

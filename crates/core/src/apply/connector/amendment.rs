@@ -185,6 +185,7 @@ impl Tx<'_> {
             state: self.state,
             stamp: self.stamp,
             by: amendment.by.as_ref(),
+            involved: None,
             touched: BTreeSet::new(),
         };
         let outcome = tx.write_connector(&update);

@@ -51,7 +51,7 @@ impl Tx<'_> {
 
         let user = user.as_ref().map(|user| format!(" user={user}"));
         let (workspace, target, user) = (&login.workspace, &login.target, user.unwrap_or_default());
-        self.audit_routine_change("create-link", format_args!("{workspace}/{target}{user}"));
+        self.audit_change("create-link", format_args!("{workspace}/{target}{user}"));
         self.put_login(login.clone());
         Ok(Done::Ok)
     }

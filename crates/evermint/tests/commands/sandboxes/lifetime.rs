@@ -170,3 +170,26 @@ async fn without_bubblewrap_an_isolated_command_does_not_run() {
     );
     place.env.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "depends on timing: the agent has to start within the sandbox's 5 s"]
+async fn a_program_that_outlives_its_sandbox_is_told_that_it_has_expired() {
+    let place = Place::start().await;
+    let (_agent, program) = place.run("--provider a --ttl 5s", &[]);
+    place
+        .env
+        .run_until(&["audit"], |ran| ran.out.contains("expire-sandbox"))
+        .await;
+
+    // The agent learns of the deletion within this time (G21).
+    tokio::time::sleep(std::time::Duration::from_secs(2)).await;
+    let call = through(&program)
+        .get(&place.api)
+        .bearer_auth(&program["CRM_KEY"]);
+    let said = call.send().await.unwrap().text().await.unwrap();
+    assert!(
+        said.contains("has expired") && said.contains("--ttl") && !said.contains("deleted"),
+        "{said}"
+    );
+    place.env.stop().await;
+}

@@ -1,4 +1,5 @@
 //! The commands that errors, warnings and remedies suggest.
 
+mod foreign_text;
 mod pasted;
 mod sources;

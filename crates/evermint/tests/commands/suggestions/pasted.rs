@@ -412,3 +412,33 @@ async fn a_password_in_the_url_of_a_gateway_is_not_shown() {
     }
     env.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_hints_for_a_missing_refresh_work_as_printed() {
+    let env = TestEnv::start().await;
+    env.run_ok(&["provider", "create", "empty", "--type=generic"]);
+    env.run_ok(&[
+        "provider",
+        "create",
+        "key",
+        "--type=generic",
+        "--credential=KEY=a",
+    ]);
+
+    for line in [
+        "provider get empty",
+        "provider test empty",
+        "provider rotate empty",
+        "provider rotate key --credential-key KEY",
+        "provider refresh status",
+        "explain key",
+    ] {
+        let ran = env.run(&Vec::from_iter(line.split(' ')));
+        let printed = ran.out + &ran.err;
+        let hint = printed
+            .split('`')
+            .find(|span| span.contains("refresh configure"));
+        env.run_ok(&Vec::from_iter(hint.expect(&printed).split(' ').skip(1)));
+    }
+    env.stop().await;
+}

@@ -42,6 +42,9 @@ impl Audit for Services {
             })
         })?;
 
+        self.operations
+            .reach_audit_record(request.since_number)
+            .await;
         let page = PageRequest::new(Some(request.since_number), request.limit);
         let audit = self
             .operations

@@ -109,6 +109,22 @@ impl Operations {
         })
     }
 
+    /// Catches up with the leader if a reader continues after a record that this replica does not
+    /// have. The reader can then tell a number of another history from a replica that lags.
+    pub(crate) async fn reach_audit_record(&self, number: u64) {
+        let state = self.state();
+        if number
+            > state
+                .meta
+                .audit_head
+                .number
+                .max(state.meta.routine_head.number)
+        {
+            // The trail stays readable without a leader.
+            let _ = self.replica.catch_up_if_possible().await;
+        }
+    }
+
     /// Records that an operator received a secret.
     ///
     /// If the audit export is required, this waits until the record is exported. Otherwise it
@@ -124,21 +140,7 @@ impl Operations {
             return self.audit_exported(written.position).await;
         }
 
-        let operations = Arc::clone(self);
-        let permit = permit.clone();
-        tokio::spawn(async move {
-            // Unlike a caller's write, the record cannot go to another replica, so it is proposed
-            // even if the leader seems lost.
-            let proposer = &operations.ports.proposer;
-            let recorded = match proposer.propose_for(Some(permit.origin()), command).await {
-                Ok(answer) => answer.outcome.map_err(Error::from),
-                Err(error) => Err(error.into()),
-            };
-            if let Err(error) = recorded {
-                tracing::warn!(%error, who = permit.origin().who,
-                    "cannot record that an operator read live tokens");
-            }
-        });
+        self.record_in_background(permit.origin(), command);
         Ok(())
     }
 

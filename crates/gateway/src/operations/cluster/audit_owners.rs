@@ -75,9 +75,8 @@ fn named_in(object: &str) -> Option<Involved> {
     let (head, user) = object.split_once(" user=").unwrap_or((object, ""));
     let (workspace, _) = head.split(' ').find_map(|word| word.split_once('/'))?;
     Some(Involved {
-        workspace: workspace.parse().ok()?,
-        providers: Vec::new(),
         user: user.parse().ok(),
+        ..Involved::in_workspace(workspace.parse().ok()?)
     })
 }
 

@@ -3,11 +3,15 @@
 //! Records of changes name it as `WORKSPACE/NAME`, and records about its credentials by its id.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use evermint_core::audit::{AuditEvent, EventKind};
 use evermint_core::command::Kind;
 use evermint_core::id::{CredentialKey, Name, ProviderId, Workspace};
 use evermint_core::involved::Involved;
+use evermint_core::labels::has_all;
+use evermint_core::profile::Scope;
+use evermint_core::provider::Provider;
 use evermint_core::state::State;
 
 use super::audit_owners::credential_in;
@@ -26,12 +30,17 @@ const PROVIDER_COMMANDS: [&str; 9] = [
     "delete-connector",
 ];
 
+/// The changes whose object is `SCOPE/ID, ID, …`.
+const PROFILE_COMMANDS: [&str; 3] = ["import-profiles", "update-profile", "delete-profile"];
+
 /// The provider of the wanted records.
 pub(super) struct AuditSubject {
     /// Empty if it is deleted, and the record of its creation is gone.
     ids: Vec<ProviderId>,
     /// `WORKSPACE/NAME`; `None` if the caller has given an id.
     object: Option<String>,
+    /// `None` if it is deleted.
+    current: Option<Arc<Provider>>,
 }
 
 impl AuditSubject {
@@ -50,18 +59,24 @@ impl AuditSubject {
             if kind != Some(EventKind::Mint) {
                 ids.extend(former_ids(state, workspace, name));
             }
-            return Ok(Self { ids, object });
+            return Ok(Self {
+                ids,
+                object,
+                current: Some(Arc::clone(provider)),
+            });
         }
         if let Ok(id) = name.as_str().parse() {
             return Ok(Self {
                 ids: vec![id],
                 object: None,
+                current: state.providers.get(&id).cloned(),
             });
         }
 
         let former = Self {
             ids: former_ids(state, workspace, name),
             object,
+            current: None,
         };
         if state
             .audit
@@ -83,7 +98,8 @@ impl AuditSubject {
         key: Option<&CredentialKey>,
     ) -> bool {
         let mut involved = owner.into_iter().flat_map(|owner| &owner.providers);
-        let is_involved = involved.any(|(id, _)| self.ids.contains(id));
+        let is_involved = involved.any(|(id, _)| self.ids.contains(id))
+            || owner.is_some_and(|owner| self.is_selected_by(owner));
 
         let is_key = |other: &str| key.is_none_or(|key| key.as_str() == other);
         let is_named = |other: &str| is_involved || self.object.as_deref() == Some(other);
@@ -108,11 +124,38 @@ impl AuditSubject {
                         is_named(old) || is_named(&new)
                     })
             }
-            // A sandbox has access to all credentials of its providers.
+            AuditEvent::Change { command, object }
+                if PROFILE_COMMANDS.contains(&command.as_str()) =>
+            {
+                is_involved || self.has_type_in(object)
+            }
+            // Records of sandboxes, routes and clients count for all credentials of a provider.
             AuditEvent::Change { object, .. } => {
                 credential_in(object).map_or(is_involved, |(id, other)| has_id(id) && is_key(other))
             }
         }
+    }
+
+    /// A client can select a provider that gets its labels only after the client's record.
+    fn is_selected_by(&self, client: &Involved) -> bool {
+        self.current.as_ref().is_some_and(|provider| {
+            let mut selections = client.selections.iter();
+            provider.workspace == client.workspace
+                && selections.any(|selection| has_all(&provider.labels, selection))
+        })
+    }
+
+    /// Whether the object of a record lists a profile that the provider can use.
+    fn has_type_in(&self, object: &str) -> bool {
+        let (Some(provider), Some((scope, ids))) = (&self.current, object.split_once('/')) else {
+            return false;
+        };
+        let scopes = [
+            Scope::Platform,
+            Scope::Workspace(provider.workspace.clone()),
+        ];
+        scopes.iter().any(|own| own.to_string() == scope)
+            && ids.split(", ").any(|id| id == provider.kind.as_str())
     }
 }
 

@@ -1,11 +1,15 @@
-//! Refuses a static credential whose name is another spelling of the provider's own secret
-//! material. Such a value would replace nothing, and would be served to every reader.
+//! Refuses a static credential whose name is another spelling of secret material that the provider
+//! mints with. Such a value would replace nothing, and would be served to every reader. A name that
+//! resembles other material of its type only gets a warning.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use evermint_core::client_secrets;
+use evermint_core::credential::Credential;
+use evermint_core::id::CredentialKey;
 use evermint_core::provider::Provider;
 use evermint_core::spent::REFRESH_TOKEN;
+use evermint_core::state::State;
 use evermint_core::suggest;
 
 use super::Planner;
@@ -20,70 +24,73 @@ const DISTINCT_LENGTH_MIN: usize = 10;
 
 impl Planner<'_> {
     /// Checks the names of the static credentials that are new, and that the profile does not
-    /// declare.
+    /// declare. Returns warnings.
     pub(super) fn check_static_names(
         &self,
         provider: &Provider,
         refreshes: &[PlannedRefresh],
         values: &StaticValues,
-    ) -> Result<(), Error> {
+    ) -> Result<Vec<String>, Error> {
+        let mut warnings = Vec::new();
         if values.is_empty() || self.change.allow_long_lived {
-            return Ok(());
+            return Ok(warnings);
         }
 
-        let material = self.secret_names(refreshes);
+        let mut used = UsedMaterial::default();
+        for credential in self.credentials() {
+            used.add_stored(credential);
+        }
+        for refresh in refreshes {
+            used.add(&refresh.id.key, refresh.plan.secrets.keys());
+        }
+
         for key in values.keys() {
             let mut declared = self.profile.iter().flat_map(|profile| &profile.credentials);
             if provider.credentials.contains(key) || declared.any(|c| c.env_vars.contains(key)) {
                 continue;
             }
 
-            // The longest name is the best match: `client_secret_next` rather than `client_secret`.
-            let similar = material
-                .iter()
-                .filter(|name| is_spelling_of(key.as_str(), name, provider));
-            if let Some(meant) = similar.max_by_key(|name| name.len()) {
-                let option = if self.is_declared_material(meant) {
-                    format!("--credential {meant}=@FILE")
-                } else {
-                    suggest!(
-                        "provider refresh configure {} --credential-key KEY \
-                         --secret-material {}=@FILE",
-                        provider.name,
-                        meant
-                    )
-                    .in_workspace(&provider.workspace)
-                    .to_string()
-                };
+            if let Some((meant, minted)) = used.spelled_as(key.as_str(), provider) {
                 let problem = format!(
                     "looks like the provider's own {meant}, but would be served to its sandboxes \
-                     and clients. To keep it in the cluster, pass it with {option}. To serve it \
-                     anyway: --allow-long-lived"
+                     and clients. To keep it in the cluster, pass it with {}. To serve it \
+                     anyway: --allow-long-lived",
+                    self.option_for(meant, minted, provider)
                 );
                 return Err(error::invalid_field(
                     &entry("credentials", key.as_str()),
                     &problem,
                 ));
             }
-        }
-        Ok(())
-    }
 
-    /// The names of the secret material that the provider has, gets, or could get for an OAuth app.
-    fn secret_names(&self, planned: &[PlannedRefresh]) -> BTreeSet<String> {
-        let mut names = BTreeSet::new();
-        for refresh in self.credentials().filter_map(|c| c.refresh.as_ref()) {
-            names.extend(refresh.material.keys().cloned());
-        }
-        for refresh in planned {
-            names.extend(refresh.plan.secrets.keys().cloned());
-        }
-        for name in [client_secrets::SECRET, client_secrets::NEXT, REFRESH_TOKEN] {
-            if self.is_declared_material(name) {
-                names.insert(name.to_owned());
+            let resembled = [client_secrets::NEXT, client_secrets::SECRET, REFRESH_TOKEN]
+                .into_iter()
+                .find(|name| {
+                    self.is_declared_material(name) && is_spelling_of(key.as_str(), name, provider)
+                });
+            if let Some(name) = resembled {
+                warnings.push(format!(
+                    "{key} is served to the provider's sandboxes and clients; if Evermint should \
+                     mint with it instead, remove it and pass it as {name}"
+                ));
             }
         }
-        names
+        Ok(warnings)
+    }
+
+    /// How to pass `material` for the credential `minted`.
+    fn option_for(&self, material: &str, minted: &CredentialKey, provider: &Provider) -> String {
+        if self.is_declared_material(material) {
+            return format!("--credential {material}=@FILE");
+        }
+        suggest!(
+            "provider refresh configure {} --credential-key {} --secret-material {}=@FILE",
+            provider.name,
+            minted,
+            material
+        )
+        .in_workspace(&provider.workspace)
+        .to_string()
     }
 
     fn is_declared_material(&self, name: &str) -> bool {
@@ -91,6 +98,51 @@ impl Planner<'_> {
         credentials
             .flat_map(|c| &c.refresh)
             .any(|spec| is_material(spec, name))
+    }
+}
+
+/// Whether a copy of a stored provider could be refused for the name of its static credential `key`.
+/// The copy can be in any workspace, so any prefix counts.
+pub(crate) fn needs_permission(state: &State, provider: &Provider, key: &CredentialKey) -> bool {
+    let mut used = UsedMaterial::default();
+    for credential in state.credentials_of(provider) {
+        used.add_stored(credential);
+    }
+
+    let key = fold(key.as_str());
+    let name = fold(provider.name.as_str());
+    let mut starts = (0..key.len()).filter(|start| *start == 0 || key[*start..].starts_with(&name));
+    starts.any(|start| used.spelled_as(&key[start..], provider).is_some())
+}
+
+/// The names of a provider's secret material, each with a credential that is minted with it.
+#[derive(Default)]
+struct UsedMaterial(BTreeMap<String, CredentialKey>);
+
+impl UsedMaterial {
+    fn add_stored(&mut self, credential: &Credential) {
+        if let Some(refresh) = &credential.refresh {
+            self.add(&credential.id.key, refresh.material.keys());
+        }
+    }
+
+    fn add<'a>(&mut self, minted: &CredentialKey, names: impl Iterator<Item = &'a String>) {
+        for name in names {
+            self.0.insert(name.clone(), minted.clone());
+            if name == client_secrets::SECRET {
+                self.0
+                    .insert(client_secrets::NEXT.to_owned(), minted.clone());
+            }
+        }
+    }
+
+    /// The longest name is the best match: `client_secret_next` rather than `client_secret`.
+    fn spelled_as(&self, given: &str, provider: &Provider) -> Option<(&String, &CredentialKey)> {
+        let similar = self
+            .0
+            .iter()
+            .filter(|(name, _)| is_spelling_of(given, name, provider));
+        similar.max_by_key(|(name, _)| name.len())
     }
 }
 

@@ -19,7 +19,7 @@ mod key_material;
 mod login;
 pub(crate) mod long_lived;
 mod material;
-mod misnamed;
+pub(crate) mod misnamed;
 mod normalize;
 pub(crate) mod refresh;
 mod settings;
@@ -240,11 +240,14 @@ impl<'a> Planner<'a> {
     fn plan(&self, provider: Provider) -> Result<Planned, Error> {
         let removals = self.removals();
         let (merged, values) = self.merge(provider, &removals)?;
+        let similar_names =
+            self.check_static_names(&merged.provider, &merged.refreshes, &values)?;
         let added_destinations = self.added_destinations(&merged.provider)?;
 
         let requested = self.add_login_values(self.select_tenant(merged))?;
         let role = self.role(&requested);
-        let draft = self.draft(requested)?;
+        let mut draft = self.draft(requested)?;
+        draft.warnings.extend(similar_names);
 
         // Before the user has logged in, there is nothing to store.
         let is_preview = self.intent.login == Some(LoginStep::Begin);
@@ -315,7 +318,6 @@ impl<'a> Planner<'a> {
         fields.finish(|| Some(()))?;
 
         let refreshes = self.refreshes(&provider, sorted.refresh)?;
-        self.check_static_names(&provider, &refreshes, &values)?;
         provider.connector = self.merged_connector(&refreshes, removals);
         Ok((
             Merged {

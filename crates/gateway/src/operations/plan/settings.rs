@@ -6,6 +6,7 @@ use evermint_core::profile::Format;
 use evermint_core::profile::login::setting;
 use evermint_core::profile::refresh::RefreshRequest;
 use evermint_core::provider::Provider;
+use evermint_core::suggestion::inert;
 use evermint_core::upstream::UpstreamUrl;
 use evermint_core::version::Feature;
 
@@ -64,7 +65,10 @@ impl Planner<'_> {
             if profile.id.as_str() == "generic-oauth2" {
                 continue;
             }
-            warnings.push(format!("{name} {problem}, so Evermint does not use it"));
+            warnings.push(format!(
+                "{} {problem}, so Evermint does not use it",
+                inert(name)
+            ));
         }
         Ok(warnings)
     }

@@ -5,6 +5,7 @@ mod awaited_mints;
 pub(crate) mod bundles;
 pub(crate) mod client_reads;
 pub(crate) mod live_tokens;
+pub(crate) mod operator_reads;
 pub(crate) mod readable;
 mod refusals;
 mod replacement;

@@ -24,9 +24,9 @@ use crate::auth::caller::Call;
 use crate::error::Error;
 use crate::operations::Operations;
 use crate::operations::page::PageRequest;
-use crate::operations::plan::grant;
 use crate::operations::plan::long_lived::LongLived;
 use crate::operations::plan::refresh::stored_request;
+use crate::operations::plan::{grant, misnamed};
 use crate::operations::resources::Stored;
 use crate::validate::RequestValidator;
 
@@ -203,6 +203,8 @@ fn provider(
                 .and_then(Secret::expose_str)
                 .and_then(LongLived::recognize)
                 .is_some();
+            declared.allow_long_lived |=
+                misnamed::needs_permission(state, provider, &credential.id.key);
         }
     }
     Ok(declared)

@@ -1,0 +1,127 @@
+//! Records the secrets that operators read, without making the read wait for a leader.
+//!
+//! A record that cannot be written waits in memory. It is also retried after an unknown outcome,
+//! because a duplicate does less harm than a missing record.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use evermint_core::audit::Origin;
+use evermint_core::command::{Command, RecordLateRead};
+use evermint_core::version::Feature;
+
+use crate::operations::Operations;
+
+/// The time between two attempts, and the time for the last one at shutdown.
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The most reads that wait. The trail keeps as many security records by default.
+const WAITING_MAX: usize = 10_000;
+
+/// The reads whose record has failed, oldest first.
+#[derive(Default)]
+pub(crate) struct UnrecordedReads(Mutex<VecDeque<Arc<OperatorRead>>>);
+
+struct OperatorRead {
+    by: Origin,
+    /// The command of the first attempt, which clusters of all feature levels know.
+    command: Command,
+    /// `None` if the provider or the sandbox was deleted during the read.
+    late: Option<RecordLateRead>,
+}
+
+impl OperatorRead {
+    /// The log is all that remains of the read if the replica stops before it has a leader again.
+    fn log(&self, problem: &str) {
+        let object = self.late.as_ref().map(|late| late.object.as_str());
+        tracing::warn!(
+            who = self.by.who,
+            from = self.by.from,
+            object,
+            problem,
+            "cannot record that an operator read live tokens"
+        );
+    }
+}
+
+impl UnrecordedReads {
+    fn add(&self, read: OperatorRead) {
+        let mut waiting = self.lock();
+        if waiting.len() < WAITING_MAX {
+            read.log("the record will be written later");
+            waiting.push_back(Arc::new(read));
+        } else {
+            read.log("too many records are waiting");
+        }
+    }
+
+    fn oldest(&self) -> Option<Arc<OperatorRead>> {
+        self.lock().front().cloned()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, VecDeque<Arc<OperatorRead>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Operations {
+    /// Proposes the `command` that records a read, and keeps the read for later if that fails.
+    pub(crate) fn record_in_background(self: &Arc<Self>, by: Origin, command: Command) {
+        let state = self.state();
+        let late = RecordLateRead::in_place_of(&command, &state, state.date(self.replica.now()));
+        let read = OperatorRead { by, command, late };
+
+        // An attempt would wait for the next leader, and its record would lack the time of the read.
+        if self.replica.has_lost_leader() {
+            return self.unrecorded_reads.add(read);
+        }
+
+        let operations = Arc::clone(self);
+        tokio::spawn(async move {
+            let proposer = &operations.ports.proposer;
+            let answer = proposer
+                .propose_for(Some(read.by.clone()), read.command.clone())
+                .await;
+            if !answer.is_ok_and(|answer| answer.outcome.is_ok()) {
+                operations.unrecorded_reads.add(read);
+            }
+        });
+    }
+
+    /// Writes the waiting records whenever there is a leader. Never returns.
+    pub(crate) async fn retry_operator_reads(&self) {
+        loop {
+            tokio::time::sleep(RETRY_INTERVAL).await;
+            self.write_operator_reads().await;
+        }
+    }
+
+    /// Makes a last attempt before the replica stops.
+    pub(crate) async fn flush_operator_reads(&self) {
+        // The reads that remain are already in the log.
+        let _ = tokio::time::timeout(RETRY_INTERVAL, self.write_operator_reads()).await;
+    }
+
+    async fn write_operator_reads(&self) {
+        while let Some(read) = self.unrecorded_reads.oldest() {
+            let command = match &read.late {
+                Some(late) if self.state().has(Feature::CompleteRecords) => {
+                    Command::RecordLateRead(Box::new(late.clone()))
+                }
+                Some(_) | None => read.command.clone(),
+            };
+
+            // Unlike a caller's write, the record cannot go to another replica, so it is proposed
+            // even if the leader seems lost.
+            let proposer = &self.ports.proposer;
+            let Ok(answer) = proposer.propose_for(Some(read.by.clone()), command).await else {
+                return;
+            };
+            if let Err(refusal) = answer.outcome {
+                read.log(&refusal.to_string());
+            }
+            self.unrecorded_reads.lock().pop_front();
+        }
+    }
+}
