@@ -33,6 +33,7 @@ class Replica:
         self.program, self.data_dir, self.kek = program, data_dir, data_dir.parent / "kek"
         self.api, self.peer, self.admin = (f"127.0.0.1:{port}" for port in ports)
         self.process, self.log, self.group = None, [], None
+        self.stderr, self.variables = subprocess.PIPE, {}
 
     def options(self):
         """Those that all releases know."""
@@ -42,18 +43,19 @@ class Replica:
 
     def start(self, *options):
         command = [self.program, "serve", *self.options(), *options]
-        variables = {"HOME": str(self.data_dir.parent), **METADATA_OVERRIDES}
+        variables = {"HOME": str(self.data_dir.parent), **METADATA_OVERRIDES, **self.variables}
         # Tests limit the size of its files. So SIGXFSZ stays ignored, as in Python, and the log goes through a pipe.
         self.process = subprocess.Popen(
             command,
             cwd=self.data_dir.parent,
             env=variables,
             group=self.group,
-            stderr=subprocess.PIPE,
+            stderr=self.stderr,
             text=True,
             restore_signals=False,
         )
-        threading.Thread(target=self._read_log, args=[self.process.stderr], daemon=True).start()
+        if self.process.stderr:
+            threading.Thread(target=self._read_log, args=[self.process.stderr], daemon=True).start()
 
     def _read_log(self, lines):
         with lines, open(f"{self.data_dir}.log", "a", buffering=1) as file:
@@ -99,9 +101,10 @@ class Cluster:
         assert done.returncode == 0, f"{words}: {done.stdout}{done.stderr}"
         return done.stdout
 
-    def launch(self, n):
+    def launch(self, n, *options):
         replica, peers = self.replicas[n], [f"--peers={self.replicas[0].peer}"] if n else []
-        replica.start(f"--admin-listen={replica.admin}", "--admin-token-file=admin-token", *self.options, *peers)
+        options = [*self.options, *options, *peers]
+        replica.start(f"--admin-listen={replica.admin}", "--admin-token-file=admin-token", *options)
         self.processes[n] = replica.process
 
     def await_health(self, n):
