@@ -1,10 +1,9 @@
 """A user's program, which runs under `evermint agent run` and calls an API in three ways until its parent exits.
 
-    program.py EVERMINT GATEWAYS WORKSPACE API_URL
-
 It prints one line of JSON for each call.
 """
 
+import argparse
 import json
 import os
 import subprocess
@@ -18,9 +17,18 @@ import httpx
 PAUSE_SECONDS = 2
 TIMEOUT_SECONDS = 30
 
-binary, gateways, workspace, api_url = sys.argv[1:]
+parser = argparse.ArgumentParser(description=__doc__)
+for name in "evermint", "gateways", "workspace", "api_url":
+    parser.add_argument(name)
+parser.add_argument("--user", help="the user of a connection")
+parser.add_argument("--only-agent", action="store_true")
+parser.add_argument("--defect", default="", help="a defect to plant in the clients")
+args = parser.parse_args()
+
 http = httpx.Client(trust_env=False, timeout=TIMEOUT_SECONDS)
-source = evermint.TokenSource("api", gateways=gateways, workspace=workspace, max_age=1)
+# The Python package has no planted defects, but a list of one replica has the same effect as this one.
+gateways = args.gateways.partition(",")[0] if args.defect == "asks-only-first-replica" else args.gateways
+source = evermint.TokenSource("api", user=args.user, gateways=gateways, workspace=args.workspace, max_age=1)
 
 
 def call(url, token):
@@ -34,15 +42,19 @@ def agent():
 
 
 def helper():
-    command = [binary, "--gateway", gateways, "--workspace", workspace, "credential", "env", "--provider", "api"]
-    done = subprocess.run([*command, "--format", "docker"], capture_output=True, text=True, env={}, check=False)
+    command = [args.evermint, "--gateway", args.gateways, "--workspace", args.workspace]
+    command += ["credential", "env", "--provider", "api", "--format", "docker"]
+    if args.user:
+        command += ["--user", args.user]
+    variables = {"EVERMINT_PLANTED_BUG": args.defect} if args.defect else {}
+    done = subprocess.run(command, capture_output=True, text=True, env=variables, check=False)
     if done.returncode:
         return done.stderr
-    return call(api_url, done.stdout.splitlines()[0].partition("=")[2])
+    return call(args.api_url, done.stdout.splitlines()[0].partition("=")[2])
 
 
 def python():
-    return call(api_url, source.token().value)
+    return call(args.api_url, source.token().value)
 
 
 def repeat(client):
@@ -57,8 +69,9 @@ def repeat(client):
         time.sleep(PAUSE_SECONDS)
 
 
+clients = [agent] if args.only_agent else [agent, helper, python]
 parent = os.getppid()
-threads = [threading.Thread(target=repeat, args=(client,), daemon=True) for client in (agent, helper, python)]
+threads = [threading.Thread(target=repeat, args=(client,), daemon=True) for client in clients]
 for thread in threads:
     thread.start()
 while os.getppid() == parent and all(thread.is_alive() for thread in threads):

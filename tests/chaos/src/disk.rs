@@ -123,22 +123,6 @@ impl Disk {
         let written = std::fs::write(&probe, b"x").is_ok();
         written && std::fs::remove_file(&probe).is_ok()
     }
-
-    /// Removes all files.
-    ///
-    /// # Errors
-    /// If a file cannot be removed.
-    pub fn wipe(&self) -> std::io::Result<()> {
-        for entry in std::fs::read_dir(&self.mount)? {
-            let path = entry?.path();
-            if path.is_dir() {
-                std::fs::remove_dir_all(path)?
-            } else {
-                std::fs::remove_file(path)?
-            }
-        }
-        Ok(())
-    }
 }
 
 /// Runs a command with paths as its last arguments.

@@ -148,12 +148,29 @@ pub enum Event {
     ProgramCall {
         /// `agent`, `helper`, `python`, or [`COMMAND`].
         client: String,
+        /// Where its token or key comes from.
+        source: Source,
         /// Start of the call.
         asked: Nanos,
         /// End of the call.
         ended: Nanos,
         /// Why it failed; absent if it succeeded.
         problem: Option<String>,
+    },
+    /// The programs' API received a token for the first time.
+    ProgramToken {
+        /// The token, hashed.
+        token: String,
+    },
+    /// The cluster reported a mint of a program's grant as in doubt. Repeated while that lasts.
+    ProgramDoubt {
+        /// The affected grant.
+        source: Source,
+    },
+    /// A program's lost grant was replaced by a new one.
+    ProgramLogin {
+        /// The affected grant.
+        source: Source,
     },
 
     /// An issuer created a grant for one credential.
@@ -366,7 +383,9 @@ pub struct Run {
     pub seconds: u64,
     /// Number of replicas.
     pub replicas: usize,
-    /// How they are connected: `namespaces` or `proxies`.
+    /// How faults are combined.
+    pub schedule: Schedule,
+    /// How the replicas are connected: `namespaces` or `proxies`.
     pub network: String,
     /// How long a mint ticket is valid.
     pub ticket_ttl_ms: u64,
@@ -380,6 +399,62 @@ pub struct Run {
     pub access_ttl_ms: u64,
     /// Command that repeats the run.
     pub command: String,
+}
+
+/// How the faults of a run are combined.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Schedule {
+    /// Faults may overlap, and may leave no majority.
+    #[default]
+    Safety,
+    /// Faults always leave a healthy majority.
+    Availability,
+}
+
+/// The kind of credential with which a program calls its API.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Source {
+    /// A static key that the command line keeps replacing.
+    Key,
+    /// A token from client credentials.
+    Token,
+    /// A token from a single-use refresh token.
+    Grant,
+    /// The token of a user's connection.
+    Connection,
+    /// A narrowed token, which is minted with the refresh token of its parent.
+    Narrowing,
+}
+
+impl Source {
+    /// All sources.
+    pub const ALL: [Self; 5] = [
+        Self::Key,
+        Self::Token,
+        Self::Grant,
+        Self::Connection,
+        Self::Narrowing,
+    ];
+    /// The sources that have a single-use refresh token.
+    pub const SINGLE_USE: [Self; 3] = [Self::Grant, Self::Connection, Self::Narrowing];
+
+    /// The name of its workspace, and of its client at the strict issuer.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Key => "with-key",
+            Self::Token => "with-token",
+            Self::Grant => "with-grant",
+            Self::Connection => "with-connection",
+            Self::Narrowing => "with-narrowing",
+        }
+    }
+
+    /// The key of its minted credential, by which a failpoint recognizes its mints.
+    pub fn key(self) -> String {
+        self.name().to_uppercase().replace('-', "_")
+    }
 }
 
 /// The phases of a run, in order.

@@ -12,6 +12,7 @@
 //! | [`programs`] | users' programs behind the real clients, and the API that they call |
 //! | [`nemesis`] | faults, one file for each family |
 //! | [`failpoint`], [`disk`] | failpoints at which a replica stops; disks whose power can be cut |
+//! | `availability` | the schedule that injects every kind of fault on a minority at a time |
 //! | [`campaign`] | a given number of faults of selected kinds, and a table of them |
 //! | [`check`] | checks of the history, one file for each guarantee |
 //! | [`report`] | counts, failovers, timeline and result, as text and HTML |
@@ -21,6 +22,7 @@
 //! the processes and the Raft ids that a run starts there. A *nemesis* injects one kind of fault,
 //! as in Jepsen.
 
+mod availability;
 pub mod campaign;
 pub mod check;
 pub mod disk;

@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, sleep};
 use tonic::Code;
 
-use crate::history::{Answer, Call, Event, Issuer};
+use crate::history::{Answer, Call, Event, Issuer, Schedule};
 use crate::operator::{Ended, Minting, Operator};
 use crate::settings::times;
 use crate::users;
@@ -38,7 +38,12 @@ pub const MOVING: &str = "moving";
 /// Starts all operators; they end when `stop` is set.
 pub fn start(world: &Arc<World>, stop: &watch::Receiver<bool>) -> JoinSet<()> {
     let mut operators = JoinSet::new();
-    for register in 0..REGISTERS {
+    // An overloaded machine slows down all replicas at once, which leaves no healthy majority.
+    let registers = match world.settings.schedule {
+        Schedule::Safety => REGISTERS,
+        Schedule::Availability => 0,
+    };
+    for register in 0..registers {
         for n in 0..REGISTER_OPERATORS {
             let operator = Operator::new(world, format!("register-{register}-{n}"));
             operators.spawn(use_registers(operator, register, stop.clone()));

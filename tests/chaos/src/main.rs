@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::Parser;
 use evermint_chaos::disk::enter_namespace;
+use evermint_chaos::history::Schedule;
 use evermint_chaos::net::Network;
 use evermint_chaos::net::namespaces::Namespaces;
 use evermint_chaos::net::netem::Netem;
@@ -13,6 +14,7 @@ use evermint_chaos::net::proxies::Proxies;
 use evermint_chaos::report::{Summary, picture};
 use evermint_chaos::settings::{SPARES, Settings};
 use evermint_chaos::{campaign, check, history, run};
+use evermint_failpoint::Defect;
 use evermint_harness::{Idp, say};
 
 /// Runs a cluster of real replicas with faults that follow from a seed, and checks the recorded
@@ -48,9 +50,16 @@ struct Args {
     only: Vec<String>,
 }
 
-/// A number of faults of selected kinds, instead of all kinds for a given time.
+/// Other faults than the overlapping ones of the safety schedule.
 #[derive(Clone, Copy, Debug, clap::Subcommand)]
 enum Campaign {
+    /// Inject every kind of fault on a minority at a time, and judge the calls of users' programs;
+    /// needs root and `evermint-failpoints`
+    Availability {
+        /// A defect to plant in the programs' clients, such as polls-slowly
+        #[arg(long)]
+        defect: Option<Defect>,
+    },
     /// Kill replicas at every step of a mint, at tasks of the leader and at disk writes; the
     /// program under test has to be `evermint-failpoints`
     Kills {
@@ -73,6 +82,10 @@ impl Campaign {
     /// The arguments on the command line.
     fn words(self) -> String {
         match self {
+            Self::Availability { defect: None } => " availability".to_owned(),
+            Self::Availability {
+                defect: Some(defect),
+            } => format!(" availability --defect {}", defect.name()),
             Self::Kills { count } => format!(" kills --count {count}"),
             Self::Partial => " partial".to_owned(),
             Self::Power { count } => format!(" power --count {count}"),
@@ -90,7 +103,7 @@ fn main() -> ExitCode {
     if let (true, Some(dir)) = (args.check, &args.dir) {
         return evaluate(dir, &[], true);
     }
-    if let Some(Campaign::Power { .. }) = args.campaign
+    if let Some(Campaign::Power { .. } | Campaign::Availability { .. }) = args.campaign
         && let Err(why) = enter_namespace()
     {
         say(&why.to_string());
@@ -165,6 +178,9 @@ fn run(settings: Settings, campaign: Option<Campaign>) -> Vec<String> {
         ));
         match campaign {
             None => run::run(settings, net).await,
+            Some(Campaign::Availability { defect }) => {
+                run::availability(settings, net, defect).await
+            }
             Some(Campaign::Kills { count }) => run::kills(settings, net, count).await,
             Some(Campaign::Partial) => run::partial(settings, net).await,
             Some(Campaign::Power { count }) => run::power(settings, net, count).await,
@@ -173,7 +189,7 @@ fn run(settings: Settings, campaign: Option<Campaign>) -> Vec<String> {
 }
 
 /// Checks the history in a directory and prints the report. Removes the directory if there are no
-/// failures, unless `keep` is set.
+/// failures, not even excused ones, unless `keep` is set.
 fn evaluate(dir: &Path, failed: &[String], keep: bool) -> ExitCode {
     let history = match history::read(dir) {
         Ok(history) => history,
@@ -185,7 +201,8 @@ fn evaluate(dir: &Path, failed: &[String], keep: bool) -> ExitCode {
     let violations = check::check(&history);
     let summary = Summary::from_history(&history);
     let text = summary.text();
-    let result = summary.result(&violations, failed);
+    let calls = check::judge_calls(&history);
+    let result = format!("{calls}{}", summary.result(&violations, failed));
     say(&text);
     say(&summary.row(&violations));
     for family in ["step", "power", "storage"] {
@@ -205,7 +222,7 @@ fn evaluate(dir: &Path, failed: &[String], keep: bool) -> ExitCode {
         }
     }
     let has_passed = failed.is_empty() && violations.is_empty();
-    if has_passed && !keep {
+    if has_passed && !keep && !calls.has_excused_failures() {
         // A directory that cannot be removed does no harm.
         let _ = std::fs::remove_dir_all(dir);
     } else {
@@ -227,7 +244,7 @@ fn settings(args: Args) -> Settings {
         std::env::temp_dir().join(format!("evermint-chaos-{seed}-{}", std::process::id()))
     });
     let recipe = match args.campaign {
-        None => "chaos",
+        None | Some(Campaign::Availability { .. }) => "chaos",
         Some(_) => "campaign",
     };
     let mut command = format!("just {recipe} {} {seed} {}", args.seconds, args.replicas);
@@ -244,6 +261,10 @@ fn settings(args: Args) -> Settings {
         seed,
         length: Duration::from_secs(args.seconds),
         replicas: usize::from(args.replicas),
+        schedule: match args.campaign {
+            Some(Campaign::Availability { .. }) => Schedule::Availability,
+            _ => Schedule::Safety,
+        },
         binary: args.binary,
         dir,
         namespaces: !args.proxies,

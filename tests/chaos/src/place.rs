@@ -262,6 +262,22 @@ impl Residence {
         }
     }
 
+    /// Removes the content of the data directory, which may be a mount point.
+    ///
+    /// # Errors
+    /// If a file cannot be removed.
+    pub fn wipe(&self) -> std::io::Result<()> {
+        for entry in std::fs::read_dir(&self.data_dir)? {
+            let path = entry?.path();
+            if path.is_dir() {
+                std::fs::remove_dir_all(path)?
+            } else {
+                std::fs::remove_file(path)?
+            }
+        }
+        Ok(())
+    }
+
     /// Path of the log file.
     pub fn log(&self) -> &Path {
         &self.log

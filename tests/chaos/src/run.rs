@@ -12,21 +12,21 @@ use tokio::time::{Instant, sleep};
 
 use crate::error::Error;
 use crate::history::{Event, Phase};
-use crate::nemesis::{Injected, Track, tracks};
+use crate::nemesis::{INJECTION_MAX, Injected, Track, selected, tracks};
 use crate::net::Network;
 use crate::programs::Programs;
 use crate::rng::SeededRng;
 use crate::sandbox::Reader;
 use crate::settings::Settings;
 use crate::world::World;
-use crate::{campaign, failpoint, finale, load, nemesis, start, users, watcher, webhook};
+use crate::{
+    availability, campaign, failpoint, finale, load, nemesis, start, users, watcher, webhook,
+};
 
-/// Maximum duration of one fault; then the run fails.
-const INJECTION_MAX: Duration = Duration::from_secs(400);
 /// Pause between the last fault and the final checks: staleness bounds and backoffs pass.
 const RECOVERY_PAUSE: Duration = Duration::from_secs(10);
 
-/// Runs the cluster with faults. Returns failures that the history does not show. The history is in
+/// Runs the safety schedule. Returns failures that the history does not show. The history is in
 /// the directory of the settings.
 pub async fn run(settings: Settings, net: Network) -> Vec<String> {
     let prepare = async |world: &Arc<World>| {
@@ -45,14 +45,43 @@ pub async fn run(settings: Settings, net: Network) -> Vec<String> {
         }
     };
     run_with(settings, net, prepare, async |world| {
-        let programs = Programs::start(world).await?;
-        tokio::select! {
-            injected = inject_on_all_tracks(world) => injected?,
-            () = programs.replace_keys() => {}
-        }
-        programs.finish()
+        Programs::start(world, None)
+            .await?
+            .run_during(async |_| inject_on_all_tracks(world).await)
+            .await
     })
     .await
+}
+
+/// Runs the availability schedule, optionally with a defect in the programs' clients.
+pub async fn availability(settings: Settings, net: Network, defect: Option<Defect>) -> Vec<String> {
+    let grid = tokio::sync::OnceCell::new();
+    let prepare = async |world: &Arc<World>| {
+        if let Some(why) = nemesis::clock::install(world)? {
+            return Err(format!(
+                "this schedule needs {} and libfaketime, but {why}",
+                failpoint::PROGRAM
+            )
+            .into());
+        }
+        failpoint::install(world)?;
+        grid.get_or_try_init(|| nemesis::power::Grid::install(world))
+            .await?;
+        Ok(())
+    };
+    let act = async |world: &Arc<World>| {
+        let grid = grid.get().ok_or("no disks")?;
+        Programs::start(world, defect)
+            .await?
+            .run_during(async |programs| availability::inject(world, grid, programs).await)
+            .await
+    };
+
+    let failed = run_with(settings, net, prepare, act).await;
+    if let Some(grid) = grid.get() {
+        grid.down().await;
+    }
+    failed
 }
 
 /// Kills replicas `count` times, at one failpoint after the other.
@@ -250,17 +279,6 @@ async fn inject_on_all_tracks(world: &Arc<World>) -> Result<(), Error> {
 fn with_selected_nemeses(mut track: Track, only: &[String]) -> Track {
     track.nemeses = selected(track.nemeses, only);
     track
-}
-
-fn selected(
-    mut nemeses: Vec<Box<dyn nemesis::Nemesis>>,
-    only: &[String],
-) -> Vec<Box<dyn nemesis::Nemesis>> {
-    nemeses.retain(|nemesis| {
-        let name = format!("{}/{}", nemesis.family(), nemesis.name());
-        only.is_empty() || only.iter().any(|part| name.contains(part))
-    });
-    nemeses
 }
 
 /// Injects the faults of one track, chosen at random by their weights, until the time is over.

@@ -3,6 +3,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use crate::history::Schedule;
+
 /// Settings of one run. The seed determines everything else.
 #[derive(Clone, Debug)]
 pub struct Settings {
@@ -12,6 +14,8 @@ pub struct Settings {
     pub length: Duration,
     /// Number of replicas: 3 or 5.
     pub replicas: usize,
+    /// How faults are combined.
+    pub schedule: Schedule,
     /// The `evermint` program under test.
     pub binary: PathBuf,
     /// Directory for all files of this run: configuration, stores, logs, history, report.

@@ -11,7 +11,7 @@ use evermint_issuer::{Authentication, Client, Rotation};
 use tokio::sync::watch;
 
 use crate::error::Error;
-use crate::history::{Call, Event, Issuer, Phase, Place, ReadMode, Recorder, Run};
+use crate::history::{Call, Event, Issuer, Phase, Place, ReadMode, Recorder, Run, Schedule};
 use crate::issuer_proxy::IssuerProxies;
 use crate::net::Network;
 use crate::operator::Operator;
@@ -80,6 +80,7 @@ fn describe_run(settings: &Settings, net: &Network) -> Run {
         seed: settings.seed,
         seconds: settings.length.as_secs(),
         replicas: settings.replicas,
+        schedule: settings.schedule,
         network: net.name().to_owned(),
         ticket_ttl_ms: ms(times::TICKET_TTL),
         ticket_margin_ms: ms(times::TICKET_MARGIN),
@@ -188,7 +189,12 @@ pub async fn sandboxes(world: &Arc<World>) -> Result<Vec<Registered>, Error> {
     let mut operator = Operator::new(world, "sandbox setup");
     let read_modes = [ReadMode::Polling, ReadMode::Watching, ReadMode::Library];
     let mut all = Vec::new();
-    for n in 0..3 {
+    // In the availability schedule, the users' programs are most of the readers.
+    let count = match world.settings.schedule {
+        Schedule::Safety => 3,
+        Schedule::Availability => 1,
+    };
+    for n in 0..count {
         let providers = world.credentials.iter().skip(n).step_by(2);
         let providers: Vec<_> = providers.map(|c| c.provider.clone()).collect();
         all.push((format!("sandbox-{n}"), providers));

@@ -46,7 +46,7 @@ pub(super) fn up(seen: &Seen<'_>, asked: Nanos, answered: Nanos) -> Vec<Place> {
 /// Whether the process at `place` ran all the time, and no fault affected it.
 fn was_up(seen: &Seen<'_>, place: Place, from: Nanos, to: Nanos) -> bool {
     let mut runs_since: Option<Nanos> = None;
-    for line in seen.lines.iter().take_while(|line| line.at <= to) {
+    for line in seen.processes.iter().take_while(|line| line.at <= to) {
         match line.event {
             Event::ReplicaStarts { replica, .. } if replica == place => runs_since = Some(line.at),
             Event::ReplicaEnds { replica, .. } if replica == place => runs_since = None,

@@ -8,7 +8,7 @@ use evermint_issuer::{End, Record};
 use super::seen::{Seen, ms};
 use super::{Check, Violation};
 use crate::history::{
-    Answer, AuditedMint, Call, Event, Issuer, Line, Phase, Place, ReadMode, Run, Served,
+    Answer, AuditedMint, Call, Event, Issuer, Line, Phase, Place, ReadMode, Run, Schedule, Served,
 };
 
 /// Wall clock time at which every test history begins, in milliseconds.
@@ -149,6 +149,23 @@ impl HistoryBuilder {
         self.note(from, begins)
             .note(from, Event::FaultTookEffect { fault, evidence })
             .note(to, Event::FaultEnds { fault })
+    }
+
+    /// Gives all faults so far this detail.
+    pub(super) fn aimed_at(mut self, client: &str) -> Self {
+        for line in &mut self.lines {
+            if let Event::FaultBegins { detail, .. } = &mut line.event {
+                client.clone_into(detail);
+            }
+        }
+        self
+    }
+
+    pub(super) fn with_schedule(mut self, schedule: Schedule) -> Self {
+        if let Event::Run(run) = &mut self.lines[0].event {
+            run.schedule = schedule;
+        }
+        self
     }
 
     /// Turns all reads so far into messages on streams.

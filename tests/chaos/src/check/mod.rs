@@ -17,7 +17,7 @@
 //! | G15 | `convergence` | state hashes at equal log positions |
 //! | G16 | `storms` | the number of mints at the issuer against the number that was due |
 //! | G14 | `progress` | writes, tokens and shards while a partial failure lasts |
-//! | G14 | `programs` | calls of users' programs and commands against the replicas that were up |
+//! | G14 | `programs` | calls of users' programs and commands against the stated limits in `excuses` |
 //! | | `recovery` | after the last fault: a leader, a write, a mint, every read |
 //! | G9 | `secrets` | planted secrets, panics, and processes that ended without a fault |
 //! | G10 | `audit` | the audit trail explains each successful request at the issuer |
@@ -27,6 +27,7 @@
 mod audit;
 mod availability;
 mod convergence;
+mod excuses;
 mod expiry;
 mod fault_effects;
 mod grants;
@@ -48,6 +49,7 @@ mod users;
 
 use std::fmt;
 
+pub use programs::Tally;
 use seen::Seen;
 
 use crate::history::{Line, Nanos};
@@ -103,4 +105,9 @@ pub fn check(history: &[Line]) -> Vec<Violation> {
     let mut violations: Vec<_> = CHECKS.iter().flat_map(|check| check(&seen)).collect();
     violations.sort_by_key(|violation| violation.at);
     violations
+}
+
+/// Counts how many calls of users' programs [`check`] judges, and why it excuses the others.
+pub fn judge_calls(history: &[Line]) -> Tally {
+    Tally::count(&Seen::index(history))
 }

@@ -10,17 +10,21 @@ use evermint_issuer::Record;
 
 use crate::history::{
     Answer, AuditedMint, Call, CallId, Event, FaultId, Issuer, Line, Nanos, Phase, Place, Run,
-    Served,
+    Served, Source,
 };
 
 /// The indexed history.
 pub(super) struct Seen<'a> {
     pub(super) lines: &'a [Line],
+    /// The lines in which a replica starts or ends.
+    pub(super) processes: Vec<&'a Line>,
     pub(super) run: Run,
     pub(super) calls: Vec<OperatorCall<'a>>,
     pub(super) faults: Vec<Fault<'a>>,
     /// Token requests by issuer and client, ordered by arrival.
     pub(super) requests: BTreeMap<(Issuer, &'a str), Vec<Request<'a>>>,
+    /// The token requests for the users' programs, which `requests` leaves out.
+    pub(super) program_requests: BTreeMap<Source, Vec<Request<'a>>>,
     /// Audited mints by provider id and key, in log order.
     pub(super) trail: BTreeMap<(&'a str, &'a str), Vec<&'a AuditedMint>>,
     /// Whether the audit trail covers the whole run.
@@ -72,6 +76,7 @@ pub(super) struct Fault<'a> {
     pub(super) family: &'a str,
     pub(super) name: &'a str,
     pub(super) replicas: &'a [Place],
+    pub(super) detail: &'a str,
     pub(super) begins: Nanos,
     /// Absent if the fault lasted until the end.
     pub(super) ends: Option<Nanos>,
@@ -110,10 +115,12 @@ impl<'a> Seen<'a> {
     pub(super) fn index(lines: &'a [Line]) -> Self {
         let mut seen = Self {
             lines,
+            processes: Vec::new(),
             run: Run::default(),
             calls: Vec::new(),
             faults: Vec::new(),
             requests: BTreeMap::new(),
+            program_requests: BTreeMap::new(),
             trail: BTreeMap::new(),
             trail_is_complete: false,
             contents: BTreeMap::new(),
@@ -126,6 +133,9 @@ impl<'a> Seen<'a> {
         for line in lines {
             match &line.event {
                 Event::Run(run) => seen.run = run.clone(),
+                Event::ReplicaStarts { .. } | Event::ReplicaEnds { .. } => {
+                    seen.processes.push(line)
+                }
                 Event::Invoke { call, caller, what } => {
                     by_id.insert(*call, seen.calls.len());
                     seen.calls.push(OperatorCall {
@@ -159,7 +169,7 @@ impl<'a> Seen<'a> {
                     family,
                     name,
                     replicas,
-                    ..
+                    detail,
                 } => {
                     by_fault.insert(*fault, seen.faults.len());
                     seen.faults.push(Fault {
@@ -167,6 +177,7 @@ impl<'a> Seen<'a> {
                         family,
                         name,
                         replicas,
+                        detail,
                         begins: line.at,
                         ends: None,
                     });
@@ -207,6 +218,11 @@ impl<'a> Seen<'a> {
         }
         for requests in seen.requests.values_mut() {
             requests.sort_by_key(|request| (request.arrived, request.record.seq));
+        }
+        for source in Source::ALL {
+            let requests = seen.requests.remove(&(Issuer::Strict, source.name()));
+            seen.program_requests
+                .insert(source, requests.unwrap_or_default());
         }
         for mints in seen.trail.values_mut() {
             mints.sort_by_key(|mint| mint.position);

@@ -62,7 +62,8 @@ impl Nemesis for GrowAndShrink {
         for (place, id) in leaving {
             removed(world, id).await?;
             world.places[place].kill();
-            std::fs::remove_dir_all(&world.places[place].data_dir)
+            world.places[place]
+                .wipe()
                 .map_err(|e| Missed(format!("the disk of replica {place}: {e}")))?;
         }
         all_vote(world).await?;

@@ -13,15 +13,20 @@ pub mod network;
 pub mod partial;
 pub mod power;
 pub mod process;
+pub mod programs;
 pub mod step;
 pub mod storage;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::error::Error;
 use crate::net::Network;
 use crate::rng::SeededRng;
 use crate::world::World;
+
+/// Maximum duration of one fault; then the run fails.
+pub(crate) const INJECTION_MAX: Duration = Duration::from_secs(400);
 
 /// Why a fault had no effect.
 #[derive(Debug, thiserror::Error)]
@@ -49,6 +54,19 @@ pub enum Injected {
     No,
 }
 
+/// How many replicas a fault takes out. The availability schedule combines faults by this.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Breadth {
+    /// One replica, and it works while another one is down.
+    One,
+    /// Two replicas.
+    Two,
+    /// At most a minority, provided that all replicas are healthy.
+    Minority,
+    /// A majority.
+    Majority,
+}
+
 /// One kind of fault.
 #[async_trait::async_trait]
 pub trait Nemesis: Send + Sync {
@@ -61,6 +79,11 @@ pub trait Nemesis: Send + Sync {
     /// Relative frequency among the nemeses of its track.
     fn weight(&self) -> u32 {
         10
+    }
+
+    /// How many replicas it takes out.
+    fn breadth(&self) -> Breadth {
+        Breadth::Minority
     }
 
     /// Injects the fault once. All damage is repaired when this returns, also with an error;
@@ -78,7 +101,19 @@ pub struct Track {
     /// The nemeses to choose from.
     pub nemeses: Vec<Box<dyn Nemesis>>,
     /// Pause between two faults.
-    pub pause: std::ops::Range<std::time::Duration>,
+    pub pause: std::ops::Range<Duration>,
+}
+
+/// Keeps the nemeses whose `family/name` contains one of `only`, or all if that is empty.
+pub(crate) fn selected(
+    mut nemeses: Vec<Box<dyn Nemesis>>,
+    only: &[String],
+) -> Vec<Box<dyn Nemesis>> {
+    nemeses.retain(|nemesis| {
+        let name = format!("{}/{}", nemesis.family(), nemesis.name());
+        only.is_empty() || only.iter().any(|part| name.contains(part))
+    });
+    nemeses
 }
 
 /// Combines the nemeses of two families that must not run at the same time.
@@ -87,9 +122,9 @@ fn both(mut one: Vec<Box<dyn Nemesis>>, other: Vec<Box<dyn Nemesis>>) -> Vec<Box
     one
 }
 
-/// Returns every track of a run. Add new families of faults here.
+/// Returns every track of the safety schedule. Add new families of faults here, and to the
+/// availability schedule.
 pub fn tracks(world: &World) -> Vec<Track> {
-    use std::time::Duration;
     let namespaces = matches!(world.net, Network::Namespaces(_));
     let track = |name, nemeses, pause: std::ops::Range<u64>| Track {
         name,

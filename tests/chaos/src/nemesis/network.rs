@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::{Injected, Missed, Nemesis};
+use super::{Breadth, Injected, Missed, Nemesis};
 use crate::error::Error;
-use crate::history::Place;
+use crate::history::{Place, Schedule};
 use crate::net::netem::Netem;
 use crate::net::{Harm, Network, Rule};
 use crate::rng::SeededRng;
@@ -165,6 +165,14 @@ impl Nemesis for Cut {
         if self.shape == Shape::Long { 4 } else { 10 }
     }
 
+    fn breadth(&self) -> Breadth {
+        if self.shape == Shape::Leader {
+            Breadth::One
+        } else {
+            Breadth::Minority
+        }
+    }
+
     async fn inject(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Injected, Missed> {
         let Some(ways) = self.ways(world, rng) else {
             return Ok(Injected::No);
@@ -184,7 +192,7 @@ impl Nemesis for Cut {
     }
 }
 
-/// Drops a part of all packets.
+/// Drops a part of all packets. The availability schedule limits this to those of one replica.
 struct Loss;
 
 #[async_trait::async_trait]
@@ -200,12 +208,16 @@ impl Nemesis for Loss {
     async fn inject(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Injected, Missed> {
         let percent = u32::try_from(rng.number(5..35)).unwrap_or(5);
         let members: Vec<Place> = world.members().collect();
-        let mut ways = both(&members, &members);
+        let affected = match world.settings.schedule {
+            Schedule::Safety => members.clone(),
+            Schedule::Availability => Vec::from_iter(rng.pick(&members)),
+        };
+        let mut ways = both(&affected, &members);
         ways.retain(|(from, to)| from != to);
         ways.sort_unstable();
         ways.dedup();
         let length = rng.time(&FAULT_DURATION);
-        harm_ways(self, world, &ways, &members, Harm::Lose(percent), length).await
+        harm_ways(self, world, &ways, &affected, Harm::Lose(percent), length).await
     }
 }
 
@@ -284,6 +296,10 @@ impl Nemesis for Cable {
         "pull a cable"
     }
 
+    fn breadth(&self) -> Breadth {
+        Breadth::One
+    }
+
     async fn inject(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Injected, Missed> {
         let Network::Namespaces(net) = &world.net else {
             return Ok(Injected::No);
@@ -337,6 +353,10 @@ impl Nemesis for Narrow {
 
     fn weight(&self) -> u32 {
         6
+    }
+
+    fn breadth(&self) -> Breadth {
+        Breadth::One
     }
 
     async fn inject(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Injected, Missed> {

@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{Injected, Missed, Nemesis, network, storage};
 use crate::error::Error;
-use crate::history::{Event, Place, Progress};
+use crate::history::{Event, Place, Progress, Schedule};
 use crate::net::netem::Netem;
 use crate::net::{Harm, Network};
 use crate::rng::SeededRng;
@@ -30,6 +30,8 @@ const ONE_WAY_DELAY: Duration = Duration::from_millis(150);
 const CRAWL_MS: std::ops::Range<u64> = 400..2_800;
 /// Pause between two measurements.
 const MEASUREMENT_INTERVAL: Duration = Duration::from_millis(250);
+/// Duration of a fault in the availability schedule: longer than `max_staleness`.
+const SHORT_DURATION: Duration = Duration::from_secs(25);
 
 /// Every nemesis of this family.
 pub fn all() -> Vec<Box<dyn Nemesis>> {
@@ -95,7 +97,7 @@ impl Nemesis for Partial {
             return Ok(Injected::No);
         };
         let impaired = (self.kind != Kind::Distance).then_some(place);
-        let length = world.settings.length;
+        let length = duration(world);
         let detail = format!("{length:?}");
         let fault = world.fault(self.family(), self.name(), impaired.as_slice(), detail);
         let pairs = members
@@ -141,16 +143,20 @@ impl Partial {
         let look = async {
             let mut held = BTreeSet::new();
             let id = impaired.and_then(|place| world.places[place].id());
-            while began.elapsed() < world.settings.length {
+            while began.elapsed() < duration(world) {
                 let asked = began.elapsed();
                 let status = world.status(healthy[0]).await;
                 let mut replicas = status.into_iter().flat_map(|status| status.replicas);
                 if replicas.any(|r| Some(r.id) == id && r.shards > 0) {
                     progress.owned_shards_ms = millis(asked);
                 }
-                progress
-                    .expired
-                    .extend(self.expired(world, healthy[0], &mut held).await);
+                // In the availability schedule, earlier faults have lost some of these grants. The
+                // programs' calls judge the tokens there.
+                if world.settings.schedule != Schedule::Availability {
+                    progress
+                        .expired
+                        .extend(self.expired(world, healthy[0], &mut held).await);
+                }
                 sleep(MEASUREMENT_INTERVAL).await;
             }
         };
@@ -199,7 +205,7 @@ impl Partial {
 /// The longest time without an acknowledged write at one replica.
 async fn slowest_write(world: &World, place: Place, began: Instant) -> Duration {
     let (mut last, mut slowest) = (began, Duration::ZERO);
-    while began.elapsed() < world.settings.length {
+    while began.elapsed() < duration(world) {
         let request = UpdateProviderRequest {
             name: world.credentials[0].provider.clone(),
             config: [("touched".to_owned(), world.recorder.now().to_string())].into(),
@@ -216,13 +222,13 @@ async fn slowest_write(world: &World, place: Place, began: Instant) -> Duration 
     slowest
 }
 
-/// Applies a disk fault for the length of the run. Returns the evidence that it took effect, as the
+/// Applies a disk fault for the [`duration`]. Returns the evidence that it took effect, as the
 /// next two functions do.
 async fn harm_disk(world: &World, place: Place, fault: &str) -> Result<String, Error> {
     let script = storage::script(world, place);
     let io = |e: std::io::Error| Error::context(script.display(), e);
     std::fs::write(&script, fault).map_err(io)?;
-    sleep(world.settings.length).await;
+    sleep(duration(world)).await;
     std::fs::remove_file(&script).map_err(io)?;
     let hit = std::fs::remove_file(script.with_extension("hit"));
     hit.map_err(|e| Error::context("no sync met the fault", e))?;
@@ -238,7 +244,7 @@ async fn harm_ways(
         .iter()
         .map(|(from, to)| world.net.harm(*from, *to, harm));
     let rules = try_join_all(rules).await?;
-    sleep(world.settings.length).await;
+    sleep(duration(world)).await;
     let hits = network::wait_for_hits(world, &rules).await;
     try_join_all(rules.iter().map(|rule| world.net.lift(rule))).await?;
     Ok(format!("{} packets hit", hits?))
@@ -254,12 +260,19 @@ async fn delay_packets(world: &Arc<World>) -> Result<String, Error> {
     };
     let delayed = world
         .members()
-        .map(|place| netem.run(world, place, world.settings.length));
+        .map(|place| netem.run(world, place, duration(world)));
     match try_join_all(delayed).await?.into_iter().min() {
         Some(packets @ 1..) => Ok(format!(
             "at least {packets} packets delayed at each replica"
         )),
         Some(0) | None => Err("no packet was delayed".into()),
+    }
+}
+
+fn duration(world: &World) -> Duration {
+    match world.settings.schedule {
+        Schedule::Safety => world.settings.length,
+        Schedule::Availability => SHORT_DURATION,
     }
 }
 

@@ -22,7 +22,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::process::{acknowledged_write, back, failed_reads};
-use super::{Injected, Missed, Nemesis, storage};
+use super::{Breadth, Injected, Missed, Nemesis, storage};
 use crate::disk::{Cutter, Disk};
 use crate::error::Error;
 use crate::history::{Call, Event, Failover, Place};
@@ -150,6 +150,13 @@ impl Nemesis for Cut {
             How::One => "cut of one",
             How::Majority => "cut of a majority",
             How::All => "cut of all",
+        }
+    }
+
+    fn breadth(&self) -> Breadth {
+        match self.how {
+            How::One => Breadth::Minority,
+            How::Majority | How::All => Breadth::Majority,
         }
     }
 

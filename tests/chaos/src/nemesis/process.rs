@@ -14,14 +14,14 @@ use std::time::Duration;
 use evermint_issuer::{Fault as Script, Mode, Release};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{Injected, Missed, Nemesis};
+use super::{Breadth, Injected, Missed, Nemesis};
 use crate::history::{Event, Failover, Issuer, Place};
 use crate::rng::SeededRng;
 use crate::settings::times;
 use crate::world::{Credential, World};
 
 /// How long a killed replica stays down.
-const DOWNTIME: std::ops::Range<Duration> = Duration::ZERO..Duration::from_secs(5);
+pub(super) const DOWNTIME: std::ops::Range<Duration> = Duration::ZERO..Duration::from_secs(5);
 /// How long a replica may take to be a working member again.
 const REJOIN_TIMEOUT: Duration = Duration::from_secs(90);
 /// How long to wait for a requested mint to reach the issuer.
@@ -93,6 +93,10 @@ impl Nemesis for Kill {
         }
     }
 
+    fn breadth(&self) -> Breadth {
+        Breadth::One
+    }
+
     async fn inject(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Injected, Missed> {
         let Some(claim) = world.claim_one(&self.victim.places(world, rng)) else {
             return Ok(Injected::No);
@@ -123,6 +127,10 @@ impl Nemesis for KillAll {
 
     fn weight(&self) -> u32 {
         4
+    }
+
+    fn breadth(&self) -> Breadth {
+        Breadth::Majority
     }
 
     async fn inject(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Injected, Missed> {
@@ -173,6 +181,10 @@ impl Nemesis for Pause {
         if self.ticket_halves > 10 { 3 } else { 8 }
     }
 
+    fn breadth(&self) -> Breadth {
+        Breadth::One
+    }
+
     async fn inject(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Injected, Missed> {
         let victim = if rng.percent(60) {
             Victim::Leader
@@ -212,6 +224,10 @@ impl Nemesis for Restart {
 
     fn weight(&self) -> u32 {
         4
+    }
+
+    fn breadth(&self) -> Breadth {
+        Breadth::One
     }
 
     async fn inject(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Injected, Missed> {
@@ -316,7 +332,8 @@ impl Nemesis for Replace {
         let old = world.places[place].id();
         let fault = world.fault(self.family(), self.name(), &[place], format!("was {old:?}"));
         kill(world, place)?;
-        std::fs::remove_dir_all(&world.places[place].data_dir)
+        world.places[place]
+            .wipe()
             .map_err(|e| format!("the disk of replica {place}: {e}"))?;
         world.places[place].start(&world.net);
         world
@@ -360,6 +377,10 @@ impl Nemesis for KillLeaderInFlight {
         25
     }
 
+    fn breadth(&self) -> Breadth {
+        Breadth::One
+    }
+
     async fn inject(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Injected, Missed> {
         let Some(leader) = world.leader() else {
             return Ok(Injected::No);
@@ -383,6 +404,10 @@ impl Nemesis for KillOwnerInFlight {
 
     fn weight(&self) -> u32 {
         20
+    }
+
+    fn breadth(&self) -> Breadth {
+        Breadth::One
     }
 
     async fn inject(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Injected, Missed> {
@@ -556,7 +581,7 @@ pub(super) fn failed_reads(world: &World) -> u64 {
         .load(std::sync::atomic::Ordering::Relaxed)
 }
 
-pub(super) fn kill(world: &World, place: Place) -> Result<(), Missed> {
+pub(crate) fn kill(world: &World, place: Place) -> Result<(), Missed> {
     if world.places[place].kill() {
         Ok(())
     } else {
@@ -565,7 +590,7 @@ pub(super) fn kill(world: &World, place: Place) -> Result<(), Missed> {
 }
 
 /// Waits until a replica answers a request for its status.
-pub(super) async fn back(world: &Arc<World>, place: Place) -> Result<(), Missed> {
+pub(crate) async fn back(world: &Arc<World>, place: Place) -> Result<(), Missed> {
     let answers = world
         .until("a replica is back", REJOIN_TIMEOUT, || async {
             if let Some(how) = world.places[place].reap() {

@@ -16,7 +16,7 @@ use evermint_proto::v1::Verdict;
 use tokio::time::{Instant, sleep};
 
 use super::process::{acknowledged_write, back, failed_reads, minted_after};
-use super::{Injected, Missed, Nemesis};
+use super::{Breadth, Injected, Missed, Nemesis};
 use crate::failpoint::{Armed, available};
 use crate::history::{Event, Failover, Place};
 use crate::rng::SeededRng;
@@ -105,6 +105,14 @@ impl Nemesis for KillAt {
 
     fn weight(&self) -> u32 {
         2
+    }
+
+    fn breadth(&self) -> Breadth {
+        if Point::LEADER_TASKS.contains(&self.point) {
+            Breadth::Two
+        } else {
+            Breadth::One
+        }
     }
 
     async fn inject(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Injected, Missed> {

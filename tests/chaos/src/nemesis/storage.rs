@@ -228,7 +228,7 @@ impl Storage {
                 "the replica has stored nothing since the snapshot".to_owned(),
             ));
         }
-        disk.wipe()
+        home.wipe()
             .and_then(|()| copy(&snapshot, &disk.mount))
             .map_err(io)?;
         std::fs::remove_dir_all(&snapshot).map_err(io)?;
@@ -346,8 +346,7 @@ impl Storage {
             return Err(Missed(format!("{what}, and it only said: {said}")));
         }
         fault.took_effect(format!("{what}: {said}"));
-        self.grid
-            .disk(place)
+        world.places[place]
             .wipe()
             .map_err(|e| Missed(format!("the disk of replica {place}: {e}")))?;
         world.places[place].start(&world.net);
@@ -422,11 +421,11 @@ fn data_files(dir: &Path) -> Vec<PathBuf> {
 /// Flips a byte in each of `count` records that contain a provider's name. For some records the
 /// file has a newer version elsewhere.
 fn flip(file: &Path, rng: &mut SeededRng, count: usize) -> std::io::Result<String> {
-    const NEEDLE: &[u8] = b"ledger-";
+    const NEEDLES: [&[u8]; 2] = [b"ledger-", b"strict-"];
     let bytes = std::fs::read(file)?;
-    let windows = bytes.windows(NEEDLE.len()).enumerate();
+    let windows = bytes.windows(NEEDLES[0].len()).enumerate();
     let mut places: Vec<usize> = windows
-        .filter_map(|(at, window)| (window == NEEDLE).then_some(at))
+        .filter_map(|(at, window)| NEEDLES.contains(&window).then_some(at))
         .collect();
     rng.shuffle(&mut places);
     places.truncate(count);

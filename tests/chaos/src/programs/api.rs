@@ -1,6 +1,6 @@
 //! The API that the programs call. It rejects expired tokens and revoked keys.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
@@ -8,19 +8,22 @@ use axum::Router;
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
 use axum::routing::post;
-use evermint_harness::Idp;
+use evermint_harness::digest12;
 use tokio::net::TcpListener;
 
+use crate::history::Event;
 use crate::settings::times;
+use crate::world::World;
 
 const KEY_PREFIX: &str = "made-up-key-of-the-chaos-tests-";
 
 pub(super) struct Api {
-    /// The source of its tokens, which no fault affects.
-    pub(super) issuer: Idp,
+    world: Arc<World>,
     pub(super) url: String,
     /// When the cluster acknowledged each key, by its number.
     stored: Mutex<BTreeMap<u64, Instant>>,
+    /// The hashes of the tokens that it has received.
+    tokens: Mutex<BTreeSet<String>>,
 }
 
 /// The text of the key with this number.
@@ -29,10 +32,11 @@ pub(super) fn key(number: u64) -> String {
 }
 
 impl Api {
-    pub(super) async fn start() -> std::io::Result<Arc<Self>> {
+    pub(super) async fn start(world: &Arc<World>) -> std::io::Result<Arc<Self>> {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let api = Arc::new(Self {
-            issuer: Idp::built_in(times::ACCESS_TTL).await,
+            world: Arc::clone(world),
+            tokens: Mutex::default(),
             url: format!("http://{}/v1", listener.local_addr()?),
             stored: Mutex::default(),
         });
@@ -53,6 +57,17 @@ impl Api {
         let successor = stored.range(number + 1..).next();
         stored.contains_key(&number)
             && successor.is_some_and(|(_, at)| at.elapsed() > times::CHANGE_MAX)
+    }
+
+    /// Records the first use of a token, and returns whether the strict issuer considers it valid.
+    fn accept(&self, token: &str) -> bool {
+        let mut tokens = self.tokens.lock().unwrap_or_else(PoisonError::into_inner);
+        if tokens.insert(digest12(token)) {
+            self.world.recorder.note(Event::ProgramToken {
+                token: digest12(token),
+            });
+        }
+        self.world.strict.handle().is_live(token)
     }
 
     fn stored(&self) -> MutexGuard<'_, BTreeMap<u64, Instant>> {
@@ -77,9 +92,7 @@ async fn respond(
         Some(number) if api.is_revoked(number) => {
             (StatusCode::UNAUTHORIZED, "the key was replaced")
         }
-        None if !api.issuer.handle().is_live(token) => {
-            (StatusCode::UNAUTHORIZED, "the token has expired")
-        }
+        None if !api.accept(token) => (StatusCode::UNAUTHORIZED, "the token is not valid"),
         Some(_) | None => (StatusCode::OK, "{}"),
     }
 }

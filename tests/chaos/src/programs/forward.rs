@@ -1,22 +1,44 @@
 //! Gives a replica's API an address on loopback, because the agent uses plain HTTP only there.
+//! The connections through such an address can be cut.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
 
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-/// Returns an address that leads to `target` until `tasks` is dropped.
-pub(super) async fn to(target: SocketAddr, tasks: &mut JoinSet<()>) -> io::Result<SocketAddr> {
-    if target.ip().is_loopback() {
-        return Ok(target);
-    }
+/// Closes the open connections of some forwarders.
+#[derive(Default)]
+pub struct Cutter(watch::Sender<()>);
 
+impl Cutter {
+    /// Returns the number of connections that it closes.
+    pub fn cut(&self) -> usize {
+        let connections = self.0.receiver_count();
+        self.0.send_replace(());
+        connections
+    }
+}
+
+/// Returns an address that leads to `target` until `tasks` is dropped.
+pub(super) async fn to(
+    target: SocketAddr,
+    cutter: Arc<Cutter>,
+    tasks: &mut JoinSet<()>,
+) -> io::Result<SocketAddr> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
     let address = listener.local_addr()?;
     tasks.spawn(async move {
         while let Ok((client, _)) = listener.accept().await {
-            tokio::spawn(relay(client, target));
+            let mut cuts = cutter.0.subscribe();
+            tokio::spawn(async move {
+                tokio::select! {
+                    _ = relay(client, target) => {}
+                    _ = cuts.changed() => {}
+                }
+            });
         }
     });
     Ok(address)

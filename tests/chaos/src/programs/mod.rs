@@ -1,35 +1,35 @@
 //! Users' programs, which show whether the real clients survive what the cluster survives.
 //!
-//! Each is `program.py` under `evermint agent run`. Some use a key that the command line keeps
-//! replacing, and one uses a token that the cluster refreshes.
+//! Each is `program.py` under `evermint agent run`, with one [`Source`] of tokens or keys.
 
 mod api;
+mod command_line;
 mod forward;
+pub(crate) mod grants;
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
+use evermint_failpoint::Defect;
 use evermint_harness::Process;
+use futures::future::join_all;
 use serde::Deserialize;
-use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use self::api::Api;
+use self::command_line::CommandLine;
+pub use self::forward::Cutter;
 use crate::error::Error;
-use crate::history::{COMMAND, Event, Place};
-use crate::issuer_proxy::IssuerProxies;
+use crate::history::{COMMAND, Event, Place, Source};
 use crate::spawn::spawn;
 use crate::world::World;
 
-/// The workspace whose provider has the key.
-const WITH_KEY: &str = "with-key";
-/// The workspace whose provider has the token.
-const WITH_TOKEN: &str = "with-token";
-
 /// Pause between two replacements of the key.
 const REPLACEMENT_PAUSE: Duration = Duration::from_secs(2);
+/// A call is printed only when it ends, which the clients' timeouts ensure within this time.
+const SILENCE_MAX: Duration = Duration::from_secs(70);
 /// Time for a program's first call.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -37,12 +37,18 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 pub struct Programs {
     world: Arc<World>,
     api: Arc<Api>,
-    issuer_proxies: IssuerProxies,
-    /// The URL of each member.
-    urls: Vec<String>,
-    _forwarders: JoinSet<()>,
-    /// Each agent with the file of its output.
-    agents: Vec<(Process, PathBuf)>,
+    defect: Option<Defect>,
+    cli: CommandLine,
+    /// The agents have their own addresses for the replicas, so that their streams can be cut.
+    agent_cli: CommandLine,
+    running: Vec<Program>,
+}
+
+struct Program {
+    source: Source,
+    agent: Process,
+    /// The output of the program and its agent.
+    log: PathBuf,
 }
 
 /// A line that `program.py` prints.
@@ -59,40 +65,30 @@ impl Programs {
     ///
     /// # Errors
     /// If a command fails, or a program does not start.
-    pub async fn start(world: &Arc<World>) -> Result<Self, Error> {
-        let api = Api::start()
-            .await
-            .map_err(|e| Error::context("the API", e))?;
-
-        let mut forwarders = JoinSet::new();
-        let mut urls = Vec::new();
-        for place in world.members() {
-            let address = forward::to(world.net.api(place), &mut forwarders)
-                .await
-                .map_err(|e| Error::context("a forwarder", e))?;
-            urls.push(format!("http://{address}"));
-        }
-
+    pub async fn start(world: &Arc<World>, defect: Option<Defect>) -> Result<Self, Error> {
         let mut programs = Self {
-            urls,
-            _forwarders: forwarders,
-            issuer_proxies: IssuerProxies::to(
-                api.issuer.address(),
-                &world.net,
-                world.places.len(),
-            )?,
             world: Arc::clone(world),
-            api,
-            agents: Vec::new(),
+            api: Api::start(world)
+                .await
+                .map_err(|e| Error::context("the API", e))?,
+            defect,
+            cli: CommandLine::new(world, defect).await?,
+            agent_cli: CommandLine::new(world, defect).await?,
+            running: Vec::new(),
         };
-        programs.register().await?;
+        for source in Source::ALL {
+            programs.register(source).await?;
+        }
 
         for first in world.members() {
-            programs.start_program(WITH_KEY, first)?;
+            programs.start_program(Source::Key, first)?;
         }
-        programs.start_program(WITH_TOKEN, 0)?;
+        programs.start_program(Source::Token, 0)?;
+        for (source, first) in Source::SINGLE_USE.into_iter().zip(world.members().rev()) {
+            programs.start_program(source, first)?;
+        }
 
-        for (agent, log) in &programs.agents {
+        for Program { agent, log, .. } in &programs.running {
             let has_called = || async { printed_calls(log).pop().ok_or_else(|| agent.tail()) };
             world
                 .until("a program's first call", START_TIMEOUT, has_called)
@@ -101,8 +97,33 @@ impl Programs {
         Ok(programs)
     }
 
+    /// Keeps replacing keys and lost grants while `faults` runs. Then stops the programs, and adds
+    /// their calls to the history.
+    ///
+    /// # Errors
+    /// If a program or its agent has exited by itself.
+    pub async fn run_during(
+        self,
+        faults: impl AsyncFnOnce(&Self) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        let users =
+            Source::SINGLE_USE.map(|source| grants::look_after(&self.world, &self.cli, source));
+        tokio::select! {
+            // The run goes on, because the calls are judged by the issuer's records at its end.
+            injected = faults(&self) => injected.unwrap_or_else(|why| self.world.fail(why)),
+            () = self.replace_keys() => {}
+            _ = join_all(users) => {}
+        }
+        self.finish()
+    }
+
+    /// Cuts the connections between the agents and the replicas.
+    pub fn cutter(&self) -> Arc<Cutter> {
+        Arc::clone(&self.agent_cli.cutter)
+    }
+
     /// Replaces the key until the future is dropped. Each command lists another gateway first.
-    pub async fn replace_keys(&self) {
+    async fn replace_keys(&self) {
         let recorder = &self.world.recorder;
         for (number, first) in (1..).zip(self.world.members().cycle()) {
             let update = format!(
@@ -110,13 +131,14 @@ impl Programs {
                 api::key(number)
             );
             let asked = recorder.now();
-            let problem = self.run(WITH_KEY, first, &update).await.err();
+            let problem = self.cli.run(Source::Key, first, &update).await.err();
             if problem.is_none() {
                 self.api.note_stored(number);
             }
 
             recorder.note(Event::ProgramCall {
                 client: COMMAND.to_owned(),
+                source: Source::Key,
                 asked,
                 ended: recorder.now(),
                 problem,
@@ -125,19 +147,40 @@ impl Programs {
         }
     }
 
-    /// Stops the programs, and adds their calls to the history.
-    ///
-    /// # Errors
-    /// If a program or its agent has exited by itself.
-    pub fn finish(self) -> Result<(), Error> {
+    fn finish(self) -> Result<(), Error> {
         let recorder = &self.world.recorder;
-        for (mut agent, log) in self.agents {
+        for Program {
+            source,
+            mut agent,
+            log,
+        } in self.running
+        {
             if let Some(status) = agent.exit() {
                 return Err(format!("an agent has exited with {status}: {}", agent.tail()).into());
             }
-            for call in printed_calls(&log) {
+            let calls = printed_calls(&log);
+            let last_ends: BTreeMap<_, _> = calls
+                .iter()
+                .map(|call| (&call.client, call.ended_ms))
+                .collect();
+            for (client, ended_ms) in last_ends {
+                let silence = Duration::from_nanos(
+                    recorder
+                        .now()
+                        .saturating_sub(recorder.nanos_of_unix_ms(ended_ms)),
+                );
+                if silence > SILENCE_MAX {
+                    self.world.fail(format!(
+                        "a call of {client} {} hangs for {silence:?}",
+                        source.name()
+                    ));
+                }
+            }
+
+            for call in calls {
                 recorder.note(Event::ProgramCall {
                     client: call.client,
+                    source,
                     asked: recorder.nanos_of_unix_ms(call.asked_ms),
                     ended: recorder.nanos_of_unix_ms(call.ended_ms),
                     problem: call.problem,
@@ -148,38 +191,36 @@ impl Programs {
         Ok(())
     }
 
-    async fn register(&self) -> Result<(), String> {
-        let with_key = format!(
-            "provider create api --type openai --credential OPENAI_API_KEY={}",
-            api::key(0)
-        );
-        self.run(WITH_KEY, 0, &with_key).await?;
-        self.api.note_stored(0);
-
-        // Client credentials can always be sent again, so no fault can destroy this grant.
-        let grant = self.api.issuer.grant("program").await;
-        let with_token = format!(
-            "provider create api --type generic-oauth2 --credential-key API_TOKEN --token-url {} \
-             --config client_id={} --credential client_secret={}",
-            self.issuer_proxies.token_url(),
-            grant.client,
-            grant.secret
-        );
-        self.run(WITH_TOKEN, 0, &with_token).await?;
+    async fn register(&self, source: Source) -> Result<(), String> {
+        if source == Source::Key {
+            let create = format!(
+                "provider create api --type openai --credential OPENAI_API_KEY={}",
+                api::key(0)
+            );
+            self.cli.run(source, 0, &create).await?;
+            self.api.note_stored(0);
+        } else {
+            grants::register(&self.world, &self.cli, source).await?;
+        }
 
         let route = format!(
             "inference set --provider api --model m --protocol openai --no-check --url {}",
             self.api.url
         );
-        for workspace in [WITH_KEY, WITH_TOKEN] {
-            self.run(workspace, 0, &route).await?;
-            self.run(workspace, 0, "sandbox create program --provider api")
-                .await?;
+        self.cli.run(source, 0, &route).await?;
+
+        let mut create = "sandbox create program".to_owned();
+        let mut attach = "sandbox attach program api".to_owned();
+        match source {
+            Source::Connection => create += &format!(" --user {}", grants::USER),
+            Source::Narrowing => attach += " --narrow scope=api",
+            Source::Key | Source::Token | Source::Grant => {}
         }
-        Ok(())
+        self.cli.run(source, 0, &create).await?;
+        self.cli.run(source, 0, &attach).await
     }
 
-    fn start_program(&mut self, workspace: &str, first: Place) -> Result<(), Error> {
+    fn start_program(&mut self, source: Source, first: Place) -> Result<(), Error> {
         let here = Path::new(env!("CARGO_MANIFEST_DIR"));
         let sdk = here.join("../../sdk/python");
         let python = sdk.join("venv/bin/python");
@@ -189,7 +230,7 @@ impl Programs {
             );
         }
 
-        let mut command = self.command(workspace, first);
+        let mut command = self.agent_cli.command(source, first);
         command
             .args(["agent", "run", "--sandbox", "program", "--"])
             .args([
@@ -197,50 +238,24 @@ impl Programs {
                 &here.join("program.py"),
                 &self.world.settings.binary,
             ])
-            .args([&self.gateways(first), workspace, &self.api.url])
+            .args([&self.cli.gateways(first), source.name(), &self.api.url])
+            .args(
+                self.defect
+                    .map(|defect| format!("--defect={}", defect.name())),
+            )
             .env("PYTHONPATH", sdk.join("src"));
+        match source {
+            Source::Connection => command.args(["--user", grants::USER]),
+            // The other clients would read the parent's token.
+            Source::Narrowing => command.arg("--only-agent"),
+            Source::Key | Source::Token | Source::Grant => &mut command,
+        };
 
-        let log = self
-            .world
-            .settings
-            .dir
-            .join(format!("logs/program-{workspace}-{first}.log"));
-        self.agents.push((spawn(command, log.clone()), log));
+        let name = format!("logs/program-{}-{first}.log", source.name());
+        let log = self.world.settings.dir.join(name);
+        let agent = spawn(command, log.clone());
+        self.running.push(Program { source, agent, log });
         Ok(())
-    }
-
-    /// Runs a command whose arguments contain no spaces. The error is its message.
-    async fn run(&self, workspace: &str, first: Place, arguments: &str) -> Result<(), String> {
-        let mut command = tokio::process::Command::from(self.command(workspace, first));
-        let output = command
-            .args(arguments.split(' '))
-            .kill_on_drop(true)
-            .output()
-            .await;
-        let output = output.map_err(|error| error.to_string())?;
-        if output.status.success() {
-            Ok(())
-        } else {
-            Err(String::from_utf8_lossy(&output.stderr).into_owned())
-        }
-    }
-
-    fn command(&self, workspace: &str, first: Place) -> Command {
-        let settings = &self.world.settings;
-        let mut command = Command::new(&settings.binary);
-        command
-            .env_clear()
-            .env("HOME", &settings.dir)
-            .env("TMPDIR", &settings.dir);
-        command.args(["--gateway", &self.gateways(first), "--workspace", workspace]);
-        command
-    }
-
-    /// The URLs of the members, starting with `first`.
-    fn gateways(&self, first: Place) -> String {
-        let mut urls = self.urls.clone();
-        urls.rotate_left(first);
-        urls.join(",")
     }
 }
 

@@ -10,7 +10,7 @@ use std::{fs, io};
 use evermint_chaos::check::check;
 use evermint_chaos::error::Error;
 use evermint_chaos::failpoint::Armed;
-use evermint_chaos::history::{self, Call, Issuer, Place};
+use evermint_chaos::history::{self, Call, Issuer, Place, Schedule};
 use evermint_chaos::net::Network;
 use evermint_chaos::net::proxies::Proxies;
 use evermint_chaos::operator::Operator;
@@ -55,6 +55,7 @@ async fn broken(
         seed: 1,
         length: Duration::ZERO,
         replicas: 3,
+        schedule: Schedule::Safety,
         binary: evermint_failpoints().to_owned(),
         dir: dir.path().to_owned(),
         namespaces: false,

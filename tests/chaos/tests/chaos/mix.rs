@@ -4,7 +4,7 @@
 
 use std::process::Command;
 
-use evermint_harness::{evermint, evermint_failpoints};
+use evermint_harness::evermint_failpoints;
 
 /// How long faults are injected, in seconds.
 const SECONDS: &str = "150";
@@ -25,22 +25,4 @@ fn every_promise_holds_in_minutes_of_mixed_faults() {
         .status();
     let status = status.expect("the harness starts");
     assert!(status.success(), "{status}; the report stands above");
-}
-
-/// Among mixed faults, a majority is rarely healthy for long, so few calls of programs are judged.
-#[test]
-fn programs_keep_working_through_partitions() {
-    let status = Command::new(env!("CARGO_BIN_EXE_chaos"))
-        .args([
-            "240",
-            SEED,
-            "3",
-            "--only",
-            "network/isolate,network/cut,network/leave",
-            "--binary",
-        ])
-        .arg(evermint())
-        .status();
-    let status = status.expect("the harness starts");
-    assert!(status.success(), "{status}; see the report above");
 }
