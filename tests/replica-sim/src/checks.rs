@@ -10,6 +10,7 @@
 //!   commit was proposed.
 //! - *Survival:* a grant survives if its working refresh token has reached a replica that can still
 //!   reach the majority, or that returns with it.
+//! - G17 and G7: a [narrowed token](crate::narrowing) has its own scope and its true expiry.
 //! - G26: a wrong clock deletes neither a sandbox nor an audit record.
 //! - A running replica exits only for a documented reason, which a full disk is not.
 
@@ -31,6 +32,7 @@ use crate::excuses::{Excuses, Loss};
 use crate::faults::Fault;
 use crate::host::{note, now, real_time};
 use crate::issuer::TOKEN_LIFETIME_MS;
+use crate::narrowing::{is_refreshed_ahead, with_parent};
 use crate::process::Exit;
 use crate::workload::SANDBOX;
 use crate::world::{FAULTS_END_MS, Machine, World};
@@ -124,13 +126,21 @@ fn is_corrupt(state: &State) -> bool {
 impl World {
     pub fn summary(&self) -> String {
         let writes = self.observed.lock().unwrap().acknowledged.len();
-        let mints = self.deployment.issuers.lock().requests.len();
+        let issuers = self.deployment.issuers.lock();
+        let mints = issuers.requests.len();
+        let narrowed = issuers
+            .requests
+            .values()
+            .filter(|request| request.scope.is_some())
+            .count();
         let scope = self.checks.excuses.summary();
         // Each new hash map advances the generator that also seeds tokio. A run that has created
         // more of them is a different run, even if its events happen to be the same.
         let next_random = RandomState::new().hash_one(0);
         let digest = self.checks.digest ^ self.checks.newest().hash() ^ next_random;
-        format!("{writes} writes, {mints} mints, digest {digest:016x}; {scope}")
+        format!(
+            "{writes} writes, {mints} mints ({narrowed} narrowed), digest {digest:016x}; {scope}"
+        )
     }
 
     pub fn check_tick(&mut self) {
@@ -198,6 +208,7 @@ impl World {
         }
 
         self.check_settled_tickets(&state);
+        self.check_new_tokens(&before, &state);
         self.check_nothing_is_deleted(&state);
         self.checks.states.insert(position, state);
     }
@@ -372,9 +383,11 @@ impl World {
         }
 
         for (id, credential) in &state.credentials {
-            let is_in_doubt = credential
-                .refresh
-                .iter()
+            if !is_refreshed_ahead(credential) {
+                continue;
+            }
+            let is_in_doubt = with_parent(&state, credential)
+                .flat_map(|credential| &credential.refresh)
                 .any(|refresh| refresh.lost.is_some());
             // An owner that cannot send its result leaves a doubt, as one that is killed does.
             if is_in_doubt && fault == Fault::NoConnectionsOut {
@@ -425,10 +438,12 @@ impl World {
                 .iter()
                 .all(|value| value.is_expired(cluster_time));
             // The retry of a mint in doubt deliberately waits until the token is about to expire.
+            let may_wait = with_parent(&state, credential)
+                .flat_map(|credential| &credential.refresh)
+                .any(|r| r.lost.is_some() || r.health.is_final || r.refused_since().is_some());
             if is_expired
-                && refresh.lost.is_none()
-                && !refresh.health.is_final
-                && refresh.refused_since().is_none()
+                && !may_wait
+                && is_refreshed_ahead(credential)
                 && self.machines.iter().any(can_mint)
             {
                 let details = format!(
@@ -495,8 +510,11 @@ impl World {
                     .iter()
                     .all(|refresh| refresh.failures == 0)
                 && credential.open_ticket().is_none();
-            if !is_fresh && !is_lost {
-                return Err(format!("grant {} is not minted", id.provider.0));
+            if !is_fresh && !is_lost && !credential.is_spare() {
+                return Err(format!(
+                    "{} of grant {} is not minted",
+                    id.key, id.provider.0
+                ));
             }
         }
         Ok(())

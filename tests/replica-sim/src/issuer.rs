@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use evermint_core::id::{ProviderId, ReplicaId, TicketId};
+use evermint_core::id::{CredentialId, ProviderId, ReplicaId, TicketId};
 use evermint_core::lineage::History;
 use evermint_core::mint::{
     Admission, DueMint, Failure, FailureClass, MintOrder, Minted, RevokeOrder,
@@ -24,6 +24,7 @@ use futures::future::BoxFuture;
 use tokio::time::sleep;
 
 use crate::host::{Host, note, now};
+use crate::narrowing::CACHED_SCOPE;
 
 pub const ISSUERS: [&str; 2] = ["https://a.example/token", "https://b.example/token"];
 pub const TOKEN_LIFETIME_MS: u64 = 24_000;
@@ -51,11 +52,17 @@ pub struct IssuerState {
     /// The requests that may have broken a guarantee, and have not been judged yet.
     pub complaints: Vec<Complaint>,
     pub grants: BTreeMap<ProviderId, Grant>,
+    /// The newest request under the tickets of each credential, and the time of its response.
+    newest: BTreeMap<CredentialId, (TicketId, u64)>,
+    /// The request whose token is returned once more for [`CACHED_SCOPE`].
+    cached: BTreeMap<ProviderId, TicketId>,
 }
 
 /// One request to an issuer, and what became of it.
 pub struct Request {
     pub grant: ProviderId,
+    /// The scope of a narrowed token.
+    pub scope: Option<String>,
     pub machine: usize,
     pub replica: ReplicaId,
     pub sent_at: u64,
@@ -89,8 +96,6 @@ pub enum ComplaintKind {
 pub struct Grant {
     /// The refresh tokens are 0, 1, 2 and so on. This lists the uses of each.
     uses: Vec<TokenUse>,
-    /// The newest request, and the time of its response.
-    newest: Option<(TicketId, u64)>,
     pub is_revoked: bool,
     /// Whether a spent token was refused since the newest one was issued.
     pub has_refused_reuse: bool,
@@ -124,8 +129,10 @@ impl IssuerState {
         mut request: Request,
         duration_ms: u64,
     ) -> Result<Minted, Failure> {
-        let grant = self.grants.entry(request.grant).or_default();
-        let previous = grant.newest.replace((order.ticket, now() + duration_ms));
+        self.grants.entry(request.grant).or_default();
+        let previous = self
+            .newest
+            .insert(ticket_holder(order), (order.ticket, now() + duration_ms));
         if let Some((earlier, busy_until)) = previous
             && now() < busy_until
         {
@@ -141,7 +148,8 @@ impl IssuerState {
         let lifetime = Duration::from_millis(TOKEN_LIFETIME_MS + extra_ms);
 
         let response = self.check_material(order).map(|next_token| {
-            let mut minted = Minted::new(Secret::new(order.ticket.to_string()), Some(lifetime));
+            let token = self.access_token(order.ticket, &request);
+            let mut minted = Minted::new(Secret::new(token.to_string()), Some(lifetime));
             if let Some(token) = next_token {
                 request.has_rotated = true;
                 let token = Secret::new(token.to_string());
@@ -151,6 +159,20 @@ impl IssuerState {
         });
         self.requests.insert(order.ticket, request);
         response
+    }
+
+    /// An access token is the ticket of the request for which it was first issued.
+    fn access_token(&mut self, ticket: TicketId, request: &Request) -> TicketId {
+        if request.scope.as_deref() != Some(CACHED_SCOPE) {
+            return ticket;
+        }
+        if let Some(first) = self.cached.remove(&request.grant)
+            && now() < self.requests[&first].sent_at + TOKEN_LIFETIME_MS
+        {
+            return first;
+        }
+        self.cached.insert(request.grant, ticket);
+        ticket
     }
 
     /// Returns the next refresh token, if the issuer rotates it.
@@ -314,9 +336,11 @@ impl Minter for IssuerClient {
         }
 
         let state = self.node.state();
-        let refresh = state.credentials[&order.credential].refresh.as_ref();
+        let holder = state.credentials.get(&ticket_holder(&order));
+        let refresh = holder.and_then(|holder| holder.refresh.as_ref());
         let request = Request {
             grant: order.credential.provider,
+            scope: order.config.requested_scopes().pop(),
             machine: self.host.index,
             replica: self.node.identity().0,
             sent_at: now(),
@@ -337,6 +361,14 @@ impl Minter for IssuerClient {
 
     async fn revoke(&self, order: RevokeOrder) -> Result<(), Failure> {
         panic!("nobody has asked to revoke {}", order.credential);
+    }
+}
+
+/// Requests that send the same refresh token share the tickets of one credential.
+fn ticket_holder(order: &MintOrder) -> CredentialId {
+    match order.credential.parent() {
+        Some(parent) if order.secrets.contains_key(REFRESH_TOKEN) => parent,
+        _ => order.credential.clone(),
     }
 }
 

@@ -14,7 +14,7 @@ use evermint_failpoint::Defect;
 use evermint_replica::Node;
 
 use crate::host::{Host, now};
-use crate::issuer::Issuers;
+use crate::issuer::{Issuers, TOKEN_LIFETIME_MS};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mutant {
@@ -30,27 +30,45 @@ pub enum Mutant {
     JournalIsNotSynced,
     /// A response is refused once its mint has been retried.
     LateResponsesAreRefused,
+    /// A narrowed token that its issuer returns a second time gets a whole new lifetime.
+    RepeatedTokenIsRenewed,
+    /// The refresh token in the response to a narrowed mint is dropped.
+    LentRotationIsLost,
 }
 
 impl Mutant {
+    /// Each mutant with its *known seed*, which found it last time and is tried first.
+    pub const ALL: &[(Self, u64)] = &[
+        (Self::Replica(Defect::IgnoresConfiguredPeers), 11),
+        (Self::Replica(Defect::FollowsAnyHistory), 27),
+        (Self::Replica(Defect::StopsWithoutMajority), 7),
+        (Self::Replica(Defect::HeartbeatsAreHealth), 5),
+        (Self::Replica(Defect::IgnoresCallers), 11),
+        (Self::Replica(Defect::RestartsTicketTimers), 9),
+        (Self::Replica(Defect::TrustsClockJumps), 0),
+        (Self::Replica(Defect::NoJournal), 25),
+        (Self::Replica(Defect::NoTicketFencing), 5),
+        (Self::Replica(Defect::ResultsNeedOwnRaft), 17),
+        (Self::FailuresNeverMove, 3),
+        (Self::WaitingNeverMoves, 3),
+        (Self::RefusalsAreFinal, 0),
+        (Self::JournalIsNotSynced, 25),
+        (Self::LateResponsesAreRefused, 25),
+        (Self::RepeatedTokenIsRenewed, 0),
+        (Self::LentRotationIsLost, 0),
+    ];
+
     pub fn named(name: &str) -> Self {
-        match name {
-            "IgnoresConfiguredPeers" => Self::Replica(Defect::IgnoresConfiguredPeers),
-            "FollowsAnyHistory" => Self::Replica(Defect::FollowsAnyHistory),
-            "StopsWithoutMajority" => Self::Replica(Defect::StopsWithoutMajority),
-            "HeartbeatsAreHealth" => Self::Replica(Defect::HeartbeatsAreHealth),
-            "IgnoresCallers" => Self::Replica(Defect::IgnoresCallers),
-            "RestartsTicketTimers" => Self::Replica(Defect::RestartsTicketTimers),
-            "TrustsClockJumps" => Self::Replica(Defect::TrustsClockJumps),
-            "NoJournal" => Self::Replica(Defect::NoJournal),
-            "NoTicketFencing" => Self::Replica(Defect::NoTicketFencing),
-            "ResultsNeedOwnRaft" => Self::Replica(Defect::ResultsNeedOwnRaft),
-            "LateResponsesAreRefused" => Self::LateResponsesAreRefused,
-            "RefusalsAreFinal" => Self::RefusalsAreFinal,
-            "JournalIsNotSynced" => Self::JournalIsNotSynced,
-            "FailuresNeverMove" => Self::FailuresNeverMove,
-            "WaitingNeverMoves" => Self::WaitingNeverMoves,
-            _ => panic!("there is no mutant {name}"),
+        let mut mutants = Self::ALL.iter().map(|(mutant, _)| *mutant);
+        mutants
+            .find(|mutant| mutant.name() == name)
+            .unwrap_or_else(|| panic!("there is no mutant {name}"))
+    }
+
+    pub fn name(self) -> String {
+        match self {
+            Self::Replica(defect) => format!("{defect:?}"),
+            _ => format!("{self:?}"),
         }
     }
 
@@ -71,6 +89,8 @@ impl Mutant {
             Self::Replica(Defect::ResultsNeedOwnRaft) | Self::LateResponsesAreRefused => {
                 &["survival"]
             }
+            Self::RepeatedTokenIsRenewed => &["G7"],
+            Self::LentRotationIsLost => &["G5"],
             Self::RefusalsAreFinal => &["liveness"],
             Self::Replica(defect) => panic!("{defect:?} is for the chaos tests"),
         }
@@ -99,9 +119,13 @@ impl ActorProposer {
         }
     }
 
+    fn is_narrowed(&self, commit: &CommitMint) -> bool {
+        self.issuers.lock().requests[&commit.ticket].scope.is_some()
+    }
+
     fn is_refused(&self, id: &CredentialId) -> bool {
         let state = self.node.state();
-        let refresh = state.credentials[id].refresh.as_ref();
+        let refresh = state.credentials.get(id).and_then(|c| c.refresh.as_ref());
         refresh.is_some_and(|refresh| refresh.refused_since().is_some())
     }
 }
@@ -130,6 +154,16 @@ impl Proposer for ActorProposer {
                 {
                     return Err(disabled());
                 }
+            }
+            (Command::CommitMint(commit), Some(Mutant::RepeatedTokenIsRenewed))
+                if self.is_narrowed(commit) =>
+            {
+                commit.mint.lifetime_ms = Some(TOKEN_LIFETIME_MS);
+            }
+            (Command::CommitMint(commit), Some(Mutant::LentRotationIsLost))
+                if self.is_narrowed(commit) =>
+            {
+                commit.mint.new_material.clear();
             }
             (Command::CommitMint(commit), _) => self.note_commit(commit),
             // A throttled mint is retried with the same backoff, but does not move.

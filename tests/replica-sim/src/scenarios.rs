@@ -6,7 +6,7 @@
 
 use evermint_core::port::StateView as _;
 use rand::Rng as _;
-use rand::seq::IndexedRandom as _;
+use rand::seq::{IndexedRandom as _, SliceRandom as _};
 
 use crate::checks::violated;
 use crate::disk::Crash;
@@ -21,20 +21,76 @@ use crate::world::{FAULTS_END_MS, World};
 /// By this time, all replicas have joined and vote.
 const GROWN_AT_MS: u64 = 12_000;
 
+/// The family of faults on which a seed concentrates.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Scenario {
+    Disaster,
+    BlockedIssuers,
+    PartialFailure,
+    ElectionInGracePeriod,
+    RestoredFirstMachine,
+    RestoredMajority,
+    DiskErrorInMint,
+    LateReturn,
+    Mixed,
+}
+
+impl Scenario {
+    pub fn for_seed(seed: u64) -> Self {
+        match seed % 32 {
+            7 | 15 | 23 | 31 => Self::Disaster,
+            3 | 19 => Self::BlockedIssuers,
+            5 | 13 | 21 | 29 => Self::PartialFailure,
+            9 => Self::ElectionInGracePeriod,
+            11 => Self::RestoredFirstMachine,
+            17 => Self::DiskErrorInMint,
+            25 => Self::LateReturn,
+            27 => Self::RestoredMajority,
+            _ => Self::Mixed,
+        }
+    }
+}
+
 impl World {
     pub fn suffer_faults(&mut self) {
-        let has_three_replicas = self.machines_in_use().len() >= 3;
-
-        match self.seed % 32 {
-            7 | 15 | 23 | 31 => self.suffer_disaster(),
-            3 | 19 => self.suffer(&[Fault::BlockedIssuer], 5_000, 8_000),
-            5 | 13 | 21 | 29 if has_three_replicas => self.suffer_one_partial_failure(),
-            9 if has_three_replicas => self.suffer_election_in_grace_period(),
-            11 => self.suffer_restore_of_first_machine(),
-            17 if has_three_replicas => self.suffer_disk_error_in_mint(),
-            25 if has_three_replicas => self.suffer_late_return(),
-            _ => self.suffer_random_faults(),
+        match Scenario::for_seed(self.seed) {
+            Scenario::Disaster => self.suffer_disaster(),
+            Scenario::BlockedIssuers => self.suffer(&[Fault::BlockedIssuer], 5_000, 8_000),
+            Scenario::RestoredFirstMachine => self.suffer_restore_of_first_machine(),
+            _ if self.machines_in_use().len() < 3 => self.suffer_random_faults(),
+            Scenario::PartialFailure => self.suffer_one_partial_failure(),
+            Scenario::ElectionInGracePeriod => self.suffer_election_in_grace_period(),
+            Scenario::RestoredMajority => self.suffer_restore_of_majority(),
+            Scenario::DiskErrorInMint => self.suffer_disk_error_in_mint(),
+            Scenario::LateReturn => self.suffer_late_return(),
+            Scenario::Mixed => self.suffer_random_faults(),
         }
+    }
+
+    /// A majority loses its last seconds, and writes a longer history before the others return with
+    /// the only copies of those seconds.
+    fn suffer_restore_of_majority(&mut self) {
+        self.run_until(GROWN_AT_MS);
+        let mut machines = self.machines_in_use();
+        machines.shuffle(&mut self.rng);
+        let (restored, intact) = machines.split_at(machines.len() / 2 + 1);
+        for &index in restored {
+            self.take_snapshot(index);
+        }
+
+        let outage_at = now() + self.rng.random_range(2_000..5_000);
+        self.run_until(outage_at);
+        for &index in intact {
+            self.stop(index, Crash::PowerCut);
+            self.machines[index].starts_at = Some(self.rng.random_range(32_000..FAULTS_END_MS));
+        }
+        for &index in restored {
+            let newest = self.machines[index].snapshots.len() - 1;
+            self.restore_snapshot(index, newest, now());
+        }
+
+        self.checks.disturb_until(FAULTS_END_MS);
+        self.run_until(FAULTS_END_MS);
     }
 
     /// The owner is killed during a mint with a grace period, and the leader is restarted just

@@ -52,6 +52,18 @@ pub struct Observations {
 
 pub type Observed = Arc<Mutex<Observations>>;
 
+/// The keys differ, so that one sandbox can have several of the providers.
+pub fn key(provider: ProviderId) -> CredentialKey {
+    CredentialKey::new(format!("TOKEN_{}", provider.0)).unwrap()
+}
+
+pub fn strategy(provider: ProviderId) -> Strategy {
+    match CREDENTIALS[provider.0 as usize] {
+        Some(_) => Strategy::OAuth2RefreshToken,
+        None => Strategy::OAuth2ClientCredentials,
+    }
+}
+
 /// Registers the credentials, and then the sandbox. The second issuer has only one credential.
 pub async fn set_up(node: Node, kek: Kek) {
     let keyring = Keyring::new(kek);
@@ -60,14 +72,14 @@ pub async fn set_up(node: Node, kek: Kek) {
     for (n, replay) in CREDENTIALS.into_iter().enumerate() {
         let id = CredentialId {
             provider: ProviderId(n as u128),
-            key: CredentialKey::new("TOKEN").unwrap(),
+            key: key(ProviderId(n as u128)),
         };
-        let (strategy, secret) = if replay.is_some() {
-            (Strategy::OAuth2RefreshToken, REFRESH_TOKEN)
+        let secret = if replay.is_some() {
+            REFRESH_TOKEN
         } else {
-            (Strategy::OAuth2ClientCredentials, "client_secret")
+            "client_secret"
         };
-        let mut config = RefreshConfig::new(strategy, ISSUERS[usize::from(n == 0)]);
+        let mut config = RefreshConfig::new(strategy(id.provider), ISSUERS[usize::from(n == 0)]);
         config.replay = replay.unwrap_or_default();
         config.timing.refresh_before_ms = Some(TOKEN_LIFETIME_MS / 2);
         let sealed = keyring

@@ -17,6 +17,7 @@ use crate::disk::{Crash, Disk, Image};
 use crate::host::{self, Host, Hosts, TICK_MS, note, now};
 use crate::issuer::Issuers;
 use crate::mutant::Mutant;
+use crate::narrowing;
 use crate::network::{Network, address};
 use crate::process::{Deployment, Exit, Process};
 use crate::system;
@@ -205,7 +206,19 @@ impl World {
         {
             self.tick();
         }
+        if self.has_narrowings() {
+            self.machines[0]
+                .process
+                .as_ref()
+                .unwrap()
+                .call(narrowing::set_up);
+        }
         self.take_snapshot(0);
+    }
+
+    /// Half of the seeds of each scenario have narrowed tokens.
+    fn has_narrowings(&self) -> bool {
+        self.seed % 64 < 32
     }
 
     fn await_recovery(&mut self) {
@@ -257,6 +270,9 @@ impl World {
         let observed = self.observed.clone();
         match self.rng.random_range(0..60) {
             0 => process.call(workload::create_and_delete),
+            1..3 if self.has_narrowings() && now() < FAULTS_END_MS => {
+                process.call(narrowing::start_task)
+            }
             1..20 => process.call(|node| workload::read(node, observed)),
             _ => process.call(|node| workload::write(node, observed)),
         }

@@ -2,7 +2,7 @@
 
 use evermint_core::settings::Settings;
 use evermint_core::strategy::{ReplayPolicy, Strategy};
-use evermint_core::version::{LEVEL_3, LEVEL_4, LEVEL_5, LEVEL_6, LEVEL_7};
+use evermint_core::version::{FEATURE_LEVEL, LEVEL_7};
 
 use crate::hardware::Time;
 use crate::rng::SeededRng;
@@ -326,6 +326,15 @@ pub enum Fault {
     },
 }
 
+/// The guarantees describe the newest level, so four of five seeds start there. The others take
+/// the earlier levels in turn.
+fn starting_level(seed: u64) -> u32 {
+    if seed % 5 < 4 {
+        return FEATURE_LEVEL;
+    }
+    1 + (seed / 5 % u64::from(FEATURE_LEVEL - 1)) as u32
+}
+
 impl Config {
     /// Derives the configuration from `seed`. Each kind of fault is in about half of the seeds,
     /// because one fault can hide the effects of another.
@@ -375,11 +384,10 @@ impl Config {
                 0
             }
         };
-        let recent_level = SeededRng::new(seed, 6).pick(&[LEVEL_5, LEVEL_6, LEVEL_7, LEVEL_7]);
         let mut config = Self {
             seed,
             replicas,
-            level: SeededRng::new(seed, 5).pick(&[1, LEVEL_3, LEVEL_4, recent_level]),
+            level: starting_level(seed),
             credentials,
             sandboxes: 2,
             duration: d.range(30_000, 120_000),

@@ -8,7 +8,7 @@ use evermint_core::command::{Command, DrainReplica, Proposal, RaiseFeatureLevel,
 use evermint_core::doubt::answers_owed;
 use evermint_core::id::{InstallationId, ReplicaId, RequestId};
 use evermint_core::time::MonoMs;
-use evermint_core::version::{LEVEL_3, LEVEL_7};
+use evermint_core::version::{FEATURE_LEVEL, LEVEL_3};
 use evermint_protocol::membership::{Membership, MembershipStep, next_feature_level, next_step};
 use evermint_protocol::voters::{
     Contact, Observer, RegisteredReplicas, VOTERS_MAX, VoterHealth, check_removal, majority,
@@ -375,12 +375,12 @@ impl World {
         }
     }
 
-    /// Restarts the process in `slot` with the next version.
+    /// Restarts the process in `slot` with the newest version.
     pub(crate) fn upgrade(&mut self, slot: Slot) {
         if self.replicas[slot].up {
             self.coverage.note("upgrades");
             self.kill(slot);
-            self.replicas[slot].version = LEVEL_7;
+            self.replicas[slot].version = FEATURE_LEVEL;
             self.after(200, EventKind::Global(Global::Restart(slot)));
         }
     }

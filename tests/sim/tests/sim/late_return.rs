@@ -1,7 +1,7 @@
 //! Runs in which an owner returns with a single-use refresh token after the retry was refused.
 
 use evermint_core::strategy::{ReplayPolicy, Strategy};
-use evermint_core::version::LEVEL_7;
+use evermint_core::version::FEATURE_LEVEL;
 use evermint_sim::config::Grant;
 use evermint_sim::rng::SeededRng;
 use evermint_sim::{Config, Mutant, World};
@@ -10,7 +10,7 @@ use crate::support::{counts, quiet};
 
 fn late_return(seed: u64) -> Config {
     let mut config = quiet(seed, 3, 0);
-    config.level = LEVEL_7;
+    config.level = FEATURE_LEVEL;
     config.duration = 120_000;
     config.credentials.truncate(2);
     config.credentials.fill(Grant {

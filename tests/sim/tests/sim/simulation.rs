@@ -5,6 +5,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::{env, thread};
 
+use evermint_core::version::FEATURE_LEVEL;
 use evermint_sim::report::{Coverage, Failure};
 use evermint_sim::{Config, World, run};
 
@@ -142,6 +143,20 @@ fn every_promise_holds_in_every_seed() {
         for what in REACHED {
             assert!(coverage.0.contains_key(what), "never reached: {what}");
         }
+    }
+}
+
+#[test]
+fn most_seeds_start_at_the_newest_level_and_some_at_each_other() {
+    let count = |seeds, level| {
+        (0..seeds)
+            .filter(|seed| Config::derive(*seed).level == level)
+            .count() as u64
+    };
+
+    assert!(4 * count(SEEDS, FEATURE_LEVEL) >= 3 * SEEDS);
+    for level in 1..FEATURE_LEVEL {
+        assert!(count(300, level) > 0, "no seed starts at level {level}");
     }
 }
 
