@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test that fails to unwrap has failed")]
 
 mod chart;
+mod compare;
 mod connector;
 mod console;
 mod dev;

@@ -11,7 +11,7 @@ use evermint_harness::{
 };
 use futures::future::join_all;
 
-const LAST_RELEASE: &str = "6dfa551";
+pub(crate) const LAST_RELEASE: &str = "6dfa551";
 const CREDENTIALS: usize = 10;
 const ACCESS_TTL: Duration = Duration::from_secs(40);
 const BOUND: Duration = Duration::from_secs(60);

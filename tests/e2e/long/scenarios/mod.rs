@@ -13,7 +13,7 @@ mod isolation;
 mod issuers;
 mod joining;
 mod keys;
-mod last_release;
+pub(crate) mod last_release;
 mod leader_kills;
 mod leaked_secret;
 mod lost_answer;

@@ -6,3 +6,5 @@ mod docs;
 mod imports;
 mod release;
 mod sources;
+mod stored;
+mod suites;
