@@ -31,6 +31,8 @@ const NOT_ENFORCED: [(&str, &str); 6] = [
     ("json_rpc_max_body_bytes", NO_BODIES),
     ("mcp", NO_BODIES),
 ];
+const ALWAYS_INSPECTED: &str = "the agent terminates TLS, and serves only HTTP at this endpoint";
+
 const NO_BODIES: &str = "the agent does not inspect GraphQL, JSON-RPC or MCP messages";
 
 /// The rules that agents enforce at one endpoint.
@@ -49,7 +51,7 @@ pub fn endpoint_rules(endpoint: &Endpoint) -> EndpointRules {
     read(endpoint, &mut |_, _| {})
 }
 
-/// Warns of each field that sounds like a protection, and is not enforced as it is written.
+/// Warns of each field that is stored, but does not work as it is written.
 pub(crate) fn warnings(profile: &Profile) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (i, endpoint) in profile.endpoints.iter().enumerate() {
@@ -57,6 +59,16 @@ pub(crate) fn warnings(profile: &Profile) -> Vec<Finding> {
             let field = format!("endpoints[{i}].{field}");
             findings.push(Finding::new(Severity::Warning, field, problem));
         });
+    }
+    for (i, credential) in profile.credentials.iter().enumerate() {
+        if credential.token_grant.is_some() {
+            let problem = "has no effect: give the credential a value or a refresh";
+            findings.push(Finding::new(
+                Severity::Warning,
+                format!("credentials[{i}].token_grant"),
+                problem,
+            ));
+        }
     }
     if value(&profile.carried, "binaries").is_some() {
         let problem = "is not enforced: each program in the sandbox can use the credentials";
@@ -81,6 +93,33 @@ fn read(endpoint: &Endpoint, warn: &mut Warn<'_>) -> EndpointRules {
             warn(name, &format!("is not enforced: {instead}"));
         }
     }
+    for (name, is_set, instead) in [
+        (
+            "websocket_credential_rewrite",
+            endpoint.websocket_rewrite,
+            "placeholders in WebSocket messages are not replaced",
+        ),
+        (
+            "allow_uninspected_credentials",
+            endpoint.uninspected,
+            ALWAYS_INSPECTED,
+        ),
+        (
+            "tls",
+            !["", "terminate"].contains(&endpoint.tls.as_str()),
+            ALWAYS_INSPECTED,
+        ),
+        (
+            "protocol",
+            ["tcp", "sql"].contains(&endpoint.protocol.as_str()),
+            ALWAYS_INSPECTED,
+        ),
+    ] {
+        if is_set {
+            warn(name, &format!("has no effect: {instead}"));
+        }
+    }
+
     let mut found = EndpointRules {
         allow_encoded_slash: field("allow_encoded_slash") == Some(Value::Bool(true)),
         ..EndpointRules::default()

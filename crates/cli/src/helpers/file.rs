@@ -14,6 +14,7 @@ use evermint_proto::v1;
 use jiff::Timestamp;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::Command;
+use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::env::{self, EnvFormat};
@@ -44,6 +45,9 @@ const KEY_STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time for the command after a change.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The longest pause before a failed command is repeated.
+const COMMAND_PAUSE_MAX: Duration = Duration::from_secs(30);
+
 #[derive(clap::Args, Debug)]
 #[command(after_help = EXAMPLES)]
 pub struct FileArgs {
@@ -55,7 +59,8 @@ pub struct FileArgs {
     /// Content of the file.
     #[arg(long, value_enum, default_value_t, value_name = "FORMAT")]
     format: FileFormat,
-    /// Command to run with `sh -c` after each change. It is killed after one minute.
+    /// Command to run with `sh -c` after each change. It is killed after one minute, and
+    /// repeated until it succeeds.
     #[arg(long, value_name = "COMMAND")]
     exec: Option<String>,
     /// Signal to send after each change, such as HUP.
@@ -112,16 +117,36 @@ impl FileArgs {
 
     /// Writes the current token, and then each newer one that long polling finds.
     async fn follow(&self, reader: &TokenReader, client: &ClientArgs) -> Result<()> {
-        let mut last = reader.read().await?;
+        let last = reader.read().await?;
         if matches!(self.format, FileFormat::Env) {
             env::warn_of_misreading_programs(&last);
         }
         let output = self.output(&last, client).await?;
-        self.write_token(&last, &output).await?;
+        let changed = Notify::new();
+        if self.write_token(&last, &output)? {
+            if self.once {
+                self.run_command().await;
+            }
+            changed.notify_one();
+        }
         if self.once {
             return Ok(());
         }
 
+        // A command that hangs or fails must not delay the next token.
+        tokio::select! {
+        failed = self.keep_writing(reader, last, &output, &changed) => failed,
+        () = self.keep_running_command(&changed) => Ok(()),
+        }
+    }
+
+    async fn keep_writing(
+        &self,
+        reader: &TokenReader,
+        mut last: FetchedToken,
+        output: &OutputFile,
+        changed: &Notify,
+    ) -> Result<()> {
         let (mut confirmed, mut failures_in_a_row) = (Instant::now(), 0);
         loop {
             let requested_at = Instant::now();
@@ -148,7 +173,9 @@ impl FileArgs {
 
             match answer {
                 Ok(Some(token)) if is_newer(&token, &last, confirmed.elapsed()) => {
-                    self.write_token(&token, &output).await?;
+                    if self.write_token(&token, output)? {
+                        changed.notify_one();
+                    }
                     (last, confirmed) = (token, Instant::now());
                     continue;
                 }
@@ -199,31 +226,60 @@ impl FileArgs {
         present.is_ok_and(|present| present.expose() == content.expose())
     }
 
-    /// Writes the file if its content differs, and notifies the program that uses it.
-    async fn write_token(&self, token: &FetchedToken, output: &OutputFile) -> Result<()> {
+    /// Writes the file and sends the signal, if the content differs. Returns whether it did.
+    fn write_token(&self, token: &FetchedToken, output: &OutputFile) -> Result<bool> {
         let content = self.content(token)?;
         if self.is_written(&content) {
-            return Ok(());
+            return Ok(false);
         }
         output.write(content.expose())?;
 
-        // The file is valid even if the notification failed. The next change repeats it.
-        if let Err(error) = self.notify_program().await {
-            note(&format!(
-                "{} was renewed, but {error:#}",
-                self.out.display()
-            ));
+        // A program that is not running reads the file when it starts.
+        if let Err(error) = self.send_signal() {
+            self.warn(&error);
         }
-        Ok(())
+        Ok(true)
     }
 
-    async fn notify_program(&self) -> Result<()> {
+    fn warn(&self, error: &anyhow::Error) {
+        note(&format!(
+            "{} was renewed, but {error:#}",
+            self.out.display()
+        ));
+    }
+
+    fn send_signal(&self) -> Result<()> {
         if let (Some(signal), Some(path)) = (self.signal, &self.pid_file) {
             let pid = read_file(path)?.trim().parse::<u32>().ok();
             let pid = pid.and_then(|pid| Pid::from_raw(i32::try_from(pid).ok()?));
             let pid = pid.with_context(|| format!("{} has no process id", path.display()))?;
             kill_process(pid, signal).context("the signal was not sent")?;
         }
+        Ok(())
+    }
+
+    /// Runs the command after each change, until it succeeds.
+    async fn keep_running_command(&self, changed: &Notify) {
+        loop {
+            changed.notified().await;
+            let mut pause = RETRY_INTERVAL;
+            while !self.run_command().await {
+                // A newer token ends the pause.
+                let _ = timeout(pause, changed.notified()).await;
+                pause = (pause * 2).min(COMMAND_PAUSE_MAX);
+            }
+        }
+    }
+
+    /// Returns whether the command has succeeded.
+    async fn run_command(&self) -> bool {
+        self.try_command()
+            .await
+            .inspect_err(|error| self.warn(error))
+            .is_ok()
+    }
+
+    async fn try_command(&self) -> Result<()> {
         if let Some(command) = &self.exec {
             let mut child = Command::new("sh")
                 .args(["-c", command])

@@ -1,72 +1,141 @@
-//! Replaces the example API in a configuration from the manual with the API that accepts the
-//! provider's token.
+//! Where and how a provider's API accepts its credentials, as the cluster describes it.
 
 use anyhow::{Context, Result};
 use evermint_core::destinations::{ALLOW_VENDOR_HOSTS, SERVER_PREFIX};
+use evermint_core::id::ProfileId;
 use evermint_core::profile::binding::Binding;
+use evermint_core::profile::{Auth, Profile};
+use evermint_profiles::access::endpoint_rules;
 use evermint_proto::v1;
+use tonic::Code;
 
-use super::template::scalar;
 use crate::common::context::ClientContext;
+use crate::common::gateways::ClientArgs;
+use crate::common::queries;
 
-/// The example API in the manual's pages about OpenShell.
-const EXAMPLE_ENDPOINT: &str = "host: api.example.com, port: 443";
-/// The example MCP server in the manual's page about LiteLLM.
-const EXAMPLE_MCP_URL: &str = "https://mcp.example.com/mcp";
-
-/// Whether a configuration contains one of the example APIs.
-pub(super) fn is_in(text: &str) -> bool {
-    text.contains(EXAMPLE_ENDPOINT) || text.contains(EXAMPLE_MCP_URL)
+/// The default describes nothing, and stands in if the cluster cannot be asked.
+#[derive(Default)]
+pub(super) struct ProviderApi {
+    pub(super) provider: v1::Provider,
+    /// `None` for a type without one.
+    pub(super) profile: Option<Profile>,
 }
 
-/// The endpoints to which the cluster lets programs send the credential `key` of a provider.
-pub(super) async fn endpoints(
-    provider: &v1::Provider,
-    key: &str,
-    client: &ClientContext,
-) -> Result<Vec<Binding>> {
-    let mut listed = Vec::new();
-    let is_meant =
-        |c: &&v1::Credential| c.key == key || c.outputs.iter().any(|output| output == key);
-    for credential in provider.credentials.iter().filter(is_meant) {
+impl ProviderApi {
+    pub(super) async fn fetch(name: &str, client: &ClientArgs) -> Result<Self> {
+        let client = ClientContext::new(client)?;
+        let provider = queries::provider(name, false, &client)
+            .await?
+            .provider
+            .unwrap_or_default();
+
+        let request = v1::GetProfileRequest {
+            workspace: client.workspace.clone(),
+            id: provider.r#type.clone(),
+        };
+        let mut profile = None;
+        if request.id.parse::<ProfileId>().is_ok()
+            && let Some(found) = client.gateways.read_unless(Code::NotFound, request).await?
+        {
+            let documents = evermint_profiles::read(&found.profile.unwrap_or_default().yaml);
+            let read = documents.into_iter().find_map(|document| document.profile);
+            profile = Some(read.context("this version cannot read the provider's profile")?);
+        }
+        Ok(Self { provider, profile })
+    }
+
+    /// The credential that has the variable `key`.
+    pub(super) fn credential(&self, key: &str) -> Option<&v1::Credential> {
+        self.provider
+            .credentials
+            .iter()
+            .find(|c| c.key == key || c.outputs.iter().any(|output| output == key))
+    }
+
+    /// The place of a credential in requests. An undeclared one is treated like the profile's first.
+    pub(super) fn auth(&self, key: &str) -> Auth {
+        let mut all = self.profile.iter().flat_map(|profile| &profile.credentials);
+        let declared = all
+            .clone()
+            .find(|c| c.env_vars.iter().any(|name| name.as_str() == key));
+        declared
+            .or(all.next())
+            .map(|c| c.auth.clone())
+            .unwrap_or_default()
+    }
+
+    /// Whether the profile limits the requests to any endpoint.
+    pub(super) fn has_rules(&self) -> bool {
+        let mut endpoints = self.profile.iter().flat_map(|profile| &profile.endpoints);
+        endpoints.any(|endpoint| endpoint_rules(endpoint).rules.restrict())
+    }
+
+    /// The endpoints to which the cluster lets programs send a credential.
+    pub(super) fn destinations(&self, key: &str) -> Vec<Binding> {
+        let config = &self.provider.config;
+
+        // Replicas before 0.1.5 list no destinations. But a credential can also have none, and must
+        // not get the profile's hosts then.
+        if let Some(profile) = &self.profile
+            && profile.servers.is_empty()
+            && self
+                .provider
+                .credentials
+                .iter()
+                .all(|c| c.destinations.is_empty())
+            && !config.keys().any(|name| {
+                name == ALLOW_VENDOR_HOSTS
+                    || name.starts_with(SERVER_PREFIX)
+                    || profile.is_base_url(name)
+            })
+        {
+            return profile.bindings(config);
+        }
+
+        let Some(credential) = self.credential(key) else {
+            return Vec::new();
+        };
         let direct = credential
             .destinations
             .iter()
             .filter(|address| !credential.route_only_destinations.contains(address));
-        listed.extend(direct.filter_map(|address| parse_destination(address)));
-    }
-    listed.sort();
-    listed.dedup();
-
-    // A credential can have no destination at all, and must not get the profile's hosts then.
-    let is_restricted = provider
-        .config
-        .keys()
-        .any(|name| name == ALLOW_VENDOR_HOSTS || name.starts_with(SERVER_PREFIX));
-    if is_restricted
-        || provider
-            .credentials
-            .iter()
-            .any(|c| !c.destinations.is_empty())
-    {
-        return Ok(listed);
+        let mut listed = Vec::from_iter(direct.filter_map(|address| parse_destination(address)));
+        listed.sort();
+        listed
     }
 
-    // Replicas before 0.1.5 list no destinations.
-    let request = v1::GetProfileRequest {
-        workspace: client.workspace.clone(),
-        id: provider.r#type.clone(),
-    };
-    let found: v1::GetProfileResponse = client.gateways.read(request).await?;
-    let documents = evermint_profiles::read(&found.profile.unwrap_or_default().yaml);
-    let profile = documents.into_iter().find_map(|document| document.profile);
-    let profile = profile.context("this version cannot read the provider's profile")?;
-
-    // Only the cluster can tell which of its hosts are left in these cases.
-    if !profile.servers.is_empty() || provider.config.keys().any(|name| profile.is_base_url(name)) {
-        return Ok(listed);
+    /// The usual address of an MCP server at the credential's first host.
+    pub(super) fn mcp_url(&self, key: &str) -> Option<String> {
+        let first = self
+            .destinations(key)
+            .into_iter()
+            .find(|e| !e.host.contains('*'))?;
+        Some(match first.port {
+            443 => format!("https://{}/mcp", first.host),
+            port => format!("https://{}:{port}/mcp", first.host),
+        })
     }
-    Ok(profile.bindings(&provider.config))
+
+    /// The warning for a system that sends only `Authorization: Bearer`, if the API takes none.
+    pub(super) fn bearer_warning(&self, key: &str) -> Option<String> {
+        let place = match self.auth(key) {
+            Auth::Unspecified if key.starts_with("AWS_") => "a signature".to_owned(),
+            Auth::Unspecified => return None,
+            Auth::Bearer { header }
+                if header.is_empty() || header.eq_ignore_ascii_case("authorization") =>
+            {
+                return None;
+            }
+            Auth::Bearer { header } => format!("the header {header}"),
+            Auth::Header { name, prefix } => format!("the header \"{name}: {prefix}…\""),
+            Auth::Basic { .. } => "Basic authentication".to_owned(),
+            Auth::Query { param } => format!("the parameter {param}"),
+            Auth::Path { .. } => "the path".to_owned(),
+        };
+        Some(format!(
+            "this configuration sends {key} as a bearer token, but the API expects it in {place}"
+        ))
+    }
 }
 
 /// Reads `HOST:PORT` with an optional path.
@@ -80,34 +149,4 @@ fn parse_destination(text: &str) -> Option<Binding> {
         body_rewrite: false,
         refused_statuses: Vec::new(),
     })
-}
-
-/// Replaces the example API with `url`, or else with `endpoints`. Returns `None` if neither
-/// provides an API.
-pub(super) fn fill(text: &str, url: Option<&url::Url>, endpoints: &[Binding]) -> Option<String> {
-    if text.contains(EXAMPLE_MCP_URL) {
-        let first = endpoints.iter().find(|e| !e.host.contains('*'));
-        let provider_url = first.map(|endpoint| match endpoint.port {
-            443 => format!("https://{}/mcp", endpoint.host),
-            port => format!("https://{}:{port}/mcp", endpoint.host),
-        });
-        let url = url.map(ToString::to_string).or(provider_url)?;
-        return Some(text.replacen(EXAMPLE_MCP_URL, &scalar(&url), 1));
-    }
-
-    // The example's line is repeated for each endpoint.
-    let endpoints = match url {
-        Some(url) => vec![Binding::of_url(url.as_str())?],
-        None => endpoints.to_vec(),
-    };
-    let example = text.lines().find(|line| line.contains(EXAMPLE_ENDPOINT))?;
-    let line = |endpoint: &Binding| {
-        let mut fields = format!("host: {}, port: {}", scalar(&endpoint.host), endpoint.port);
-        if !endpoint.path.is_empty() {
-            fields += &format!(", path: {}", scalar(&endpoint.path));
-        }
-        example.replace(EXAMPLE_ENDPOINT, &fields)
-    };
-    let lines: Vec<_> = endpoints.iter().map(line).collect();
-    (!lines.is_empty()).then(|| text.replacen(example, &lines.join("\n"), 1))
 }

@@ -2,19 +2,24 @@
 //!
 //! Each service has a page in `docs/guides/integrations`. The first code block of the page is the
 //! configuration, with names of an example. This command prints it with the names of the caller.
+//! OpenShell's is generated from the provider's profile instead.
+//!
 //! Coding agents get their tokens from `evermint agent run`; their pages are in
 //! `docs/guides/agents`.
 
 mod agents;
 mod api;
+mod openshell;
 mod template;
 mod trust;
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
 use agents::{CodingAgent, McpServer};
 use anyhow::{Context, Result};
+use api::ProviderApi;
 use clap::ValueEnum;
 use evermint_core::profile::binding::Binding;
 use evermint_process::exit::usage;
@@ -24,7 +29,7 @@ use trust::Verifier;
 
 use crate::common::context::ClientContext;
 use crate::common::gateways::ClientArgs;
-use crate::common::only_key;
+use crate::common::{hints, only_key};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -40,8 +45,8 @@ Examples:
 
 docs/guides/integrations has a page for each service, and docs/guides/agents for each coding agent.";
 
-/// The page of OpenShell's `token_grant`.
-const TOKEN_GRANT: &str = include_str!("../../../../docs/guides/integrations/openshell-spiffe.md");
+/// The example MCP server in the page about LiteLLM.
+const EXAMPLE_MCP_URL: &str = "https://mcp.example.com/mcp";
 
 /// Longest wait for a provider's endpoints. With `--credential-key`, the command also works without
 /// a cluster.
@@ -67,7 +72,7 @@ pub struct IntegrateArgs {
     /// server.
     #[arg(long, value_name = "NAME", required_if_eq_any(SERVICES))]
     provider: Option<String>,
-    /// Key of the credential. Needed only if the provider has several.
+    /// Key of the credential. Needed only if the provider has several; OpenShell gets all by default.
     #[arg(long, value_name = "KEY")]
     credential_key: Option<String>,
     /// Id of the client that the service authenticates as, from `evermint client create`.
@@ -85,6 +90,11 @@ pub struct IntegrateArgs {
     /// For OpenShell: authenticate each sandbox with its SPIFFE token instead of a secret.
     #[arg(long)]
     token_grant: bool,
+
+    /// For OpenShell: a program in the sandbox that may call the API (repeatable). `*` matches within
+    /// a name. By default those of the profile, or else curl, git, gh, node and python3.
+    #[arg(long, value_name = "PATH")]
+    binary: Vec<String>,
     /// The model that the coding agent requests. It should match a route.
     #[arg(long, value_name = "MODEL", conflicts_with_all = ["provider", "url"])]
     model: Option<String>,
@@ -133,6 +143,7 @@ enum System {
 enum Kind {
     /// Logs in as an OAuth client. Contains its page.
     Service(&'static str),
+    Openshell,
     Agent(CodingAgent),
     /// Verifies the cluster's assertions; `None` for the provider's issuer.
     Verifier(Option<Verifier>),
@@ -141,7 +152,7 @@ enum Kind {
 impl System {
     fn kind(self) -> Kind {
         Kind::Service(match self {
-            Self::Openshell => include_str!("../../../../docs/guides/integrations/openshell.md"),
+            Self::Openshell => return Kind::Openshell,
             Self::Litellm => include_str!("../../../../docs/guides/integrations/litellm.md"),
             Self::Envoy => include_str!("../../../../docs/guides/integrations/envoy.md"),
             Self::Prometheus => include_str!("../../../../docs/guides/integrations/prometheus.md"),
@@ -168,13 +179,13 @@ impl System {
 impl IntegrateArgs {
     /// Prints the configuration.
     pub async fn run(self, client: &ClientArgs) -> Result<()> {
-        if self.token_grant && !matches!(self.system, System::Openshell) {
-            return Err(usage("--token-grant is only for openshell"));
+        if (self.token_grant || !self.binary.is_empty())
+            && !matches!(self.system, System::Openshell)
+        {
+            return Err(usage("--token-grant and --binary are only for openshell"));
         }
         match self.system.kind() {
-            Kind::Service(_) if self.token_grant => {
-                stdio::write(&self.service_config(TOKEN_GRANT, client).await?)
-            }
+            Kind::Openshell => stdio::write(&self.openshell_script(client).await?),
             Kind::Service(page) => stdio::write(&self.service_config(page, client).await?),
             Kind::Verifier(verifier) => {
                 let provider = self
@@ -194,23 +205,91 @@ impl IntegrateArgs {
         }
     }
 
-    /// Fills the example configuration in `page` with the caller's gateway, provider and client.
-    async fn service_config(&self, page: &str, client: &ClientArgs) -> Result<String> {
-        let (Some(provider), Some(client_id)) = (&self.provider, &self.client_id) else {
-            return Err(usage("a service takes --provider and --client-id"));
+    fn provider_and_client(&self) -> Result<(&str, &str)> {
+        self.provider
+            .as_deref()
+            .zip(self.client_id.as_deref())
+            .ok_or_else(|| usage("a service takes --provider and --client-id"))
+    }
+
+    /// Asks the cluster about the provider. With `--credential-key`, a failure is only a warning.
+    async fn api(&self, provider: &str, client: &ClientArgs) -> Result<ProviderApi> {
+        let fetch = Box::pin(ProviderApi::fetch(provider, client));
+        if self.credential_key.is_none() {
+            return fetch.await;
+        }
+        let problem = match tokio::time::timeout(ENDPOINTS_TIMEOUT, fetch).await {
+            Ok(Ok(api)) => return Ok(api),
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => "the cluster does not answer".to_owned(),
         };
-        let key = match &self.credential_key {
-            Some(key) => key.clone(),
-            None => only_credential(&read_provider(provider, client).await?)?,
+        stdio::note(&format!(
+            "warning: cannot read the hosts, the header and the rules of {provider}: {problem}"
+        ));
+        Ok(ProviderApi::default())
+    }
+
+    fn key(&self, api: &ProviderApi) -> Result<String> {
+        match &self.credential_key {
+            Some(key) => Ok(key.clone()),
+            None => only_credential(&api.provider),
+        }
+    }
+
+    async fn openshell_script(&self, client: &ClientArgs) -> Result<String> {
+        let (provider, client_id) = self.provider_and_client()?;
+        let api = self.api(provider, client).await?;
+        let (gateway, _) = token_gateway(client)?;
+        let url = self
+            .url
+            .as_ref()
+            .map(|url| {
+                Binding::of_url(url.as_str()).ok_or_else(|| usage("--url must be an https URL"))
+            })
+            .transpose()?;
+
+        // A URL is for one key, and OpenShell injects only one granted token per endpoint.
+        let wants_all = self.credential_key.is_none() && url.is_none() && !self.token_grant;
+        let parts = match api.provider.credentials.as_slice() {
+            all @ [_, _, ..] if wants_all => Vec::from_iter(all.iter().map(|c| {
+                (
+                    format!("{provider}-{}", c.key.to_lowercase().replace('_', "-")),
+                    c.key.clone(),
+                )
+            })),
+            _ => vec![(provider.to_owned(), self.key(&api)?)],
         };
 
-        let gateway = client.gateway.first().context("no gateway is given")?;
-        let gateway = gateway.trim_end_matches('/');
-        let url: reqwest::Url = gateway.parse().map_err(|_| {
-            usage(format!(
-                "{gateway:?} is not a gateway: write https://HOST:PORT"
-            ))
-        })?;
+        let mut script = String::new();
+        let mut notes = Vec::new();
+        for (name, key) in &parts {
+            let integration = openshell::Integration {
+                api: &api,
+                gateway,
+                client_id,
+                provider,
+                key,
+                name,
+                url: url.as_ref(),
+                binaries: &self.binary,
+                uses_token_grant: self.token_grant,
+            };
+            script += &integration.script(&mut notes)?;
+        }
+        for note in BTreeSet::from_iter(notes) {
+            stdio::note(&note);
+        }
+        stdio::note("The comments after the commands have the next steps.");
+        Ok(script)
+    }
+
+    /// Fills the example configuration in `page` with the caller's gateway, provider and client.
+    async fn service_config(&self, page: &str, client: &ClientArgs) -> Result<String> {
+        let (provider, client_id) = self.provider_and_client()?;
+        let api = self.api(provider, client).await?;
+        let key = self.key(&api)?;
+
+        let (gateway, url) = token_gateway(client)?;
         let port = url.port_or_known_default().unwrap_or_default().to_string();
         let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
 
@@ -227,46 +306,30 @@ impl IntegrateArgs {
             text.truncate(tls + 1);
         }
 
-        if client.gateway.len() > 1 {
-            stdio::note(&format!(
-                "This system takes one token URL, so it uses only {gateway}, not {}. Unless that name leads to \
-                 all replicas, give one that does: --gateway https://LOAD_BALANCER.",
-                client.gateway[1..].join(", ")
-            ));
-        }
-        self.with_api(text, provider, &key, client).await
-    }
-
-    /// Replaces the API of the example by that of `--url` or of the provider.
-    async fn with_api(
-        &self,
-        text: String,
-        provider: &str,
-        key: &str,
-        client: &ClientArgs,
-    ) -> Result<String> {
-        match (api::is_in(&text), &self.url) {
-            (false, None) => return Ok(text),
-            (false, Some(_)) => return Err(usage("this system takes no --url")),
-            (true, Some(url)) => {
-                let filled = api::fill(&text, Some(url), &[]);
-                return filled.ok_or_else(|| usage("--url must be an https URL"));
-            }
-            (true, None) => {}
+        match (
+            text.contains(EXAMPLE_MCP_URL),
+            self.url
+                .as_ref()
+                .map(ToString::to_string)
+                .or_else(|| api.mcp_url(&key)),
+        ) {
+            (false, _) if self.url.is_some() => return Err(usage("this system takes no --url")),
+            (false, _) => {}
+            (true, Some(url)) => text = text.replacen(EXAMPLE_MCP_URL, &template::scalar(&url), 1),
+            (true, None) => stdio::note(&format!(
+                "No host is known for {key}, so the API is an example. Give --url https://HOST."
+            )),
         }
 
-        let found = tokio::time::timeout(ENDPOINTS_TIMEOUT, endpoints(provider, key, client)).await;
-        let problem = match found {
-            Ok(Ok(endpoints)) => match api::fill(&text, None, &endpoints) {
-                Some(filled) => return Ok(filled),
-                None => format!("The provider {provider} names no host"),
-            },
-            Ok(Err(error)) => format!("Cannot read the hosts of {provider} ({error})"),
-            Err(_) => "The cluster does not answer".to_owned(),
-        };
-        stdio::note(&format!(
-            "{problem}, so the API is an example. Give --url https://HOST."
-        ));
+        // The operator only copies the token into a secret.
+        if !matches!(self.system, System::ExternalSecrets) {
+            hints::warn(api.bearer_warning(&key).as_slice());
+        }
+        if api.has_rules() {
+            stdio::note(
+                "warning: this system gets the token itself, so the profile's access rules do not apply to it",
+            );
+        }
         Ok(text)
     }
 
@@ -285,17 +348,23 @@ impl IntegrateArgs {
                 }
             }
         }
-        let provider = match &self.provider {
+        let api = match &self.provider {
             Some(name) if self.url.is_none() || self.credential_key.is_none() => {
-                Some(read_provider(name, client).await?)
+                Some(ProviderApi::fetch(name, client).await?)
             }
             _ => None,
         };
+        let provider = api.as_ref().map(|api| &api.provider);
         let variable = match (&self.credential_key, &provider) {
             (Some(key), _) => key.clone(),
             (None, Some(provider)) => only_credential(provider)?,
             (None, None) => "MCP_ACCESS_TOKEN".to_owned(),
         };
+        hints::warn(
+            api.as_ref()
+                .and_then(|api| api.bearer_warning(&variable))
+                .as_slice(),
+        );
         let url = if let Some(url) = &self.url {
             url.to_string()
         } else {
@@ -312,15 +381,26 @@ impl IntegrateArgs {
     }
 }
 
-async fn read_provider(provider: &str, client: &ClientArgs) -> Result<v1::Provider> {
-    let found =
-        crate::common::queries::provider(provider, false, &ClientContext::new(client)?).await?;
-    Ok(found.provider.unwrap_or_default())
-}
-
-async fn endpoints(provider: &str, key: &str, client: &ClientArgs) -> Result<Vec<Binding>> {
-    let provider = read_provider(provider, client).await?;
-    api::endpoints(&provider, key, &ClientContext::new(client)?).await
+/// The gateway from which a system fetches its tokens, as given and parsed.
+fn token_gateway(client: &ClientArgs) -> Result<(&str, url::Url)> {
+    let (gateway, others) = client
+        .gateway
+        .split_first()
+        .context("no gateway is given")?;
+    let gateway = gateway.trim_end_matches('/');
+    let url = gateway.parse().map_err(|_| {
+        usage(format!(
+            "{gateway:?} is not a gateway: write https://HOST:PORT"
+        ))
+    })?;
+    if !others.is_empty() {
+        stdio::note(&format!(
+            "This system takes one token URL, so it uses only {gateway}, not {}. Unless that name leads to \
+             all replicas, give one that does: --gateway https://LOAD_BALANCER.",
+            others.join(", ")
+        ));
+    }
+    Ok((gateway, url))
 }
 
 /// The key of the only credential of a provider.
@@ -333,16 +413,41 @@ fn only_credential(provider: &v1::Provider) -> Result<String> {
 mod tests {
     use saphyr_parser::{Event, Parser, ScalarStyle};
 
-    use super::template::{EXAMPLE, TemplateValues, fill};
+    use super::template::{EXAMPLE, TemplateValues};
     use super::*;
 
     const NAMES: TemplateValues<'static> =
         ["https://a.test:17443", "a.test", "17443", "p", "K", "c"];
 
+    const REFRESH: &str = include_str!("../../../../docs/guides/integrations/openshell.md");
+    const TOKEN_GRANT: &str =
+        include_str!("../../../../docs/guides/integrations/openshell-spiffe.md");
+
+    /// The configuration that a page describes, with these names.
+    fn fill(page: &str, names: TemplateValues<'_>) -> String {
+        if page != REFRESH && page != TOKEN_GRANT {
+            return template::fill(page, names);
+        }
+        let [gateway, _, _, provider, key, client_id] = names;
+        let integration = openshell::Integration {
+            api: &ProviderApi::default(),
+            gateway,
+            client_id,
+            provider,
+            key,
+            name: provider,
+            url: None,
+            binaries: &["/usr/bin/curl".to_owned()],
+            uses_token_grant: page == TOKEN_GRANT,
+        };
+        integration.script(&mut Vec::new()).unwrap()
+    }
+
     fn pages() -> impl Iterator<Item = (System, &'static str)> {
         let systems = System::value_variants().iter();
         let pages = systems.filter_map(|&system| match system.kind() {
             Kind::Service(page) => Some((system, page)),
+            Kind::Openshell => Some((system, REFRESH)),
             Kind::Agent(_) | Kind::Verifier(_) => None,
         });
         pages.chain([(System::Openshell, TOKEN_GRANT)])

@@ -1,9 +1,8 @@
 //! Turns an example from the manual into the user's own configuration, for `evermint integrate`.
 //!
 //! The example is the first code block of a page. Its gateway, provider, key and client are
-//! replaced with the user's values, which are quoted as YAML or the shell requires.
+//! replaced with the user's values, which are quoted as YAML requires.
 
-use evermint_core::suggestion::quoted;
 use saphyr_parser::{Event, Parser};
 use serde_saphyr::DoubleQuoted;
 
@@ -20,53 +19,21 @@ pub(super) const EXAMPLE: TemplateValues<'static> = [
     "CRM_TOKEN",
     "CLIENT_ID",
 ];
-/// The id of the example's profile in OpenShell.
-const PROFILE_ID: &str = "evermint-my-crm";
-/// OpenShell's longest type of a provider, in bytes.
-const PROFILE_ID_MAX: usize = 64;
 /// The only example value that is a number, and therefore must not be quoted.
 const PORT: &str = "7443";
-/// The lines around YAML in a shell script.
-const HERE_DOCUMENT: (&str, &str) = ("<<'EOF_PROFILE'\n", "EOF_PROFILE\n");
-
-/// Returns the first code block of `page`, with other names. It is YAML, or a script that writes a
-/// YAML file.
+/// Returns the first code block of `page`, which is YAML, with other names.
 pub(super) fn fill(page: &str, names: TemplateValues<'_>) -> String {
-    let id = profile_id(names[3]);
-    let [gateway, host, port, provider, key, client] = names;
-    let names = [gateway, host, port, provider, key, client, &id];
-
     let block = page.split("\n```").nth(1).unwrap_or_default();
     let text = format!("{}\n", block.split_once('\n').unwrap_or_default().1);
 
-    let (open, close) = HERE_DOCUMENT;
-    let Some((before, rest)) = text.split_once(open) else {
-        return fill_yaml(&text, names);
-    };
-
-    // A script with a here-document needs shell quoting around it, and YAML quoting inside.
-    let (document, after) = rest.split_once(close).unwrap_or_default();
-    let words = names.map(quoted);
-    let shell = |text: &str| replace_names(text, words.each_ref().map(|word| &**word));
-    let (before, document, after) = (shell(before), fill_yaml(document, names), shell(after));
-    format!("{before}{open}{document}{close}{after}")
-}
-
-/// An id that OpenShell accepts: lower-case words with hyphens, and not that of a built-in profile
-/// such as `github`.
-fn profile_id(provider: &str) -> String {
-    let words = provider.split(|c: char| !c.is_ascii_alphanumeric());
-    let words: Vec<_> = words.filter(|word| !word.is_empty()).collect();
-    let mut id = format!("evermint-{}", words.join("-")).to_ascii_lowercase();
-    id.truncate(PROFILE_ID_MAX);
-    id.trim_end_matches('-').to_owned()
+    fill_yaml(&text, names)
 }
 
 /// Replaces the example's names in YAML, and keeps its layout and comments.
 ///
 /// Each scalar that contains a name is serialized again, so that it is quoted if necessary. This
 /// relies on the examples being ASCII, with the names in unquoted scalars of one line.
-fn fill_yaml(text: &str, names: [&str; 7]) -> String {
+fn fill_yaml(text: &str, names: TemplateValues<'_>) -> String {
     let escaped = names.map(|name| name.escape_default().to_string());
     let comments = |text: &str| replace_names(text, escaped.each_ref().map(String::as_str));
     let (mut filled, mut copied_until) = (String::new(), 0);
@@ -99,10 +66,10 @@ pub(super) fn scalar(text: &str) -> String {
 }
 
 /// Replaces in one pass, so that a new name may contain an example's name.
-fn replace_names(mut text: &str, names: [&str; 7]) -> String {
+fn replace_names(mut text: &str, names: TemplateValues<'_>) -> String {
     let mut replaced = String::new();
     loop {
-        let found = EXAMPLE.iter().chain([&PROFILE_ID]).zip(names);
+        let found = EXAMPLE.iter().zip(names);
         let found = found.filter_map(|(example, name)| Some((text.find(example)?, example, name)));
         let Some((at, example, name)) = found.min_by_key(|(at, ..)| *at) else {
             return replaced + text;

@@ -351,6 +351,20 @@ async fn a_file_follows_the_token_until_it_is_told_to_stop() {
 }
 
 #[tokio::test]
+async fn a_failed_command_is_repeated_without_a_new_token() {
+    let (home, replica) = (home(), Replica::start(minted(1, "t-1")).await);
+    let mut command = evermint(home.path(), &replica.url, "file --out token");
+    command.args(["--exec", "mkdir failed && exit 1; cp token seen"]);
+    let mut child = command.spawn().unwrap();
+    until("the second run", || {
+        fs::read_to_string(home.path().join("seen")).is_ok_and(|seen| seen == "t-1")
+    })
+    .await;
+    child.kill().unwrap();
+    child.wait().unwrap();
+}
+
+#[tokio::test]
 async fn the_program_that_reads_the_file_gets_a_signal() {
     let (home, replica) = (home(), Replica::start(minted(1, "t-1")).await);
     let mut program = clean("sh", home.path());

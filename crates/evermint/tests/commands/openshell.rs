@@ -223,3 +223,107 @@ async fn printed_configurations_name_the_hosts_of_the_provider() {
     assert!(print(&["litellm", "--url=https://m.test/a"]).contains("url: https://m.test/a\n"));
     env.stop().await;
 }
+
+const RESTRICTED: &str = "\
+id: notes
+display_name: Notes
+credentials:
+  - {name: key, env_vars: [NOTES_KEY], auth_style: header, header_name: x-key, header_prefix: 'Key '}
+endpoints:
+  - {host: a.notes.test, port: 443, access: read-only, deny_rules: [{method: GET, path: /admin}], websocket_credential_rewrite: true}
+  - {host: b.notes.test, port: 443, access: read-only, rules: [{allow: {method: POST, path: /search}}]}
+  - {host: closed.notes.test, port: 443, rules: []}
+  - {host: 'c.eu-*.notes.test', port: 443}
+binaries: [/opt/notes]
+";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_printed_configuration_keeps_the_profiles_restrictions_or_says_that_it_cannot() {
+    let env = TestEnv::start().await;
+    let run = |line: &str| env.run(&Vec::from_iter(line.split(' ')));
+    let imported = env.run_ok(&[
+        "provider",
+        "profile",
+        "import",
+        &env.write("notes.yaml", RESTRICTED),
+    ]);
+    assert!((imported.out + &imported.err).contains("websocket_credential_rewrite has no effect"));
+    run("provider create notes --type notes --credential NOTES_KEY=made-up");
+    let integrate = |rest: &str| run(&format!("integrate --provider notes --client-id ci {rest}"));
+
+    let rules =
+        r#"access: read-only, deny_rules: [{method: GET, path: "/admin"}], enforcement: enforce"#;
+    let printed = integrate("openshell");
+    for needed in [
+        rules,
+        "header_name: x-key",
+        r#"{allow: {method: HEAD, path: "/**"}}"#,
+        r#"binaries: ["/opt/notes"]"#,
+    ] {
+        assert!(printed.out.contains(needed), "{needed}: {printed:#?}");
+    }
+    for absent in ["access: full", "closed.notes.test", "eu-*"] {
+        assert!(!printed.out.contains(absent), "{absent}: {printed:#?}");
+    }
+    assert!(printed.err.contains("c.eu-*.notes.test:443 is left out"));
+    assert!(
+        integrate("openshell --url https://a.notes.test/v2")
+            .out
+            .contains(rules)
+    );
+
+    for (options, said) in [
+        ("openshell --url https://other.test", "gets full access"),
+        ("openshell --token-grant", "leave out --token-grant"),
+        ("envoy", "x-key: Key"),
+        ("litellm", "access rules do not apply"),
+    ] {
+        assert!(integrate(options).err.contains(said), "{options}");
+    }
+    env.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_credential_gets_its_own_hosts_and_sandboxes_get_the_settings() {
+    let env = TestEnv::start().await;
+    let integrate = |kind: &str, options: &str| {
+        env.run_ok(&Vec::from_iter(
+            format!("provider create {kind} --type {kind} {options}").split(' '),
+        ));
+        env.run(&[
+            "integrate",
+            "openshell",
+            "--client-id=ci",
+            "--provider",
+            kind,
+        ])
+    };
+
+    let azure = integrate("azure-openai", "--config resource=acme --credential AZURE_OPENAI_API_KEY=a --credential AZURE_OPENAI_AD_TOKEN=b").out;
+    let of_key = azure
+        .split("cat > ")
+        .find(|script| script.contains("header_name: api-key"))
+        .unwrap();
+    assert!(of_key.contains("acme.openai.azure.com") && !of_key.contains("*.openai"));
+    assert!(azure.contains("--name azure-openai-azure-openai-ad-token"));
+
+    let vertex = integrate(
+        "vertex",
+        "--config project=p-7 --config region=europe-west4 --credential VERTEX_AI_TOKEN=a",
+    )
+    .out;
+    assert!(
+        vertex.contains("--env VERTEX_AI_PROJECT_ID=p-7")
+            && vertex.contains("--env CLOUD_ML_REGION=europe-west4")
+    );
+
+    let aws = integrate(
+        "aws",
+        "--credential AWS_ACCESS_KEY_ID=a --credential AWS_SECRET_ACCESS_KEY=b --allow-long-lived",
+    );
+    assert!(
+        aws.out.is_empty() && aws.err.contains("signed with several values"),
+        "{aws:#?}"
+    );
+    env.stop().await;
+}

@@ -199,14 +199,6 @@ impl<'p> Lint<'p> {
             }
             self.refresh(&path, credential, spec);
         }
-        if let Some(grant) = &credential.token_grant
-            && Format::Url.check(&grant.token_endpoint).is_err()
-        {
-            self.warn(
-                format!("{path}.token_grant.token_endpoint"),
-                "is not an https URL; Evermint does not use `token_grant`",
-            );
-        }
     }
 
     /// Checks the description of where a request carries the token.
