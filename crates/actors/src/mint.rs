@@ -218,8 +218,15 @@ async fn mint(
         None => (&task.credential, minted),
     };
 
+    let is_unchanged = subject.has_key_command() && is_repeated(app, subject, &minted);
     let minted = cap_repeated_token(app, subject, granted_at, minted);
+    if is_unchanged && minted.lifetime.is_some_and(|left| left.is_zero()) {
+        let cause = "the command still prints the token that has expired";
+        return Err(failure(FailureClass::UnknownRefusal, cause.to_owned()));
+    }
+
     let mut sealed = seal(app, subject, minted)?;
+    sealed.is_unchanged = is_unchanged;
     if !sealed.new_material.is_empty()
         && let Some((spent, unused)) = tokens
     {
@@ -370,6 +377,27 @@ fn cap_repeated_token(
         return minted;
     }
 
+    // The expiry of the stored key may come from an earlier configuration.
+    let has_no_expiry = minted.lifetime.is_none()
+        && credential
+            .refresh
+            .iter()
+            .any(|r| r.config.is_key_command() && r.config.timing.max_lifetime_ms.is_none());
+    if !has_no_expiry
+        && is_repeated(app, credential, &minted)
+        && let Some(end) = value.expires_at
+    {
+        let left = end.since(granted_at);
+        minted.lifetime = Some(minted.lifetime.map_or(left, |lifetime| lifetime.min(left)));
+    }
+    minted
+}
+
+/// Whether a mint has returned the credential's current value.
+fn is_repeated(app: &AppState, credential: &Credential, minted: &Minted) -> bool {
+    let Some(value) = &credential.value else {
+        return false;
+    };
     let is_current = |key, new: &Secret| {
         let current = value.outputs.get(key).and_then(|sealed| {
             let context = Context::value(&credential.id, key);
@@ -384,13 +412,7 @@ fn cap_repeated_token(
         let new = minted.extra_outputs.get(name);
         new.is_some_and(|new| !is_current(key, new))
     });
-    let is_repeated = is_current(&credential.id.key, &minted.token) && !has_new_output;
-
-    if is_repeated && let Some(end) = value.expires_at {
-        let left = end.since(granted_at);
-        minted.lifetime = Some(minted.lifetime.map_or(left, |lifetime| lifetime.min(left)));
-    }
-    minted
+    is_current(&credential.id.key, &minted.token) && !has_new_output
 }
 
 /// Decrypts the material that is stored in the credential itself.
@@ -569,6 +591,7 @@ fn seal(
     Ok(SealedMint {
         spent: None,
         unused: None,
+        is_unchanged: false,
         outputs,
         lifetime_ms: minted.lifetime.map(millis),
         new_material,

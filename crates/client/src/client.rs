@@ -7,14 +7,14 @@ use std::fmt;
 use std::sync::Arc;
 
 use evermint_core::id::Generation;
-use evermint_proto::v1::CallReport;
+use evermint_proto::v1::{CallReport, ReportTokenRequest};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::builder::Builder;
 use crate::bundle::snapshot::Snapshot;
 use crate::error::Error;
-use crate::follow::report::Report;
+use crate::follow::report::{ActiveEndpoint, Report};
 use crate::metrics::{self, Metrics};
 use crate::state::{ClientState, ReaderNotifications};
 
@@ -101,14 +101,56 @@ impl Client {
         credential_key: &str,
         generation: Generation,
     ) -> Result<Report, Error> {
-        let active_endpoint = self.0.state.active_endpoint.load_full();
-        let active_endpoint =
-            active_endpoint.ok_or_else(|| Error::Unanswered("no endpoint serves".to_owned()))?;
-        let report = active_endpoint
-            .report(provider, credential_key, generation)
-            .await?;
+        self.report_refusal(provider, credential_key, generation, "")
+            .await
+    }
+
+    /// Like [`report`](Self::report), with the API's origin, such as `https://api.openai.com`. If
+    /// the cluster cannot replace the value, it names that host in a warning.
+    ///
+    /// # Errors
+    /// As [`report`](Self::report).
+    pub async fn report_refusal(
+        &self,
+        provider: &str,
+        credential_key: &str,
+        generation: Generation,
+        origin: &str,
+    ) -> Result<Report, Error> {
+        let request = ReportTokenRequest {
+            origin: origin.to_owned(),
+            ..report_about(provider, credential_key, generation)
+        };
+        let report = self.active_endpoint()?.report(request).await?;
         self.0.state.counters.reports.inc();
         Ok(report)
+    }
+
+    /// Reports that a key works, which ends the warning about it. Does nothing unless the key
+    /// [counts as refused](Snapshot::is_refused).
+    ///
+    /// # Errors
+    /// As [`report`](Self::report).
+    pub async fn report_acceptance(
+        &self,
+        provider: &str,
+        credential_key: &str,
+        generation: Generation,
+    ) -> Result<(), Error> {
+        // A replica before 0.1.7 lists no refused keys, and would take this for a refusal.
+        if self.snapshot().is_refused(provider, credential_key) {
+            let request = ReportTokenRequest {
+                accepted: true,
+                ..report_about(provider, credential_key, generation)
+            };
+            self.active_endpoint()?.report(request).await?;
+        }
+        Ok(())
+    }
+
+    fn active_endpoint(&self) -> Result<Arc<ActiveEndpoint>, Error> {
+        let active = self.0.state.active_endpoint.load_full();
+        active.ok_or_else(|| Error::Unanswered("no endpoint serves".to_owned()))
     }
 
     /// Adds calls to the cluster's record. A report may be repeated.
@@ -116,10 +158,7 @@ impl Client {
     /// # Errors
     /// As [`report`](Self::report). Replicas of release 0.1.1 keep no record.
     pub async fn report_calls(&self, report: CallReport) -> Result<(), Error> {
-        let active_endpoint = self.0.state.active_endpoint.load_full();
-        let active_endpoint =
-            active_endpoint.ok_or_else(|| Error::Unanswered("no endpoint serves".to_owned()))?;
-        active_endpoint.report_calls(report).await
+        self.active_endpoint()?.report_calls(report).await
     }
 
     /// Counters since the client was built.
@@ -131,6 +170,19 @@ impl Client {
     /// secrets. Serve it with the content type `text/plain; version=0.0.4`.
     pub fn prometheus(&self) -> String {
         metrics::render(self.metrics(), &self.snapshot())
+    }
+}
+
+fn report_about(
+    provider: &str,
+    credential_key: &str,
+    generation: Generation,
+) -> ReportTokenRequest {
+    ReportTokenRequest {
+        provider: provider.to_owned(),
+        credential_key: credential_key.to_owned(),
+        generation: generation.0,
+        ..Default::default()
     }
 }
 

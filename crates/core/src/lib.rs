@@ -35,12 +35,13 @@ pub use objects::{
 pub use rules::{
     amendment, backoff, bundle, change, client_secrets, clock_changes, derived, destinations,
     doubt, environment, failover, forwarding, invariant, lineage, material_expiry, placement,
-    refresh, refused_token, renewal, requester, shared_grant, spent, superseded, tickets,
+    refresh, refused_key, refused_token, renewal, requester, shared_grant, spent, superseded,
+    tickets,
 };
 pub use stored::{encoding, legacy_causes, record, stored_changes, version};
 pub use values::{
-    access, cause, field, hosts, id, labels, login_material, network, proxy, secret, small_map,
-    strategy, time, timing, upstream, variable,
+    access, cause, duration, field, hosts, id, key_command, labels, login_material, network, proxy,
+    secret, small_map, strategy, time, timing, upstream, variable,
 };
 use values::{intern, merge};
 

@@ -27,6 +27,7 @@ mod plan;
 mod pnpm;
 mod ports;
 mod project;
+mod run_outside;
 mod tools;
 
 use std::collections::BTreeMap;
@@ -47,6 +48,7 @@ pub use handover::enter;
 pub use home::Home;
 use plan::Plan;
 pub use ports::{PublishedPort, connect_published_ports};
+pub use run_outside::is_in_current_project;
 use rustix::process::Pid;
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
@@ -83,6 +85,9 @@ pub struct Isolation {
     pub hidden: Vec<PathBuf>,
     /// Directories that appear empty, except for paths inside them that are mounted explicitly.
     pub covered: Vec<PathBuf>,
+    /// Files and directories that the replica runs code from, each with the file that says so. The
+    /// command is not started if it could change one.
+    pub run_outside: Vec<(PathBuf, PathBuf)>,
 }
 
 /// The result of an isolated command.

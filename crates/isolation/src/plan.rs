@@ -17,7 +17,7 @@ use crate::guard::Guard;
 use crate::handover::Instructions;
 use crate::mounts::{Mount, Mounts, UNREADABLE};
 use crate::project::Project;
-use crate::{Isolation, Warn, browser, bubblewrap, failed, home, pnpm, tools};
+use crate::{Isolation, Warn, browser, bubblewrap, failed, home, pnpm, run_outside, tools};
 use evermint_agent::Agent;
 use evermint_environment::files::PublicFiles;
 use evermint_environment::{names_certificates, process_variables};
@@ -129,6 +129,7 @@ impl Plan {
             clone_lock = Some(store::lock(dir)?);
         }
 
+        run_outside::check(options, &mounts)?;
         let guard = Guard::new(&project, &git, &settings, &mut mounts, warn).map_err(failed)?;
         instructions.redirects = guard.redirects();
 

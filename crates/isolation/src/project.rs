@@ -293,7 +293,7 @@ fn borrowed_objects_problem(borrowed: &Path) -> String {
 
 /// The top of the project: the enclosing checkout if that is safe to expose, and otherwise the
 /// working directory.
-fn root_of<'a>(working_dir: &'a Path, mounts: &Mounts) -> &'a Path {
+pub(crate) fn root_of<'a>(working_dir: &'a Path, mounts: &Mounts) -> &'a Path {
     let Some(checkout) = mounts.checkout_of(working_dir) else {
         return working_dir;
     };

@@ -23,6 +23,9 @@ endpoints:
   - {host: api.uk1.datadoghq.com, port: 443, protocol: rest}
   - {host: api.ddog-gov.com, port: 443, protocol: rest}
   - {host: api.us2.ddog-gov.com, port: 443, protocol: rest}
+# A key that lacks a scope gets 403 too.
+refusals:
+  - {status: 403}
 discovery:
   credentials: [api_key, app_key]
 annotations:

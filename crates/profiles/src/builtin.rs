@@ -21,9 +21,9 @@ pub const FILES: &[(&str, &str)] = files![
     "adobe" "airtable" "anthropic" "asana" "atlassian" "auth0" "aws" "aws-bedrock" "azure-devops"
     "azure-management" "azure-openai" "bitbucket" "box" "calendly" "canva" "clickup" "cognito"
     "databricks" "datadog" "deepinfra" "discord" "docusign" "dropbox" "dynamics-365" "figma"
-    "generic-oauth2" "github" "github-app" "github-user" "gitlab" "google-cloud" "google-vertex-ai"
-    "google-workspace" "hubspot" "ibm-watsonx" "keycloak" "linear" "linkedin" "mcp" "microsoft-graph"
-    "miro" "monday" "notion" "nvidia" "okta" "openai" "oracle-cloud" "pagerduty" "paypal" "pingone"
+    "gemini" "generic-oauth2" "github" "github-app" "github-user" "gitlab" "google-cloud" "google-vertex-ai"
+    "google-workspace" "hubspot" "huggingface" "ibm-watsonx" "keycloak" "linear" "linkedin" "mcp" "microsoft-graph"
+    "miro" "monday" "notion" "nvidia" "okta" "openai" "openrouter" "oracle-cloud" "pagerduty" "paypal" "pingone"
     "pipedrive" "quickbooks" "reddit" "salesforce" "sap-btp" "sentry" "servicenow" "shopify" "slack" "slack-user"
     "snowflake" "spotify" "square" "stripe" "twitch" "webex" "x" "xero" "zendesk" "zoho" "zoom"
 ];

@@ -1,6 +1,8 @@
 //! The explanation of a credential, for `evermint explain` and the console: its state, its recent
 //! mints, and what it is waiting for.
 
+use evermint_core::key_command;
+use evermint_core::strategy::Strategy;
 use evermint_core::suggest;
 use evermint_core::suggestion::{Suggestion, Target, name_credential};
 use evermint_proto::v1;
@@ -49,6 +51,8 @@ pub enum WaitsFor {
     Ticket,
     /// The next mint is not due yet.
     DueTime,
+    /// Its command runs only at a rotation, or when an API refuses the key.
+    Request,
 }
 
 /// The remedy in a status, with commands that the reader can paste. Empty if there is none.
@@ -117,10 +121,14 @@ impl Explanation {
             !r.problem.is_empty() && matches!(r.health(), v1::Health::Silent | v1::Health::Lost)
         });
 
+        let is_key_command = refresh.strategy == Strategy::Exec.as_str()
+            && refresh.public_material.contains_key(key_command::FORMAT);
+
         // The first condition that holds decides.
         let waits_for = match () {
             () if is_impaired && due.is_some() => WaitsFor::Owner,
             () if refresh.ticket.is_some() => WaitsFor::Issuer,
+            () if due.is_none() && is_key_command => WaitsFor::Request,
             () if refresh.doubt.is_none() && due.is_none() => WaitsFor::Operator,
             () if cluster.leader.is_none() || cluster.tolerated_failures.is_none() => {
                 WaitsFor::Quorum
@@ -193,6 +201,7 @@ impl Explanation {
                     self.target.aim(suggest!("provider refresh status"))
                 )
             }
+            WaitsFor::Request => "a rotation or a refusal, because its interval is off".to_owned(),
             WaitsFor::DueTime => "the time of its next mint".to_owned(),
         }
     }

@@ -14,4 +14,5 @@ pub mod cluster;
 pub mod connectors;
 pub mod explain;
 pub mod page;
+pub mod refused_key;
 pub mod words;

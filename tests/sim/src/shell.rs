@@ -441,6 +441,7 @@ impl World {
         SealedMint {
             spent: used.filter(|_| remembers).map(fingerprint),
             unused: None,
+            is_unchanged: false,
             outputs: std::iter::once(subject)
                 .chain(further)
                 .filter(|_| !is_wider)

@@ -426,9 +426,30 @@ impl<'a> Exchange<'a> {
         let refusals = tokens.iter().filter_map(|token| {
             let signs = token.signs(&snapshot);
             let refusal = signs.judge(status, answer.headers(), body.as_deref())?;
-            Some((token.rejected(), refusal))
+            Some((token.rejected().at(answer.body().uri()), refusal))
         });
-        refusals.collect()
+        let refusals: Vec<_> = refusals.collect();
+
+        if refusals.is_empty() && (status.is_success() || status == StatusCode::SWITCHING_PROTOCOLS)
+        {
+            self.report_success(&snapshot, tokens);
+        }
+        refusals
+    }
+
+    /// Ends the warnings about those of `tokens` that count as refused.
+    fn report_success(&self, snapshot: &Snapshot, tokens: &[SentToken<'_>]) {
+        let state = self.state;
+        for sent in tokens {
+            let (provider, token) = sent.source();
+            if snapshot.is_refused(provider, token.key())
+                && let Some(report) = state
+                    .rejected_tokens
+                    .acceptance(&state.client, sent.rejected())
+            {
+                state.tasks.spawn(report);
+            }
+        }
     }
 
     /// Reports refused tokens to the cluster, and waits for new ones. A young token is only given
@@ -529,7 +550,10 @@ impl<'a> Exchange<'a> {
     /// gRPC can refuse a token at the end of a stream. That is too late for a repeat, but the next
     /// call gets a new one.
     fn report_after_trailers(&self, body: &mut ResponseBody, tokens: &[SentToken<'_>]) {
-        let tokens: Vec<_> = tokens.iter().map(|token| token.rejected()).collect();
+        let tokens: Vec<_> = tokens
+            .iter()
+            .map(|token| token.rejected().at(body.uri()))
+            .collect();
         let state = Arc::clone(self.state);
         body.on_trailers(move |trailers| {
             if tokens.is_empty() || !refusal::is_unauthenticated(trailers) {

@@ -10,6 +10,7 @@ use std::time::Duration;
 use evermint_client::{Client, Credential, Report, Route, Token};
 use evermint_core::id::Generation;
 use evermint_metrics::IntCounter;
+use http::Uri;
 use tokio::time::{Instant, timeout_at};
 
 use crate::telemetry::names;
@@ -17,6 +18,10 @@ use crate::telemetry::names;
 /// A token is reported again if an API still rejects it after this time, because the cluster may be
 /// willing to replace it by then.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
+
+/// How often the cluster is asked whether a key's command is still running. If that prints the same
+/// key, no new bundle ends the wait.
+const KEY_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A token that an upstream rejected.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,6 +31,10 @@ pub(crate) struct RejectedToken {
     provider: String,
     key: String,
     generation: u64,
+    /// Whether it has no expiry, like an API key.
+    is_key: bool,
+    /// The scheme, host and port of the upstream.
+    origin: String,
 }
 
 impl RejectedToken {
@@ -45,7 +54,17 @@ impl RejectedToken {
             provider: provider.to_owned(),
             key: token.key().to_owned(),
             generation: token.generation().map_or(0, |g| g.0),
+            is_key: token.is_usable_now() && token.remaining_lifetime().is_none(),
+            origin: String::new(),
         }
+    }
+
+    /// Names the upstream. The rest of its URL may contain the token.
+    pub(crate) fn at(mut self, uri: &Uri) -> Self {
+        if let (Some(scheme), Some(authority)) = (uri.scheme(), uri.authority()) {
+            self.origin = format!("{scheme}://{authority}");
+        }
+        self
     }
 
     /// Whether a retry would have a different outcome: there is a newer usable token, or the user
@@ -78,6 +97,8 @@ pub(crate) struct RejectedTokens {
     bound: Duration,
     /// The last report for each credential.
     reported_tokens: Mutex<HashMap<(String, String), Reported>>,
+    /// When each refused key was last reported to work.
+    acceptances: Mutex<HashMap<(String, String), Instant>>,
     /// The metric of reported tokens.
     reports: IntCounter,
 }
@@ -90,11 +111,23 @@ struct Reported {
     replacement_expected: bool,
 }
 
+impl Reported {
+    fn is_recent(&self, token: &RejectedToken) -> bool {
+        let interval = if token.is_key && self.replacement_expected {
+            KEY_POLL_INTERVAL
+        } else {
+            REPORT_INTERVAL
+        };
+        self.at.elapsed() < interval
+    }
+}
+
 impl RejectedTokens {
     pub(crate) fn new(bound: Duration, reports: IntCounter) -> Self {
         Self {
             bound,
             reported_tokens: Mutex::default(),
+            acceptances: Mutex::default(),
             reports,
         }
     }
@@ -117,7 +150,16 @@ impl RejectedTokens {
 
         let until = self.until(deadline);
         while !token.is_replaced(client) {
-            if !matches!(timeout_at(until, changes.changed()).await, Ok(Ok(_))) {
+            let wake = if token.is_key {
+                until.min(Instant::now() + KEY_POLL_INTERVAL)
+            } else {
+                until
+            };
+            let keeps_waiting = match timeout_at(wake, changes.changed()).await {
+                Ok(changed) => changed.is_ok(),
+                Err(_) => wake < until && self.report(client, token, Some(until)).await,
+            };
+            if !keeps_waiting {
                 return token.is_replaced(client);
             }
         }
@@ -139,7 +181,7 @@ impl RejectedTokens {
             replacement_expected: true,
         };
 
-        // Generation 0 is a static value, such as an API key, which the cluster cannot replace.
+        // There is no value to report.
         if token.generation == 0 {
             return false;
         }
@@ -148,7 +190,7 @@ impl RejectedTokens {
             let known = reported.get(&credential);
             let known = known.filter(|known| known.generation == token.generation);
             match known {
-                Some(known) if known.at.elapsed() < REPORT_INTERVAL => {
+                Some(known) if known.is_recent(token) => {
                     return known.replacement_expected;
                 }
                 Some(_) => {}
@@ -165,7 +207,7 @@ impl RejectedTokens {
         }
 
         let generation = Generation(token.generation);
-        let answer = client.report(&token.provider, &token.key, generation);
+        let answer = client.report_refusal(&token.provider, &token.key, generation, &token.origin);
         match timeout_at(self.until(deadline), answer).await {
             Ok(Ok(Report::Due | Report::Superseded)) => {}
             Ok(Ok(Report::NotYet { .. } | Report::Stuck)) => {
@@ -178,6 +220,34 @@ impl RejectedTokens {
             }
         }
         report.replacement_expected
+    }
+
+    /// Returns the task that reports that a refused key works, unless that was just done.
+    pub(crate) fn acceptance(
+        &self,
+        client: &Client,
+        token: RejectedToken,
+    ) -> Option<impl Future<Output = ()> + use<>> {
+        let credential = (token.provider.clone(), token.key.clone());
+        let mut acceptances = self
+            .acceptances
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        if acceptances
+            .get(&credential)
+            .is_some_and(|at| at.elapsed() < REPORT_INTERVAL)
+        {
+            return None;
+        }
+        acceptances.insert(credential, Instant::now());
+
+        let client = client.clone();
+        Some(async move {
+            // After a failure, a later call reports it again.
+            let _ = client
+                .report_acceptance(&token.provider, &token.key, Generation(token.generation))
+                .await;
+        })
     }
 
     /// The end of a wait that begins now.

@@ -58,6 +58,11 @@ pub(crate) struct ResponseBody {
 }
 
 impl ResponseBody {
+    /// The URL of the request.
+    pub(crate) fn uri(&self) -> &Uri {
+        &self.upstream
+    }
+
     pub(crate) fn wrap(
         mut response: Response<Incoming>,
         upstream: Uri,

@@ -18,6 +18,7 @@ use super::options::{AgentArgs, explained};
 use crate::common::gateways::ClientArgs;
 use crate::context;
 use crate::personal::ReplicaDirectory;
+use crate::provider::saved_command;
 
 /// The command of [`EnterArgs`].
 pub(super) const ENTRY: &[&str] = &["agent", "enter"];
@@ -161,6 +162,7 @@ impl IsolationArgs {
             variables: variables.collect(),
             published: self.publish.clone(),
             hidden: self.own_secrets(client, agent),
+            run_outside: saved_command::files_of_key_commands(),
             covered: personal.into_iter().chain(context::directory()).collect(),
         })
     }

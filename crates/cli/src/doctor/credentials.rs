@@ -7,7 +7,7 @@ use evermint_minter::EndpointOverride;
 use evermint_proto::v1;
 use evermint_proto::v1::Verdict;
 use evermint_report::words::{counted, name};
-use evermint_report::{changes, explain};
+use evermint_report::{changes, explain, refused_key};
 use futures::StreamExt as _;
 
 use super::connect;
@@ -33,6 +33,7 @@ pub async fn check(
         Ok(list) => {
             let workspace = (!workspaces.all_workspaces).then_some(client.workspace.as_str());
             report_credentials(&list, workspace, findings);
+            report_keys(&list, findings);
             report_failovers(&list.refreshes, findings);
             check_issuer_connections(&list.refreshes, proxies, overrides, findings).await;
         }
@@ -128,6 +129,34 @@ fn report_credentials(
                     workspace.unwrap_or("WORKSPACE")
                 )
             ),
+        );
+    }
+}
+
+/// Reports the keys that APIs refuse, and the routes that have none.
+fn report_keys(list: &v1::ListRefreshesResponse, findings: &mut CheckResults) {
+    // The cluster's own check has the total.
+    for key in list.refused_keys.iter().take(SEPARATE_FINDINGS_MAX) {
+        findings.warning(
+            "credentials",
+            refused_key::finding(key),
+            &refused_key::remedy(key, &hints::target()),
+        );
+    }
+
+    for (workspace, route) in list
+        .routes_without_key
+        .iter()
+        .filter_map(|name| name.split_once('/'))
+    {
+        let remedy = format!(
+            "{} shows its provider and credentials; add the missing one to the provider, or set the route again",
+            hint!("inference get {} --workspace {}", route, workspace)
+        );
+        findings.warning(
+            "routes",
+            format!("route {route} in workspace {workspace} has no key, so its calls fail"),
+            &remedy,
         );
     }
 }

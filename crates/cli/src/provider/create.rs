@@ -17,6 +17,7 @@ use crate::common::value::{KeyValue, ValueReader, end, unique};
 use crate::provider::calls::{self, register, statics};
 use crate::provider::discover::GoogleArgs;
 use crate::provider::existing::{Existing, Search};
+use crate::provider::key_command::{self, KeyCommandArgs};
 use crate::refresh;
 
 pub(super) const EXAMPLES: &str = "\
@@ -36,6 +37,7 @@ Examples:
       --token-url https://idp.example/oauth2/token --config client_id=0oa2 \\
       --credential refresh_token=@refresh-token.txt
   pass show openai | evermint provider create openai --type openai --credential OPENAI_API_KEY=-
+  evermint provider create openai --type openai --from-command 'pass show openai'
   evermint provider create claude --type anthropic --from-existing
 
 `evermint provider profile show TYPE` lists the inputs of a type. `evermint provider refresh configure`
@@ -90,6 +92,9 @@ pub struct ProviderCreateArgs {
     /// or else the login, project and region of gcloud, az or aws.
     #[arg(long, conflicts_with = "google")]
     from_existing: bool,
+
+    #[command(flatten)]
+    key_command: KeyCommandArgs,
     #[command(flatten)]
     mint: MintArgs,
 }
@@ -149,7 +154,11 @@ pub(super) async fn create(args: ProviderCreateArgs, client: &ClientContext) -> 
     let mut reader = ValueReader::default();
     let given = reader.secret(&args.credential)?;
     let config = reader.plain(&args.config)?;
-    let found = find_on_this_machine(&args, &config, client).await?;
+    let found = if args.key_command.is_given() {
+        from_command(&args, &given, client).await?
+    } else {
+        find_on_this_machine(&args, &config, client).await?
+    };
 
     // The command line has priority over found values.
     let values = found.credentials.into_iter().chain(given).collect();
@@ -182,11 +191,35 @@ pub(super) async fn create(args: ProviderCreateArgs, client: &ClientContext) -> 
         credentials,
         refresh,
         allow_long_lived: args.allow_long_lived,
-        skip_check: args.mint.no_wait,
+        // Each run may ask the user to unlock a password manager.
+        skip_check: args.mint.no_wait || args.key_command.is_tried(),
         labels: unique(args.label)?,
     };
     let wait = (!args.mint.no_wait).then_some(args.mint.wait);
     register(request, wait, client).await
+}
+
+/// The refresh for `--from-command` or `--command`. `given` are the static credentials.
+async fn from_command(
+    args: &ProviderCreateArgs,
+    given: &BTreeMap<String, String>,
+    client: &ClientContext,
+) -> Result<Existing> {
+    let mut options = args.mint.refresh().unwrap_or_default();
+    let mut key = std::mem::take(&mut options.credential_key);
+    if options != v1::ConfigureRefreshRequest::default() {
+        return Err(usage(
+            "the options for an issuer have no effect on a key from a command",
+        ));
+    }
+    if key.is_empty() {
+        let profile = calls::profile(&args.r#type, client).await?;
+        key = key_command::usual_key(&profile, &Vec::from_iter(given.keys()))?;
+    }
+    Ok(Existing {
+        refresh: Some(args.key_command.refresh(key, None, client).await?),
+        ..Existing::default()
+    })
 }
 
 /// Reads the credentials that a `--from-…` option asks for.

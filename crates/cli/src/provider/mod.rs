@@ -7,8 +7,10 @@ mod create;
 pub mod discover;
 pub mod erasure;
 mod existing;
+mod key_command;
 pub mod login;
 pub mod minted;
+pub(crate) mod saved_command;
 mod update;
 pub mod view;
 
@@ -63,7 +65,7 @@ pub enum ProviderCommand {
         label: Vec<(String, String)>,
     },
     /// Change a provider's settings, labels or secrets, including the key that it mints with.
-    Update(ProviderUpdateArgs),
+    Update(Box<ProviderUpdateArgs>),
     /// Give a provider another name. It keeps its grant, its sandboxes, its routes and its clients.
     Rename {
         /// Its name within the workspace.
@@ -113,7 +115,7 @@ impl ProviderCommand {
                 providers: queries::labelled(&list, &unique(label)?, client).await?,
                 next_page_token: String::new(),
             })?,
-            Self::Update(args) => return update::update(args, client).await,
+            Self::Update(args) => return update::update(*args, client).await,
             Self::Rename { name, new_name } => return update::rename(name, new_name, client).await,
             Self::Delete { names, cleanup } => return delete(names, cleanup, client).await,
             Self::Refresh(command) => return command.run(client).await,

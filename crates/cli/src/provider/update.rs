@@ -18,10 +18,12 @@ use crate::provider::calls::{self, change, statics};
 use crate::provider::consent::ConsentArgs;
 use crate::provider::discover::GoogleArgs;
 use crate::provider::existing::{Existing, Search};
+use crate::provider::key_command::KeyCommandArgs;
 use crate::provider::minted::show_minted;
 use crate::refresh::mint_outcome::WAIT;
 
 #[derive(Args, Debug)]
+#[command(mut_group("key_command", |group| group.conflicts_with_all(OTHER_CHANGES)))]
 pub struct ProviderUpdateArgs {
     /// Name within the workspace.
     name: String,
@@ -68,9 +70,16 @@ pub struct ProviderUpdateArgs {
     /// also switches to the current account of gcloud, az or aws.
     #[arg(long, conflicts_with_all = OTHER_CHANGES)]
     from_existing: bool,
+
+    #[command(flatten)]
+    key_command: KeyCommandArgs,
+
+    /// The credential that the command prints, if the provider has several or gets another.
+    #[arg(long, value_name = "KEY", requires = "key_command")]
+    credential_key: Option<String>,
 }
 
-/// The options that cannot be part of the same change as `--from-existing`.
+/// The options that cannot be part of the same change as `--from-existing` or a command.
 #[rustfmt::skip]
 const OTHER_CHANGES: [&str; 10] = [
     "config", "credential", "credential_expires_at", "delete_config", "delete_credential", "delete_label", "google",
@@ -78,9 +87,14 @@ const OTHER_CHANGES: [&str; 10] = [
 ];
 
 pub(super) async fn update(args: ProviderUpdateArgs, client: &ClientContext) -> Result<ExitCode> {
+    if args.key_command.is_given() {
+        let refresh = from_command(&args, client).await?;
+        return switch_to_command(args.name, refresh, client).await;
+    }
+
     let found = find_on_this_machine(&args, client).await?;
     if let Some(refresh) = found.refresh {
-        return switch_to_login(args.name, refresh, client).await;
+        return switch_to_command(args.name, refresh, client).await;
     }
 
     let mut reader = ValueReader::default();
@@ -122,6 +136,28 @@ pub(super) async fn update(args: ProviderUpdateArgs, client: &ClientContext) -> 
     }
 
     change(request, client).await
+}
+
+/// The refresh for `--from-command`, `--command` and their options.
+async fn from_command(
+    args: &ProviderUpdateArgs,
+    client: &ClientContext,
+) -> Result<v1::ConfigureRefreshRequest> {
+    let provider = queries::provider(&args.name, true, client)
+        .await?
+        .provider
+        .unwrap_or_default();
+    let key = match (&args.credential_key, provider.credentials.as_slice()) {
+        (Some(key), _) | (None, [v1::Credential { key, .. }]) => key.clone(),
+        (None, _) => {
+            return Err(usage(
+                "add --credential-key with the credential that the command prints",
+            ));
+        }
+    };
+    let refreshes = refreshes(&args.name, client).await?;
+    let stored = refreshes.iter().find(|status| status.credential_key == key);
+    args.key_command.refresh(key, stored, client).await
 }
 
 /// Reads the credentials that a `--from-…` option asks for.
@@ -177,8 +213,8 @@ async fn refreshes(name: &str, client: &ClientContext) -> Result<Vec<v1::Refresh
     Ok(found.map(|found| found.refreshes).unwrap_or_default())
 }
 
-/// Lets a cloud's tool mint the provider's credential from now on.
-async fn switch_to_login(
+/// Lets a command supply the provider's credential from now on.
+async fn switch_to_command(
     name: String,
     refresh: v1::ConfigureRefreshRequest,
     client: &ClientContext,

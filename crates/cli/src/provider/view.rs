@@ -3,13 +3,14 @@
 
 use evermint_proto::v1;
 use evermint_report::page::{Cell, Page, Row, absolute};
+use evermint_report::refused_key;
 use evermint_report::words::{name, verdict_cell};
 
-use crate::common::hints::hint;
+use crate::common::hints::{self, hint};
 use crate::common::out::Render;
 use crate::common::view::{paragraph, text_cell};
 
-fn credential(c: &v1::Credential, page: &Page) -> Row {
+pub(crate) fn credential(c: &v1::Credential, page: &Page) -> Row {
     let names = std::iter::once(&c.key).chain(&c.outputs);
     let names: Vec<&str> = names.map(String::as_str).collect();
     let kind = if c.refreshed { "refreshed" } else { "static" };
@@ -81,6 +82,11 @@ impl Render for v1::Provider {
             credential,
         );
         paragraph(self.credentials.iter().flat_map(destinations), page);
+        refused_key::render(
+            self.credentials.iter().flat_map(|c| &c.refusal),
+            &hints::target(),
+            page,
+        );
     }
 }
 
@@ -105,6 +111,7 @@ mod tests {
                 verdict: v1::Verdict::Fresh as i32,
                 outputs: Vec::new(),
                 route_only_destinations: Vec::new(),
+                refusal: None,
                 destinations: vec!["aiplatform.googleapis.com:443".into()],
             }],
             version: 3,

@@ -84,6 +84,7 @@ async fn read_statuses(args: &RefreshStatusArgs, client: &ClientContext) -> Resu
             let all = list(&args.workspaces, query, client).await?;
             v1::GetRefreshStatusResponse {
                 refreshes: all.refreshes,
+                refused_keys: all.refused_keys,
                 position: all.position,
                 staleness_ms: all.staleness_ms,
                 server_time_ms: all.server_time_ms,
@@ -127,7 +128,7 @@ pub async fn list(
         labels: query.labels.clone(),
     };
 
-    let (mut refreshes, mut expired_static) = (Vec::new(), Vec::new());
+    let mut all = v1::ListRefreshesResponse::default();
     let mut line = ProgressLine::default();
     loop {
         let gateways = &client.gateways;
@@ -136,14 +137,18 @@ pub async fn list(
             return list_per_provider(workspaces, &query, client).await;
         };
 
-        refreshes.append(&mut page.refreshes);
-        expired_static.append(&mut page.expired_static);
+        all.refreshes.append(&mut page.refreshes);
+        all.expired_static.append(&mut page.expired_static);
+        all.refused_keys.append(&mut page.refused_keys);
+        all.routes_without_key.append(&mut page.routes_without_key);
         if page.next_page_token.is_empty() {
-            refreshes.sort_by_cached_key(|refresh| refresh.provider_created_at_ms);
+            all.refreshes
+                .sort_by_cached_key(|refresh| refresh.provider_created_at_ms);
             return Ok(v1::ListRefreshesResponse {
-                refreshes,
-                expired_static,
-                ..page
+                position: page.position,
+                staleness_ms: page.staleness_ms,
+                server_time_ms: page.server_time_ms,
+                ..all
             });
         }
 
@@ -151,7 +156,7 @@ pub async fn list(
             bail!("the gateway repeats a page of the list");
         }
         request.page_token = page.next_page_token;
-        line.show(&format!("{} refreshes read", refreshes.len()));
+        line.show(&format!("{} refreshes read", all.refreshes.len()));
     }
 }
 

@@ -5,6 +5,7 @@ use evermint_proto::v1;
 use evermint_report::changes;
 use evermint_report::explain::remedy;
 use evermint_report::page::{Cell, Page, Row, Tone, span};
+use evermint_report::refused_key;
 use evermint_report::words::{name, verdict_cell, verdict_tone};
 use serde::Serialize;
 
@@ -196,6 +197,13 @@ pub struct RefreshList {
 
 impl Render for RefreshList {
     fn render(&self, page: &mut Page) {
+        self.render_refreshes(page);
+        refused_key::render(&self.answer.refused_keys, &hints::target(), page);
+    }
+}
+
+impl RefreshList {
+    fn render_refreshes(&self, page: &mut Page) {
         let refreshes = &self.answer.refreshes;
         if refreshes.is_empty() && self.only_problems {
             return page.line("no refresh has a problem");

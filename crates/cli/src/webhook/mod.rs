@@ -13,7 +13,8 @@ use crate::common::{DeleteArgs, delete_all};
 
 pub const EXAMPLES: &str = "\
 Types of events: credential.connected, credential.needs_reauthorization, credential.ends_soon,
-credential.failing, credential.deleted, credential.recovered, credential.extended.
+credential.failing, credential.deleted, credential.recovered, credential.extended,
+credential.refused, credential.refusal_ended.
 The replicas need the receiver in issuers.allow_endpoints.
 
 Examples:

@@ -246,6 +246,16 @@ impl Snapshot {
         logins.find(|login| login.connector == provider)
     }
 
+    /// Whether operators are being warned that an API refuses this key. It may still work, so keep
+    /// using it, and [report a success](crate::Client::report_acceptance).
+    pub fn is_refused(&self, provider: &str, credential_key: &str) -> bool {
+        let mut refused = self
+            .content()
+            .into_iter()
+            .flat_map(|c| &c.bundle.refused_keys);
+        refused.any(|refused| refused.provider == provider && refused.key == credential_key)
+    }
+
     /// How the API of a provider reports a refused token, where it differs from status 401.
     pub fn refusals(&self, provider: &str) -> &[RefusalRule] {
         let rules = self.content().and_then(|c| c.refusals.get(provider));

@@ -5,7 +5,6 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use evermint_core::id::Generation;
 use evermint_core::time::UnixMs;
 use evermint_proto::v1;
 use evermint_proto::v1::bundles_client::BundlesClient;
@@ -48,18 +47,11 @@ pub(crate) struct ActiveEndpoint {
 }
 
 impl ActiveEndpoint {
-    pub(crate) async fn report(
-        &self,
-        provider: &str,
-        credential_key: &str,
-        generation: Generation,
-    ) -> Result<Report, Error> {
+    pub(crate) async fn report(&self, report: v1::ReportTokenRequest) -> Result<Report, Error> {
         let request = v1::ReportTokenRequest {
             sandbox: self.sandbox.clone(),
             workspace: self.workspace.clone(),
-            provider: provider.to_owned(),
-            credential_key: credential_key.to_owned(),
-            generation: generation.0,
+            ..report
         };
         let attempt = async {
             let request = authenticated(self.source.as_deref(), request).await?;

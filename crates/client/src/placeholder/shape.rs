@@ -10,9 +10,10 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 /// `{"alg":"none","typ":"JWT"}` and `{"sub":"placeholder","iat":0,"exp":4102444800}`.
 const JWT: &str = "eyJhbGciOiJub25lIiwidHlwIjoiSldUIn0.eyJzdWIiOiJwbGFjZWhvbGRlciIsImlhdCI6MCwiZXhwIjo0MTAyNDQ0ODAwfQ.";
 
-/// Prefixes by which SDKs tell kinds of tokens apart: Slack's, and OAuth tokens of Anthropic. They
-/// are not secret.
-const PREFIXES: [&str; 6] = [
+/// Prefixes by which SDKs tell kinds of tokens apart: Slack's, Hugging Face's, and OAuth tokens of
+/// Anthropic. They are not secret.
+const PREFIXES: [&str; 7] = [
+    "hf_",
     "xoxe.xoxb-",
     "xoxe.xoxp-",
     "xoxb-",

@@ -31,6 +31,9 @@ const ISSUED_MAX: usize = 1024;
 /// API keys that their vendor's SDK sends either in the header of the profile or as a bearer token.
 const ALSO_BEARER: [&str; 2] = ["ANTHROPIC_API_KEY", "AZURE_OPENAI_API_KEY"];
 
+/// Google takes the key of this header also as a bearer token, and in the parameter `key`.
+const GOOGLE_KEY_HEADER: &str = "x-goog-api-key";
+
 /// One secret variable of a bundle.
 #[derive(Clone, Copy, Debug)]
 pub struct SecretVariable<'a> {
@@ -300,11 +303,13 @@ impl Placeholders {
                     name
                 };
                 header.eq_ignore_ascii_case(name)
-                    || header.eq_ignore_ascii_case("authorization") && ALSO_BEARER.contains(&key)
+                    || header.eq_ignore_ascii_case("authorization")
+                        && (ALSO_BEARER.contains(&key) || name == GOOGLE_KEY_HEADER)
             }
             (Auth::Basic { .. }, RequestPart::Header(header)) => {
                 header.eq_ignore_ascii_case("authorization")
             }
+            (Auth::Header { name, .. }, RequestPart::Query(b"key")) => name == GOOGLE_KEY_HEADER,
             (Auth::Query { param }, RequestPart::Query(name)) => param.as_bytes() == name,
             (Auth::Path { .. }, RequestPart::Path) => true,
             (_, RequestPart::Header(_) | RequestPart::Query(_) | RequestPart::Path) => false,

@@ -15,6 +15,7 @@ use crate::visit::Visit;
 pub(crate) struct Notice {
     pub(crate) text: Cell,
     pub(crate) link: Option<String>,
+    pub(crate) link_text: &'static str,
 }
 
 /// The problems in the workspaces that the user may read, the serious ones first.
@@ -68,6 +69,7 @@ pub(crate) async fn all(visit: &Visit) -> Result<Vec<Notice>, Status> {
         .into_iter()
         .map(|(finding, link)| Notice {
             text: finding.cell(),
+            link_text: "Show the users",
             link,
         })
         .collect())

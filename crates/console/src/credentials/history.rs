@@ -47,7 +47,7 @@ pub(super) async fn show(visit: Visit) -> Result<Response, Refusal> {
         provider: name.to_owned(),
         key: key.to_owned(),
         state: state_of(credential, now),
-        problems: Vec::new(),
+        problems: Vec::from_iter(super::refused_keys::warning(&visit, provider, credential)),
         buttons: Vec::from_iter(login_button(&visit.caller, provider, credential, now)),
         rotate: None,
         fields: Vec::new(),

@@ -4,6 +4,7 @@ mod history;
 mod overview;
 mod pages;
 mod refresh;
+pub(crate) mod refused_keys;
 mod search;
 
 use axum::Router;

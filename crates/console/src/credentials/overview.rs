@@ -36,12 +36,14 @@ pub(super) async fn show(Query(filter): Query<Filter>, visit: Visit) -> Result<R
         true => Some(visit.call(newest).await?.records),
         false => None,
     };
-    let notices = problems::all(&visit).await?;
+    let mut notices = problems::all(&visit).await?;
 
     let page = move |visit: &Visit| {
         let state = visit.view.state();
         let found = filter.find(&state, visit.view.now(), &visit.caller);
         let events = records.map(|records| events(records, &state, &visit.calendar()));
+        // The page shows five, and its link to the others leads to the connectors.
+        notices.splice(..0, super::refused_keys::notices(visit));
         let title = match found.problems + notices.len() {
             0 => "Credentials".to_owned(),
             n => format!("({n}) Credentials"),

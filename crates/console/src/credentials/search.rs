@@ -288,6 +288,7 @@ mod tests {
             issued_at: UnixMs(0),
             expires_at: end.map(|end| UnixMs(NOW.0.saturating_add_signed(end))),
             expires_by_date: false,
+            refusal: None,
             generation: Generation(1),
             position: Position(1),
         });

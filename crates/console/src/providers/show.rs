@@ -8,6 +8,7 @@ use evermint_report::changes;
 use evermint_report::page::{Cell, Tone};
 use tonic::Status;
 
+use crate::credentials::refused_keys;
 use crate::html::sheet::{Button, Row, Sheet, Table};
 use crate::html::{html, link_in};
 use crate::objects::list::{self, Listed};
@@ -125,6 +126,9 @@ pub(super) async fn one(visit: Visit) -> Result<Response, Refusal> {
         }
     }
     for credential in stored.iter().flat_map(|p| state.credentials_of(p)) {
+        if let Some(text) = stored.and_then(|p| refused_keys::warning(&visit, p, credential)) {
+            page.notices.push(Cell::new(text, Tone::Warn));
+        }
         if let Some(untested) = credential.refresh.as_ref().and_then(Refresh::untested) {
             page.notices
                 .push(changes::notice(credential.id.key.as_str(), untested));

@@ -101,6 +101,7 @@ pub(super) fn in_command(state: &State, command: &Command) -> Option<Involved> {
         | Command::RevokeRefresh(_)
         | Command::RevokeValue(_)
         | Command::MintEarly(_)
+        | Command::ReportKey(_)
         | Command::CommitMint(_)
         | Command::FailMint(_)
         | Command::ExpireTicket(_)

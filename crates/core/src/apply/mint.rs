@@ -235,42 +235,17 @@ impl Tx<'_> {
             return Err(Refusal::WrongOutputs);
         }
 
-        // The lifetime counts from the grant of the ticket, because the request cannot have been
-        // sent earlier.
-        let settings = self.settings();
-        let lifetime = refresh::lifetime_ms(&settings, &refresh.config, mint.lifetime_ms);
-        let generation = credential.generation.next();
-        credential.generation = generation;
-        let old = credential.value.replace(Value {
-            outputs: mint.outputs.clone().into(),
-            issued_at: ticket.granted_at,
-            expires_at: Some(ticket.granted_at + Duration::from_millis(lifetime)),
-            expires_by_date: false,
-            generation,
-            position: self.stamp.position,
-        });
-        credential.touched = self.stamp.position;
-        settle(&mut credential, ticket.id, TicketEnd::Committed(generation));
-
         let is_login = refresh.is_logging_in();
         refresh.material.extend(mint.new_material.clone());
         self.after_commit(&mut refresh, &ticket, mint);
-        let sent_at = self.state.date(ticket.granted_at);
-        let last_mint_at = refresh.last_mint_at.map(|at| self.state.date(at));
-        material_expiry::learn(&mut refresh.learned_expiries, sent_at, last_mint_at, mint);
-        self.revoke_superseded(&credential, &mut refresh, old);
 
-        // A rotation that was requested during this mint stays due.
-        if refresh.due_reason != Reason::Rotate {
-            let least = shortest_lifetime_ms(&refresh, sent_at, lifetime);
-            let after = refresh::due_after_ms(&refresh.config, id, generation, least);
-
-            // Issuers that repeat a token until it expires would be asked again and again in its
-            // last moments.
-            let earliest = self.stamp.at + Duration::from_millis(settings.backoff_base_ms);
-            refresh.due_at = earliest.max(ticket.granted_at + Duration::from_millis(after));
-            refresh.due_reason = Reason::Due;
+        if refresh.config.is_key_command() {
+            self.store_key(&mut credential, &mut refresh, &ticket, mint);
+        } else {
+            self.store_token(&mut credential, &mut refresh, &ticket, mint);
         }
+        let generation = credential.generation;
+        settle(&mut credential, ticket.id, TicketEnd::Committed(generation));
 
         refresh.learn_granted(mint.granted.as_deref());
         self.finish_login(&credential, &mut refresh, mint);
@@ -290,6 +265,66 @@ impl Tx<'_> {
             self.replace_lost_testers(&holder);
         }
         Ok(Done::Committed(generation))
+    }
+
+    /// Stores a token from an issuer, and schedules its replacement.
+    fn store_token(
+        &mut self,
+        credential: &mut Credential,
+        refresh: &mut Refresh,
+        ticket: &Ticket,
+        mint: &SealedMint,
+    ) {
+        let lifetime = refresh::lifetime_ms(&self.settings(), &refresh.config, mint.lifetime_ms);
+        let old = self.replace_value(credential, ticket, mint, Some(lifetime));
+
+        let sent_at = self.state.date(ticket.granted_at);
+        let last_mint_at = refresh.last_mint_at.map(|at| self.state.date(at));
+        material_expiry::learn(&mut refresh.learned_expiries, sent_at, last_mint_at, mint);
+        self.revoke_superseded(credential, refresh, old);
+
+        // A rotation that was requested during this mint stays due.
+        if refresh.due_reason != Reason::Rotate {
+            let least = shortest_lifetime_ms(refresh, sent_at, lifetime);
+            let after = refresh::due_after_ms(
+                &refresh.config,
+                &credential.id,
+                credential.generation,
+                least,
+            );
+            self.schedule(refresh, ticket, Duration::from_millis(after));
+        }
+    }
+
+    /// Stores the next generation, and returns the previous value. The lifetime counts from the
+    /// grant of the ticket, because the request cannot have been sent earlier.
+    pub(super) fn replace_value(
+        &self,
+        credential: &mut Credential,
+        ticket: &Ticket,
+        mint: &SealedMint,
+        lifetime_ms: Option<u64>,
+    ) -> Option<Value> {
+        credential.generation = credential.generation.next();
+        credential.touched = self.stamp.position;
+        credential.value.replace(Value {
+            outputs: mint.outputs.clone().into(),
+            issued_at: ticket.granted_at,
+            expires_at: lifetime_ms.map(|ms| ticket.granted_at + Duration::from_millis(ms)),
+            expires_by_date: false,
+            refusal: None,
+            generation: credential.generation,
+            position: self.stamp.position,
+        })
+    }
+
+    /// Makes the next mint due this long after the grant of `ticket`.
+    pub(super) fn schedule(&self, refresh: &mut Refresh, ticket: &Ticket, after: Duration) {
+        // Issuers that repeat a token until it expires would be asked again and again in its last
+        // moments.
+        let earliest = self.stamp.at + Duration::from_millis(self.settings().backoff_base_ms);
+        refresh.due_at = earliest.max(ticket.granted_at + after);
+        refresh.due_reason = Reason::Due;
     }
 
     /// Clears the failures of a refresh after a successful mint, and updates its health.
@@ -369,6 +404,7 @@ impl Tx<'_> {
         }
 
         settle(&mut credential, ticket.id, TicketEnd::Failed);
+        credential.confirm_refusal(self.stamp);
         if is_repeated {
             refresh.unrecorded += 1;
         }

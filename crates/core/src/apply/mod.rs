@@ -283,6 +283,7 @@ impl Tx<'_> {
             Command::ChangeIssuer(c) => self.change_issuer(c),
             Command::AddSigningKey(c) => self.add_signing_key(c),
             Command::RevokeSandboxTokens(c) => self.revoke_sandbox_tokens(c),
+            Command::ReportKey(c) => self.report_key(c),
             Command::MintEarly(c) => self.mint_early(c),
             Command::AddClusterCa(c) => self.add_cluster_ca(c),
             Command::CreateJoinToken(c) => self.create_join_token(c),

@@ -339,6 +339,7 @@ impl Tx<'_> {
             issued_at: self.stamp.at,
             expires_at: None,
             expires_by_date: true,
+            refusal: None,
             generation: credential.generation,
             position: self.stamp.position,
         };

@@ -16,6 +16,7 @@ use crate::command::{
 use crate::credential::Credential;
 use crate::id::WebhookId;
 use crate::record::Key;
+use crate::refused_key;
 use crate::time::UnixMs;
 use crate::version::Feature;
 use crate::webhook::{
@@ -238,8 +239,17 @@ impl Tx<'_> {
         let Some(provider) = self.state.providers.get(&credential.id.provider) else {
             return;
         };
-        let has_cause = matches!(kind, EventType::NeedsReauthorization | EventType::Failing);
-        let refresh = credential.refresh.as_ref().filter(|_| has_cause);
+        let cause = match (kind, &credential.refresh, credential.key_refusal()) {
+            (EventType::NeedsReauthorization | EventType::Failing, Some(refresh), _) => {
+                refresh.health.cause.clone()
+            }
+            (EventType::Refused, _, Some(refusal)) => format!(
+                "{}; {}",
+                refusal.cause(credential),
+                refused_key::remedy(provider, credential)
+            ),
+            _ => String::new(),
+        };
         let event = Event {
             kind,
             at: self.stamp.at,
@@ -248,7 +258,7 @@ impl Tx<'_> {
             is_connector: !provider.is_plain(),
             user: provider.user().cloned(),
             credential: credential.id.key.clone(),
-            cause: refresh.map(|r| r.health.cause.clone()).unwrap_or_default(),
+            cause,
             ends_at: fixed_expiry(credential, EVENT_CLOCK_OFFSET),
             failures: 0,
             due_at: self.stamp.at,

@@ -11,6 +11,7 @@ use crate::credential::{Early, RefreshConfig};
 use crate::profile::Profile;
 use crate::strategy::Strategy;
 use crate::version::Feature;
+use crate::webhook::EventType;
 
 /// The level that every replica knows.
 const FIRST: u32 = 1;
@@ -43,6 +44,7 @@ impl Command {
                 .fold(Feature::Plans.level(), u32::max),
             Self::RenameProvider(_) | Self::AssignSet(_) => Feature::Plans.level(),
             Self::UseAssertion(_) => Feature::IdentityGuards.level(),
+            Self::ReportKey(_) => Feature::ApiKeys.level(),
             Self::RecordLateRead(_) => Feature::CompleteRecords.level(),
             Self::RecordClientReads(_) => Feature::ClientReads.level(),
             Self::ExpireSandboxes(_) => Feature::Attachments.level(),
@@ -77,14 +79,8 @@ impl Command {
                 Feature::Connectors.level()
             }
             Self::CreateLogin(_) | Self::AdvanceLogin(_) => Feature::HostedLogins.level(),
-            Self::CreateWebhook(c) => with_details(
-                Feature::Webhooks,
-                c.types.iter().any(|kind| kind.takes_back()),
-            ),
-            Self::UpdateWebhook(c) => with_details(
-                Feature::Webhooks,
-                c.types.iter().flatten().any(|kind| kind.takes_back()),
-            ),
+            Self::CreateWebhook(c) => webhook_level(&c.types),
+            Self::UpdateWebhook(c) => webhook_level(c.types.iter().flatten()),
             Self::DeleteWebhook(_) | Self::SettleDeliveries(_) | Self::AnnounceEnds(_) => {
                 Feature::Webhooks.level()
             }
@@ -187,6 +183,13 @@ fn with_details(feature: Feature, has_details: bool) -> u32 {
     highest(&[(feature, true), (Feature::ConnectionDetails, has_details)])
 }
 
+fn webhook_level<'a>(types: impl IntoIterator<Item = &'a EventType>) -> u32 {
+    types
+        .into_iter()
+        .map(|kind| kind.feature().level())
+        .fold(Feature::Webhooks.level(), u32::max)
+}
+
 fn new_refreshes_level<'a>(refreshes: impl IntoIterator<Item = &'a NewRefresh>) -> u32 {
     refreshes
         .into_iter()
@@ -212,7 +215,7 @@ fn refresh_level(config: &RefreshConfig) -> u32 {
         narrowing: _,
         subject: _,
     } = config;
-    strategy_level(*strategy)
+    strategy_level(*strategy).max(highest(&[(Feature::ApiKeys, config.is_key_command())]))
 }
 
 /// A replica cannot decode a strategy that it does not know, so a new one needs a [`Feature`].

@@ -110,6 +110,7 @@ pub enum Command {
     AddSigningKey(AddSigningKey),
     RevokeSandboxTokens(RevokeSandboxTokens),
     MintEarly(MintEarly),
+    ReportKey(ReportKey),
 
     // Joining a cluster that has a CA.
     #[serde(rename = "AddAuthority")]

@@ -29,6 +29,7 @@ use crate::idempotency::{CallEnd, IdempotencyId};
 use crate::keys::{Resealed, Rewrapped};
 use crate::mint::{Failure, SealedMint};
 use crate::profile::{Profile, Scope};
+use crate::refused_key::KeyOutcome;
 use crate::renewal::Renewal;
 use crate::revocation::RevocationId;
 use crate::secret::{DataKeyId, Sealed, WrappedKey};
@@ -408,6 +409,15 @@ pub struct AddSigningKey {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RevokeSandboxTokens {
     pub id: SandboxId,
+}
+
+/// A reader reports what an API has done with a [key](crate::refused_key).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReportKey {
+    pub credential: CredentialId,
+    /// The generation of the reader's value.
+    pub generation: Generation,
+    pub outcome: KeyOutcome,
 }
 
 /// A sandbox requests a mint before it is due. The frequency is limited.

@@ -36,6 +36,7 @@ use crate::id::{
 use crate::intern::Interner;
 use crate::mint::FailureKind;
 use crate::profile::revocation::RevocationRules;
+use crate::refused_key::KeyRefusal;
 use crate::secret::Sealed;
 use crate::small_map::SmallMap;
 use crate::spent::SpentTokens;
@@ -86,7 +87,7 @@ pub struct Value {
     pub outputs: SmallMap<CredentialKey, Sealed>,
     /// The timestamp of the ticket's grant. The lifetime starts here.
     pub issued_at: UnixMs,
-    /// The expiry; `None` for a static value without one.
+    /// The expiry; `None` for a key without one.
     pub expires_at: Option<UnixMs>,
     /// Whether an operator gave the expiry as a date. Then it moves with each correction of the
     /// clock.
@@ -96,6 +97,9 @@ pub struct Value {
     pub generation: Generation,
     /// The log position of the commit, unique among the credential's values.
     pub position: Position,
+    /// Set once an API has refused this value, if it is a key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub refusal: Option<Box<KeyRefusal>>,
 }
 
 impl Value {
@@ -572,6 +576,7 @@ impl Credential {
             Phase::Ticketed(_) => return None,
             _ if refresh.health.is_final || refresh.is_spare => None,
             Phase::InDoubt(doubt) => Some((doubt.until.max(refresh.due_at), Reason::AfterDoubt)),
+            Phase::Idle if self.waits_for_request() => None,
             Phase::Idle => Some((refresh.due_at, refresh.due_reason)),
         };
         let own = own.map(|(at, reason)| (refresh, at, reason));

@@ -212,6 +212,7 @@ fn sealed_in_credential(credential: &Credential) -> impl Iterator<Item = (Place,
             issued_at: _,
             expires_at: _,
             expires_by_date: _,
+            refusal: _,
             generation: _,
             position: _,
         } = value;

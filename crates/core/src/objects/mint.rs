@@ -179,6 +179,9 @@ pub struct SealedMint {
     /// What the answer says about a user's grant. Set from feature level 4 on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub granted: Option<Box<Granted>>,
+    /// Whether a [command](crate::key_command) has printed the key that is already stored.
+    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+    pub is_unchanged: bool,
 }
 
 /// The input of one revocation.

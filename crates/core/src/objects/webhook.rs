@@ -19,6 +19,7 @@ use crate::id::{CredentialKey, Name, Position, WebhookId, Workspace};
 use crate::material_expiry;
 use crate::secret::Sealed;
 use crate::time::{CalendarMs, UnixMs};
+use crate::version::Feature;
 
 /// Maximum number of webhooks in a workspace.
 pub const WEBHOOKS_MAX: usize = 8;
@@ -183,11 +184,15 @@ pub enum EventType {
     Recovered,
     /// Cancels an earlier `EndsSoon`.
     Extended,
+    /// An API refuses a [key](crate::refused_key).
+    Refused,
+    /// Cancels an earlier `Refused`: the key was replaced, or works again.
+    RefusalEnded,
 }
 
 impl EventType {
     /// All event types.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 9] = [
         Self::Connected,
         Self::NeedsReauthorization,
         Self::EndsSoon,
@@ -195,6 +200,8 @@ impl EventType {
         Self::Deleted,
         Self::Recovered,
         Self::Extended,
+        Self::Refused,
+        Self::RefusalEnded,
     ];
 
     /// The name for receivers.
@@ -207,12 +214,22 @@ impl EventType {
             Self::Deleted => "credential.deleted",
             Self::Recovered => "credential.recovered",
             Self::Extended => "credential.extended",
+            Self::Refused => "credential.refused",
+            Self::RefusalEnded => "credential.refusal_ended",
         }
     }
 
-    /// Whether it only cancels an earlier event. These types need feature level 4.
-    pub fn takes_back(self) -> bool {
-        matches!(self, Self::Recovered | Self::Extended)
+    /// The feature that introduced it.
+    pub(crate) fn feature(self) -> Feature {
+        match self {
+            Self::Connected
+            | Self::NeedsReauthorization
+            | Self::EndsSoon
+            | Self::Failing
+            | Self::Deleted => Feature::Webhooks,
+            Self::Recovered | Self::Extended => Feature::ConnectionDetails,
+            Self::Refused | Self::RefusalEnded => Feature::ApiKeys,
+        }
     }
 
     /// Whether the change of a credential from `was` to `is` causes an event of this type. `None`
@@ -260,6 +277,11 @@ impl EventType {
             Self::NeedsReauthorization => begins(&needs_reauthorization),
             Self::EndsSoon => begins(&|credential| ends_soon(credential, announced_at)),
             Self::Failing => begins(&is_failing),
+            Self::Refused => begins(&|credential| credential.key_refusal().is_some()),
+            Self::RefusalEnded => {
+                was.is_some_and(|was| was.key_refusal().is_some())
+                    && is.is_some_and(|is| is.key_refusal().is_none())
+            }
             Self::Deleted => was.is_some() && is.is_none(),
         }
     }

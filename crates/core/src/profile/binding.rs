@@ -108,7 +108,7 @@ fn labels_match(pattern: &[&str], host: &[&str]) -> bool {
 
 impl Endpoint {
     /// One binding per port, with `host` in place of the template.
-    pub(super) fn bindings_at(&self, host: &str) -> impl Iterator<Item = Binding> {
+    pub fn bindings_at(&self, host: &str) -> impl Iterator<Item = Binding> {
         self.ports.iter().map(move |port| Binding {
             host: host.trim_end_matches('.').to_ascii_lowercase(),
             port: *port,

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use super::Auth;
 use super::Profile;
 use super::pasted_url::{PastedUrl, has_version};
 use super::route::{NoUpstream, Upstream, path_of};
@@ -101,7 +102,7 @@ impl RouteUpstream {
                     is_plain_http: url.is_plain_http(),
                     protocols: protocols.iter().map(|name| (*name).to_owned()).collect(),
                     auth: profile
-                        .map(|profile| profile.auth_of_calls(key))
+                        .map(|profile| profile.auth_at_any_api(key))
                         .unwrap_or_default(),
                     model: model.to_owned(),
                     ..Upstream::default()
@@ -182,6 +183,16 @@ impl Profile {
             }
             _ => Vec::new(),
         }
+    }
+
+    /// The place of the credential at an API that the operator has named. A profile can state it in
+    /// an entry that has no address of its own.
+    fn auth_at_any_api(&self, key: Option<&CredentialKey>) -> Auth {
+        let general = self
+            .inference
+            .iter()
+            .find(|api| api.base_url.is_empty() && api.auth != Auth::Unspecified);
+        general.map_or_else(|| self.auth_of_calls(key), |api| api.auth.clone())
     }
 
     fn base_url_settings(&self) -> impl Iterator<Item = &String> {

@@ -79,6 +79,7 @@ fn allowed_sender(command: &Command) -> AllowedSender<'_> {
         | Command::AddClusterCa(_)
         | Command::AddSigningKey(_)
         | Command::MintEarly(_)
+        | Command::ReportKey(_)
         | Command::MintOnDemand(_)
         | Command::DropExpiredTokens(_)
         | Command::AdvanceLogin(_)

@@ -388,6 +388,7 @@ fn described(value: &Value) -> impl PartialEq + use<> {
         issued_at,
         expires_at,
         expires_by_date: _,
+        refusal: _,
         generation,
         position,
     } = value;

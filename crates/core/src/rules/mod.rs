@@ -18,6 +18,7 @@ pub mod lineage;
 pub mod material_expiry;
 pub mod placement;
 pub mod refresh;
+pub mod refused_key;
 pub mod refused_token;
 pub mod renewal;
 pub mod requester;

@@ -146,6 +146,8 @@ pub enum Feature {
     /// Audit records of routes, clients and profiles name their providers, and reads of secrets can
     /// be recorded late.
     CompleteRecords,
+    /// Commands that print a plain key, and reports of keys that an API refuses.
+    ApiKeys,
     /// The `servers` of profiles, the server of a credential without a route, and the mark on a
     /// route whose credential was pinned.
     CredentialServers,
@@ -202,7 +204,7 @@ impl Feature {
             | Self::SuspendedSandboxes
             | Self::InvolvedRecords
             | Self::PinnedRoutes => LEVEL_7,
-            Self::CredentialServers | Self::CompleteRecords => LEVEL_8,
+            Self::CredentialServers | Self::CompleteRecords | Self::ApiKeys => LEVEL_8,
         }
     }
 }

@@ -2,10 +2,12 @@
 
 pub mod access;
 pub mod cause;
+pub mod duration;
 pub mod field;
 pub mod hosts;
 pub mod id;
 pub(crate) mod intern;
+pub mod key_command;
 pub mod labels;
 pub mod login_material;
 pub(crate) mod merge;

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "a test that fails to unwrap has failed")]
 
 mod admission;
+mod api_keys;
 mod backoff;
 mod clients;
 mod clock;

@@ -22,7 +22,7 @@ use crate::support::{World, config, create_provider, sealed, token};
 const ID: WebhookId = WebhookId(1);
 const DAY: u64 = 86_400_000;
 
-fn create(id: u128, workspace: &str, types: &[EventType]) -> Command {
+pub(crate) fn create(id: u128, workspace: &str, types: &[EventType]) -> Command {
     Command::CreateWebhook(CreateWebhook {
         id: WebhookId(id),
         workspace: workspace.parse().unwrap(),
@@ -77,7 +77,7 @@ fn mint(w: &mut World, failure: Option<FailureClass>) {
     });
 }
 
-fn waiting(w: &World, id: u128) -> Vec<EventType> {
+pub(crate) fn waiting(w: &World, id: u128) -> Vec<EventType> {
     let waiting = w.state.webhooks.waiting(WebhookId(id));
     waiting.map(|(_, event)| event.kind).collect()
 }

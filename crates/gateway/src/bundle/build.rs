@@ -278,6 +278,7 @@ fn environment_revision(mut public: v1::Bundle) -> u64 {
     public.problems.clear();
     public.api_rules.clear();
     public.logins.clear();
+    public.refused_keys.clear();
     xxh3_64(&public.encode_to_vec()).max(1)
 }
 
@@ -341,6 +342,7 @@ impl Assembler<'_> {
         let mut bundle = v1::Bundle {
             logins: self.required_logins(),
             api_rules: self.api_rules(),
+            refused_keys: self.refused_keys(),
             sandbox: sandbox.id.to_string(),
             sandbox_name: sandbox.name.to_string(),
             expires_at_ms: sandbox.expires_at.map(|expiry| expiry.0),
@@ -417,6 +419,23 @@ impl Assembler<'_> {
             withheld_endpoints: part.withheld.iter().map(encode::binding).collect(),
             ..service::service_fields(part, self.inputs, self.catalog)
         }
+    }
+
+    fn refused_keys(&self) -> Vec<v1::CredentialRef> {
+        let mut refused = Vec::new();
+        for attached in &self.inputs.attached {
+            for credential in attached
+                .credentials
+                .iter()
+                .filter(|c| c.key_refusal().is_some())
+            {
+                refused.push(v1::CredentialRef {
+                    provider: attached.provider.name.to_string(),
+                    key: attached.attachment.variable(&credential.id.key).to_string(),
+                });
+            }
+        }
+        refused
     }
 
     fn api_rules(&self) -> Vec<v1::ApiRules> {

@@ -5,6 +5,7 @@
 //! deadline, the whole group is killed. Its output is limited.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::process::{ExitStatus, Stdio};
 
 use evermint_core::id::Workspace;
@@ -111,6 +112,7 @@ pub(crate) enum NotRun {
 /// Runs a command until the deadline.
 pub(crate) async fn run(
     line: &CommandLine,
+    directory: Option<&Path>,
     deadline: &dyn MintDeadline,
 ) -> Result<CommandOutput, NotRun> {
     if deadline.passed() {
@@ -131,6 +133,9 @@ pub(crate) async fn run(
         .stderr(Stdio::piped())
         .process_group(0)
         .kill_on_drop(true);
+    if let Some(directory) = directory {
+        command.current_dir(directory);
+    }
 
     // Starting a program blocks until its file is loaded.
     let runtime = tokio::runtime::Handle::current();

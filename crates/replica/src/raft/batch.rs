@@ -400,6 +400,7 @@ mod tests {
                 material_lifetimes_ms: BTreeMap::new(),
                 spent: None,
                 unused: None,
+                is_unchanged: false,
                 excess: None,
                 settings: Default::default(),
                 granted: None,

@@ -25,7 +25,7 @@ const MINT_LATE: Duration = Duration::from_secs(2);
 /// How long a revocation is reported after it was given up.
 const FAILURE_SHOWN: Duration = Duration::from_secs(3_600);
 
-pub(super) fn checks(state: &State, now: UnixMs) -> [ClusterCheck; 8] {
+pub(super) fn checks(state: &State, now: UnixMs) -> [ClusterCheck; 9] {
     let some = |count: usize, what: &str| (count > 0).then(|| format!("{count} {what}"));
 
     let waiting = state.derived_credentials().filter(|credential| {
@@ -82,6 +82,11 @@ pub(super) fn checks(state: &State, now: UnixMs) -> [ClusterCheck; 8] {
         .filter_map(|sandbox| state.deletable_from(sandbox))
         .filter(|deletable_from| now.since(*deletable_from) > LATE);
 
+    let refused = state
+        .credentials
+        .values()
+        .filter(|c| c.key_refusal().is_some());
+
     let stale = if state.data_keys.len() > 1 {
         rotation::stale(state).count()
     } else {
@@ -122,6 +127,11 @@ pub(super) fn checks(state: &State, now: UnixMs) -> [ClusterCheck; 8] {
                 "static credentials, keys or grants expire within a week, or have expired",
             ),
             "the metric evermint_material_remaining_seconds names their providers; replace or delete them",
+        ),
+        warning(
+            "refused-keys",
+            some(refused.count(), "keys are refused by their APIs"),
+            "`evermint provider refresh status --problems --all-workspaces` names them",
         ),
         warning(
             "client-expiry",

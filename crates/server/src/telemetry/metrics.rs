@@ -77,6 +77,8 @@ evermint_metrics::metrics! {
         /// Time until a static credential, key or grant expires. Reported during its last week, for
         /// at most 1,000 providers.
         material_remaining: GaugeVec = "evermint_material_remaining_seconds", "workspace", "provider";
+        /// How long an API has been refusing a key. At most 1,000 keys.
+        key_refused: GaugeVec = "evermint_key_refused_seconds", "workspace", "provider", "credential", "host";
         /// Running mints of the cluster.
         tickets: IntGauge = "evermint_tickets";
         /// Credentials with a refresh, by verdict. `in-doubt` are mints with an unknown outcome.
@@ -149,6 +151,7 @@ impl Observed {
         snapshot.credentials(&self.node.state(), self.node.now());
         snapshot.background(self);
         snapshot.material(&self.node.state(), self.node.now());
+        snapshot.refused_keys(&self.node.state(), self.node.now());
 
         let mut breakers = self.minter.breakers();
         breakers.sort_by(|(a, a_open), (b, b_open)| b_open.cmp(a_open).then(a.cmp(b)));
@@ -212,6 +215,24 @@ impl Snapshot {
             self.material_remaining
                 .with_label_values(&labels)
                 .set(end.since(now).as_secs_f64() - now.since(end).as_secs_f64());
+        }
+    }
+
+    fn refused_keys(&self, state: &State, now: UnixMs) {
+        let refused = state
+            .credentials
+            .values()
+            .filter_map(|c| Some((c, c.key_refusal()?, state.providers.get(&c.id.provider)?)));
+        for (credential, refusal, provider) in refused.take(PROVIDERS_MAX) {
+            let labels = [
+                provider.workspace.as_str(),
+                provider.name.as_str(),
+                credential.id.key.as_str(),
+                &refusal.host,
+            ];
+            self.key_refused
+                .with_label_values(&labels)
+                .set(now.since(refusal.since).as_secs_f64());
         }
     }
 

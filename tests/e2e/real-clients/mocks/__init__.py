@@ -3,10 +3,11 @@
 from starlette.applications import Starlette
 from starlette.routing import Host, Router
 
-from . import gateway, issuers, models, narrowing, people, services, tenants
+from . import gateway, issuers, keys, models, narrowing, people, services, tenants
 from .recorder import recording
 
 HOSTS = {**gateway.HOSTS, **issuers.HOSTS, **models.HOSTS, **narrowing.HOSTS, **services.HOSTS, **tenants.HOSTS}
+HOSTS |= keys.HOSTS
 # While a person is at the keyboard, the issuers respond to that person's tools instead of to service accounts.
 HOSTS |= {
     host: [*routes, *HOSTS.get(host, [])] for host, routes in people.HOSTS.items()

@@ -44,6 +44,7 @@ impl FakeCluster {
                 material_lifetimes_ms: BTreeMap::new(),
                 spent: None,
                 unused: None,
+                is_unchanged: false,
                 excess: None,
                 settings: Default::default(),
                 granted: None,

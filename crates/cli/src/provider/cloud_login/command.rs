@@ -14,7 +14,7 @@ use evermint_process::exit::advised;
 use evermint_process::stdio::note;
 
 /// How long a tool may take. Its first start after an installation is slow.
-const TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The variables that say where a tool has its files and which certificates it trusts.
 #[rustfmt::skip]
@@ -26,7 +26,7 @@ const RECORDED: [&str; 11] = [
 /// The variables that change when a laptop moves or its user logs in again. The replica passes on
 /// its own values.
 #[rustfmt::skip]
-const INHERITED: [&str; 10] = [
+pub(crate) const INHERITED: [&str; 10] = [
     "ALL_PROXY", "HTTPS_PROXY", "HTTP_PROXY", "NO_PROXY", "all_proxy", "http_proxy", "https_proxy", "no_proxy",
     "DBUS_SESSION_BUS_ADDRESS", "XDG_RUNTIME_DIR",
 ];
@@ -39,7 +39,7 @@ const SECRET_PARTS: [&str; 7] = ["ACCESS_TOKEN", "AUTHORIZATION", "BEARER", "KEY
 /// The command that runs `tool` with these arguments. It has no `PATH` yet.
 pub(super) fn command_line(tool: CloudTool, arguments: &[&str]) -> Result<CommandLine> {
     let name = tool.program();
-    let program = find_program(tool).ok_or_else(|| {
+    let program = find_program(tool.program()).ok_or_else(|| {
         advised(
             format!("{name} is not in the PATH"),
             format!("install {name} and log in with it, or give the values with --credential"),
@@ -50,7 +50,7 @@ pub(super) fn command_line(tool: CloudTool, arguments: &[&str]) -> Result<Comman
     command.extend(arguments.iter().map(|word| (*word).to_owned()));
     Ok(CommandLine {
         command,
-        env: recorded_variables(tool),
+        env: recorded_variables(Some(tool)),
         inherit_env: INHERITED.map(str::to_owned).to_vec(),
         ..CommandLine::default()
     })
@@ -90,7 +90,7 @@ async fn try_with(
     directories: &[String],
 ) -> Result<TriedCommand, Failure> {
     line.limit_path(&directories.join(":"));
-    Box::pin(try_command(tool.program(), line, TIMEOUT)).await
+    Box::pin(try_command(tool.program(), line, None, TIMEOUT)).await
 }
 
 /// The first line that `tool` prints; `None` if there is none, or if the tool fails. `path`
@@ -100,10 +100,10 @@ pub(super) async fn first_line(
     arguments: &[&str],
     path: Option<&str>,
 ) -> Option<String> {
-    let mut command = tokio::process::Command::new(find_program(tool)?);
+    let mut command = tokio::process::Command::new(find_program(tool.program())?);
     command
         .args(arguments)
-        .envs(recorded_variables(tool))
+        .envs(recorded_variables(Some(tool)))
         .stdin(Stdio::null())
         .kill_on_drop(true);
     if let Some(path) = path {
@@ -143,10 +143,10 @@ fn shell_path() -> Vec<String> {
         .collect()
 }
 
-fn find_program(tool: CloudTool) -> Option<PathBuf> {
+pub(crate) fn find_program(name: &str) -> Option<PathBuf> {
     let mut candidates = shell_path()
         .into_iter()
-        .map(|directory| Path::new(&directory).join(tool.program()));
+        .map(|directory| Path::new(&directory).join(name));
     candidates.find(|file| is_executable(file))
 }
 
@@ -155,15 +155,16 @@ fn is_executable(file: &Path) -> bool {
     metadata.is_ok_and(|metadata| metadata.is_file() && metadata.permissions().mode() & 0o111 != 0)
 }
 
-fn recorded_variables(tool: CloudTool) -> BTreeMap<String, String> {
+pub(crate) fn recorded_variables(tool: Option<CloudTool>) -> BTreeMap<String, String> {
     let (prefixes, fixed): (&[&str], &[(&str, &str)]) = match tool {
-        CloudTool::Gcloud => (
+        None => (&[], &[]),
+        Some(CloudTool::Gcloud) => (
             &["CLOUDSDK_", "GCE_", "GOOGLE_APPLICATION_CREDENTIALS"],
             &[("CLOUDSDK_CORE_DISABLE_PROMPTS", "true")],
         ),
-        CloudTool::Az => (&["AZURE_"], &[]),
+        Some(CloudTool::Az) => (&["AZURE_"], &[]),
         // Without a login, `aws` would print the credentials of the machine that it runs on.
-        CloudTool::Aws => (&["AWS_"], &[("AWS_EC2_METADATA_DISABLED", "true")]),
+        Some(CloudTool::Aws) => (&["AWS_"], &[("AWS_EC2_METADATA_DISABLED", "true")]),
     };
 
     let is_setting = |name: &str| {

@@ -4,18 +4,13 @@
 //! The command names the account, subscription or profile that is in use now. A later switch in the
 //! tool therefore does not change whose tokens the provider serves.
 
-mod command;
+pub(super) mod command;
 mod settings;
 mod source;
 
 use std::collections::BTreeMap;
-use std::fs::DirBuilder;
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
-use std::io::Write as _;
-use std::os::unix::fs::DirBuilderExt as _;
-use std::path::Path;
 
-use anyhow::{Context as _, Result, anyhow};
+use anyhow::Result;
 use evermint_core::id::CredentialKey;
 use evermint_core::strategy::Strategy;
 use evermint_minter::{CloudTool, CommandLine};
@@ -80,21 +75,8 @@ impl CloudLogin {
         replica: &ReplicaDirectory,
         workspace: &str,
     ) -> Result<v1::ConfigureRefreshRequest> {
-        let line = CommandLine {
-            workspaces: vec![workspace.parse().map_err(|problem| anyhow!("{problem}"))?],
-            ..self.line.clone()
-        };
-        command::warn_of_project_files(&line);
-        let text = serde_json::to_string_pretty(&line)?;
-
-        // The name depends on the content, so the command of another provider is never changed.
-        let mut hasher = DefaultHasher::new();
-        text.hash(&mut hasher);
-        let name = format!("{}-{:016x}", self.tool.program(), hasher.finish());
-
-        let directory = replica.commands_dir();
-        write_durably(&directory, &format!("{name}.json"), &text)
-            .with_context(|| format!("cannot write to {}", directory.display()))?;
+        command::warn_of_project_files(&self.line);
+        let name = super::saved_command::save(self.tool.program(), &self.line, replica, workspace)?;
 
         Ok(v1::ConfigureRefreshRequest {
             credential_key: self.key.to_string(),
@@ -110,18 +92,4 @@ impl CloudLogin {
 fn identity(line: &CommandLine) -> Option<String> {
     let profile = line.aws_profile().map(|name| format!("the profile {name}"));
     profile.or_else(|| line.account.clone())
-}
-
-/// Writes a file that only its owner can read, and that is complete or absent after a crash.
-fn write_durably(directory: &Path, name: &str, text: &str) -> Result<()> {
-    DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(directory)?;
-
-    let mut file = tempfile::NamedTempFile::new_in(directory)?;
-    writeln!(file, "{text}")?;
-    file.as_file().sync_all()?;
-    file.persist(directory.join(name))?;
-    Ok(std::fs::File::open(directory)?.sync_all()?)
 }

@@ -3,6 +3,7 @@
 use evermint_proto::v1;
 use evermint_proto::v1::test_step::Outcome;
 use evermint_report::page::{Cell, Page, Tone, span};
+use evermint_report::refused_key;
 use evermint_report::words::{name, text_or};
 use serde::Serialize;
 
@@ -53,6 +54,7 @@ impl DryRunView {
         if let Some(mint) = &answer.mint {
             page.line(match mint.lifetime_ms {
                 Some(ms) => format!("  lifetime: {}", span(ms)),
+                None if strategy == "exec" => "  lifetime: not reported".to_owned(),
                 None => "  lifetime: not reported; the cluster's default applies".to_owned(),
             });
             page.line(if mint.scopes.is_empty() {
@@ -74,6 +76,7 @@ impl Render for DryRunViews {
     fn render(&self, page: &mut Page) {
         for trial in &self.credentials {
             trial.render(page);
+            refused_key::render(&trial.answer.refusal, &hints::target(), page);
         }
     }
 }

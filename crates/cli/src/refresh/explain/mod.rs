@@ -48,12 +48,17 @@ impl ExplainArgs {
         }
 
         let answer = answer?;
-        if answer.refreshes.is_empty() {
+        let provider = queries::provider(&self.provider, false, client)
+            .await?
+            .provider;
+        let mut static_credentials = provider.unwrap_or_default().credentials;
+        static_credentials.retain(|c| !c.refreshed && (key.is_empty() || c.key == key));
+        if answer.refreshes.is_empty() && static_credentials.is_empty() {
             let provider = &self.provider;
             let key = self.credential_key.map(|key| format!(" {key}"));
             let key = key.unwrap_or_default();
             return Err(advised(
-                format!("provider {provider} has no credential{key} with a refresh"),
+                format!("provider {provider} has no credential{key}"),
                 format!(
                     "{} shows its credentials, and {} how to add a refresh",
                     hint!("provider get {}", provider),
@@ -81,6 +86,8 @@ impl ExplainArgs {
         client.out.show(&Explanations {
             server_time: Date(cluster.server_time_ms),
             credentials,
+            static_credentials,
+            refused_keys: answer.refused_keys,
         })
     }
 }

@@ -2,11 +2,14 @@
 //! last mints.
 
 use evermint_proto::json::Date;
+use evermint_proto::v1;
 use evermint_report::explain::Explanation;
 use evermint_report::page::{Cell, Page, Tone};
+use evermint_report::refused_key;
 use evermint_report::words::{name, verdict_cell};
 use serde::Serialize;
 
+use crate::common::hints;
 use crate::common::out::Render;
 
 /// The answer of `explain`.
@@ -16,6 +19,8 @@ pub struct Explanations {
     pub server_time: Date,
     /// By key.
     pub credentials: Vec<Explanation>,
+    pub static_credentials: Vec<v1::Credential>,
+    pub refused_keys: Vec<v1::RefusedKey>,
 }
 
 impl Render for Explanation {
@@ -70,6 +75,21 @@ impl Render for Explanations {
             }
             credential.render(page);
         }
+
+        if !self.static_credentials.is_empty() {
+            if !self.credentials.is_empty() {
+                page.line("");
+            }
+            page.table(
+                &self.static_credentials,
+                "",
+                crate::provider::view::credential,
+            );
+            page.line(
+                "A static credential is served as it is, until you replace it or it expires.",
+            );
+        }
+        refused_key::render(&self.refused_keys, &hints::target(), page);
     }
 }
 
@@ -132,6 +152,8 @@ mod tests {
         let answer = Explanations {
             server_time: Date(NOW),
             credentials: vec![explain(status())],
+            refused_keys: Vec::new(),
+            static_credentials: Vec::new(),
         };
         assert_eq!(
             shown(&answer),

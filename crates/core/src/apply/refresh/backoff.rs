@@ -70,6 +70,13 @@ impl Tx<'_> {
                 earliest_retry = earliest_retry.max(refresh.due_at.min(cap));
             }
 
+            // A key without an expiry has no reader who would bring the retry forward.
+            if let Some(interval) = refresh.config.key_interval() {
+                refresh.due_at = refresh
+                    .due_at
+                    .min(earliest_retry.max(self.stamp.at + interval));
+            }
+
             // Until a reader asks again, the retry waits behind the mints that somebody needs.
             refresh.is_wanted = false;
             if refresh.health.verdict == former_health.verdict {

@@ -265,7 +265,8 @@ impl Tx<'_> {
         let least = lifetimes.fold(value.expires_at.since(value.issued_at), Duration::min);
         let (id, generation) = (&credential.id, credential.generation);
         let after = refresh::due_after_ms(&refresh.config, id, generation, millis(least));
-        refresh.due_at = value.issued_at + Duration::from_millis(after);
+        let interval = refresh.config.key_interval().unwrap_or(Duration::MAX);
+        refresh.due_at = value.issued_at + Duration::from_millis(after).min(interval);
     }
 
     /// Replaces the refresh by its trial, whose mint is about to be committed.

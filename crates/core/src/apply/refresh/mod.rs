@@ -11,6 +11,7 @@ pub(crate) mod change;
 pub(crate) mod derived;
 pub(crate) mod doubt;
 mod earlier_releases;
+mod key;
 mod replaced;
 mod replaced_tokens;
 pub(crate) mod revocation;

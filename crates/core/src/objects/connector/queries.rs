@@ -109,7 +109,7 @@ impl Credential {
     /// that anyway.
     pub fn wanted_from(&self) -> Option<UnixMs> {
         let refresh = self.refresh.as_ref()?;
-        if self.phase != Phase::Idle || refresh.health.is_final {
+        if self.phase != Phase::Idle || refresh.health.is_final || self.waits_for_request() {
             return None;
         }
 

@@ -25,7 +25,7 @@ use crate::profile::servers::{Server, ServerFacts, ServerRule};
 use crate::profile::{Auth, Profile, ProfileCredential};
 use crate::provider::{Provider, Route};
 use crate::state::State;
-use crate::upstream::RouteUpstream;
+use crate::upstream::{RouteUpstream, UpstreamUrl};
 
 /// The setting of a provider that gives all endpoints of its profile to every credential (`true`),
 /// or none to a credential whose server is unknown (`false`).
@@ -50,6 +50,12 @@ impl Destinations {
     /// The endpoints, and the addresses of routes that are not among them.
     pub fn all(&self) -> Vec<Binding> {
         without_covered(self.endpoints.iter().chain(&self.model_apis).cloned())
+    }
+
+    /// The host of `origin`, if that is a well-formed address among these destinations.
+    pub fn host_of(&self, origin: &str) -> Option<String> {
+        let address = Binding::below(&origin.parse::<UpstreamUrl>().ok()?.origin)?;
+        has_host(&self.all(), &address).then_some(address.host)
     }
 
     /// The addresses at which only routes send it, so that a program's own requests do not get it.
@@ -122,9 +128,12 @@ impl<'a> ProviderDestinations<'a> {
         catalog: &'a Catalog,
         profile: Option<&'a Profile>,
         provider: &'a Provider,
-        refreshes: Refreshes<'a>,
+        mut refreshes: Refreshes<'a>,
         routes: impl IntoIterator<Item = &'a Route>,
     ) -> Self {
+        // A key from a command has no issuer, so it goes where a static one would.
+        refreshes.retain(|_, refresh| !refresh.is_key_command());
+
         let config = &provider.config;
         let (endpoints, vendor) = match profile {
             Some(profile) => (profile.bindings(config), profile.vendor_bindings(config)),

@@ -289,6 +289,7 @@ impl World {
                 material_lifetimes_ms: BTreeMap::new(),
                 spent: None,
                 unused: None,
+                is_unchanged: false,
                 excess: None,
                 settings: Default::default(),
                 granted: None,

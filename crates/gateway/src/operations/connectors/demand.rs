@@ -40,7 +40,7 @@ const DEMAND_INTERVAL: Duration = Duration::from_secs(1);
 const DROP_EVERY: Duration = Duration::from_secs(60);
 
 impl Operations {
-    fn demands(&self) -> MutexGuard<'_, HashSet<CredentialId>> {
+    pub(crate) fn demands(&self) -> MutexGuard<'_, HashSet<CredentialId>> {
         self.demands.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use evermint_core::field::FieldError;
 use evermint_core::id::{CredentialKey, Workspace};
 use evermint_core::identity::{IDENTITY, Identity};
+use evermint_core::key_command;
 use evermint_core::profile::catalog::CatalogEntry;
 use evermint_core::profile::refresh::{Plan, RefreshRequest};
 use evermint_core::profile::{Profile, RefreshSpec};
@@ -186,6 +187,12 @@ impl Planner<'_> {
             .retain(|name, _| !plan.placed.contains(name) || policy.takes(strategy, name));
         if !self.state.has(Feature::MaterialForms) {
             plan.errors.extend(newer_material(&plan));
+        }
+
+        if plan.config.is_key_command() && !self.state.has(Feature::ApiKeys) {
+            let problem = "needs Evermint 0.1.7 on all replicas; finish the upgrade";
+            plan.errors
+                .push(FieldError::new(key_command::FORMAT, problem));
         }
 
         let waits = token == RefreshToken::Optional

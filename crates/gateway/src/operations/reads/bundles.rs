@@ -9,6 +9,7 @@ use evermint_core::command::{Access, Command, Kind, MintEarly, RecordAccess};
 use evermint_core::credential::{Credential, Early, EarlyMintRefusal};
 use evermint_core::id::{CredentialKey, Generation, Name, Position, SandboxId, Workspace};
 use evermint_core::provider::Sandbox;
+use evermint_core::refused_key::KeyOutcome;
 use evermint_core::state::State;
 use evermint_core::time::UnixMs;
 use evermint_metrics::Counted;
@@ -50,11 +51,14 @@ pub(crate) struct BundleRead {
     pub(crate) expiring: Vec<v1::CredentialRef>,
 }
 
-/// A token that was refused by an API.
+/// A token that an API has refused, or a refused key that works again.
 pub(crate) struct TokenReport {
     pub(crate) provider: Name,
     pub(crate) key: CredentialKey,
     pub(crate) generation: Generation,
+    /// The API as the sandbox names it; may be empty.
+    pub(crate) origin: String,
+    pub(crate) is_accepted: bool,
 }
 
 impl Operations {
@@ -147,6 +151,18 @@ impl Operations {
         let credential = self.replica.find(known).await?;
         let credential =
             credential.ok_or_else(|| error::not_found(Kind::Credential, &report.key))?;
+        if credential.is_key() || report.is_accepted {
+            let outcome = if credential.generation != report.generation {
+                Err(EarlyMintRefusal::Superseded)
+            } else if report.is_accepted {
+                self.report_key(&permit, &credential, KeyOutcome::Accepted);
+                Err(EarlyMintRefusal::Static)
+            } else {
+                self.report_refused_key(&permit, &credential, &report.origin)
+            };
+            return Ok((credential, outcome));
+        }
+
         self.demand(&credential);
 
         let outcome = match credential.check_early_mint(

@@ -4,6 +4,7 @@ pub(crate) mod assertions;
 mod awaited_mints;
 pub(crate) mod bundles;
 pub(crate) mod client_reads;
+mod key_reports;
 pub(crate) mod live_tokens;
 pub(crate) mod operator_reads;
 pub(crate) mod readable;

@@ -27,10 +27,14 @@ impl Operations {
     /// Handles a report about the current token. The inner error says why the reporter should not
     /// wait for a new one.
     pub(super) async fn accept_report(
-        &self,
+        self: &Arc<Self>,
         permit: &Permit,
         credential: &Credential,
     ) -> Result<Result<(), EarlyMintRefusal>, Error> {
+        if credential.is_key() {
+            return Ok(self.report_refused_key(permit, credential, ""));
+        }
+
         // A login that gave only an access token cannot be refreshed.
         let is_irreplaceable = self.state().has(Feature::ConnectionDetails) && {
             let material = self.sealer().open_material(credential)?;
@@ -90,7 +94,10 @@ impl Operations {
                 let current = state.credentials.get(&found.credential.id);
                 current
                     .is_none_or(|c| {
-                        !has_refused_token(c) || c.refresh.iter().any(|r| r.failures > 0)
+                        let has_run = c.attempt > found.credential.attempt && c.ticket().is_none();
+                        !has_refused_token(c)
+                            || c.refresh.iter().any(|r| r.failures > 0)
+                            || (c.is_key() && has_run)
                     })
                     .then_some(())
             })

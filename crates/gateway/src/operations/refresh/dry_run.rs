@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use evermint_core::client_secrets;
 use evermint_core::credential::{Credential, Refresh};
-use evermint_core::id::TicketId;
+use evermint_core::id::{CredentialId, TicketId};
 use evermint_core::mint::{Failure, MintDeadline, MintOrder, Minted, Probed};
 use evermint_core::secret::{Sealed, Secret};
 use evermint_core::strategy::Strategy;
@@ -31,6 +31,7 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(60);
 /// The result of a dry run.
 #[derive(Default)]
 pub(crate) struct DryRun {
+    pub(crate) credential: Option<CredentialId>,
     pub(crate) strategy: Option<Strategy>,
     pub(crate) steps: Vec<DryRunStep>,
     /// The token that the issuer returned, if a mint was tried. Its values are dropped.
@@ -158,7 +159,10 @@ impl Operations {
         let provider = self.state().providers.get(&credential.id.provider).cloned();
         let provider = provider.as_ref().map_or("PROVIDER", |p| p.name.as_str());
 
-        let mut run = DryRun::default();
+        let mut run = DryRun {
+            credential: Some(credential.id.clone()),
+            ..DryRun::default()
+        };
         match &credential.refresh {
             Some(refresh) => {
                 run.strategy = Some(refresh.config.strategy);

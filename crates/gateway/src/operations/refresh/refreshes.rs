@@ -54,7 +54,7 @@ pub(crate) struct CredentialName {
 }
 
 impl Operations {
-    /// The credentials of a provider that have a refresh; with `key`, only this one.
+    /// The credentials of a provider that have a refresh or a warning; with `key`, only this one.
     pub(crate) async fn refreshes(
         &self,
         call: &Call,
@@ -73,7 +73,8 @@ impl Operations {
         let refreshes = state
             .credentials_of(&provider)
             .chain(derived)
-            .filter(|c| key.is_none_or(|key| c.id.key == *key) && c.refresh.is_some())
+            .filter(|c| key.is_none_or(|key| c.id.key == *key))
+            .filter(|c| c.refresh.is_some() || c.key_refusal().is_some())
             .cloned()
             .collect();
         Ok((state, refreshes))

@@ -249,6 +249,7 @@ pub(super) const ACTS: &[Act] = &[
             provider: "refreshed".to_owned(),
             generation: now.state.credentials[&minted].generation.0,
             credential_key: minted.key.to_string(),
+            ..Default::default()
         };
         request.encode_to_vec()
     }),

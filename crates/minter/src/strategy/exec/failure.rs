@@ -36,8 +36,8 @@ impl CommandFailure<'_> {
             NotRun::Unstarted(error) if error.kind() == ErrorKind::NotFound => {
                 let program = self.line.command.first().map_or("", String::as_str);
                 let problem = format!("cannot be started: {program} does not exist");
-                let remedy = "install the program again; if it has moved, correct the command, or use \
-                              `evermint provider update NAME --from-existing`";
+                let remedy = if CloudTool::run_by(self.line).is_some() { "install the program again; if it has moved, correct the command, or use \
+                              `evermint provider update NAME --from-existing`" } else { "install the program again; if it has moved, correct the command" };
                 self.failure(FailureClass::Unsent, &problem, remedy)
             }
             NotRun::Unstarted(error) => {
@@ -127,7 +127,12 @@ impl CommandFailure<'_> {
         let with_error = lines
             .clone()
             .find(|line| line.to_ascii_lowercase().contains("error"));
-        let Some(line) = with_error.or_else(|| lines.next()) else {
+        // Vault lists the reasons below a general first line.
+        let listed = result
+            .errors
+            .split_once("Errors:")
+            .and_then(|(_, rest)| rest.lines().find_map(|line| line.strip_prefix("* ")));
+        let Some(line) = listed.or(with_error).or_else(|| lines.next()) else {
             return "it printed no error".to_owned();
         };
 
@@ -142,6 +147,15 @@ impl CommandFailure<'_> {
         let is_separator = |c: char| c.is_whitespace() || "\"'`,;:=()[]{}<>".contains(c);
         for word in line.split(is_separator).filter(|word| could_be_token(word)) {
             redactor.add(word.as_bytes());
+        }
+
+        // A plain key can have any form, and a command may have printed it before it failed.
+        if let Some(output) = &result.output {
+            for printed in output.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii) {
+                if !printed.contains(&b' ') && printed.iter().any(u8::is_ascii_alphanumeric) {
+                    redactor.add(printed);
+                }
+            }
         }
         redactor.clean(line)
     }

@@ -1,14 +1,17 @@
 //! `exec`: runs a command on the replica that prints a token.
 //!
-//! [`output`] has the formats that the command may print, and [`failure`] explains a run that gave
-//! no token.
+//! [`output`] and [`plain`] have the formats that the command may print, and [`failure`] explains a
+//! run that gave no token.
 
 mod failure;
 mod output;
+mod plain;
 
+use std::path::Path;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use evermint_core::key_command::{COMMAND, FORMAT, INTERVAL, Interval, PlainFormat};
 use evermint_core::mint::{Failure, FailureClass, MintDeadline, Minted};
 use evermint_core::strategy::Strategy;
 
@@ -18,25 +21,40 @@ use self::output::{PrintedToken, UnusableOutput};
 use crate::context::{Attempt, Setup};
 use crate::host::command::{CommandLine, run};
 use crate::http::web::FixedDeadline;
-use crate::material::{FieldError, MaterialField, StrategySchema, bad_material};
+use crate::material::{FieldError, MaterialField, StrategySchema, bad_material, ensure_rule};
 use crate::strategy::interface::{CredentialRefresher, Outputs};
 
 /// Mints by running a command on the replica.
 #[derive(Clone, Copy, Debug)]
 pub struct Exec;
 
-const COMMAND: &str = "command";
-
 const SCHEMA: StrategySchema = StrategySchema {
     strategy: Strategy::Exec,
     refused: FailureClass::GrantRefused,
     remedy: REMEDY,
     is_revocable: false,
-    parts: &[&[MaterialField::public(
-        COMMAND,
-        "the name of a command in the replicas' configuration: a name in exec.commands",
-    )
-    .required()]],
+    parts: &[&[
+        MaterialField::public(
+            COMMAND,
+            "the name of a command in the replicas' configuration: a name in exec.commands",
+        )
+        .required(),
+        MaterialField::public(
+            FORMAT,
+            "`plain` or `first-line` if the command prints a plain secret instead of JSON",
+        )
+        .checked(|text| ensure_rule(text.parse::<PlainFormat>().is_ok(), "plain or first-line")),
+        MaterialField::public(
+            INTERVAL,
+            "how often a command with a `format` runs: a time, or `off`; 15m by default",
+        )
+        .checked(|text| {
+            ensure_rule(
+                text.parse::<Interval>().is_ok(),
+                "off, or a time from 1s to 365d",
+            )
+        }),
+    ]],
 };
 
 #[async_trait]
@@ -57,6 +75,13 @@ impl CredentialRefresher for Exec {
         let Some(name) = setup.material.get(COMMAND) else {
             return Vec::new();
         };
+        if setup.material.has(INTERVAL) && !setup.material.has(FORMAT) {
+            return vec![FieldError::new(
+                INTERVAL,
+                "needs the material format=plain; other tokens are replaced before they expire",
+            )];
+        }
+
         let mut commands = setup.context.commands.all();
         commands.retain(|_, line| line.allows(setup.workspace));
 
@@ -84,7 +109,11 @@ impl CredentialRefresher for Exec {
             bad_material(COMMAND, "does not exist in this replica's configuration")
         })?;
 
-        let printed = get_token(name, &line, &*attempt.deadline).await?;
+        let format = attempt
+            .material
+            .get(FORMAT)
+            .and_then(|text| text.parse().ok());
+        let printed = get_token(name, &line, format, &*attempt.deadline).await?;
         Ok(printed.minted)
     }
 }
@@ -106,9 +135,10 @@ pub struct TriedCommand {
 pub async fn try_command(
     name: &str,
     line: &CommandLine,
+    format: Option<PlainFormat>,
     timeout: Duration,
 ) -> Result<TriedCommand, Failure> {
-    let printed = get_token(name, line, &*FixedDeadline::after(timeout)).await?;
+    let printed = get_token(name, line, format, &*FixedDeadline::after(timeout)).await?;
     Ok(TriedCommand {
         owner: printed.owner,
         outputs: printed.minted.extra_outputs.into_keys().collect(),
@@ -118,11 +148,14 @@ pub async fn try_command(
 async fn get_token(
     name: &str,
     line: &CommandLine,
+    format: Option<PlainFormat>,
     deadline: &dyn MintDeadline,
 ) -> Result<PrintedToken, Failure> {
     let failure = CommandFailure { name, line };
+    // Interpreters load code from their working directory, which could be a project.
+    let directory = format.is_some().then_some(Path::new("/"));
 
-    let result = run(line, deadline).await;
+    let result = run(line, directory, deadline).await;
     let result = result.map_err(|why| failure.not_run(&why))?;
     if !result.status.success() {
         return Err(failure.exited(&result));
@@ -131,7 +164,11 @@ async fn get_token(
     let text = result
         .output
         .ok_or_else(|| failure.printed(UnusableOutput::TooLong))?;
-    let printed = output::parse(&text, line).map_err(|problem| failure.printed(problem))?;
+    let printed = match format {
+        Some(format) => plain::parse(&text, format),
+        None => output::parse(&text, line),
+    };
+    let printed = printed.map_err(|problem| failure.printed(problem))?;
 
     match &line.account {
         Some(expected) if printed.owner.account.as_ref() != Some(expected) => {

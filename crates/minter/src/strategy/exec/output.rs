@@ -65,6 +65,12 @@ pub(super) enum UnusableOutput {
     Expired,
     #[error("an empty token or output")]
     EmptyValue,
+    #[error("several lines; if the key is the first, use --first-line or the format first-line")]
+    SeveralLines,
+    #[error("a document or a quoted text; make it print only the key")]
+    Structured,
+    #[error("something other than one word of ASCII characters")]
+    NotOneWord,
 }
 
 /// Parses the output of `line`.
@@ -263,7 +269,7 @@ impl DefaultCredentialsOutput {
     }
 }
 
-fn owner_in_jwt(token: &str) -> TokenOwner {
+pub(super) fn owner_in_jwt(token: &str) -> TokenOwner {
     let claims = claims(token).unwrap_or_default();
     let account = ACCOUNT_CLAIMS.iter().find_map(|name| claims[name].as_str());
     TokenOwner {

@@ -69,6 +69,7 @@ pub fn minted(value: &str) -> SealedMint {
         material_lifetimes_ms: BTreeMap::new(),
         spent: None,
         unused: None,
+        is_unchanged: false,
         excess: None,
         settings: Default::default(),
         granted: None,

@@ -61,6 +61,8 @@ impl Bundles for Services {
                 provider: provider?,
                 key: key?,
                 generation: Generation(request.generation),
+                origin: request.origin.clone(),
+                is_accepted: request.accepted,
             })
         })?;
 

@@ -862,9 +862,31 @@ async fn report(
         provider: "cloud".to_owned(),
         credential_key: key.to_owned(),
         generation,
+        ..Default::default()
     };
     let answer = bench.services.report_token(by_anyone(message)).await;
     answer.map(Response::into_inner).map_err(|s| s.code())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_thousand_reports_of_one_static_key_cause_one_write() {
+    let bench = Bench::new();
+    bench.mint("t1", HOUR);
+    let before = bench.bundle().await;
+    let written = bench.cluster.log().len();
+
+    for _ in 0..2 {
+        futures::future::join_all((0..500).map(|_| report(&bench, "FIXED", 1))).await;
+        tokio::time::sleep(Duration::from_secs(120)).await;
+    }
+
+    assert_eq!(bench.cluster.log().len(), written + 1);
+    let after = bench.bundle().await;
+    assert_eq!(after.refused_keys[0].key, "FIXED");
+    assert_eq!(
+        (after.credentials, after.environment_revision),
+        (before.credentials, before.environment_revision)
+    );
 }
 
 fn early(bench: &Bench) -> usize {

@@ -106,6 +106,7 @@ fn credential(
     v1::Credential {
         key: credential.id.key.to_string(),
         refreshed: credential.refresh.is_some(),
+        refusal: refused_key(state, credential),
         live: value.is_some_and(|v| !v.is_expired(now)),
         generation: credential.generation.0,
         expires_at_ms: value.and_then(|v| v.expires_at).map(date(state)),
@@ -123,6 +124,20 @@ fn credential(
             .collect(),
         destinations: destinations.all().iter().map(ToString::to_string).collect(),
     }
+}
+
+pub(crate) fn refused_key(state: &State, credential: &Credential) -> Option<v1::RefusedKey> {
+    let refusal = credential.key_refusal()?;
+    let provider = state.providers.get(&credential.id.provider)?;
+    Some(v1::RefusedKey {
+        workspace: provider.workspace.to_string(),
+        provider: provider.name.to_string(),
+        credential_key: credential.id.key.to_string(),
+        since_ms: state.date(refusal.since).0,
+        host: refusal.host.clone(),
+        cause: refusal.cause(credential),
+        remedy: evermint_core::refused_key::remedy(provider, credential),
+    })
 }
 
 pub(crate) fn route(state: &State, route: &Route) -> v1::Route {

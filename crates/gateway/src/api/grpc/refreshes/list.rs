@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use evermint_core::credential::{Credential, Verdict};
-use evermint_core::id::{CredentialId, CredentialKey, ProviderId};
+use evermint_core::id::{CredentialId, CredentialKey, ProviderId, Workspace};
 use evermint_core::labels::has_all;
+use evermint_core::provider::Route;
 use evermint_core::state::State;
 use evermint_core::time::millis;
 use evermint_proto::v1;
@@ -30,6 +31,7 @@ impl Services {
         let after = decode_page_token(&mut fields, &request.page_token);
         let (workspace, after) = fields.finish(|| Some((workspace?, after?)))?;
 
+        let is_first_page = after.is_none();
         let page_request = PageRequest::new(after, request.page_size);
         let operations = &self.operations;
         let list =
@@ -43,12 +45,20 @@ impl Services {
             server_time_ms: state.date(now).0,
             ..Default::default()
         };
+        if is_first_page && request.labels.is_empty() {
+            response.routes_without_key = routes_without_key(state, workspace.as_ref());
+        }
+
         let mut bytes = 0;
         let is_selected = |credential: &&Arc<Credential>| {
             let provider = state.providers.get(&credential.id.provider);
             provider.is_some_and(|provider| has_all(&provider.labels, &request.labels))
         };
         for credential in list.items.iter().filter(is_selected) {
+            if let Some(refused) = encode::refused_key(state, credential) {
+                bytes += refused.encoded_len();
+                response.refused_keys.push(refused);
+            }
             match encode::refresh(state, self.operations.catalog(), credential, now) {
                 Some(status) if request.problems && !status.has_problem() => {}
                 Some(status) => {
@@ -70,6 +80,31 @@ impl Services {
         response.next_page_token = list.next.map(token).unwrap_or_default();
         Ok(response)
     }
+}
+
+fn routes_without_key(state: &State, workspace: Option<&Workspace>) -> Vec<String> {
+    const LISTED_MAX: usize = 100;
+    let lacks_key = |route: &Route| {
+        state
+            .providers
+            .get(&route.provider)
+            .is_some_and(|provider| {
+                let mut in_headers = route
+                    .upstream
+                    .headers
+                    .values()
+                    .flat_map(|header| &header.credential);
+                let is_missing = |key| !provider.credentials.contains(key);
+                route.token(provider).is_none_or(is_missing) || in_headers.any(is_missing)
+            })
+    };
+    state
+        .routes
+        .values()
+        .filter(|route| workspace.is_none_or(|own| *own == route.workspace) && lacks_key(route))
+        .take(LISTED_MAX)
+        .map(|route| format!("{}/{}", route.workspace, route.name))
+        .collect()
 }
 
 /// `workspace/provider/key`.

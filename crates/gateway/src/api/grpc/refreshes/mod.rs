@@ -10,6 +10,7 @@ use evermint_core::id::{CredentialKey, Name, Position, ReplicaId};
 use evermint_core::profile::refresh::RefreshRequest;
 use evermint_core::provider::limit;
 use evermint_core::secret::Secret;
+use evermint_core::state::State;
 use evermint_core::strategy::{ReplayPolicy, Strategy};
 use evermint_core::time::{CalendarMs, millis};
 use evermint_core::timing::RefreshTiming;
@@ -97,6 +98,10 @@ impl Refreshes for Services {
         let now = self.operations.replica.now();
 
         Ok(Response::new(v1::GetRefreshStatusResponse {
+            refused_keys: refreshes
+                .iter()
+                .filter_map(|c| encode::refused_key(&state, c))
+                .collect(),
             refreshes: refreshes
                 .iter()
                 .filter_map(|c| encode::refresh(&state, self.operations.catalog(), c, now))
@@ -228,7 +233,11 @@ impl Refreshes for Services {
             .operations
             .test_credential(&call, name, timeout, request.explain);
         let replica = self.operations.replica.id();
-        Ok(Response::new(encode_dry_run(run.await?, replica)))
+        Ok(Response::new(encode_dry_run(
+            run.await?,
+            &self.operations.replica.latest(),
+            replica,
+        )))
     }
 
     async fn get_unread_response(
@@ -249,7 +258,7 @@ impl Refreshes for Services {
     }
 }
 
-fn encode_dry_run(run: DryRun, replica: ReplicaId) -> v1::TestCredentialResponse {
+fn encode_dry_run(run: DryRun, state: &State, replica: ReplicaId) -> v1::TestCredentialResponse {
     let step = |step: DryRunStep| v1::TestStep {
         name: step.name.to_owned(),
         outcome: match step.outcome {
@@ -267,6 +276,9 @@ fn encode_dry_run(run: DryRun, replica: ReplicaId) -> v1::TestCredentialResponse
         strategy: encode::text(run.strategy),
         replica: replica.0,
         request: run.request,
+        refusal: run
+            .credential
+            .and_then(|id| encode::refused_key(state, state.credentials.get(&id)?)),
         mint: run.minted.map(|minted| v1::TestMint {
             lifetime_ms: minted.lifetime.map(millis),
             scopes: minted.scopes,

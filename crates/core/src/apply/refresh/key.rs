@@ -1,0 +1,87 @@
+//! Stores the keys that [commands](crate::key_command) print, and applies the reports about
+//! [refused keys](crate::refused_key).
+
+use std::time::Duration;
+
+use crate::apply::{Tx, changed};
+use crate::command::{Outcome, ReportKey};
+use crate::credential::{Credential, Reason, Refresh, Ticket};
+use crate::mint::SealedMint;
+use crate::refresh::{LIFETIME_MAX_MS, due_after_ms};
+use crate::refused_key::KeyOutcome;
+
+impl Tx<'_> {
+    pub(crate) fn report_key(&mut self, command: &ReportKey) -> Outcome {
+        let ReportKey {
+            credential: id,
+            generation,
+            outcome,
+        } = command;
+        let credential = self.credential(id)?;
+        if credential.generation != *generation {
+            return changed(false);
+        }
+        let Some(reported) = credential.after_report(outcome, self.stamp) else {
+            return changed(false);
+        };
+
+        let event = match outcome {
+            KeyOutcome::Refused { .. } => "report-refusal",
+            KeyOutcome::Accepted => "report-acceptance",
+        };
+        self.audit_routine_change(event, format_args!("{id} generation {generation}"));
+        self.put_credential(reported);
+        changed(true)
+    }
+
+    /// Stores the key that a command has printed, and schedules its next run. An unchanged key keeps
+    /// its generation, so that no reader is woken up.
+    pub(crate) fn store_key(
+        &mut self,
+        credential: &mut Credential,
+        refresh: &mut Refresh,
+        ticket: &Ticket,
+        mint: &SealedMint,
+    ) {
+        let stated = mint
+            .lifetime_ms
+            .into_iter()
+            .chain(refresh.config.timing.max_lifetime_ms);
+        let lifetime_ms = stated.min().map(|ms| ms.min(LIFETIME_MAX_MS));
+
+        // The first value of a configuration always counts as new: it proves that this works.
+        let is_stored = mint.is_unchanged
+            && credential.value.as_ref().is_some_and(|value| {
+                value.position.0 > refresh.epoch.0
+                    && value.expires_at.is_some() == lifetime_ms.is_some()
+            });
+        if !is_stored {
+            let old = self.replace_value(credential, ticket, mint, lifetime_ms);
+            if mint.is_unchanged
+                && let Some(value) = &mut credential.value
+            {
+                value.refusal = old.and_then(|old| old.refusal);
+            }
+        }
+
+        // A request during this run stays due, because the command may have read the key before it.
+        let is_reported = refresh.due_reason == Reason::Rejected && mint.is_unchanged;
+        if is_reported || refresh.due_reason == Reason::Rotate {
+            return;
+        }
+        credential.confirm_refusal(self.stamp);
+
+        let before_expiry = due_after_ms(
+            &refresh.config,
+            &credential.id,
+            credential.generation,
+            lifetime_ms.unwrap_or(LIFETIME_MAX_MS),
+        );
+        let interval = refresh.config.key_interval().unwrap_or(Duration::MAX);
+        self.schedule(
+            refresh,
+            ticket,
+            interval.min(Duration::from_millis(before_expiry)),
+        );
+    }
+}

@@ -1,0 +1,207 @@
+//! Tracks whether APIs refuse a *key*: a value that Evermint cannot mint, because it is static,
+//! pushed, or read by a [command](crate::key_command).
+//!
+//! A refusal proves nothing. Some APIs respond with 401 to a good key that lacks a permission, and
+//! the report comes from a sandbox. So it only causes a warning and a run of the command, and the
+//! key is still served. Reports beyond the limits below change nothing, and are never proposed.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::credential::{Credential, Reason, Refresh};
+use crate::provider::Provider;
+use crate::suggest;
+use crate::time::{Stamp, UnixMs};
+
+/// The average time between the runs of a command that reports can cause.
+const RUN_GAP: Duration = Duration::from_secs(60);
+
+/// How many runs a new key may be ahead of that pace, so that a second rotation need not wait.
+const RUN_BURST: u32 = 3;
+
+/// The limit of the pauses that grow while refusals continue.
+const PAUSE_MAX: Duration = Duration::from_secs(3_600);
+
+/// After this time without a warning, earlier ones no longer delay the next.
+const FORGET_AFTER: Duration = Duration::from_secs(86_400);
+
+/// What an API has done with a key.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum KeyOutcome {
+    /// It has refused it.
+    Refused {
+        /// One of the key's destinations; empty if unknown.
+        host: String,
+    },
+    /// It has carried out a call.
+    Accepted,
+}
+
+/// The latest refusal of one value.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyRefusal {
+    /// The time of its first report.
+    pub since: UnixMs,
+    /// The host in that report; empty if unknown.
+    pub host: String,
+    pub(crate) stage: RefusalStage,
+    /// The number of recent refusals before this one.
+    earlier: u32,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum RefusalStage {
+    /// The command has yet to show whether there is a newer key.
+    Checking,
+    /// Operators get a warning.
+    Shown,
+    /// The key has worked again.
+    Ended { at: UnixMs },
+}
+
+impl KeyRefusal {
+    /// The pause before another refusal counts: none, then 1, 3, 7 minutes and so on. A key that
+    /// lacks one permission would otherwise raise and clear the warning with every call.
+    fn pause(&self) -> Duration {
+        (RUN_GAP * (2_u32.saturating_pow(self.earlier) - 1)).min(PAUSE_MAX)
+    }
+
+    /// The refusal that a report starts after `last`, if it starts one.
+    fn begin(last: Option<&Self>, host: &str, now: UnixMs) -> Option<Self> {
+        let earlier = match last.map(|last| (last, last.stage)) {
+            None => 0,
+            Some((_, RefusalStage::Ended { at })) if now.since(at) >= FORGET_AFTER => 0,
+            Some((last, RefusalStage::Ended { at })) if now.since(at) >= last.pause() => {
+                last.earlier.saturating_add(1)
+            }
+            Some(_) => return None,
+        };
+        Some(Self {
+            since: now,
+            host: host.to_owned(),
+            stage: RefusalStage::Shown,
+            earlier,
+        })
+    }
+
+    /// What has happened, in one line.
+    pub fn cause(&self, credential: &Credential) -> String {
+        let host = if self.host.is_empty() {
+            "its API"
+        } else {
+            &self.host
+        };
+        let command = if credential.has_key_command() {
+            ", and its command has printed no other"
+        } else {
+            ""
+        };
+        format!("{host} has refused the key{command}")
+    }
+}
+
+/// How to replace a refused key.
+pub fn remedy(provider: &Provider, credential: &Credential) -> String {
+    let (name, key) = (&provider.name, &credential.id.key);
+    let steps = if credential.has_key_command() {
+        let rotate = suggest!("provider rotate {} --credential-key {}", name, key)
+            .in_workspace(&provider.workspace);
+        format!("replace it where the command reads it, and run {rotate}")
+    } else {
+        let update = suggest!("provider update {} --credential {}=@FILE", name, key)
+            .in_workspace(&provider.workspace);
+        format!("replace it with {update}")
+    };
+    format!(
+        "the key is still served, because it may only lack a permission; if it is invalid, {steps}"
+    )
+}
+
+impl Credential {
+    /// Whether its value is a key in the sense of this module.
+    pub fn is_key(&self) -> bool {
+        self.has_key_command()
+            || self
+                .refresh
+                .iter()
+                .all(|refresh| refresh.config.strategy.is_pushed())
+    }
+
+    /// The refusal that operators are warned of.
+    pub fn key_refusal(&self) -> Option<&KeyRefusal> {
+        let refusal = self.value.as_ref()?.refusal.as_deref();
+        refusal.filter(|refusal| refusal.stage == RefusalStage::Shown)
+    }
+
+    /// The credential after a report about its current value; `None` if the report changes nothing.
+    pub fn after_report(&self, outcome: &KeyOutcome, stamp: Stamp) -> Option<Self> {
+        if !self.is_key() {
+            return None;
+        }
+        let mut next = self.clone();
+        let stored = &mut next.value.as_mut()?.refusal;
+
+        match outcome {
+            KeyOutcome::Accepted => {
+                self.key_refusal()?;
+                stored.as_mut()?.stage = RefusalStage::Ended { at: stamp.at };
+            }
+            KeyOutcome::Refused { host } => {
+                let will_run = next
+                    .refresh
+                    .as_mut()
+                    .is_some_and(|refresh| request_run(refresh, stored.as_deref(), stamp.at));
+                if let Some(mut refusal) = KeyRefusal::begin(stored.as_deref(), host, stamp.at) {
+                    if will_run {
+                        refusal.stage = RefusalStage::Checking;
+                    }
+                    *stored = Some(Box::new(refusal));
+                }
+            }
+        }
+
+        // Bundles list the refused keys, so that any agent can report a success.
+        if next.key_refusal() != self.key_refusal() {
+            next.touched = stamp.position;
+        }
+        (next != *self).then_some(next)
+    }
+
+    /// Raises the warning after a run that gave no other key.
+    pub(crate) fn confirm_refusal(&mut self, stamp: Stamp) {
+        if let Some(refusal) = self.value.as_mut().and_then(|value| value.refusal.as_mut())
+            && refusal.stage == RefusalStage::Checking
+        {
+            refusal.stage = RefusalStage::Shown;
+            self.touched = stamp.position;
+        }
+    }
+}
+
+/// Makes a key's command due, if it has one and the limits allow it.
+fn request_run(refresh: &mut Refresh, last: Option<&KeyRefusal>, now: UnixMs) -> bool {
+    let lead = if last.is_none() {
+        RUN_GAP * RUN_BURST
+    } else {
+        Duration::ZERO
+    };
+    if !refresh.config.is_key_command() || now + lead < refresh.early_from {
+        return false;
+    }
+
+    // With the interval off, each run may interrupt the user, so the runs become rarer.
+    let gap = match last {
+        Some(last) if refresh.config.key_interval().is_none() => now
+            .since(last.since)
+            .max(last.pause())
+            .clamp(RUN_GAP, PAUSE_MAX),
+        Some(_) | None => RUN_GAP,
+    };
+    refresh.early_from = refresh.early_from.max(now) + gap;
+    refresh.due_at = now;
+    if refresh.due_reason != Reason::Rotate {
+        refresh.due_reason = Reason::Rejected;
+    }
+    true
+}

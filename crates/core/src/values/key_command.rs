@@ -1,0 +1,97 @@
+//! The options of an `exec` refresh whose command prints a plain secret, such as an API key from a
+//! password manager. They are stored as public material.
+
+use std::time::Duration;
+
+use crate::credential::{Credential, Reason, RefreshConfig};
+use crate::duration::Time;
+use crate::strategy::Strategy;
+
+/// The material with the name of the command.
+pub const COMMAND: &str = "command";
+/// The material with the [`PlainFormat`]. Without it, the command has to print JSON.
+pub const FORMAT: &str = "format";
+/// The material with the [`Interval`].
+pub const INTERVAL: &str = "interval";
+
+const DEFAULT_INTERVAL: Time = Time::secs(900);
+const INTERVAL_MIN: Time = Time::secs(1);
+const INTERVAL_MAX: Time = Time::secs(365 * 86_400);
+
+/// Which part of a command's output is the key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::Display, strum::EnumString)]
+#[strum(serialize_all = "kebab-case")]
+pub enum PlainFormat {
+    /// All of it.
+    Plain,
+    /// The first line, as in the entries of `pass`.
+    FirstLine,
+}
+
+/// How often the command runs without a reason. It does not limit how long a key is served.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
+pub enum Interval {
+    /// After this time since its last run.
+    Every(Time),
+    /// Never, because each run may ask the user to unlock something.
+    #[display("off")]
+    Off,
+}
+
+impl std::str::FromStr for Interval {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        match text.parse() {
+            Ok(time) if (INTERVAL_MIN..=INTERVAL_MAX).contains(&time) => Ok(Self::Every(time)),
+            _ if text == "off" || text == "never" => Ok(Self::Off),
+            _ => Err("must be off, or a time from 1s to 365d, such as 15m"),
+        }
+    }
+}
+
+impl RefreshConfig {
+    /// Whether it runs a command that prints a plain secret.
+    pub fn is_key_command(&self) -> bool {
+        self.strategy == Strategy::Exec && self.material.contains_key(FORMAT)
+    }
+
+    /// The time between the runs of such a command. `None` for other refreshes, and if it is off.
+    pub fn key_interval(&self) -> Option<Duration> {
+        if !self.is_key_command() {
+            return None;
+        }
+        match self
+            .material
+            .get(INTERVAL)
+            .and_then(|text| text.parse().ok())
+        {
+            Some(Interval::Every(time)) => Some(time.get()),
+            Some(Interval::Off) => None,
+            None => Some(DEFAULT_INTERVAL.get()),
+        }
+    }
+}
+
+impl Credential {
+    /// Whether its value comes from a command that prints a plain secret.
+    pub fn has_key_command(&self) -> bool {
+        self.refresh
+            .iter()
+            .any(|refresh| refresh.config.is_key_command())
+    }
+
+    /// Whether its command runs next at a rotation or a refusal. With the interval off, not even a
+    /// failed run is retried, because the user may have dismissed its prompt.
+    pub(crate) fn waits_for_request(&self) -> bool {
+        let (Some(refresh), Some(value)) = (&self.refresh, &self.value) else {
+            return false;
+        };
+        let has_run = refresh.due_reason == Reason::Due
+            || (refresh.due_reason == Reason::Retry && refresh.failures > 0);
+        refresh.config.is_key_command()
+            && refresh.config.key_interval().is_none()
+            && value.expires_at.is_none()
+            && has_run
+    }
+}

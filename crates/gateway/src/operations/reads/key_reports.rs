@@ -1,0 +1,98 @@
+//! Handles reports about [keys](evermint_core::refused_key). A program's call waits for the
+//! response, so a report never waits for the log: the reader repeats it if it was lost.
+
+use std::sync::Arc;
+
+use evermint_core::command::{Command, ReportKey};
+use evermint_core::credential::{Credential, EarlyMintRefusal, Reason};
+use evermint_core::destinations::ProviderDestinations;
+use evermint_core::refused_key::KeyOutcome;
+use evermint_core::time::Stamp;
+use evermint_core::version::Feature;
+
+use crate::auth::caller::Permit;
+use crate::operations::Operations;
+
+impl Operations {
+    /// Records that the API at `origin` has refused the current key. The error says why the reader
+    /// should not wait for another one.
+    pub(super) fn report_refused_key(
+        self: &Arc<Self>,
+        permit: &Permit,
+        credential: &Credential,
+        origin: &str,
+    ) -> Result<(), EarlyMintRefusal> {
+        // The text comes from a sandbox, and operators will read it.
+        let state = self.state();
+        let host = state
+            .providers
+            .get(&credential.id.provider)
+            .and_then(|provider| {
+                ProviderDestinations::in_state(&state, self.catalog(), provider)
+                    .for_key(&credential.id.key)
+                    .host_of(origin)
+            });
+        let reported = self.report_key(
+            permit,
+            credential,
+            KeyOutcome::Refused {
+                host: host.unwrap_or_default(),
+            },
+        );
+
+        let credential = reported.as_ref().unwrap_or(credential);
+        let Some(refresh) = credential
+            .refresh
+            .as_ref()
+            .filter(|r| r.config.is_key_command())
+        else {
+            return Err(EarlyMintRefusal::Static);
+        };
+        let is_due = credential
+            .due()
+            .is_some_and(|(at, _)| at <= self.replica.now());
+        // The leader's clock can be ahead of this replica's.
+        if is_due || credential.ticket().is_some() || refresh.due_reason == Reason::Rejected {
+            Ok(())
+        } else {
+            Err(EarlyMintRefusal::NotBefore(refresh.early_from))
+        }
+    }
+
+    /// Proposes a report if it changes anything, and returns what the credential will become.
+    pub(super) fn report_key(
+        self: &Arc<Self>,
+        permit: &Permit,
+        credential: &Credential,
+        outcome: KeyOutcome,
+    ) -> Option<Credential> {
+        let state = self.state();
+        if !state.has(Feature::ApiKeys) {
+            return None;
+        }
+        let stamp = Stamp {
+            at: self.replica.now(),
+            position: state.meta.position,
+        };
+        let reported = credential.after_report(&outcome, stamp)?;
+
+        // Concurrent readers on this replica share one proposal.
+        let id = credential.id.clone();
+        if self.demands().insert(id.clone()) {
+            let command = Command::ReportKey(ReportKey {
+                credential: id.clone(),
+                generation: credential.generation,
+                outcome,
+            });
+            let operations = Arc::clone(self);
+            let permit = permit.clone();
+            tokio::spawn(async move {
+                if let Err(error) = operations.propose(&permit, command).await {
+                    tracing::debug!(%error, "cannot record the report about a key");
+                }
+                operations.demands().remove(&id);
+            });
+        }
+        Some(reported)
+    }
+}
