@@ -214,6 +214,9 @@ async fn run(
                     .record(&operations)),
                 supervise("client reads", || operations.record_client_reads()),
                 supervise("operator reads", || operations.retry_operator_reads()),
+                supervise("waiting reads", || operations
+                    .wakeups
+                    .follow(&*replica.view)),
                 supervise("sandbox expiry", || operations.expire_sandboxes()),
                 supervise("token expiry", || operations.drop_expired_tokens()),
             )

@@ -166,7 +166,9 @@ pub(crate) async fn wait_for_mint(
             break MintOutcome::Due;
         }
         line.show(&progress(newest.as_ref(), elapsed));
-        tokio::time::sleep(POLL_INTERVAL.min(bound.get() - elapsed)).await;
+        // The pause grows with the wait, so a fast issuer's response is seen at once.
+        let pause = (elapsed / 2).clamp(POLL_INTERVAL / 25, POLL_INTERVAL);
+        tokio::time::sleep(pause.min(bound.get() - elapsed)).await;
     };
 
     let status = newest.unwrap_or_else(|| requested.clone());

@@ -602,6 +602,19 @@ impl Credential {
         end.unwrap_or(due + Duration::from_millis(ADVISORY_MAX_MS))
     }
 
+    /// Whether a person or a program waits for a mint with this reason.
+    pub fn is_mint_awaited(&self, reason: Reason) -> bool {
+        match reason {
+            Reason::Rotate | Reason::Rejected | Reason::ShortLived => true,
+            // The first mint of an imported connection may be only a keep-alive.
+            Reason::First if !self.is_connection() => true,
+            Reason::First | Reason::Due | Reason::Retry | Reason::AfterDoubt => self
+                .refresh
+                .as_ref()
+                .is_some_and(|refresh| refresh.is_wanted || refresh.is_logging_in()),
+        }
+    }
+
     /// For a credential whose values another system pushes: when the next value is due, which is
     /// immediately if there is none. `None` if the current value does not expire, or if values are
     /// not pushed.

@@ -183,6 +183,23 @@ fn the_keep_alive_comes_before_the_end_that_the_issuer_has_named() {
 }
 
 #[test]
+fn a_mint_is_awaited_from_a_readers_demand_until_its_commit() {
+    let mut w = connected();
+    w.done(Command::RaiseFeatureLevel(RaiseFeatureLevel {
+        level: evermint_core::version::Feature::FairQueues.level(),
+    }));
+    let is_awaited = |w: &World| w.token().is_mint_awaited(refresh(w).due_reason);
+    w.wait(2 * HOUR);
+    assert!(!is_awaited(&w));
+    w.done(demand(&w));
+    assert!(is_awaited(&w));
+    w.done(w.claim(2));
+    assert!(is_awaited(&w));
+    w.done(w.commit(2, "t2"));
+    assert!(!is_awaited(&w));
+}
+
+#[test]
 fn any_number_of_readers_make_a_connection_due_once() {
     let mut w = connected();
     assert!(!w.token().is_wanted_at(w.now));

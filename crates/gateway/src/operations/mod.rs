@@ -45,7 +45,7 @@ use crate::error::{self, Error};
 use crate::limits::bounds::Bounds;
 use crate::limits::quotas;
 use crate::operations::login::address::LoginConfig;
-use crate::operations::reads::{assertions, client_reads, operator_reads};
+use crate::operations::reads::{assertions, client_reads, operator_reads, wakeups};
 use crate::operations::sandboxes::calls::records::CallRecords;
 use crate::operations::secrets::Sealer;
 use crate::ports::Ports;
@@ -74,6 +74,7 @@ pub(crate) struct Operations {
     assertions: assertions::LocalAssertions,
     client_reads: client_reads::ReadGroups,
     unrecorded_reads: Arc<operator_reads::UnrecordedReads>,
+    pub(crate) wakeups: Arc<wakeups::Wakeups>,
     shutdown: CancellationToken,
 }
 
@@ -122,6 +123,7 @@ impl Operations {
             assertions: assertions::LocalAssertions::default(),
             client_reads: client_reads::ReadGroups::default(),
             unrecorded_reads: Arc::default(),
+            wakeups: Arc::default(),
             shutdown,
         }
     }
@@ -146,6 +148,7 @@ impl Operations {
             assertions: assertions::LocalAssertions::default(),
             client_reads: client_reads::ReadGroups::default(),
             unrecorded_reads: Arc::clone(&self.unrecorded_reads),
+            wakeups: Arc::clone(&self.wakeups),
             shutdown: self.shutdown.clone(),
         }
     }

@@ -27,6 +27,7 @@ use crate::mutex::lock;
 use crate::raft::TypeConfig;
 use crate::raft::instance::Raft;
 use crate::raft::stored::EncodedBatch;
+use crate::storage::view::Views;
 use crate::time::stamp::Stamper;
 
 /// Maximum number of proposals in one entry.
@@ -44,8 +45,8 @@ pub(crate) const WAITING_MAX: usize = 4_096;
 /// Maximum number of unfinished entries: while one is synced, the next one fills.
 const IN_FLIGHT_MAX: u32 = 2;
 
-/// Minimum time between two small entries with mint commands only. An entry costs far more CPU time
-/// than a command in it, and a token is replaced long before it expires.
+/// Minimum time between two small entries with background mints only. An entry costs far more CPU
+/// time than a command in it, and a token is replaced long before it expires.
 const LINGER: Duration = Duration::from_millis(20);
 
 /// An entry with this number of proposals does not wait for more.
@@ -215,7 +216,7 @@ async fn gather(
         let mut bytes = first.bytes;
         let mut batch = vec![first];
         while batch.len() < PROPOSALS_MAX
-            && let Some(next) = next_proposal(queue, &batch, linger_until).await
+            && let Some(next) = next_proposal(queue, &batch, &stamper.views, linger_until).await
         {
             if bytes + next.bytes > BATCH_BYTES {
                 held = Some(next);
@@ -289,28 +290,46 @@ fn refuse_after_joins(batch: &mut Vec<Waiting>, next_replica: u64) {
     answer_all(outdated.collect(), &SubmitError::NotTaken(problem));
 }
 
-/// The next proposal for `batch`. Only a small batch of mint commands waits for one.
+/// The next proposal for `batch`. Only a small batch of background mints waits for one.
 async fn next_proposal(
     queue: &mut mpsc::Receiver<Waiting>,
     batch: &[Waiting],
+    views: &Views,
     linger_until: Instant,
 ) -> Option<Waiting> {
     if let Ok(next) = queue.try_recv() {
         return Some(next);
     }
-    let is_mint = |waiting: &Waiting| {
-        matches!(
-            waiting.proposal.command,
-            Command::GrantTicket(_) | Command::CommitMint(_)
-        )
-    };
+    let can_wait =
+        |waiting: &Waiting| is_background_mint(&waiting.proposal.command, &views.state());
     if batch.len() >= LINGER_PROPOSALS_MAX
-        || !batch.iter().all(is_mint)
+        || !batch.iter().all(can_wait)
         || Instant::now() >= linger_until
     {
         return None;
     }
     timeout_at(linger_until, queue.recv()).await.ok()?
+}
+
+/// Whether `command` begins or ends a mint that nobody waits for.
+fn is_background_mint(command: &Command, state: &State) -> bool {
+    match command {
+        Command::GrantTicket(grant) => !state
+            .credentials
+            .get(&grant.credential)
+            .is_some_and(|credential| credential.is_mint_awaited(grant.reason)),
+        Command::CommitMint(commit) => {
+            !state
+                .credentials
+                .get(&commit.credential)
+                .is_some_and(|credential| {
+                    credential
+                        .ticket()
+                        .is_some_and(|ticket| credential.is_mint_awaited(ticket.reason))
+                })
+        }
+        _ => false,
+    }
 }
 
 fn leads(raft: &Raft) -> bool {
@@ -433,8 +452,9 @@ mod tests {
     #[tokio::test]
     async fn only_a_small_batch_of_mints_soon_after_an_entry_waits() {
         let (_sender, mut queue) = mpsc::channel(1);
+        let views = Views::new(Arc::default(), None);
         let mut waits = |batch: &[Waiting], until| {
-            next_proposal(&mut queue, batch, until)
+            next_proposal(&mut queue, batch, &views, until)
                 .now_or_never()
                 .is_none()
         };

@@ -18,8 +18,9 @@ use crate::operations::Operations;
 /// How long a client waits for a token with a longer lifetime. Then it gets the current one.
 const EARLY_MINT_WAIT: Duration = Duration::from_secs(10);
 
-/// Minimum interval between checks of the state while a request waits.
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Minimum interval at which a waiting read checks changes of other records than its credential.
+/// They may end its access, but few do.
+const ACCESS_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Operations {
     /// Finds the credential of a request that the caller may read. Without a live one, the replica
@@ -104,7 +105,7 @@ impl Operations {
         while found.credential.generation == old
             && replacement::is_imminent(&found.credential, self.replica.now())
             && Instant::now() < until
-            && self.wait_for_change(call, found.at, until).await
+            && self.wait_for_change(call, &found, until).await
         {
             found = self.readable_credential(call, name)?.0;
         }
@@ -142,7 +143,7 @@ impl Operations {
                     }
                 }
                 Err(EarlyMintRefusal::InProgress) if may_succeed(credential) => {
-                    if !self.wait_for_change(call, found.at, until).await {
+                    if !self.wait_for_change(call, &found, until).await {
                         return Ok(found);
                     }
                 }
@@ -153,15 +154,16 @@ impl Operations {
         }
     }
 
-    /// Waits until this replica has applied more than `position`; `false` after `until`, when the
-    /// login ends, or when the replica's health changes, so that the caller can go elsewhere.
+    /// Waits until this replica has a newer state than `found` is from; `false` after `until`, when
+    /// the login ends, or when the replica's health changes, so that the caller can go elsewhere.
     pub(super) async fn wait_for_change(
         &self,
         call: &Call,
-        position: Position,
+        found: &ReadableCredential,
         until: Instant,
     ) -> bool {
-        let next = Position(position.0 + 1);
+        let own_change = self.wakeups.changed(&found.credential.id);
+        let next = Position(found.at.0 + 1);
         let left = until.saturating_duration_since(Instant::now());
         let view = &self.replica.view;
         let changed = tokio::select! {
@@ -170,11 +172,17 @@ impl Operations {
             () = self.replica.health_changed.notified() => false,
             _ = call.caller.ended(&**view) => false,
         };
-        if changed {
-            // Many commands are about other credentials.
-            tokio::time::sleep(POLL_INTERVAL).await;
+        if changed && self.is_unchanged(&found.credential) {
+            let _ = tokio::time::timeout(ACCESS_CHECK_INTERVAL, own_change).await;
         }
         changed
+    }
+
+    fn is_unchanged(&self, credential: &Arc<Credential>) -> bool {
+        self.state()
+            .credentials
+            .get(&credential.id)
+            .is_some_and(|stored| Arc::ptr_eq(stored, credential))
     }
 }
 

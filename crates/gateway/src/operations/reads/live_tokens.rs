@@ -106,7 +106,7 @@ impl Operations {
             }
             let wanted = self.demand(&found.credential);
             let wake = wanted.map_or(until, |wait| until.min(Instant::now() + wait));
-            let has_changed = Box::pin(self.wait_for_change(call, found.at, wake)).await
+            let has_changed = Box::pin(self.wait_for_change(call, &found, wake)).await
                 || (wake..until).contains(&Instant::now());
             self.replica.prepare_read().await?;
             // The reader asks again, and has to log in for that.

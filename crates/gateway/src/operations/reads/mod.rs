@@ -10,3 +10,4 @@ pub(crate) mod operator_reads;
 pub(crate) mod readable;
 mod refusals;
 mod replacement;
+pub(crate) mod wakeups;
