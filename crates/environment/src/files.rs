@@ -60,7 +60,7 @@ impl PublicFiles {
 
     /// Writes the CA certificates `added`, alone and after those of the system.
     pub fn trust(&self, added: &str) -> Result<(), FileError> {
-        let system = rustls_native_certs::load_native_certs().certs;
+        let system = evermint_files::system_authorities();
         let bundle = String::from_iter(system.iter().map(to_pem)) + added;
         self.write(CERTIFICATES, added.as_bytes())?;
         self.write(BUNDLE, bundle.as_bytes()).map(drop)

@@ -8,6 +8,13 @@ use crate::{PrivateKey, Problem, der, pem};
 
 const WANTED: &str = "certificate in PEM, DER or PKCS #7";
 
+/// The CA certificates that the operating system trusted at the first call. They are in hundreds of
+/// files, so a process reads them only once.
+pub fn system_authorities() -> &'static [CertificateDer<'static>] {
+    static READ: std::sync::OnceLock<Vec<CertificateDer<'static>>> = std::sync::OnceLock::new();
+    READ.get_or_init(|| rustls_native_certs::load_native_certs().certs)
+}
+
 /// The certificates in a file, in its order; at least one. Keys and other text in it are ignored.
 ///
 /// # Errors

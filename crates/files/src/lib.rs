@@ -22,7 +22,9 @@ mod public_key;
 mod reloading;
 mod text;
 
-pub use certificate::{certificates, certificates_pem, is_ca, leaf_first, validity};
+pub use certificate::{
+    certificates, certificates_pem, is_ca, leaf_first, system_authorities, validity,
+};
 pub use container::binary_as_pem;
 pub use listed_servers::ListedServers;
 pub use private_key::{KeyKind, PrivateKey};

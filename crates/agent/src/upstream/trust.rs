@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use evermint_files::{ListedServers, reloading_authorities};
+use evermint_files::{ListedServers, reloading_authorities, system_authorities};
 use evermint_net::tls::provider;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::client::{VerifierBuilderError, WebPkiServerVerifier};
@@ -18,7 +18,7 @@ pub(crate) fn client_config(
     file: Option<&Path>,
 ) -> ClientConfig {
     let mut system = RootCertStore::empty();
-    system.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    system.add_parsable_certificates(system_authorities().iter().cloned());
 
     // The empty root store only completes the builder. The verifier below replaces it.
     let mut tls = ClientConfig::builder_with_provider(provider())

@@ -230,6 +230,9 @@ impl TokenReader {
             let configs = args.tls()?;
             let config = ClientConfig::clone(&configs.borrow());
             http = http.tls_backend_preconfigured(config);
+        } else {
+            // reqwest would read all CA certificates of the system.
+            http = http.tls_certs_only([]);
         }
         Ok(Self {
             http: http.build().context("cannot set up HTTP")?,
