@@ -2,6 +2,9 @@
 
 import asyncio
 import multiprocessing
+import socket
+import subprocess
+import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -51,6 +54,30 @@ def test_a_worker_that_is_forked_during_a_read_gets_its_token(replicas, make):
     worker.join(30)
     forked.set()
     assert worker.exitcode == 0
+
+
+@pytest.mark.parametrize("read", ["source.token()", "asyncio.run(source.async_token())"])
+def test_the_first_read_imports_nothing_that_a_forked_worker_would_wait_for(replicas, read):
+    program = f"""
+import asyncio, sys, evermint
+before = set(sys.modules)
+source = evermint.TokenSource("crm", gateways=["https://localhost:1", "http://localhost:{replicas[0].server_port}"])
+print({read}.value, *sorted(set(sys.modules) - before))
+"""
+    assert subprocess.check_output([sys.executable, "-c", program], text=True).split() == ["live-1"]
+
+
+def test_an_async_read_outlasts_a_lookup_that_is_slower_than_the_connect_timeout(replicas, monkeypatch):
+    lookup = socket.getaddrinfo
+
+    def slow_lookup(*arguments):
+        time.sleep(0.5)
+        return lookup(*arguments)
+
+    monkeypatch.setattr(socket, "getaddrinfo", slow_lookup)
+    monkeypatch.setattr(_read, "CONNECT_TIMEOUT", 0.1)
+    source = evermint.TokenSource("crm", gateways=[f"http://localhost:{replicas[0].server_port}"])
+    assert asyncio.run(source.async_token()).value == "live-1"
 
 
 def test_each_event_loop_asks_once(replicas, make):
