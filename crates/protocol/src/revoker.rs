@@ -96,7 +96,7 @@ impl RevocationFacts {
         self.revocation
             .as_ref()?
             .work()
-            .filter(|work| !work.is_held)
+            .filter(|work| work.hold().is_none())
     }
 
     /// Whether the attempt with this number is the current one.

@@ -163,7 +163,7 @@ pub(crate) fn apply_entry(
         }
         (Some(Mutant::ForgetReplacedGrant), Command::DeleteConnection(_)) => {
             for (id, revocation) in state.revocations.clone() {
-                if revocation.work().is_some_and(|work| work.is_held) {
+                if revocation.work().is_some_and(|work| work.hold().is_some()) {
                     state.revocations.remove(&id);
                 }
             }

@@ -24,6 +24,16 @@ const URGENT_TIME_LEFT: Duration = Duration::from_secs(30);
 const BREAKER_FAILURES: u32 = 5;
 const BREAKER_PAUSE_MAX: u64 = 30;
 
+/// Where a credential is tried after a failed mint. In a *round*, each replica tries it once.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum NextReplica {
+    Same,
+    /// Another one, in the first round.
+    Untried,
+    /// Another one, in a later round.
+    TriedBefore,
+}
+
 impl Tx<'_> {
     /// Commits a mint, and notes which replica succeeded if the credential has been failing over.
     pub(super) fn commit_and_end_failover(&mut self, command: &CommitMint) -> Outcome {
@@ -102,39 +112,22 @@ impl Tx<'_> {
     /// token is urgently needed, and adjusts the time of the retry.
     fn fail_over(&mut self, mut credential: Credential, replica: ReplicaId, failure: &Failure) {
         let now = self.stamp.at;
-        let is_refused = failure.class.is_refusal() && self.retries_refusal(&credential);
-        let has_returned = credential.failover.as_ref().is_some_and(|failover| {
-            failover.substitute.is_some() && failover.failed.contains_key(&replica)
-        });
         let attempt = FailedAttempt {
             cause: failure.cause.clone(),
             at: now,
-            is_blocked: is_refused && has_returned,
+            is_blocked: self.is_blocked(&credential, replica, failure.class),
         };
         let is_repeated = credential.note_failure(replica, attempt);
+        let next = if is_repeated || self.is_one_failure_enough(&credential, failure.class) {
+            self.move_on(&mut credential, replica)
+        } else {
+            NextReplica::Same
+        };
 
-        let has_no_response = matches!(failure.class, FailureClass::Unsent | FailureClass::Unclear);
-        let is_awaited = credential.value.is_none()
-            || credential.trial().is_some()
-            || credential.needed_by().since(now) < URGENT_TIME_LEFT;
-        // A refused grant is retried rarely, so none of its retries is spent on the same replica.
-        let is_grant_refused = failure.class == FailureClass::GrantRefused;
-        let mut has_moved = false;
-        if is_repeated || is_grant_refused || (has_no_response && is_awaited) {
-            has_moved = credential.pass_on(self.state, replica, now);
-        }
-
-        // In a *round*, each replica tries the credential once.
-        let is_first_round = credential
-            .failover
-            .iter()
-            .all(|failover| failover.next_round_at.is_none());
-        if let Some(refresh) = credential
-            .refresh
-            .as_mut()
-            .filter(|refresh| refresh.failures > 0)
+        if let Some(refresh) = &mut credential.refresh
+            && refresh.failures > 0
         {
-            if has_moved && is_first_round && failure.class == FailureClass::Unsent {
+            if next == NextReplica::Untried && failure.class == FailureClass::Unsent {
                 // The issuer has seen no request, so the next replica need not wait out this one's
                 // backoff.
                 let soon = now + Duration::from_millis(self.settings().backoff_base_ms);
@@ -144,6 +137,41 @@ impl Tx<'_> {
             }
         }
         self.put_credential(credential);
+    }
+
+    /// Whether the issuer refuses `replica` again, although another replica has minted in between.
+    fn is_blocked(&self, credential: &Credential, replica: ReplicaId, class: FailureClass) -> bool {
+        class.is_refusal()
+            && self.retries_refusal(credential)
+            && credential.failover.as_ref().is_some_and(|failover| {
+                failover.substitute.is_some() && failover.failed.contains_key(&replica)
+            })
+    }
+
+    /// Whether a credential moves after the first failure of this class on a replica.
+    fn is_one_failure_enough(&self, credential: &Credential, class: FailureClass) -> bool {
+        match class {
+            // A refused grant is retried rarely, so none of its retries is spent on the same replica.
+            FailureClass::GrantRefused => true,
+            // There was no response, and somebody is waiting for the token.
+            FailureClass::Unsent | FailureClass::Unclear => {
+                credential.value.is_none()
+                    || credential.trial().is_some()
+                    || credential.needed_by().since(self.stamp.at) < URGENT_TIME_LEFT
+            }
+            _ => false,
+        }
+    }
+
+    /// Passes a credential on from `replica`, if another one can take it.
+    fn move_on(&self, credential: &mut Credential, replica: ReplicaId) -> NextReplica {
+        if !credential.pass_on(self.state, replica, self.stamp.at) {
+            return NextReplica::Same;
+        }
+        match &credential.failover {
+            Some(failover) if failover.next_round_at.is_some() => NextReplica::TriedBefore,
+            _ => NextReplica::Untried,
+        }
     }
 
     /// Delays a retry as a single circuit breaker would. Each replica has its own breaker, so an

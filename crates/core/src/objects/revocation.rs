@@ -143,10 +143,9 @@ pub struct Work {
     /// Whether it began at feature level 4, which has [`LASTING_BOUND`] and no limit of attempts.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub is_lasting: bool,
-    /// Whether it makes no attempts for now, because it would also revoke a grant that is in use:
-    /// the one that replaced this grant, or with `is_deferred` that of another holder.
+    /// With `is_deferred`, the stored form of [`Self::hold`].
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
-    pub is_held: bool,
+    pub(crate) is_held: bool,
     /// The connector of a user's grant. While the connector exists, its current client secrets are
     /// used.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
@@ -161,13 +160,22 @@ pub struct Work {
     /// grant.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub token: Option<Fingerprint>,
-    /// Whether it is held until the last other holder of its account leaves.
+    /// See `is_held`.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
-    pub is_deferred: bool,
+    pub(crate) is_deferred: bool,
     /// The secrets of an amendment that was still pending. They are tried if the issuer refuses the
     /// stored client.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub pending_material: BTreeMap<String, Sealed>,
+}
+
+/// Why an open revocation makes no attempts for now: it would also revoke a grant that is in use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Hold {
+    /// The credential has got a new grant or new material. The two are revoked together.
+    Replaced,
+    /// Another credential uses the same account. The revocation starts when the last one leaves.
+    SharedAccount,
 }
 
 /// The right to make one attempt.
@@ -239,7 +247,7 @@ impl Revocation {
 
     /// Whether attempts are made.
     pub fn is_running(&self) -> bool {
-        self.work().is_some_and(|work| !work.is_held)
+        self.work().is_some_and(|work| work.hold().is_none())
     }
 
     pub(crate) fn work_mut(&mut self) -> Option<&mut Work> {
@@ -259,6 +267,20 @@ impl Revocation {
 }
 
 impl Work {
+    /// What it waits for; `None` while it makes attempts.
+    pub fn hold(&self) -> Option<Hold> {
+        if self.is_deferred {
+            Some(Hold::SharedAccount)
+        } else {
+            self.is_held.then_some(Hold::Replaced)
+        }
+    }
+
+    pub(crate) fn set_hold(&mut self, hold: Option<Hold>) {
+        self.is_held = hold.is_some();
+        self.is_deferred = hold == Some(Hold::SharedAccount);
+    }
+
     pub(crate) fn has_endpoint(&self) -> bool {
         !self.config.revoke_url.is_empty()
     }
@@ -276,7 +298,7 @@ impl Work {
 
     /// The time of the next claim. A claim beyond the limits ends the revocation.
     pub fn next_at(&self) -> UnixMs {
-        if self.is_held {
+        if self.hold().is_some() {
             return UnixMs(u64::MAX);
         }
         self.claim.as_ref().map_or(self.due_at, |c| c.ends_at)

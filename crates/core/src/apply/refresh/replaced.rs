@@ -16,7 +16,7 @@ use crate::apply::Tx;
 use crate::credential::{Credential, Refresh};
 use crate::id::CredentialId;
 use crate::profile::revocation::Reach;
-use crate::revocation::{End, HELD_MAX, Revocation, Target};
+use crate::revocation::{End, HELD_MAX, Hold, Revocation, Target};
 use crate::spent::REFRESH_TOKEN;
 use crate::version::Feature;
 
@@ -80,7 +80,8 @@ impl Tx<'_> {
         let mut revocation = self.grant_revocation(was)?;
         let work = revocation.work_mut()?;
         // An operator may use a provider's refresh token elsewhere, so only `--revoke` ends it.
-        work.is_held = !(was.is_connection() && are_independent(old, new));
+        let may_start = was.is_connection() && are_independent(old, new);
+        work.set_hold((!may_start).then_some(Hold::Replaced));
         (work.awaits, work.lacks_token) = (None, false);
         self.put_revocation(revocation);
 
@@ -102,7 +103,7 @@ impl Tx<'_> {
         let all = self.state.revocations_of(id).map(Arc::as_ref);
         all.filter(|r| {
             r.work()
-                .is_some_and(|work| work.is_held && !work.is_deferred)
+                .is_some_and(|work| work.hold() == Some(Hold::Replaced))
         })
         .cloned()
         .collect()
@@ -124,7 +125,7 @@ impl Tx<'_> {
             else {
                 continue;
             };
-            work.is_held = false;
+            work.set_hold(None);
             work.start_at(self.stamp.at);
             if target != Target::Grant {
                 authenticate_as(work, refresh);

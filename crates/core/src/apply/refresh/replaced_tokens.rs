@@ -17,7 +17,7 @@ use crate::apply::Tx;
 use crate::credential::{Credential, PendingRevocation, Refresh, RefreshConfig};
 use crate::derived;
 use crate::id::{CredentialId, Generation};
-use crate::revocation::{HELD_MAX, Revocation, RevocationId, Target, Work};
+use crate::revocation::{HELD_MAX, Hold, Revocation, RevocationId, Target, Work};
 use crate::version::Feature;
 
 impl Tx<'_> {
@@ -39,9 +39,9 @@ impl Tx<'_> {
         let mut work = Work {
             tokens: vec![value.outputs.get(&was.id.key)?.clone()],
             needless_from: value.expires_at,
-            is_held: true,
             ..self.new_work(&was.id, old, self.stamp.at)
         };
+        work.set_hold(Some(Hold::Replaced));
         // The old secret must not stay. The revocation gets the client's current one when it
         // becomes due.
         work.material.clear();
@@ -124,7 +124,7 @@ impl Tx<'_> {
             }
             if let Some(work) = held.work_mut() {
                 let after = self.stamp.at + Duration::from_millis(request.grace_ms);
-                work.is_held = false;
+                work.set_hold(None);
                 work.start_at(work.needless_from.map_or(after, |expiry| expiry.min(after)));
                 authenticate_as(work, refresh);
             }

@@ -11,7 +11,7 @@ use crate::command::Refusal;
 use crate::credential::Credential;
 use crate::id::{CredentialId, ProviderId};
 use crate::profile::revocation::Reach;
-use crate::revocation::{End, RUNNING_MAX, Revocation};
+use crate::revocation::{End, Hold, RUNNING_MAX, Revocation};
 use crate::version::Feature;
 
 impl Tx<'_> {
@@ -56,8 +56,7 @@ impl Tx<'_> {
         } else {
             let mut deferred = revocation.clone();
             if let Some(work) = deferred.work_mut() {
-                work.is_held = true;
-                work.is_deferred = true;
+                work.set_hold(Some(Hold::SharedAccount));
                 work.claim = None;
                 work.cause = cause;
             }
@@ -82,8 +81,7 @@ impl Tx<'_> {
         for revocation in &mut released {
             revocation.resumed = Some(self.stamp.position);
             if let Some(work) = revocation.work_mut() {
-                work.is_held = false;
-                work.is_deferred = false;
+                work.set_hold(None);
                 work.cause.clear();
                 work.start_at(self.stamp.at);
             }
@@ -133,7 +131,11 @@ impl Tx<'_> {
             .revocations
             .values()
             .map(|revocation| &**revocation);
-        all.filter(|revocation| revocation.work().is_some_and(|work| work.is_deferred))
+        all.filter(|revocation| {
+            revocation
+                .work()
+                .is_some_and(|work| work.hold() == Some(Hold::SharedAccount))
+        })
     }
 
     /// Describes the credential that shares a grant, without revealing other users or the objects

@@ -60,10 +60,9 @@ fn a_retry_waits_for_a_user_who_has_connected_the_account_since() {
     import(&mut w, 2, &account("a"));
     attempt_with(&mut w, None);
     assert!(
-        w.state
-            .revocations
-            .values()
-            .any(|r| r.work().is_some_and(|work| work.is_deferred))
+        w.state.revocations.values().any(|r| r.work().is_some_and(
+            |work| work.hold() == Some(evermint_core::revocation::Hold::SharedAccount)
+        ))
     );
 
     leave(&mut w, 2, true);

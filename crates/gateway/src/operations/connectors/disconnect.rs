@@ -5,7 +5,7 @@ use evermint_core::connector::UserId;
 use evermint_core::credential::{Credential, RefreshConfig};
 use evermint_core::profile::refresh::RefreshRequest;
 use evermint_core::provider::Provider;
-use evermint_core::revocation::{End, Stage};
+use evermint_core::revocation::{End, Hold, Stage};
 use evermint_core::state::State;
 use evermint_core::version::Feature;
 
@@ -59,7 +59,7 @@ impl Operations {
                 .find(|r| r.id.asked == position);
             let cause = match revocation.map(|r| &r.stage) {
                 Some(Stage::Ended(ended)) if matches!(ended.end, End::Kept(_)) => ended.end.cause(),
-                Some(Stage::Open(work)) if work.is_deferred => &work.cause,
+                Some(Stage::Open(work)) if work.hold() == Some(Hold::SharedAccount) => &work.cause,
                 Some(_) | None => "",
             };
             Disconnected {

@@ -198,7 +198,7 @@ impl Operations {
             r.workspace == *workspace
                 && provider.is_none_or(|name| r.provider == *name)
                 && position.is_none_or(|position| r.position() == position)
-                && (provider.is_some() || r.work().is_none_or(|work| !work.is_held))
+                && (provider.is_some() || r.work().is_none_or(|work| work.hold().is_none()))
         });
         let mut revocations: Vec<_> = matching.cloned().collect();
         revocations.sort_by_key(|r| (r.provider.clone(), r.id.credential.key.clone(), r.id.asked));

@@ -10,6 +10,7 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -55,7 +56,22 @@ pub(crate) struct RecordChanges {
 
 /// The changes of one write, until the writer takes them. Newer changes are added, so the states
 /// between two writes do not stay in memory while the writer is behind.
-type PendingWrite = Arc<Mutex<Option<RecordChanges>>>;
+#[derive(Default)]
+struct PendingWrite {
+    changes: Mutex<Option<RecordChanges>>,
+    /// Set once no more changes will be added, so the writer has no reason to wait.
+    is_complete: AtomicBool,
+}
+
+/// The recorder's right to add changes to a write. Dropping it completes the write.
+#[derive(Default)]
+struct OpenWrite(Arc<PendingWrite>);
+
+impl Drop for OpenWrite {
+    fn drop(&mut self) {
+        self.0.is_complete.store(true, Ordering::Release);
+    }
+}
 
 /// Interval at which an idle writer checks for a [`Rewrite`].
 const IDLE_POLL: Duration = Duration::from_millis(250);
@@ -81,9 +97,9 @@ pub(crate) struct StoreHome {
 /// The handle of the thread that writes the store. The thread exits when this is dropped, after all
 /// changes are written.
 pub(crate) struct Recorder {
-    queue: mpsc::UnboundedSender<PendingWrite>,
+    queue: mpsc::UnboundedSender<Arc<PendingWrite>>,
     /// The last write in the queue, while newer changes may still be added to it.
-    open: Option<PendingWrite>,
+    open: Option<OpenWrite>,
 }
 
 impl Recorder {
@@ -119,12 +135,13 @@ impl Recorder {
     /// Queues changes for the writer, and merges them into the last queued write if that is still
     /// open.
     pub(crate) fn write(&mut self, changes: RecordChanges) {
-        let pending = self.open.take().unwrap_or_default();
+        let open = self.open.take().unwrap_or_default();
+        let pending = Arc::clone(&open.0);
         if !changes.are_compared() {
-            self.open = Some(pending.clone());
+            self.open = Some(open);
         }
 
-        let mut content = lock(&pending);
+        let mut content = lock(&pending.changes);
         if let Some(earlier) = content.take() {
             *content = Some(earlier.then(changes));
             return;
@@ -152,7 +169,11 @@ struct Writer {
 }
 
 impl Writer {
-    async fn run(mut self, mut queue: mpsc::UnboundedReceiver<PendingWrite>, rewrites: Rewrites) {
+    async fn run(
+        mut self,
+        mut queue: mpsc::UnboundedReceiver<Arc<PendingWrite>>,
+        rewrites: Rewrites,
+    ) {
         self.publish_digest();
         let mut next_write = Instant::now();
         loop {
@@ -179,13 +200,12 @@ impl Writer {
                 Err(_) => continue,
             };
 
-            // As long as the recorder has a reference too, it adds newer changes to this write.
-            while Arc::strong_count(&pending) > 1 && Instant::now() < next_write {
+            while !pending.is_complete.load(Ordering::Acquire) && Instant::now() < next_write {
                 sleep(NAP).await;
             }
             next_write = Instant::now() + WRITE_EVERY;
 
-            let changes = lock(&pending).take();
+            let changes = lock(&pending.changes).take();
             if let Some(changes) = changes {
                 self.attempt(|writer| writer.write(changes));
             }

@@ -21,7 +21,7 @@ use evermint_core::id::ProviderId;
 use evermint_core::material_expiry;
 use evermint_core::profile::catalog::Catalog;
 use evermint_core::provider::{Provider, Route, Sandbox};
-use evermint_core::revocation::{self, Revocation, Stage, Target};
+use evermint_core::revocation::{self, Hold, Revocation, Stage, Target};
 use evermint_core::settings::Settings;
 use evermint_core::state::State;
 use evermint_core::strategy::ReplayPolicy;
@@ -389,16 +389,16 @@ pub(crate) fn revocation(state: &State, revocation: &Revocation) -> v1::Revocati
         ..Default::default()
     };
     match &revocation.stage {
-        Stage::Open(work) if work.is_deferred => {
+        Stage::Open(work) if work.hold() == Some(Hold::SharedAccount) => {
             encoded.set_state(RevocationState::Open);
             encoded.cause.clone_from(&work.cause);
         }
-        Stage::Open(work) if work.is_held && !encoded.grant => {
+        Stage::Open(work) if work.hold() == Some(Hold::Replaced) && !encoded.grant => {
             encoded.set_state(RevocationState::Open);
             "new material has replaced it; the next --revoke includes it"
                 .clone_into(&mut encoded.cause);
         }
-        Stage::Open(work) if work.is_held => {
+        Stage::Open(work) if work.hold() == Some(Hold::Replaced) => {
             encoded.set_state(RevocationState::Open);
             "a later login has replaced it; the two are revoked together"
                 .clone_into(&mut encoded.cause);
