@@ -228,14 +228,9 @@ fn state(population: &Population, keyring: &Keyring) -> anyhow::Result<State> {
         }
     }
     world.apply(Command::CreateSandbox(CreateSandbox {
-        id: SandboxId(1),
         workspace,
-        name: Name::new(SANDBOX)?,
         providers: vec![ProviderId(1)],
-        identity: None,
-        ttl_ms: None,
-        user: None,
-        allowed_hosts: Vec::new(),
+        ..CreateSandbox::new(SandboxId(1), Name::new(SANDBOX)?)
     }))?;
     Ok(world.state)
 }

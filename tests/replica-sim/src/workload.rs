@@ -102,14 +102,8 @@ pub async fn set_up(node: Node, kek: Kek) {
     }
 
     let sandbox = Command::CreateSandbox(CreateSandbox {
-        id: SANDBOX,
-        workspace: Workspace::default_workspace(),
-        name: Name::new("task").unwrap(),
-        providers: Vec::new(),
-        identity: None,
         ttl_ms: Some(SANDBOX_TTL_MS),
-        user: None,
-        allowed_hosts: Vec::new(),
+        ..CreateSandbox::new(SANDBOX, Name::new("task").unwrap())
     });
     node.propose(sandbox).await.unwrap().outcome.unwrap();
 }

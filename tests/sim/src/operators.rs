@@ -83,14 +83,8 @@ impl World {
             let id = SandboxId(self.rng.id());
             self.readers.push(Reader::new(id));
             commands.push(Command::CreateSandbox(CreateSandbox {
-                id,
-                workspace: Workspace::default_workspace(),
-                name: name("s", n),
                 providers: self.ids.iter().map(|id| id.provider).collect(),
-                identity: None,
-                ttl_ms: None,
-                user: None,
-                allowed_hosts: Vec::new(),
+                ..CreateSandbox::new(id, name("s", n))
             }));
         }
         commands.push(self.route());

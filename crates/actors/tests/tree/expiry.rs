@@ -34,16 +34,7 @@ fn apply(w: &World, command: Command) {
 
 /// Attaches `parent` to a sandbox with a narrower scope, and returns the derived credential.
 fn narrow(w: &World, parent: &CredentialId, by: NarrowBy) -> CredentialId {
-    let sandbox = CreateSandbox {
-        id: SandboxId(1),
-        workspace: Workspace::default_workspace(),
-        name: Name::new("task").unwrap(),
-        providers: Vec::new(),
-        identity: None,
-        ttl_ms: None,
-        user: None,
-        allowed_hosts: Vec::new(),
-    };
+    let sandbox = CreateSandbox::new(SandboxId(1), Name::new("task").unwrap());
     let narrowed = Narrowed {
         key: parent.key.clone(),
         narrowing: Narrowing {

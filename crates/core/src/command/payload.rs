@@ -307,6 +307,22 @@ pub struct CreateSandbox {
     pub allowed_hosts: Vec<HostPattern>,
 }
 
+impl CreateSandbox {
+    /// A sandbox in the default workspace, without providers or restrictions.
+    pub fn new(id: SandboxId, name: Name) -> Self {
+        Self {
+            id,
+            workspace: Workspace::default_workspace(),
+            name,
+            providers: Vec::new(),
+            identity: None,
+            ttl_ms: None,
+            user: None,
+            allowed_hosts: Vec::new(),
+        }
+    }
+}
+
 /// Deletes a sandbox. Changes nothing if it does not exist.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeleteSandbox {

@@ -7,7 +7,7 @@ use evermint_core::clock_changes::CONFIRMATION_TIME;
 use evermint_core::command::{
     Command, CorrectClock, CreateSandbox, Done, ExpireSandboxes, NoteClockJump, RaiseFeatureLevel,
 };
-use evermint_core::id::{ClientId, SandboxId, Workspace};
+use evermint_core::id::{ClientId, SandboxId};
 use evermint_core::strategy::ReplayPolicy;
 use evermint_core::time::{UnixMs, millis};
 use evermint_core::version::LEVEL_6;
@@ -36,14 +36,8 @@ fn world() -> World {
 
 fn create_sandbox(w: &mut World, id: u128, name: &str) {
     w.done(Command::CreateSandbox(CreateSandbox {
-        id: SandboxId(id),
-        workspace: Workspace::default_workspace(),
-        name: name.parse().unwrap(),
-        providers: Vec::new(),
-        identity: None,
         ttl_ms: Some(millis(TTL)),
-        user: None,
-        allowed_hosts: Vec::new(),
+        ..CreateSandbox::new(SandboxId(id), name.parse().unwrap())
     }));
 }
 

@@ -19,14 +19,8 @@ mod suspended;
 
 fn create(n: u128, ttl_ms: Option<u64>) -> Command {
     Command::CreateSandbox(CreateSandbox {
-        id: SandboxId(n),
-        workspace: Workspace::default_workspace(),
-        name: Name::new(format!("s{n}")).unwrap(),
-        providers: Vec::new(),
-        identity: None,
         ttl_ms,
-        user: None,
-        allowed_hosts: Vec::new(),
+        ..CreateSandbox::new(SandboxId(n), Name::new(format!("s{n}")).unwrap())
     })
 }
 

@@ -44,14 +44,8 @@ fn provider(id: u128, kind: &str, config: &[(&str, &str)], keys: &[&str]) -> Com
 
 fn sandbox(id: SandboxId, providers: &[u128]) -> Command {
     Command::CreateSandbox(CreateSandbox {
-        id,
-        workspace: Workspace::default_workspace(),
-        name: name(&format!("s{}", id.0)),
         providers: providers.iter().map(|p| ProviderId(*p)).collect(),
-        identity: None,
-        ttl_ms: None,
-        user: None,
-        allowed_hosts: Vec::new(),
+        ..CreateSandbox::new(id, name(&format!("s{}", id.0)))
     })
 }
 

@@ -9,9 +9,7 @@ use evermint_core::command::{
     RegisterReplica, ReplaceMaterial, RotateCredential,
 };
 use evermint_core::encoding::{decode, encode};
-use evermint_core::id::{
-    InstallationId, Name, ProviderId, RequestId, SandboxId, SigningKeyId, Workspace,
-};
+use evermint_core::id::{InstallationId, Name, ProviderId, RequestId, SandboxId, SigningKeyId};
 use evermint_core::mint::FailureClass;
 use evermint_core::profile::Scope;
 use evermint_core::record::Key;
@@ -31,14 +29,8 @@ fn world() -> World {
     world.done(world.claim(2));
     world.done(world.fail(2, FailureClass::Throttled));
     world.done(Command::CreateSandbox(CreateSandbox {
-        id: SandboxId(1),
-        workspace: Workspace::default_workspace(),
-        name: Name::new("box").unwrap(),
         providers: vec![ProviderId(1)],
-        identity: None,
-        ttl_ms: None,
-        user: None,
-        allowed_hosts: Vec::new(),
+        ..CreateSandbox::new(SandboxId(1), Name::new("box").unwrap())
     }));
     world.done(Command::ImportProfiles(ImportProfiles {
         scope: Scope::Platform,

@@ -313,14 +313,9 @@ fn full() -> World {
         name: name("deleted"),
     }));
     w.done(Command::CreateSandbox(CreateSandbox {
-        id: SandboxId(1),
         workspace: own.clone(),
-        name: name("s"),
         providers: vec![ProviderId(1)],
-        identity: None,
-        ttl_ms: None,
-        user: None,
-        allowed_hosts: Vec::new(),
+        ..CreateSandbox::new(SandboxId(1), name("s"))
     }));
     w.done(Command::AddSigningKey(AddSigningKey {
         id: SigningKeyId(1),

@@ -49,14 +49,8 @@ fn update(id: u128, credentials: &[(&str, Option<&str>)]) -> Command {
 
 fn create_sandbox(id: u128, providers: &[u128]) -> Command {
     Command::CreateSandbox(CreateSandbox {
-        id: SandboxId(id),
-        workspace: Workspace::default_workspace(),
-        name: name(&format!("s{id}")),
         providers: providers.iter().map(|p| ProviderId(*p)).collect(),
-        identity: None,
-        ttl_ms: None,
-        user: None,
-        allowed_hosts: Vec::new(),
+        ..CreateSandbox::new(SandboxId(id), name(&format!("s{id}")))
     })
 }
 

@@ -175,14 +175,8 @@ fn an_output_takes_no_name_that_is_given_already() {
     w.done(set(2, "SECRET", Some("x")));
     let sandbox = |id: u128, providers: &[u128]| {
         Command::CreateSandbox(CreateSandbox {
-            id: SandboxId(id),
-            workspace: Workspace::default_workspace(),
-            name: Name::new(format!("s{id}")).unwrap(),
             providers: providers.iter().map(|p| ProviderId(*p)).collect(),
-            identity: None,
-            ttl_ms: None,
-            user: None,
-            allowed_hosts: Vec::new(),
+            ..CreateSandbox::new(SandboxId(id), Name::new(format!("s{id}")).unwrap())
         })
     };
     let taken = |by: &str| {

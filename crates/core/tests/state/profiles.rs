@@ -119,14 +119,8 @@ fn a_profile_in_use_is_not_deleted_under_its_providers() {
 fn bundles_grow_newer_with_the_profile_that_counts() {
     let mut w = World::new(ReplayPolicy::Strict);
     w.done(Command::CreateSandbox(CreateSandbox {
-        id: SandboxId(1),
-        workspace: Workspace::default_workspace(),
-        name: Name::new("s1").unwrap(),
         providers: vec![ProviderId(1)],
-        identity: None,
-        ttl_ms: None,
-        user: None,
-        allowed_hosts: Vec::new(),
+        ..CreateSandbox::new(SandboxId(1), Name::new("s1").unwrap())
     }));
     let generation = |w: &World| bundle::inputs(&w.state, SandboxId(1)).unwrap().generation;
     let mut check = |command: Command, grows: bool| {

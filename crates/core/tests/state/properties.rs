@@ -261,14 +261,12 @@ fn command(world: &World, step: &Step) -> Option<Command> {
             id: ProviderId(u128::from(*n)),
         }),
         Step::Sandbox(n) => Command::CreateSandbox(CreateSandbox {
-            id: SandboxId(u128::from(*n)),
             workspace,
-            name: Name::new(format!("s{n}")).unwrap(),
             providers: vec![ProviderId(1)],
-            identity: None,
-            ttl_ms: None,
-            user: None,
-            allowed_hosts: Vec::new(),
+            ..CreateSandbox::new(
+                SandboxId(u128::from(*n)),
+                Name::new(format!("s{n}")).unwrap(),
+            )
         }),
         Step::Attach(s, p) => Command::AttachProvider(AttachProvider {
             sandbox: SandboxId(u128::from(*s)),

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use evermint_core::command::{Command, CreateSandbox};
-use evermint_core::id::{SandboxId, Workspace};
+use evermint_core::id::SandboxId;
 use evermint_proto::metadata::{CATCH_UP, MIN_POSITION, POSITION};
 use evermint_proto::v1;
 use tonic::{Code, Request, Status};
@@ -67,16 +67,12 @@ async fn pages_contain_each_refresh_of_the_workspace_once() {
 /// released.
 fn write_elsewhere(harness: &Harness) -> u64 {
     harness.cluster.hold();
-    harness.cluster.apply(Command::CreateSandbox(CreateSandbox {
-        id: SandboxId(1),
-        workspace: Workspace::default_workspace(),
-        name: "box".parse().unwrap(),
-        providers: Vec::new(),
-        identity: None,
-        ttl_ms: None,
-        user: None,
-        allowed_hosts: Vec::new(),
-    }));
+    harness
+        .cluster
+        .apply(Command::CreateSandbox(CreateSandbox::new(
+            SandboxId(1),
+            "box".parse().unwrap(),
+        )));
     harness.cluster.committed().meta.position.0
 }
 

@@ -9,17 +9,13 @@ pub(crate) mod tokens;
 use std::sync::Arc;
 use std::time::Duration;
 
-use evermint_core::client::IdentityRule;
 use evermint_core::clock_changes::ClockChanges;
 use evermint_core::command::{
     AttachProvider, Command, CreateSandbox, DeleteSandbox, DetachProvider, ExpireSandboxes,
 };
-use evermint_core::connector::UserId;
-use evermint_core::hosts::HostPattern;
-use evermint_core::id::{Name, SandboxId, ShardId, Workspace};
+use evermint_core::id::{Name, ShardId, Workspace};
 use evermint_core::provider::Sandbox;
 use evermint_core::state::State;
-use uuid::Uuid;
 
 use super::{Operations, Written};
 use crate::auth::caller::Call;
@@ -33,17 +29,6 @@ const EXPIRY_CHECK: Duration = Duration::from_millis(250);
 /// they do, so that normally only one proposes the command.
 const EXPIRY_DELAY: Duration = Duration::from_secs(3);
 
-/// The settings of a new sandbox, as in [`CreateSandbox`].
-pub(crate) struct NewSandbox {
-    pub(crate) name: Name,
-    /// Providers and connectors.
-    pub(crate) providers: Vec<Name>,
-    pub(crate) identity: Option<IdentityRule>,
-    pub(crate) ttl_ms: Option<u64>,
-    pub(crate) user: Option<UserId>,
-    pub(crate) allowed_hosts: Vec<HostPattern>,
-}
-
 /// A sandbox and a provider, by their names.
 pub(crate) struct Attachment {
     pub(crate) workspace: Workspace,
@@ -55,40 +40,23 @@ pub(crate) struct Attachment {
 type Changed = Written<(Option<Arc<Sandbox>>, bool)>;
 
 impl Operations {
+    /// Creates the sandbox `new`, and attaches the providers and connectors with these names.
     pub(crate) async fn create_sandbox(
         &self,
         call: &Call,
-        workspace: Workspace,
-        new: NewSandbox,
+        mut new: CreateSandbox,
+        providers: &[Name],
     ) -> Result<Written<Option<Arc<Sandbox>>>, Error> {
-        let NewSandbox {
-            name,
-            providers,
-            identity,
-            ttl_ms,
-            user,
-            allowed_hosts,
-        } = new;
-        let permit = call.require(Role::Editor, &workspace)?;
-        self.check_identity_rule(call, &workspace, identity.as_ref())
+        let (id, workspace) = (new.id, &new.workspace);
+        let permit = call.require(Role::Editor, workspace)?;
+        self.check_identity_rule(call, workspace, new.identity.as_ref())
             .await?;
-        let rule = identity.clone().map(|rule| (workspace.clone(), rule));
-        let mut ids = Vec::with_capacity(providers.len());
-        for provider in &providers {
-            ids.push(self.find_source(&workspace, provider).await?.id);
+        let rule = new.identity.clone().map(|rule| (workspace.clone(), rule));
+        for provider in providers {
+            new.providers
+                .push(self.find_source(workspace, provider).await?.id);
         }
-        let id = SandboxId(Uuid::new_v4().as_u128());
-        let command = Command::CreateSandbox(CreateSandbox {
-            id,
-            workspace,
-            name,
-            providers: ids,
-            identity,
-            ttl_ms,
-            user,
-            allowed_hosts,
-        });
-        let written = self.propose(&permit, command).await?;
+        let written = self.propose(&permit, Command::CreateSandbox(new)).await?;
 
         // Another replica may have stored a conflicting identity rule at the same time.
         let undo = Command::DeleteSandbox(DeleteSandbox { id });

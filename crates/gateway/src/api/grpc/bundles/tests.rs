@@ -71,14 +71,8 @@ impl Bench {
             expires_at: None,
         }));
         bench.apply(Command::CreateSandbox(CreateSandbox {
-            id: SANDBOX,
-            workspace: Workspace::default_workspace(),
-            name: Name::new("box").unwrap(),
             providers: vec![bench.token.provider],
-            identity: None,
-            ttl_ms: None,
-            user: None,
-            allowed_hosts: Vec::new(),
+            ..CreateSandbox::new(SANDBOX, Name::new("box").unwrap())
         }));
         bench.apply(Command::SetRoute(SetRoute {
             workspace: Workspace::default_workspace(),
@@ -762,14 +756,8 @@ async fn every_one_of_a_thousand_watchers_is_given_the_new_bundle() {
     for n in 0..1000_u128 {
         let name = format!("box-{n}");
         bench.apply(Command::CreateSandbox(CreateSandbox {
-            id: SandboxId(n + 1000),
-            workspace: Workspace::default_workspace(),
-            name: Name::new(&name).unwrap(),
             providers: vec![bench.token.provider],
-            identity: None,
-            ttl_ms: None,
-            user: None,
-            allowed_hosts: Vec::new(),
+            ..CreateSandbox::new(SandboxId(n + 1000), Name::new(&name).unwrap())
         }));
         let message = v1::WatchBundleRequest {
             sandbox: name,
@@ -1088,14 +1076,8 @@ async fn a_role_counts_in_the_workspace_of_the_sandbox_that_is_read() {
     bench.cluster.hold();
     let id = SandboxId(7);
     bench.apply(Command::CreateSandbox(CreateSandbox {
-        id,
-        workspace: Workspace::default_workspace(),
-        name: Name::new("new").unwrap(),
         providers: vec![bench.token.provider],
-        identity: None,
-        ttl_ms: None,
-        user: None,
-        allowed_hosts: Vec::new(),
+        ..CreateSandbox::new(id, Name::new("new").unwrap())
     }));
     let message = v1::GetBundleRequest {
         sandbox: id.to_string(),

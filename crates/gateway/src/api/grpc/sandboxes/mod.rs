@@ -7,18 +7,20 @@ pub(crate) mod tokens;
 
 use std::time::Duration;
 
+use evermint_core::command::CreateSandbox;
 use evermint_core::hosts::{ALLOWED_HOSTS_MAX, AgentUrl, NO_HOST};
+use evermint_core::id::SandboxId;
 use evermint_core::provider::{Sandbox, limit};
 use evermint_core::state::State;
 use evermint_proto::v1;
 use evermint_proto::v1::sandboxes_server::Sandboxes;
 use tonic::{Request, Response, Status};
+use uuid::Uuid;
 
 use super::clients::identity;
 use super::{Services, encode, named, page, split_request};
 use crate::error::Error;
 use crate::operations::sandboxes::Attachment;
-use crate::operations::sandboxes::NewSandbox;
 use crate::validate::RequestValidator;
 
 /// Maximum length of a directory's path, in bytes.
@@ -49,9 +51,11 @@ impl Sandboxes for Services {
         let user = fields.optional("user", &request.user);
         let (workspace, name, user) = fields.finish(|| Some((workspace?, name?, user?)))?;
 
-        let new = NewSandbox {
+        let new = CreateSandbox {
+            id: SandboxId(Uuid::new_v4().as_u128()),
+            workspace,
             name,
-            providers,
+            providers: Vec::new(),
             identity,
             ttl_ms: request.ttl_ms,
             allowed_hosts,
@@ -59,7 +63,7 @@ impl Sandboxes for Services {
         };
         let written = self
             .operations
-            .create_sandbox(&call, workspace, new)
+            .create_sandbox(&call, new, &providers)
             .await?;
         let sandbox = written.result.as_ref();
 
