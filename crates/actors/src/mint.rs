@@ -326,7 +326,8 @@ fn fingerprints(
 /// cannot be shared.
 fn grant_token(app: &AppState, credential: &Credential, minted: &Minted) -> Option<GrantToken> {
     let refresh = credential.refresh.as_ref()?;
-    if !refresh.config.strategy.has_lasting_grant() || !app.view.state().has(Feature::SharedGrants)
+    if !refresh.config.strategy.has_long_lived_grant()
+        || !app.view.state().has(Feature::SharedGrants)
     {
         return None;
     }
@@ -585,7 +586,7 @@ fn seal(
     let is_grant = credential
         .refresh
         .iter()
-        .any(|r| r.config.strategy.has_lasting_grant());
+        .any(|r| r.config.strategy.has_long_lived_grant());
     let stores_details = is_grant && app.view.state().has(Feature::ConnectionDetails);
 
     Ok(SealedMint {

@@ -124,7 +124,7 @@ async fn attempt(
             .token_ends_at
             .is_some_and(|end| app.view.now() + LIFETIME_MIN < end);
     let by_access_token = order.with_grant
-        && work.config.strategy.has_lasting_grant()
+        && work.config.strategy.has_long_lived_grant()
         && work.config.revocation.token == Some(TokenKind::Access);
     if !by_access_token || is_live {
         match app.minter.revoke(order.clone()).await {

@@ -36,7 +36,7 @@ pub(crate) fn problem(spec: &RefreshSpec) -> Option<String> {
     if exchanges && !known.contains(&"audience") {
         return Some(format!("cannot be by token-exchange with {strategy}"));
     }
-    if spec.narrow.grant.is_some() && !strategy.has_lasting_grant() {
+    if spec.narrow.grant.is_some() && !strategy.has_long_lived_grant() {
         return Some(format!(
             "cannot have `grant` with {strategy}, which has no refresh token"
         ));

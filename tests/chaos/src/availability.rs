@@ -10,8 +10,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::error::Error;
 use crate::history::Place;
-use crate::nemesis::power::Grid;
-use crate::nemesis::process::{back, kill};
+use crate::nemesis::power::PowerDisks;
+use crate::nemesis::process::{kill, wait_until_responding};
 use crate::nemesis::{self, Breadth, INJECTION_MAX, Injected, Missed, Nemesis, selected};
 use crate::net::Network;
 use crate::programs::Programs;
@@ -30,7 +30,7 @@ type Family = Vec<Box<dyn Nemesis>>;
 /// have had their turn.
 pub(crate) async fn inject(
     world: &Arc<World>,
-    grid: &Arc<Grid>,
+    grid: &Arc<PowerDisks>,
     programs: &Programs,
 ) -> Result<(), Error> {
     let mut rng = SeededRng::new(world.settings.seed, "availability");
@@ -62,7 +62,7 @@ pub(crate) async fn inject(
     Ok(())
 }
 
-fn families(world: &World, grid: &Arc<Grid>, programs: &Programs) -> Vec<Family> {
+fn families(world: &World, grid: &Arc<PowerDisks>, programs: &Programs) -> Vec<Family> {
     let all = [
         nemesis::programs::kills(),
         nemesis::programs::cuts(programs),
@@ -157,6 +157,6 @@ async fn inject_while_one_is_down(
 
     let injected = nemesis.inject(world, rng).await;
     world.places[place].start(&world.net);
-    back(world, place).await?;
+    wait_until_responding(world, place).await?;
     injected
 }

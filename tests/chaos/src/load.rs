@@ -88,7 +88,7 @@ async fn use_registers(mut operator: Operator, register: usize, stop: watch::Rec
                 provider: name.clone(),
             };
             let made = operator
-                .insist(create, Duration::from_secs(120), None)
+                .retry_until_done(create, Duration::from_secs(120), None)
                 .await;
             if let Err(why) = made {
                 return operator.world().fail(why);

@@ -99,7 +99,7 @@ impl Operator {
     ///
     /// # Errors
     /// If it did not succeed within `bound`.
-    pub async fn insist(
+    pub async fn retry_until_done(
         &mut self,
         what: Call,
         bound: Duration,
@@ -149,14 +149,14 @@ impl Operator {
             Ok(Err(status)) if had_no_effect(&status) => {
                 note(Event::Fail {
                     call,
-                    why: said(&status),
+                    why: describe_status(&status),
                 });
                 Ended::Fail(status.code())
             }
             Ok(Err(status)) => {
                 note(Event::Info {
                     call,
-                    why: said(&status),
+                    why: describe_status(&status),
                 });
                 Ended::Info
             }
@@ -379,7 +379,7 @@ fn was_refused_a_connection(status: &Status) -> bool {
     false
 }
 
-pub(crate) fn said(status: &Status) -> String {
+pub(crate) fn describe_status(status: &Status) -> String {
     let reason = status.metadata().get(REASON);
     let reason = reason
         .and_then(|reason| reason.to_str().ok())
@@ -402,7 +402,7 @@ impl World {
             let (mut client, request) = (RefreshesClient::new(channel), request.clone());
             async move { client.get_refresh_status(request).await }
         };
-        let answer = self.anywhere(ask).await?;
+        let answer = self.ask_any_replica(ask).await?;
         answer.refreshes.into_iter().next()
     }
 
@@ -426,7 +426,7 @@ impl World {
             });
             async move { client.rotate_credential(request).await }
         };
-        self.anywhere(ask).await.is_some()
+        self.ask_any_replica(ask).await.is_some()
     }
 
     /// Writes a value that is never read. Returns whether that was acknowledged.
@@ -440,11 +440,14 @@ impl World {
             let (mut client, request) = (ProvidersClient::new(channel), request.clone());
             async move { client.update_provider(request).await }
         };
-        self.anywhere(ask).await.is_some()
+        self.ask_any_replica(ask).await.is_some()
     }
 
     /// Asks every running replica, the leader first, until one answers.
-    pub(crate) async fn anywhere<T, Asked>(&self, ask: impl Fn(Channel) -> Asked) -> Option<T>
+    pub(crate) async fn ask_any_replica<T, Asked>(
+        &self,
+        ask: impl Fn(Channel) -> Asked,
+    ) -> Option<T>
     where
         Asked: Future<Output = Result<Response<T>, Status>>,
     {

@@ -23,7 +23,7 @@ pub const AUDIT_RETENTION: u64 = 1_000_000;
 
 /// The files and the process of one place.
 #[derive(Debug)]
-pub struct Residence {
+pub struct ReplicaHost {
     /// Its number.
     pub place: Place,
     /// Data directory of the replica. Another file system may be mounted there.
@@ -49,7 +49,7 @@ pub struct Residence {
     recorder: Arc<Recorder>,
 }
 
-impl Residence {
+impl ReplicaHost {
     /// Creates a place in the directory of a run, without a process.
     pub fn new(settings: &Settings, place: Place, recorder: &Arc<Recorder>) -> Self {
         let dir = &settings.dir;
@@ -212,7 +212,7 @@ impl Residence {
     /// Records the end of the process. `own_exit` is its status if it exited by itself, and `how`
     /// describes the signal otherwise.
     fn ended(&self, own_exit: Option<std::process::ExitStatus>, how: &str) {
-        crate::nemesis::clock::tidy(self.pid.load(Ordering::Relaxed));
+        crate::nemesis::clock::remove_faketime_file(self.pid.load(Ordering::Relaxed));
         self.recorder.note(Event::ReplicaEnds {
             replica: self.place,
             expected: own_exit.is_none() || self.may_end.load(Ordering::Relaxed),

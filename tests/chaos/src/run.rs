@@ -65,7 +65,7 @@ pub async fn availability(settings: Settings, net: Network, defect: Option<Defec
             .into());
         }
         failpoint::install(world)?;
-        grid.get_or_try_init(|| nemesis::power::Grid::install(world))
+        grid.get_or_try_init(|| nemesis::power::PowerDisks::install(world))
             .await?;
         Ok(())
     };
@@ -102,7 +102,7 @@ pub async fn kills(settings: Settings, net: Network, count: usize) -> Vec<String
 pub async fn power(settings: Settings, net: Network, count: usize) -> Vec<String> {
     let grid = tokio::sync::OnceCell::new();
     let install = async |world: &Arc<World>| {
-        let made = nemesis::power::Grid::install(world).await?;
+        let made = nemesis::power::PowerDisks::install(world).await?;
         grid.set(made).map_err(|e| Error::Unexpected(e.to_string()))
     };
     let act = async |world: &Arc<World>| {

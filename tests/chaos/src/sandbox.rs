@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Status};
 
 use crate::history::{Event, Nanos, Place, ReadMode, Served};
-use crate::operator::said;
+use crate::operator::describe_status;
 use crate::rng::SeededRng;
 use crate::world::World;
 
@@ -151,7 +151,10 @@ impl Reader {
         };
         let asked = self.world.recorder.now();
         let mut client = BundlesClient::new(self.world.channel(place));
-        let answer = client.get_bundle(request).await.map_err(|s| said(&s))?;
+        let answer = client
+            .get_bundle(request)
+            .await
+            .map_err(|s| describe_status(&s))?;
         let answer = answer.into_inner();
         let bundle = answer.bundle.unwrap_or_default();
         self.take(asked, place, answer.staleness_ms, bundle);
@@ -180,7 +183,7 @@ impl Reader {
         };
         let opened = timeout(REQUEST_TIMEOUT, open).await;
         let opened = opened.map_err(|_| format!("no message within {REQUEST_TIMEOUT:?}"))?;
-        let (mut stream, mut message) = opened.map_err(|status| said(&status))?;
+        let (mut stream, mut message) = opened.map_err(|status| describe_status(&status))?;
         for _ in 0..self.rng.number(1..MESSAGES_MAX) {
             match message.bundle.take() {
                 Some(bundle) => self.take(asked, place, message.staleness_ms, bundle),

@@ -15,7 +15,7 @@ use crate::history::{Call, Event, Issuer, Phase, Place, ReadMode, Recorder, Run,
 use crate::issuer_proxy::IssuerProxies;
 use crate::net::Network;
 use crate::operator::Operator;
-use crate::place::Residence;
+use crate::place::ReplicaHost;
 use crate::settings::{SPARES, Settings, times};
 use crate::world::{Claims, Credential, Seen, World, channels};
 use crate::{load, users};
@@ -64,7 +64,7 @@ pub async fn world(settings: Settings, net: Network) -> Result<Arc<World>, Error
         client_secrets: Mutex::default(),
         secrets: Mutex::default(),
         places: (0..places)
-            .map(|place| Residence::new(&settings, place, &recorder))
+            .map(|place| ReplicaHost::new(&settings, place, &recorder))
             .collect(),
         settings,
         recorder,
@@ -142,7 +142,9 @@ pub async fn register(world: &Arc<World>) -> Result<(), Error> {
         let create = Call::CreateProvider {
             provider: credential.provider.clone(),
         };
-        operator.insist(create, CALL_TIMEOUT, None).await?;
+        operator
+            .retry_until_done(create, CALL_TIMEOUT, None)
+            .await?;
         let mut tries = 0;
         while !load::configure(&mut operator, credential).await {
             tries += 1;

@@ -18,7 +18,7 @@ use crate::error::Error;
 use crate::history::{Event, FaultId, Issuer, Place, Recorder};
 use crate::issuer_proxy::IssuerProxies;
 use crate::net::Network;
-use crate::place::Residence;
+use crate::place::ReplicaHost;
 use crate::sandbox::Contents;
 use crate::settings::Settings;
 
@@ -66,7 +66,7 @@ pub struct World {
     /// The network between the places.
     pub net: Network,
     /// The places: those of the initial members, then the spare ones.
-    pub places: Vec<Residence>,
+    pub places: Vec<ReplicaHost>,
     /// The built-in issuer.
     pub strict: Idp,
     /// The independent issuer; a second built-in one if node is missing.

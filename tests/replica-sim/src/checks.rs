@@ -510,7 +510,7 @@ impl World {
                     .iter()
                     .all(|refresh| refresh.failures == 0)
                 && credential.open_ticket().is_none();
-            if !is_fresh && !is_lost && !credential.is_spare() {
+            if !is_fresh && !is_lost && !credential.is_unused() {
                 return Err(format!(
                     "{} of grant {} is not minted",
                     id.key, id.provider.0

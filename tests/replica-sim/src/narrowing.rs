@@ -20,7 +20,7 @@ const STEADY_SCOPE: &str = "steady";
 
 /// The narrowings that last for the whole run. The first two borrow the tickets of a single-use and
 /// of a reusable refresh token, and the others have their own.
-const LASTING: [(ProviderId, NarrowBy, &str); 4] = [
+const PERMANENT: [(ProviderId, NarrowBy, &str); 4] = [
     (ProviderId(1), NarrowBy::Grant, STEADY_SCOPE),
     (ProviderId(4), NarrowBy::Grant, CACHED_SCOPE),
     (ProviderId(5), NarrowBy::Grant, CACHED_SCOPE),
@@ -31,7 +31,7 @@ const LASTING: [(ProviderId, NarrowBy, &str); 4] = [
 const GRANT_OF_TASKS: ProviderId = ProviderId(2);
 
 pub async fn set_up(node: Node) {
-    for (provider, by, scope) in LASTING {
+    for (provider, by, scope) in PERMANENT {
         node.propose(narrow(provider, by, scope))
             .await
             .unwrap()
@@ -51,7 +51,7 @@ pub async fn start_task(node: Node) {
 /// Whether a credential always has half a lifetime in which to replace its token. A task's token is
 /// needed immediately, and a repeated one has less time left.
 pub fn is_refreshed_ahead(credential: &Credential) -> bool {
-    !credential.is_spare() && scope(credential).is_none_or(|scope| scope == STEADY_SCOPE)
+    !credential.is_unused() && scope(credential).is_none_or(|scope| scope == STEADY_SCOPE)
 }
 
 /// The credential and its parent, whose trouble also keeps a narrowed token from being minted.

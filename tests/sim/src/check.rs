@@ -447,7 +447,7 @@ impl World {
         // attempts, not with time, so a short run can reach the longest one. An event can wait
         // about as long as the faults lasted.
         const LONGEST_REVOCATION_BACKOFF_MS: u64 = 512_000;
-        let backoff = if self.consensus.state().has(Feature::LastingRevocations) {
+        let backoff = if self.consensus.state().has(Feature::RevocationRetries) {
             LONGEST_REVOCATION_BACKOFF_MS + self.config.duration
         } else {
             0
@@ -530,7 +530,7 @@ impl World {
             let Some(refresh) = c
                 .refresh
                 .as_ref()
-                .filter(|_| !c.is_template() && !c.is_spare())
+                .filter(|_| !c.is_template() && !c.is_unused())
             else {
                 return false;
             };

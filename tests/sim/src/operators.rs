@@ -219,7 +219,9 @@ impl World {
             });
         }
         let grace_ms = self.whim.range(0, 4_000);
-        let lasts = self.config.credentials[index].strategy.has_lasting_grant();
+        let lasts = self.config.credentials[index]
+            .strategy
+            .has_long_lived_grant();
         match !lasts && self.whim.chance(500) {
             true => Command::RevokeValue(RevokeValue {
                 credential,

@@ -288,7 +288,10 @@ impl World {
     /// too many.
     fn check_word(&mut self, id: &RevocationId, task: &RevokeTask) {
         let is_new = self.issuer.words.insert((id.clone(), task.tries));
-        let is_limited = task.revocation.work().is_some_and(|work| !work.is_lasting);
+        let is_limited = task
+            .revocation
+            .work()
+            .is_some_and(|work| !work.retries_for_days);
         if !is_new || (is_limited && task.tries > TRIES_MAX) {
             let what = format!(
                 "try {} of {id:?} was made twice, or exceeds the limit",

@@ -73,21 +73,21 @@ impl ConsentArgs {
 }
 
 fn has_grant(status: &v1::RefreshStatus) -> bool {
-    let has_lasting_grant = status
+    let has_long_lived_grant = status
         .strategy
         .parse()
-        .is_ok_and(Strategy::has_lasting_grant);
+        .is_ok_and(Strategy::has_long_lived_grant);
     let has_refresh_token = status
         .material
         .iter()
         .any(|name| name.ends_with("refresh_token"));
 
-    !has_cause(status, FailureKind::NoLogin) && (has_lasting_grant || has_refresh_token)
+    !has_cause(status, FailureKind::NoLogin) && (has_long_lived_grant || has_refresh_token)
 }
 
 /// Whether a strategy has no grant, so that a change to it ends a stored one.
 pub(crate) fn is_without_grant(strategy: &str) -> bool {
     strategy
         .parse()
-        .is_ok_and(|strategy: Strategy| !strategy.has_lasting_grant())
+        .is_ok_and(|strategy: Strategy| !strategy.has_long_lived_grant())
 }

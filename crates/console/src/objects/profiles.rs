@@ -199,7 +199,7 @@ pub(crate) fn material(profile: &Profile, spec: &RefreshSpec, is_login: bool) ->
 
     // Scopes matter for a login and for strategies without a grant. An existing refresh token
     // already has the scopes of its login.
-    let asks = is_login || !spec.strategy.has_lasting_grant();
+    let asks = is_login || !spec.strategy.has_long_lived_grant();
     let is_required = asks && spec.scopes_required && usual.is_empty();
     let scopes = Field::text("scopes", "Scopes").placeholder(usual.join(" "));
     let scopes = scopes.hint("Separated by spaces.").required(is_required);

@@ -393,7 +393,7 @@ impl Tx<'_> {
         self.track_replaced(was.as_deref(), None);
 
         if !id.key.is_derived() {
-            self.drop_spares(id, 0);
+            self.drop_unused(id, 0);
         }
     }
 

@@ -241,7 +241,7 @@ impl Tx<'_> {
             if sandbox.is_suspended {
                 sandbox.is_suspended = false;
                 self.put_sandbox(sandbox.clone());
-                self.update_spares([&sandbox]);
+                self.update_unused([&sandbox]);
             }
         }
 

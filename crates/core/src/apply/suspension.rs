@@ -1,7 +1,7 @@
 //! Suspends expired sandboxes whose deletion has to [wait](crate::clock_changes).
 //!
 //! A suspended sandbox keeps its attachments, so that a correction of the clock can resume it. The
-//! derived credentials that only suspended sandboxes use are spares, which are not minted.
+//! derived credentials that only suspended sandboxes have count as unused, and are not minted.
 
 use std::collections::BTreeSet;
 
@@ -31,23 +31,23 @@ impl Tx<'_> {
                 ..Sandbox::clone(sandbox)
             });
         }
-        self.update_spares(outdated.iter().map(AsRef::as_ref));
+        self.update_unused(outdated.iter().map(AsRef::as_ref));
         true
     }
 
-    /// Makes each derived credential of `sandboxes` a spare if, and only if, nobody needs its
+    /// Marks each derived credential of `sandboxes` as unused if, and only if, nobody needs its
     /// token.
-    pub(super) fn update_spares<'s>(&mut self, sandboxes: impl IntoIterator<Item = &'s Sandbox>) {
+    pub(super) fn update_unused<'s>(&mut self, sandboxes: impl IntoIterator<Item = &'s Sandbox>) {
         // After a long stop, most sandboxes have expired. One scan serves all of them.
         let running = self.state.sandboxes.values().filter(|s| !s.is_suspended);
         let needed: BTreeSet<_> = running.flat_map(|s| derived::attached_to(s)).collect();
 
         for id in sandboxes.into_iter().flat_map(derived::attached_to) {
-            let is_spare = !needed.contains(&id) && !derived::has_client(self.state, &id);
+            let is_unused = !needed.contains(&id) && !derived::has_client(self.state, &id);
             if let Ok(child) = self.credential(&id)
-                && child.is_spare() != is_spare
+                && child.is_unused() != is_unused
             {
-                self.set_spare(&child, is_spare);
+                self.set_unused(&child, is_unused);
             }
         }
     }

@@ -31,9 +31,9 @@ impl Command {
             }
             Self::DropFailedLogin(_) => Feature::ConnectionCleanup.level(),
             Self::ChangeIssuer(_) => Feature::Identities.level(),
-            Self::RenewRevocation(_) => Feature::LastingRevocations.level(),
+            Self::RenewRevocation(_) => Feature::RevocationRetries.level(),
             Self::DeleteConnection(c) if c.keeps_grant || c.endpoint.is_some() => {
-                Feature::LastingRevocations.level()
+                Feature::RevocationRetries.level()
             }
             Self::SetLabels(_) => Feature::Labels.level(),
             Self::UpdateClient(_) => Feature::Apply.level(),
@@ -245,7 +245,7 @@ fn profile_level(profile: &Profile) -> u32 {
         || profile.has_login_rules();
     let rules_level = highest(&[
         (Feature::ProfileRules, has_rules),
-        (Feature::LastingRevocations, profile.has_grant_rules()),
+        (Feature::RevocationRetries, profile.has_grant_rules()),
     ]);
 
     let refreshes = profile.credentials.iter().flat_map(|c| &c.refresh);

@@ -17,7 +17,7 @@ use crate::strategy::Strategy;
 pub const NARROWINGS_MAX: usize = 2_000;
 
 /// Maximum number of unused narrowed tokens of one credential that are kept for later tasks.
-pub const SPARES_MAX: usize = 256;
+pub const UNUSED_MAX: usize = 256;
 
 /// The cause that is reported if an issuer [shrinks](GrantEffect::Shrinks) grants.
 pub const SHRINKS: &str =

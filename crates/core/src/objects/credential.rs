@@ -158,7 +158,8 @@ pub struct Refresh {
     /// Whether it is a derived credential that no client or unexpired sandbox uses. It is not
     /// minted, but its token is kept so that a later sandbox can reuse it.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
-    pub is_spare: bool,
+    #[serde(rename = "is_spare")]
+    pub is_unused: bool,
     /// What mints of narrowed tokens do to this grant; `None` before the first such mint.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub narrowed: Option<Box<NarrowedGrant>>,
@@ -574,7 +575,7 @@ impl Credential {
         let own = match &self.phase {
             _ if refresh.config.strategy.is_pushed() || self.is_template() => None,
             Phase::Ticketed(_) => return None,
-            _ if refresh.health.is_final || refresh.is_spare => None,
+            _ if refresh.health.is_final || refresh.is_unused => None,
             Phase::InDoubt(doubt) => Some((doubt.until.max(refresh.due_at), Reason::AfterDoubt)),
             Phase::Idle if self.waits_for_request() => None,
             Phase::Idle => Some((refresh.due_at, refresh.due_reason)),
@@ -677,7 +678,7 @@ impl Credential {
                 refresh.health.verdict
             }
             // The token of a connection expires whenever nobody reads it.
-            Some(refresh) if self.is_connection() || self.is_spare() => refresh.health.verdict,
+            Some(refresh) if self.is_connection() || self.is_unused() => refresh.health.verdict,
             _ if expired => Verdict::Expired,
             Some(refresh) => refresh.health.verdict,
             // Its token was revoked, or its refresh was deleted before the first mint.

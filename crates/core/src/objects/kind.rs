@@ -113,7 +113,7 @@ impl State {
     pub fn derived_credentials(&self) -> impl Iterator<Item = &Arc<Credential>> {
         self.credentials
             .values()
-            .filter(|c| c.is_derived() && !c.is_spare())
+            .filter(|c| c.is_derived() && !c.is_unused())
     }
 
     /// The credentials of all connections.

@@ -4,7 +4,7 @@
 //! or replaces a value, moves the material to an open revocation. It is not served or used for
 //! mints any more. The owner of the credential's shard *claims* each attempt in the log, which also
 //! counts it. So only one replica at a time makes an attempt. After the last one, at the latest
-//! after [`LASTING_BOUND`], the material is deleted, and only the result is kept for a while.
+//! after [`RETRY_PERIOD`], the material is deleted, and only the result is kept for a while.
 //!
 //! A claim expires on the cluster clock, unlike a mint ticket, because revoking twice is harmless.
 
@@ -24,7 +24,7 @@ use crate::spent::Fingerprint;
 use crate::time::UnixMs;
 
 /// Time after which a due revocation is given up.
-pub const LASTING_BOUND: Duration = Duration::from_secs(3 * 86_400);
+pub const RETRY_PERIOD: Duration = Duration::from_secs(3 * 86_400);
 
 /// Maximum number of running revocations of one provider or connector.
 pub const RUNNING_MAX: usize = 10_000;
@@ -41,7 +41,7 @@ pub const UNREVOKED_MAX: usize = 4_096;
 /// Maximum number of attempts below feature level 4.
 pub const TRIES_MAX: u32 = 4;
 
-/// [`LASTING_BOUND`] below feature level 4.
+/// [`RETRY_PERIOD`] below feature level 4.
 pub const BOUND: Duration = Duration::from_secs(300);
 
 /// Maximum number of open revocations of a cluster below feature level 4.
@@ -140,9 +140,10 @@ pub struct Work {
     /// not mint it.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub lacks_token: bool,
-    /// Whether it began at feature level 4, which has [`LASTING_BOUND`] and no limit of attempts.
+    /// Whether it began at feature level 4, which has [`RETRY_PERIOD`] and no limit of attempts.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
-    pub is_lasting: bool,
+    #[serde(rename = "is_lasting")]
+    pub retries_for_days: bool,
     /// With `is_deferred`, the stored form of [`Self::hold`].
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub(crate) is_held: bool,
@@ -289,8 +290,8 @@ impl Work {
     pub(crate) fn start_at(&mut self, at: UnixMs) {
         self.due_at = at;
         self.until = at
-            + if self.is_lasting {
-                LASTING_BOUND
+            + if self.retries_for_days {
+                RETRY_PERIOD
             } else {
                 BOUND
             };
@@ -306,7 +307,7 @@ impl Work {
 
     /// Whether the limits are reached at `now`.
     pub fn is_over(&self, now: UnixMs) -> bool {
-        (self.tries >= TRIES_MAX && !self.is_lasting) || self.until <= now
+        (self.tries >= TRIES_MAX && !self.retries_for_days) || self.until <= now
     }
 
     /// The cause for giving up.

@@ -353,7 +353,7 @@ impl Profile {
 
         // A refresh token has the scopes of its login, and the login checks them. Only other
         // strategies need scopes here.
-        let needs_scopes = spec.scopes_required && !spec.strategy.has_lasting_grant();
+        let needs_scopes = spec.scopes_required && !spec.strategy.has_long_lived_grant();
         if needs_scopes && request.scopes.is_empty() && spec.scopes.is_empty() {
             let problem = "are missing; this issuer requires at least one: add --scope SCOPE";
             errors.push(FieldError::new("scopes", problem));

@@ -82,7 +82,7 @@ impl RefreshConfig {
     }
 
     /// Removes the rules, for a cluster that does not have
-    /// [`LastingRevocations`](crate::version::Feature::LastingRevocations) yet. If the endpoint
+    /// [`RevocationRetries`](crate::version::Feature::RevocationRetries) yet. If the endpoint
     /// does not work without them, it is removed too.
     pub fn drop_revocation_rules(&mut self) {
         let rules = std::mem::take(&mut self.revocation);

@@ -460,7 +460,7 @@ impl Credential {
         let is_refused = refresh.health.verdict == Verdict::NeedsReauthorization
             && refresh.health.is_final
             && !refresh.is_restored();
-        refresh.config.strategy.has_lasting_grant()
+        refresh.config.strategy.has_long_lived_grant()
             && (has_minted || is_minting || self.is_on_trial())
             && !is_refused
     }

@@ -38,7 +38,7 @@ impl RefreshConfig {
         config.material_ends.clear();
 
         // An issuer that revokes one token of a grant may revoke the grant (RFC 7009 §2.1).
-        if self.strategy.has_lasting_grant() {
+        if self.strategy.has_long_lived_grant() {
             config.revoke_url.clear();
         }
         if narrowing.by == NarrowBy::TokenExchange {
@@ -78,11 +78,11 @@ impl Refresh {
 }
 
 impl Credential {
-    /// See [`Refresh::is_spare`].
-    pub fn is_spare(&self) -> bool {
+    /// See [`Refresh::is_unused`].
+    pub fn is_unused(&self) -> bool {
         self.refresh
             .as_ref()
-            .is_some_and(|refresh| refresh.is_spare)
+            .is_some_and(|refresh| refresh.is_unused)
     }
 
     /// The narrowing of a derived credential.
@@ -93,7 +93,7 @@ impl Credential {
     /// Whether it is minted under the tickets of its parent.
     pub fn borrows_tickets(&self) -> bool {
         let mut configs = self.refresh.iter().map(|refresh| &refresh.config);
-        configs.any(|c| c.narrowing.is_some() && c.strategy.has_lasting_grant())
+        configs.any(|c| c.narrowing.is_some() && c.strategy.has_long_lived_grant())
     }
 
     /// Whether its next ticket can be for a derived credential. After a lost response or a pending
@@ -102,7 +102,7 @@ impl Credential {
     pub fn can_lend_ticket(&self) -> bool {
         self.refresh.as_ref().is_some_and(|refresh| {
             self.phase == Phase::Idle
-                && refresh.config.strategy.has_lasting_grant()
+                && refresh.config.strategy.has_long_lived_grant()
                 && refresh.config.narrowing.is_none()
                 && !refresh.health.is_final
                 && !refresh.is_grant_refused()
@@ -132,7 +132,7 @@ pub fn borrowers<'a>(
     state: &'a State,
     parent: &'a CredentialId,
 ) -> impl Iterator<Item = &'a Arc<Credential>> {
-    children(state, parent).filter(|child| child.borrows_tickets() && !child.is_spare())
+    children(state, parent).filter(|child| child.borrows_tickets() && !child.is_unused())
 }
 
 /// Whether a sandbox or a client has no token until `parent` lends a ticket.

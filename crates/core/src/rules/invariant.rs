@@ -138,7 +138,8 @@ fn revocations_are_bounded(state: &State) -> Result<(), Violation> {
     for (id, revocation) in &state.revocations {
         match revocation.work() {
             Some(work)
-                if (work.tries > TRIES_MAX && !work.is_lasting) || work.until < work.due_at =>
+                if (work.tries > TRIES_MAX && !work.retries_for_days)
+                    || work.until < work.due_at =>
             {
                 return violated(promise, format!("{id:?}: {} tries", work.tries));
             }
@@ -280,7 +281,7 @@ fn g1_a_family_has_one_ticket(
     }
 }
 
-/// G17: a derived credential exists as long as it has users or a spare token, and has no material.
+/// G17: a derived credential exists as long as it has users or a reusable token, and has no material.
 /// Its users get nothing else.
 fn g17_narrowed_users_get_derived_credentials(state: &State) -> Result<(), Violation> {
     let promise = "G17 narrowed tokens";
@@ -291,7 +292,7 @@ fn g17_narrowed_users_get_derived_credentials(state: &State) -> Result<(), Viola
         if has_material
             || child.narrowing().is_none()
             || is_orphan
-            || child.is_spare() == derived::is_needed(state, &child.id)
+            || child.is_unused() == derived::is_needed(state, &child.id)
         {
             return violated(
                 promise,

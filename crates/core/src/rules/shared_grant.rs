@@ -35,7 +35,7 @@ pub enum GrantToken {
 impl Credential {
     /// The fingerprint of the token that another holder of the same grant would have too: the
     /// login's token, or one that no mint has replaced.
-    pub(crate) fn lasting_token(&self) -> Option<Fingerprint> {
+    pub(crate) fn non_rotating_token(&self) -> Option<Fingerprint> {
         let refresh = self.refresh.as_ref()?;
         match refresh.granted.as_ref().and_then(|granted| granted.token) {
             Some(GrantToken::Access(token) | GrantToken::Refresh(token)) => Some(token),
@@ -58,7 +58,7 @@ impl State {
         leaving: Option<&CredentialId>,
     ) -> Option<&Credential> {
         let work = revocation.work()?;
-        if revocation.target != Target::Grant || !work.config.strategy.has_lasting_grant() {
+        if revocation.target != Target::Grant || !work.config.strategy.has_long_lived_grant() {
             return None;
         }
 
@@ -97,7 +97,7 @@ impl State {
         if !refresh.config.has_app_of(&work.config) {
             return false;
         }
-        if work.token.is_some() && other.lasting_token() == work.token {
+        if work.token.is_some() && other.non_rotating_token() == work.token {
             return true;
         }
 
@@ -136,7 +136,7 @@ pub(crate) fn index_entries(credential: Option<&Credential>) -> Vec<(u32, u32)> 
         .as_ref()
         .and_then(|refresh| refresh.account());
     let prefix = (credential.id.provider.0 >> ID_SUFFIX_BITS) as u32;
-    marks(account, credential.lasting_token())
+    marks(account, credential.non_rotating_token())
         .map(|mark| (mark, prefix))
         .collect()
 }

@@ -107,7 +107,7 @@ impl RetiredTokens {
     /// has disconnected.
     pub(crate) fn from_replaced_login(credential: &Credential, user: &UserId) -> Option<Self> {
         let refresh = credential.refresh.as_ref()?;
-        let key = disconnect_key(credential.lasting_token()?, refresh.connector()?, user);
+        let key = disconnect_key(credential.non_rotating_token()?, refresh.connector()?, user);
         Some(Self {
             workspace: credential.workspace.clone(),
             issuer: issuer_hash(&refresh.config),
@@ -126,7 +126,7 @@ impl RetiredTokens {
         // deliberate export.
         if let Some((connector, user)) = refresh.connector().zip(user) {
             let given = refresh.spent.iter().flat_map(|spent| &spent.given).copied();
-            let known = given.chain(credential.lasting_token());
+            let known = given.chain(credential.non_rotating_token());
             keys.extend(known.map(|token| disconnect_key(token, connector, user)));
         }
 

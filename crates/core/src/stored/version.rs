@@ -48,7 +48,7 @@ pub enum Feature {
     Attachments,
     /// Reads of clients are recorded in groups.
     ClientReads,
-    /// Scopes, accounts and tenants of connections, names of apps, refusals of lasting tokens, and
+    /// Scopes, accounts and tenants of connections, names of apps, refusals of non-expiring tokens, and
     /// events of recovery.
     ConnectionDetails,
     /// Connectors and their connections.
@@ -66,10 +66,10 @@ pub enum Feature {
     /// its webhook.
     FairQueues,
     /// Revocations are retried for days, follow the issuer's rules, and cover replaced grants.
-    LastingRevocations,
+    RevocationRetries,
     /// Narrowed tokens are kept for the next task, and a grant is checked after its first
     /// narrowing.
-    SparedGrants,
+    ReusedNarrowings,
     /// A retried proposal is refused if the stored result of its first attempt may have been
     /// dropped.
     ForgottenAnswers,
@@ -92,7 +92,7 @@ pub enum Feature {
     /// Labels of providers and clients.
     Labels,
     /// Logins that yield no refresh token.
-    LastingTokens,
+    LoginsWithoutRefreshToken,
     /// The log is stored only in files, without a copy in sled.
     LogFiles,
     /// One command applies a whole change; providers are renamed, and objects change their set.
@@ -170,7 +170,7 @@ impl Feature {
             | Self::IdentityGuards
             | Self::MaterialForms
             | Self::Labels
-            | Self::LastingTokens
+            | Self::LoginsWithoutRefreshToken
             | Self::LogFiles
             | Self::ProfileRules
             | Self::RevocationOfValues
@@ -182,8 +182,8 @@ impl Feature {
             | Self::Identities
             | Self::KnownTokens
             | Self::FairQueues
-            | Self::LastingRevocations
-            | Self::SparedGrants
+            | Self::RevocationRetries
+            | Self::ReusedNarrowings
             | Self::Plans
             | Self::TaskRecords => LEVEL_4,
             Self::Failover

@@ -93,9 +93,9 @@ impl Strategy {
         self.row().1 == Spends::Material
     }
 
-    /// Whether all tokens come from one lasting grant. An issuer that revokes one of them may
+    /// Whether all tokens come from one long-lived grant. An issuer that revokes one of them may
     /// revoke the grant, too ([RFC 7009 §2.1](https://www.rfc-editor.org/rfc/rfc7009#section-2.1)).
-    pub fn has_lasting_grant(self) -> bool {
+    pub fn has_long_lived_grant(self) -> bool {
         matches!(self, Self::OAuth2RefreshToken | Self::GoogleAuthorizedUser)
     }
 

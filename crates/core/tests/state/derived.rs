@@ -228,7 +228,7 @@ fn a_refused_narrowing_does_not_end_the_grant() {
 }
 
 #[test]
-fn only_a_token_without_a_lasting_grant_is_revoked_with_its_last_user() {
+fn only_a_token_without_a_long_lived_grant_is_revoked_with_its_last_user() {
     for (strategy, revocations) in [
         (Strategy::OAuth2ClientCredentials, 1),
         (Strategy::OAuth2RefreshToken, 0),
@@ -236,7 +236,7 @@ fn only_a_token_without_a_lasting_grant_is_revoked_with_its_last_user() {
     ] {
         let mut w = World::minted(strategy);
         let a = w.narrowed(1, "a");
-        let is_lent = strategy.has_lasting_grant();
+        let is_lent = strategy.has_long_lived_grant();
         w.done(w.claim_for(&a, 2, is_lent));
         let mut commit = w.answer_for(&a, 2, "narrow");
         if !is_lent {

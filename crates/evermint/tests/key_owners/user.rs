@@ -324,8 +324,9 @@ impl<'s> User<'s> {
     fn remove_key(&mut self, name: &str) {
         // A provider's address would be a false statement without a key for it.
         let mut others = self.truth.keys.iter().filter(|(other, _)| *other != name);
-        let is_spare = others.any(|(_, key)| self.truth.home.is_none_or(|home| home == key.server));
-        if is_spare
+        let is_unused =
+            others.any(|(_, key)| self.truth.home.is_none_or(|home| home == key.server));
+        if is_unused
             && self
                 .shell
                 .run(&format!("provider update llm --remove-credential {name}"))

@@ -281,7 +281,7 @@ impl<'p> Lint<'p> {
             ("login_idle_days", spec.login_idle_days),
             ("login_lifetime_days", spec.login_lifetime_days),
         ] {
-            if days.is_some() && !spec.strategy.has_lasting_grant() {
+            if days.is_some() && !spec.strategy.has_long_lived_grant() {
                 let problem = format!("does not apply to {}, which needs no login", spec.strategy);
                 self.error(format!("{path}.{name}"), problem);
             }

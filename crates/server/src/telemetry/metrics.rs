@@ -269,7 +269,7 @@ impl Snapshot {
         let mut providers: BTreeMap<ProviderId, (UnixMs, u32)> = BTreeMap::new();
         let mut connections: BTreeMap<(ProviderId, &str), usize> = BTreeMap::new();
         for credential in state.credentials.values() {
-            if credential.refresh.is_none() || credential.is_spare() {
+            if credential.refresh.is_none() || credential.is_unused() {
                 continue;
             }
             let verdict = credential.verdict(now);

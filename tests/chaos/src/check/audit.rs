@@ -85,7 +85,7 @@ mod tests {
 
     #[test]
     fn a_trail_that_explains_everything_is_fine() {
-        good().whole_trail().is_good(check);
+        good().with_complete_audit_trail().is_good(check);
     }
 
     #[test]
@@ -94,14 +94,16 @@ mod tests {
         let builder = good()
             .request((70, 75), "c", refused)
             .request((80, 85), "c", refused)
-            .whole_trail();
+            .with_complete_audit_trail();
         builder.is_bad(check, "4 requests under 3 tickets");
     }
 
     #[test]
     fn a_commit_without_a_mint_is_found() {
         let builder = good().audited("p", "d", (80, 90), "committed", 3);
-        builder.whole_trail().is_bad(check, "3 commits of 2 mints");
+        builder
+            .with_complete_audit_trail()
+            .is_bad(check, "3 commits of 2 mints");
     }
 
     #[test]

@@ -105,7 +105,7 @@ impl<'a> Excuses<'a> {
         }) {
             return Some(Excuse::LostResponse);
         }
-        if !self.has_run_out(call) {
+        if !self.may_have_expired(call) {
             return None;
         }
 
@@ -151,7 +151,7 @@ impl<'a> Excuses<'a> {
     }
 
     /// Whether the newest token that had reached the programs may have expired during the call.
-    fn has_run_out(&self, call: &Call<'_>) -> bool {
+    fn may_have_expired(&self, call: &Call<'_>) -> bool {
         let mut requests = self.seen.program_requests[&call.source].iter();
         let newest = requests.rfind(|request| {
             let first_use = request

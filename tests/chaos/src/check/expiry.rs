@@ -29,7 +29,7 @@ const SLOW_LINK: &str = "limit the rate of a replica";
 
 pub(super) fn check(seen: &Seen<'_>) -> Vec<Violation> {
     let ends = ends(seen);
-    let taken = taken_away(seen);
+    let taken = removal_times(seen);
     let mut violations = Vec::new();
     for line in seen.lines {
         let Event::Read {
@@ -128,7 +128,7 @@ fn clocks_are_moved(seen: &Seen<'_>, at: Nanos) -> bool {
 
 /// Returns when a provider was certainly deleted (for all sandboxes) or detached (from one), if it
 /// never came back.
-fn taken_away<'a>(seen: &Seen<'a>) -> BTreeMap<(Option<&'a str>, &'a str), Nanos> {
+fn removal_times<'a>(seen: &Seen<'a>) -> BTreeMap<(Option<&'a str>, &'a str), Nanos> {
     let mut gone = BTreeMap::new();
     for made in seen.calls.iter().filter(|made| made.may_count()) {
         match made.what {

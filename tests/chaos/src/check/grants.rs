@@ -149,7 +149,7 @@ mod tests {
         let builder = HistoryBuilder::begin().configured("p", "c");
         builder
             .audited("p", "t", (1, 2), "committed", 1)
-            .whole_trail()
+            .with_complete_audit_trail()
     }
 
     fn doubtful() -> HistoryBuilder {

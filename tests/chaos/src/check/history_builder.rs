@@ -152,7 +152,7 @@ impl HistoryBuilder {
     }
 
     /// Gives all faults so far this detail.
-    pub(super) fn aimed_at(mut self, client: &str) -> Self {
+    pub(super) fn with_fault_detail(mut self, client: &str) -> Self {
         for line in &mut self.lines {
             if let Event::FaultBegins { detail, .. } = &mut line.event {
                 client.clone_into(detail);
@@ -259,7 +259,7 @@ impl HistoryBuilder {
     }
 
     /// Marks the audit trail as complete.
-    pub(super) fn whole_trail(self) -> Self {
+    pub(super) fn with_complete_audit_trail(self) -> Self {
         let event = Event::AuditEnds {
             records: self.positions,
             complete: true,

@@ -288,7 +288,7 @@ mod tests {
         assert_eq!(excused, [false, true, false]);
         assert!(!is_excused(&history, Source::Key, 46_000));
         assert!(!is_excused(
-            &history.aimed_at("strict-1"),
+            &history.with_fault_detail("strict-1"),
             Source::Token,
             46_000
         ));
@@ -332,7 +332,7 @@ mod tests {
             with_lost_grant(
                 with_token(source)
                     .fault((23_100, 26_000), MINT, name, &[1])
-                    .aimed_at(source.name()),
+                    .with_fault_detail(source.name()),
             )
         };
 

@@ -35,7 +35,7 @@ fn overlaps(seen: &Seen<'_>, client: &str, requests: &[Request<'_>]) -> Vec<Viol
         let open = before
             .iter()
             .filter(|first| first.ended.is_none_or(|ended| ended > second.arrived));
-        let guilty = open.filter(|first| !could_not_hang_up(seen, first, second));
+        let guilty = open.filter(|first| !may_have_been_paused(seen, first, second));
         violations.extend(guilty.map(|first| Violation {
             promise: "G2",
             at: second.arrived,
@@ -50,7 +50,7 @@ fn overlaps(seen: &Seen<'_>, client: &str, requests: &[Request<'_>]) -> Vec<Viol
 
 /// Whether the process behind `first` may have been paused, and so unable to close its connection
 /// in time.
-fn could_not_hang_up(seen: &Seen<'_>, first: &Request<'_>, second: &Request<'_>) -> bool {
+fn may_have_been_paused(seen: &Seen<'_>, first: &Request<'_>, second: &Request<'_>) -> bool {
     let deadline = first.arrived + ms(seen.run.ticket_ttl_ms);
     seen.faults.iter().any(|fault| {
         fault.name.contains("pause")
@@ -75,7 +75,7 @@ fn repeats(seen: &Seen<'_>, client: &str, requests: &[Request<'_>]) -> Vec<Viola
         let Some(token) = request.record.presented.as_deref() else {
             continue;
         };
-        if spent.contains(token) && !request.was_turned_away() {
+        if spent.contains(token) && !request.was_refused_unread() {
             match refused.get_mut(token) {
                 Some((since, tries))
                     if rotations(seen, client, *since, request.arrived) > *tries =>
@@ -85,7 +85,7 @@ fn repeats(seen: &Seen<'_>, client: &str, requests: &[Request<'_>]) -> Vec<Viola
                 _ => again.push((request, shown.get(token).copied().unwrap_or(n))),
             }
         }
-        if !request.was_turned_away() {
+        if !request.was_refused_unread() {
             shown.insert(token, n);
         }
         if request.is_success() {
@@ -163,7 +163,7 @@ mod tests {
             .mint((10, 20), "c", ("r0", "r1"))
             .mint((20, 30), "c", ("r1", "r2"))
             .mint((15, 25), "other", ("x0", "x1"))
-            .whole_trail()
+            .with_complete_audit_trail()
     }
 
     #[test]

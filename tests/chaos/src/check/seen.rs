@@ -106,7 +106,7 @@ impl Request<'_> {
     }
 
     /// Whether the issuer refused the request before it looked at the token.
-    pub(super) fn was_turned_away(&self) -> bool {
+    pub(super) fn was_refused_unread(&self) -> bool {
         self.served.is_none() && self.record.status.is_some()
     }
 }

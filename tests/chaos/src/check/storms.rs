@@ -26,7 +26,7 @@ pub(super) fn check(seen: &Seen<'_>) -> Vec<Violation> {
             let begin = end.saturating_sub(window);
             let count = minted[..=n].iter().filter(|at| **at >= begin).count();
             let allowed =
-                DUE_MAX + asked_for(seen, client, begin, *end) + faults(seen, begin, *end);
+                DUE_MAX + requested_mints(seen, client, begin, *end) + faults(seen, begin, *end);
             if count > allowed {
                 violations.push(Violation {
                     promise: "G16",
@@ -44,7 +44,7 @@ pub(super) fn check(seen: &Seen<'_>) -> Vec<Violation> {
 
 /// How often an operator requested a mint of the client's credential in this interval or shortly
 /// before.
-fn asked_for(seen: &Seen<'_>, client: &str, begin: Nanos, end: Nanos) -> usize {
+fn requested_mints(seen: &Seen<'_>, client: &str, begin: Nanos, end: Nanos) -> usize {
     let Some(credential) = seen.credential_of(client) else {
         return 0;
     };

@@ -58,7 +58,7 @@ pub fn install(world: &World) -> std::io::Result<Option<String>> {
 }
 
 /// Removes the shared memory file that libfaketime leaves behind when its process is killed.
-pub(crate) fn tidy(pid: u32) {
+pub(crate) fn remove_faketime_file(pid: u32) {
     for name in [
         format!("faketime_shm_{pid}"),
         format!("sem.faketime_sem_{pid}"),

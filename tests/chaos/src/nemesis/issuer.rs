@@ -55,8 +55,8 @@ pub fn all() -> Vec<Box<dyn Nemesis>> {
             way: ProxyMode::Slow(Duration::from_millis(1_500)),
             one: false,
         }),
-        Box::new(Storm { status: 429 }),
-        Box::new(Storm { status: 503 }),
+        Box::new(RefuseAll { status: 429 }),
+        Box::new(RefuseAll { status: 503 }),
         Box::new(LoseAnswer { torn: false }),
         Box::new(LoseAnswer { torn: true }),
         Box::new(HoldAnswer),
@@ -144,12 +144,12 @@ impl Nemesis for IssuerProxies {
 }
 
 /// The strict issuer refuses all requests for a while.
-struct Storm {
+struct RefuseAll {
     status: u16,
 }
 
 #[async_trait::async_trait]
-impl Nemesis for Storm {
+impl Nemesis for RefuseAll {
     fn family(&self) -> &'static str {
         "issuer"
     }

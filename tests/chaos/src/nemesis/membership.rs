@@ -111,7 +111,7 @@ async fn removed(world: &Arc<World>, id: u64) -> Result<(), Missed> {
                 let mut client = ClusterClient::new(channel);
                 async move { client.remove_replica(request).await }
             };
-            let _ = world.anywhere(ask).await;
+            let _ = world.ask_any_replica(ask).await;
             let leader = world.leader().ok_or("no leader")?;
             let status = world.status(leader).await.ok_or("it does not answer")?;
             if status.replicas.iter().any(|r| r.id == id) {

@@ -15,7 +15,7 @@ use super::{Breadth, Injected, Missed, Nemesis};
 use crate::error::Error;
 use crate::history::{Place, Schedule};
 use crate::net::netem::Netem;
-use crate::net::{Harm, Network, Rule};
+use crate::net::{LinkFault, Network, Rule};
 use crate::rng::SeededRng;
 use crate::settings::times;
 use crate::world::World;
@@ -53,7 +53,7 @@ pub fn all(namespaces: bool) -> Vec<Box<dyn Nemesis>> {
         }),
     ];
     if namespaces {
-        all.push(Box::new(Cable));
+        all.push(Box::new(Unplug));
         all.push(Box::new(Loss));
         all.push(Box::new(Narrow));
         all.push(Box::new(Delay { reorder: false }));
@@ -178,8 +178,8 @@ impl Nemesis for Cut {
             return Ok(Injected::No);
         };
         let harm = match self.shape {
-            Shape::Reset => Harm::Reset,
-            _ => Harm::Drop,
+            Shape::Reset => LinkFault::Reset,
+            _ => LinkFault::Drop,
         };
         let length = match self.shape {
             Shape::Long => times::MAX_STALENESS * 2,
@@ -188,7 +188,7 @@ impl Nemesis for Cut {
         // The checks require that the majority goes on, so only the other side counts as affected.
         // Every second way starts there.
         let affected = senders(&Vec::from_iter(ways.iter().copied().step_by(2)));
-        harm_ways(self, world, &ways, &affected, harm, length).await
+        inject_link_fault(self, world, &ways, &affected, harm, length).await
     }
 }
 
@@ -217,18 +217,26 @@ impl Nemesis for Loss {
         ways.sort_unstable();
         ways.dedup();
         let length = rng.time(&FAULT_DURATION);
-        harm_ways(self, world, &ways, &affected, Harm::Lose(percent), length).await
+        inject_link_fault(
+            self,
+            world,
+            &ways,
+            &affected,
+            LinkFault::Lose(percent),
+            length,
+        )
+        .await
     }
 }
 
 /// Applies `harm` to the ways, waits until it has affected a packet, keeps it for `length`, and
 /// removes it. The fault is recorded for the `affected` replicas.
-async fn harm_ways(
+async fn inject_link_fault(
     nemesis: &dyn Nemesis,
     world: &Arc<World>,
     ways: &[(Place, Place)],
     affected: &[Place],
-    harm: Harm,
+    harm: LinkFault,
     length: Duration,
 ) -> Result<Injected, Missed> {
     let fault = world.fault(
@@ -252,7 +260,7 @@ async fn harm_ways(
         sleep(length).await;
     }
     for rule in &rules {
-        if let Err(why) = world.net.lift(rule).await {
+        if let Err(why) = world.net.remove_rule(rule).await {
             result = Err(why);
         }
     }
@@ -284,10 +292,10 @@ pub(super) async fn wait_for_hits(world: &Arc<World>, rules: &[Rule]) -> Result<
 
 /// Pulls the cable of a replica: neither clients nor other replicas reach it. The issuer can still
 /// be reached.
-struct Cable;
+struct Unplug;
 
 #[async_trait::async_trait]
-impl Nemesis for Cable {
+impl Nemesis for Unplug {
     fn family(&self) -> &'static str {
         "network"
     }

@@ -19,7 +19,7 @@ use super::{Injected, Missed, Nemesis, network, storage};
 use crate::error::Error;
 use crate::history::{Event, Place, Progress, Schedule};
 use crate::net::netem::Netem;
-use crate::net::{Harm, Network};
+use crate::net::{LinkFault, Network};
 use crate::rng::SeededRng;
 use crate::settings::times;
 use crate::world::World;
@@ -112,12 +112,14 @@ impl Nemesis for Partial {
         let crawl = format!("sync-slow {}", rng.number(CRAWL_MS));
         let harm = async {
             match (self.kind, &world.net) {
-                (Kind::Hangs, _) => harm_disk(world, place, "sync-hangs").await,
-                (Kind::Crawls, _) => harm_disk(world, place, &crawl).await,
-                (Kind::NoneIn | Kind::NoneOut, _) => harm_ways(world, &ways, Harm::Refuse).await,
+                (Kind::Hangs, _) => inject_disk_fault(world, place, "sync-hangs").await,
+                (Kind::Crawls, _) => inject_disk_fault(world, place, &crawl).await,
+                (Kind::NoneIn | Kind::NoneOut, _) => {
+                    inject_link_fault(world, &ways, LinkFault::Refuse).await
+                }
                 (Kind::Distance, Network::Namespaces(_)) => delay_packets(world).await,
                 (Kind::Distance, Network::Proxies(_)) => {
-                    harm_ways(world, &ways, Harm::Delay(ONE_WAY_DELAY)).await
+                    inject_link_fault(world, &ways, LinkFault::Delay(ONE_WAY_DELAY)).await
                 }
             }
         };
@@ -224,7 +226,7 @@ async fn slowest_write(world: &World, place: Place, began: Instant) -> Duration 
 
 /// Applies a disk fault for the [`duration`]. Returns the evidence that it took effect, as the
 /// next two functions do.
-async fn harm_disk(world: &World, place: Place, fault: &str) -> Result<String, Error> {
+async fn inject_disk_fault(world: &World, place: Place, fault: &str) -> Result<String, Error> {
     let script = storage::script(world, place);
     let io = |e: std::io::Error| Error::context(script.display(), e);
     std::fs::write(&script, fault).map_err(io)?;
@@ -235,10 +237,10 @@ async fn harm_disk(world: &World, place: Place, fault: &str) -> Result<String, E
     Ok(format!("a sync met {fault}"))
 }
 
-async fn harm_ways(
+async fn inject_link_fault(
     world: &Arc<World>,
     ways: &[(Place, Place)],
-    harm: Harm,
+    harm: LinkFault,
 ) -> Result<String, Error> {
     let rules = ways
         .iter()
@@ -246,7 +248,7 @@ async fn harm_ways(
     let rules = try_join_all(rules).await?;
     sleep(duration(world)).await;
     let hits = network::wait_for_hits(world, &rules).await;
-    try_join_all(rules.iter().map(|rule| world.net.lift(rule))).await?;
+    try_join_all(rules.iter().map(|rule| world.net.remove_rule(rule))).await?;
     Ok(format!("{} packets hit", hits?))
 }
 

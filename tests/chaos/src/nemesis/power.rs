@@ -21,7 +21,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::process::{acknowledged_write, back, failed_reads};
+use super::process::{acknowledged_write, failed_reads, wait_until_responding};
 use super::{Breadth, Injected, Missed, Nemesis, storage};
 use crate::disk::{Cutter, Disk};
 use crate::error::Error;
@@ -51,14 +51,14 @@ const LEDGER_TIMEOUT: Duration = Duration::from_secs(60);
 const ALL_REPLICAS_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The disks of a run, one for each place.
-pub struct Grid {
+pub struct PowerDisks {
     disks: Vec<Disk>,
     cutter: Mutex<Cutter>,
     /// Number of acknowledged lines of all cuts.
     pub acknowledged: AtomicU64,
 }
 
-impl Grid {
+impl PowerDisks {
     /// Mounts a disk for every place and enables disk faults. Has to be called before any replica
     /// starts.
     ///
@@ -117,17 +117,17 @@ impl Grid {
 }
 
 /// Every nemesis of this family.
-pub fn all(grid: &Arc<Grid>) -> Vec<Box<dyn Nemesis>> {
-    let cut = |how| -> Box<dyn Nemesis> {
+pub fn all(grid: &Arc<PowerDisks>) -> Vec<Box<dyn Nemesis>> {
+    let cut = |extent| -> Box<dyn Nemesis> {
         let grid = Arc::clone(grid);
-        Box::new(Cut { how, grid })
+        Box::new(Cut { extent, grid })
     };
-    vec![cut(How::One), cut(How::Majority), cut(How::All)]
+    vec![cut(Extent::One), cut(Extent::Majority), cut(Extent::All)]
 }
 
 /// How many replicas lose their power.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum How {
+enum Extent {
     One,
     Majority,
     All,
@@ -135,8 +135,8 @@ enum How {
 
 /// Cuts the power of some replicas.
 struct Cut {
-    how: How,
-    grid: Arc<Grid>,
+    extent: Extent,
+    grid: Arc<PowerDisks>,
 }
 
 #[async_trait::async_trait]
@@ -146,17 +146,17 @@ impl Nemesis for Cut {
     }
 
     fn name(&self) -> &'static str {
-        match self.how {
-            How::One => "cut of one",
-            How::Majority => "cut of a majority",
-            How::All => "cut of all",
+        match self.extent {
+            Extent::One => "cut of one",
+            Extent::Majority => "cut of a majority",
+            Extent::All => "cut of all",
         }
     }
 
     fn breadth(&self) -> Breadth {
-        match self.how {
-            How::One => Breadth::Minority,
-            How::Majority | How::All => Breadth::Majority,
+        match self.extent {
+            Extent::One => Breadth::Minority,
+            Extent::Majority | Extent::All => Breadth::Majority,
         }
     }
 
@@ -201,7 +201,7 @@ impl Nemesis for Cut {
         let written = acknowledged_write(world, &world.credentials[0].provider).await;
         let write = written.then(|| at.elapsed());
         for place in &dark {
-            back(world, *place).await?;
+            wait_until_responding(world, *place).await?;
             world.places[*place].may_end(false);
         }
         let lines = ledger.close().await;
@@ -236,10 +236,10 @@ impl Cut {
     fn places(&self, claim: &Claim, rng: &mut SeededRng) -> Vec<Place> {
         let mut places = claim.places.clone();
         rng.shuffle(&mut places);
-        let count = match self.how {
-            How::One => 1,
-            How::Majority => places.len() / 2 + 1,
-            How::All => places.len(),
+        let count = match self.extent {
+            Extent::One => 1,
+            Extent::Majority => places.len() / 2 + 1,
+            Extent::All => places.len(),
         };
         places.truncate(count);
         places
@@ -253,7 +253,7 @@ async fn cause_purge(world: &Arc<World>, ledger: &str) -> Result<(), Missed> {
     let create = Call::CreateProvider {
         provider: provider.clone(),
     };
-    owner.insist(create, LEDGER_TIMEOUT, None).await?;
+    owner.retry_until_done(create, LEDGER_TIMEOUT, None).await?;
     owner.call(Call::DeleteProvider { provider }, None).await;
     Ok(())
 }
@@ -298,7 +298,9 @@ impl Ledger {
         let create = Call::CreateProvider {
             provider: provider.clone(),
         };
-        keeper.insist(create, LEDGER_TIMEOUT, None).await?;
+        keeper
+            .retry_until_done(create, LEDGER_TIMEOUT, None)
+            .await?;
         Ok(Self {
             provider,
             lines: Arc::default(),
@@ -354,7 +356,7 @@ async fn write_line(world: &Arc<World>, provider: &str, line: &str) -> bool {
         let (mut client, request) = (ProvidersClient::new(channel), request.clone());
         async move { client.update_provider(request).await }
     };
-    let written = timeout(LINE_TIMEOUT, world.anywhere(ask)).await;
+    let written = timeout(LINE_TIMEOUT, world.ask_any_replica(ask)).await;
     matches!(written, Ok(Some(_)))
 }
 

@@ -107,7 +107,7 @@ impl Nemesis for Kill {
         fault.took_effect("the process is gone");
         sleep(rng.time(&DOWNTIME)).await;
         world.places[place].start(&world.net);
-        back(world, place).await?;
+        wait_until_responding(world, place).await?;
         Ok(Injected::Yes)
     }
 }
@@ -152,7 +152,7 @@ impl Nemesis for KillAll {
             world.places[place].start(&world.net);
         }
         for place in &claim.places {
-            back(world, *place).await?;
+            wait_until_responding(world, *place).await?;
         }
         Ok(Injected::Yes)
     }
@@ -204,7 +204,7 @@ impl Nemesis for Pause {
         fault.took_effect("every thread is stopped");
         sleep(length).await;
         world.places[place].resume();
-        back(world, place).await?;
+        wait_until_responding(world, place).await?;
         Ok(Injected::Yes)
     }
 }
@@ -292,7 +292,7 @@ async fn restart(world: &Arc<World>, place: Place) -> Result<(), Missed> {
         return Err(Missed(format!("replica {place} did not run")));
     }
     world.places[place].start(&world.net);
-    back(world, place).await
+    wait_until_responding(world, place).await
 }
 
 /// Wipes a replica's disk; an empty replica with another id takes its place.
@@ -431,7 +431,7 @@ async fn kill_in_flight(
     let Some(claim) = world.claim(&[place]) else {
         return Ok(Injected::No);
     };
-    let Some(flight) = Flight::begin(world, rng, place).await else {
+    let Some(flight) = HeldRequest::begin(world, rng, place).await else {
         return Ok(Injected::No);
     };
     let client = flight.credential.client.clone();
@@ -443,7 +443,7 @@ async fn kill_in_flight(
     fault.took_effect(format!(
         "the issuer holds a request of {client}, and its sender is gone"
     ));
-    flight.land(world);
+    flight.release_request(world);
 
     let write = async {
         let written = acknowledged_write(world, &flight.credential.provider).await;
@@ -453,7 +453,7 @@ async fn kill_in_flight(
     let again = async {
         sleep(away).await;
         world.places[place].start(&world.net);
-        back(world, place).await
+        wait_until_responding(world, place).await
     };
     let (write, back) = tokio::join!(write, again);
     back?;
@@ -478,13 +478,13 @@ async fn kill_in_flight(
 }
 
 /// A request of a replica that the strict issuer holds back before it processes it.
-struct Flight {
+struct HeldRequest {
     credential: Credential,
     /// The version number of the credential's token before this mint.
     generation: u64,
 }
 
-impl Flight {
+impl HeldRequest {
     /// Causes a mint by `place`, and waits until the issuer holds its request.
     async fn begin(world: &Arc<World>, rng: &mut SeededRng, place: Place) -> Option<Self> {
         let id = world.places[place].id()?;
@@ -516,7 +516,7 @@ impl Flight {
             if held {
                 return Some(flight);
             }
-            flight.land(world);
+            flight.release_request(world);
             return None;
         }
         None
@@ -533,7 +533,7 @@ impl Flight {
     }
 
     /// Releases the held request, unprocessed, and holds no others.
-    fn land(&self, world: &World) {
+    fn release_request(&self, world: &World) {
         let (issuer, client) = (world.strict.handle(), &self.credential.client);
         issuer.clear_faults_of(Some(client));
         issuer.release(client, Release::Drop);
@@ -590,7 +590,7 @@ pub(crate) fn kill(world: &World, place: Place) -> Result<(), Missed> {
 }
 
 /// Waits until a replica answers a request for its status.
-pub(crate) async fn back(world: &Arc<World>, place: Place) -> Result<(), Missed> {
+pub(crate) async fn wait_until_responding(world: &Arc<World>, place: Place) -> Result<(), Missed> {
     let answers = world
         .until("a replica is back", REJOIN_TIMEOUT, || async {
             if let Some(how) = world.places[place].reap() {

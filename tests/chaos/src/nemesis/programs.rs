@@ -7,7 +7,7 @@ use std::time::Duration;
 use evermint_failpoint::{FailpointAction, Point};
 use tokio::time::{Instant, sleep};
 
-use super::process::{DOWNTIME, back, kill};
+use super::process::{DOWNTIME, kill, wait_until_responding};
 use super::{Breadth, Injected, Missed, Nemesis};
 use crate::failpoint::Armed;
 use crate::history::{Place, Source};
@@ -126,7 +126,7 @@ impl Nemesis for KillInMint {
 
         sleep(rng.time(&DOWNTIME)).await;
         world.places[victim].start(&world.net);
-        back(world, victim).await?;
+        wait_until_responding(world, victim).await?;
         Ok(Injected::Yes)
     }
 }

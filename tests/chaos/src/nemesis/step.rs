@@ -15,7 +15,7 @@ use evermint_failpoint::{FailpointAction, Point};
 use evermint_proto::v1::Verdict;
 use tokio::time::{Instant, sleep};
 
-use super::process::{acknowledged_write, back, failed_reads, minted_after};
+use super::process::{acknowledged_write, failed_reads, minted_after, wait_until_responding};
 use super::{Breadth, Injected, Missed, Nemesis};
 use crate::failpoint::{Armed, available};
 use crate::history::{Event, Failover, Place};
@@ -124,7 +124,7 @@ impl Nemesis for KillAt {
         } else if Point::LEADER_TASKS.contains(&self.point) {
             self.on_leader_task(world, rng).await
         } else {
-            self.at_the_disk(world, rng).await
+            self.kill_leader_at_disk_write(world, rng).await
         }
     }
 }
@@ -141,13 +141,13 @@ impl KillAt {
         let armed = self.arm(world, target.owner, &target.credential.key)?;
         let failed_before = failed_reads(world);
         let asked = world.rotate(&target.credential).await;
-        if !asked || !acts(&armed, FAILPOINT_TIMEOUT).await {
-            return spared(world, &claim, [armed]).await;
+        if !asked || !wait_until_triggered(&armed, FAILPOINT_TIMEOUT).await {
+            return give_up_kill(world, &claim, [armed]).await;
         }
         let killed_at = Instant::now();
         let client = target.credential.client.clone();
         let fault = world.fault(self.family(), self.name(), &claim.places, client);
-        gone(world, target.owner, &fault).await?;
+        wait_for_exit(world, target.owner, &fault).await?;
         drop(armed);
         let recovery = Recovery {
             replica: target.owner,
@@ -191,16 +191,16 @@ impl KillAt {
         let armed = arm(world, target.owner, Point::BeforeSend, &key)?;
         let failed_before = failed_reads(world);
         let asked = world.rotate(&target.credential).await;
-        if !asked || !acts(&armed, FAILPOINT_TIMEOUT).await {
-            return spared(world, &claim, [armed, leader_task]).await;
+        if !asked || !wait_until_triggered(&armed, FAILPOINT_TIMEOUT).await {
+            return give_up_kill(world, &claim, [armed, leader_task]).await;
         }
         let detail = target.credential.client.clone();
         let fault = world.fault(self.family(), self.name(), &pair, detail);
         ended(world, target.owner).await?;
-        let acted = acts(&leader_task, LEADER_TASK).await;
+        let acted = wait_until_triggered(&leader_task, LEADER_TASK).await;
         let killed_at = Instant::now();
         if acted {
-            gone(world, leader, &fault).await?;
+            wait_for_exit(world, leader, &fault).await?;
         } else {
             // Another replica leads now: only the owner was killed, which counts as a kill too.
             fault.took_effect(format!("only replica {} was killed", target.owner));
@@ -217,7 +217,7 @@ impl KillAt {
     }
 
     /// Kills the leader at a failpoint around a write to its disk.
-    async fn at_the_disk(
+    async fn kill_leader_at_disk_write(
         &self,
         world: &Arc<World>,
         rng: &mut SeededRng,
@@ -235,12 +235,12 @@ impl KillAt {
         let armed = self.arm(world, leader, "")?;
         // The ticket of this mint is a write, if there is no other.
         world.rotate(&target.credential).await;
-        if !acts(&armed, FAILPOINT_TIMEOUT).await {
+        if !wait_until_triggered(&armed, FAILPOINT_TIMEOUT).await {
             return Ok(Injected::No);
         }
         let killed_at = Instant::now();
         let fault = world.fault(self.family(), self.name(), &claim.places, "");
-        gone(world, leader, &fault).await?;
+        wait_for_exit(world, leader, &fault).await?;
         drop(armed);
         let recovery = Recovery {
             replica: leader,
@@ -314,7 +314,7 @@ fn arm(world: &World, place: Place, point: Point, subject: &str) -> Result<Armed
 }
 
 /// Waits until the failpoint has acted. Disarms it after `bound`.
-async fn acts(armed: &Armed, bound: Duration) -> bool {
+async fn wait_until_triggered(armed: &Armed, bound: Duration) -> bool {
     let until = Instant::now() + bound;
     while !armed.has_acted() {
         if Instant::now() > until {
@@ -326,7 +326,7 @@ async fn acts(armed: &Armed, bound: Duration) -> bool {
 }
 
 /// Waits until the process at `place` has ended, and records that.
-async fn gone(world: &Arc<World>, place: Place, fault: &Fault) -> Result<(), Missed> {
+async fn wait_for_exit(world: &Arc<World>, place: Place, fault: &Fault) -> Result<(), Missed> {
     ended(world, place).await?;
     fault.took_effect(format!("replica {place} killed itself there"));
     Ok(())
@@ -347,7 +347,7 @@ async fn ended(world: &Arc<World>, place: Place) -> Result<(), Missed> {
 }
 
 /// Gives up the kill. Restarts replicas that reached a failpoint before it was disarmed.
-async fn spared<const N: usize>(
+async fn give_up_kill<const N: usize>(
     world: &Arc<World>,
     claim: &Claim,
     armed: [Armed; N],
@@ -363,7 +363,7 @@ async fn spared<const N: usize>(
         }
         if world.places[*place].pid().is_none() {
             world.places[*place].start(&world.net);
-            back(world, *place).await?;
+            wait_until_responding(world, *place).await?;
         }
         world.places[*place].may_end(false);
     }
@@ -411,7 +411,7 @@ impl Recovery {
                 world.places[*place].start(&world.net);
             }
             for place in &claim.places {
-                back(world, *place).await?;
+                wait_until_responding(world, *place).await?;
                 world.places[*place].may_end(false);
             }
             Ok::<_, Missed>(())

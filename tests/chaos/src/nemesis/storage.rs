@@ -15,8 +15,8 @@ use std::time::Duration;
 use evermint_harness::disk_faults::{self, FAULT, PATH};
 use tokio::time::sleep;
 
-use super::power::Grid;
-use super::process::{acknowledged_write, back, kill};
+use super::power::PowerDisks;
+use super::process::{acknowledged_write, kill, wait_until_responding};
 use super::{Injected, Missed, Nemesis};
 use crate::error::Error;
 use crate::history::Place;
@@ -57,7 +57,7 @@ pub(super) fn script(world: &World, place: Place) -> PathBuf {
 }
 
 /// Every nemesis of this family.
-pub fn all(grid: &Arc<Grid>) -> Vec<Box<dyn Nemesis>> {
+pub fn all(grid: &Arc<PowerDisks>) -> Vec<Box<dyn Nemesis>> {
     let boxed = |what| -> Box<dyn Nemesis> {
         let grid = Arc::clone(grid);
         Box::new(Storage { what, grid })
@@ -93,7 +93,7 @@ enum StorageFault {
 /// A disk fault of one replica.
 struct Storage {
     what: StorageFault,
-    grid: Arc<Grid>,
+    grid: Arc<PowerDisks>,
 }
 
 #[async_trait::async_trait]
@@ -176,7 +176,7 @@ impl Storage {
             .map_err(|e| Missed(e.to_string()))?
             .map_err(|e| Missed(format!("the disk could not be filled: {e}")))?;
         fault.took_effect(format!("no space after {bytes} more bytes"));
-        others_go_on(world).await?;
+        check_others_unaffected(world).await?;
         let relieved = world
             .until("it gives up its shards (G14)", EFFECT_TIMEOUT, || async {
                 let status = world
@@ -197,7 +197,7 @@ impl Storage {
         sleep(rng.time(&FAULT_DURATION)).await;
         std::fs::remove_file(&filler).map_err(|e| Missed(format!("the filler: {e}")))?;
         relieved?;
-        well_again(world, place).await
+        wait_for_recovery(world, place).await
     }
 
     /// Replaces the disk of the replica by a snapshot from some seconds before. It has to catch up
@@ -217,7 +217,7 @@ impl Storage {
         let saved = copy(&disk.mount, &snapshot);
         home.resume();
         saved.map_err(io)?;
-        others_go_on(world).await?;
+        check_others_unaffected(world).await?;
         sleep(rng.time(&FAULT_DURATION)).await;
         kill(world, place)?;
 
@@ -259,7 +259,7 @@ impl Storage {
         let said =
             refused?.ok_or_else(|| Missed("it runs on a disk that is read-only".to_owned()))?;
         fault.took_effect(said);
-        well_again(world, place).await
+        wait_for_recovery(world, place).await
     }
 
     /// Makes syncs fail or take long.
@@ -284,13 +284,13 @@ impl Storage {
                 }
             })
             .await;
-        others_go_on(world).await?;
+        check_others_unaffected(world).await?;
         sleep(rng.time(&FAULT_DURATION)).await;
         std::fs::remove_file(&script).map_err(io)?;
         met?;
         std::fs::remove_file(&hit).map_err(io)?;
         fault.took_effect(format!("a sync met {script_text}"));
-        well_again(world, place).await
+        wait_for_recovery(world, place).await
     }
 
     /// Corrupts the stored data of a replica: it has to replace its log, or name the record and
@@ -317,7 +317,7 @@ impl Storage {
             let mut round = Vec::new();
             for file in data_files(&self.grid.disk(place).mount) {
                 let what = match self.what {
-                    StorageFault::Torn => tear(&file, rng),
+                    StorageFault::Torn => truncate_end(&file, rng),
                     _ => flip(&file, rng, FLIPPED[done.len()]),
                 };
                 round.push(what.map_err(|e| Missed(format!("{}: {e}", file.display())))?);
@@ -441,7 +441,7 @@ fn flip(file: &Path, rng: &mut SeededRng, count: usize) -> std::io::Result<Strin
 }
 
 /// Truncates the end of the file.
-fn tear(file: &Path, rng: &mut SeededRng) -> std::io::Result<String> {
+fn truncate_end(file: &Path, rng: &mut SeededRng) -> std::io::Result<String> {
     let bytes = std::fs::read(file)?;
     let end = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0) as u64;
     let keep = end * rng.number(40..95) / 100;
@@ -476,7 +476,7 @@ async fn refuses_to_start(world: &Arc<World>, place: Place) -> Result<Option<Str
 }
 
 /// Checks that a disk fault of one replica does not affect the others.
-async fn others_go_on(world: &Arc<World>) -> Result<(), Missed> {
+async fn check_others_unaffected(world: &Arc<World>) -> Result<(), Missed> {
     if acknowledged_write(world, &world.credentials[0].provider).await {
         Ok(())
     } else {
@@ -486,14 +486,14 @@ async fn others_go_on(world: &Arc<World>) -> Result<(), Missed> {
 
 /// Waits until the replica takes part in the cluster again. Starts it if it has exited, and
 /// restarts it if it does not recover by itself.
-async fn well_again(world: &Arc<World>, place: Place) -> Result<(), Missed> {
+async fn wait_for_recovery(world: &Arc<World>, place: Place) -> Result<(), Missed> {
     let home = &world.places[place];
     let _ = home.reap();
     if home.pid().is_some() && world.status(place).await.is_none() {
         home.kill();
     }
     home.start(&world.net);
-    back(world, place).await?;
+    wait_until_responding(world, place).await?;
     let members: Vec<Place> = world.members().collect();
     // The replica answers. Contact to the leader shows whether its Raft task still runs too.
     if world
@@ -503,7 +503,7 @@ async fn well_again(world: &Arc<World>, place: Place) -> Result<(), Missed> {
     {
         home.kill();
         home.start(&world.net);
-        back(world, place).await?;
+        wait_until_responding(world, place).await?;
     }
     Ok(())
 }

@@ -20,7 +20,7 @@ use crate::history::Place;
 
 /// A fault of the packets, or bytes, from one place to another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Harm {
+pub enum LinkFault {
     /// Packets are dropped.
     Drop,
     /// Connections are reset.
@@ -34,12 +34,12 @@ pub enum Harm {
     Delay(Duration),
 }
 
-/// An active fault rule; removed by [`Network::lift`].
+/// An active fault rule; removed by [`Network::remove_rule`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rule {
     pub(crate) from: Place,
     pub(crate) to: Place,
-    pub(crate) harm: Harm,
+    pub(crate) harm: LinkFault,
     /// Number of the rule in nft or in the proxies.
     pub(crate) handle: u64,
 }
@@ -98,7 +98,7 @@ impl Network {
     ///
     /// # Errors
     /// If a command fails.
-    pub async fn harm(&self, from: Place, to: Place, harm: Harm) -> Result<Rule, Error> {
+    pub async fn harm(&self, from: Place, to: Place, harm: LinkFault) -> Result<Rule, Error> {
         match self {
             Self::Namespaces(net) => net.harm(from, to, harm).await,
             Self::Proxies(net) => net.harm(from, to, harm),
@@ -120,11 +120,11 @@ impl Network {
     ///
     /// # Errors
     /// If a command fails.
-    pub async fn lift(&self, rule: &Rule) -> Result<(), Error> {
+    pub async fn remove_rule(&self, rule: &Rule) -> Result<(), Error> {
         match self {
-            Self::Namespaces(net) => net.lift(rule).await,
+            Self::Namespaces(net) => net.remove_rule(rule).await,
             Self::Proxies(net) => {
-                net.lift(rule);
+                net.remove_rule(rule);
                 Ok(())
             }
         }

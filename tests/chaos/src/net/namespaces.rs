@@ -10,7 +10,7 @@ use rustix::process::{Pid, test_kill_process};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use super::netem::QUEUE;
-use super::{Harm, Rule};
+use super::{LinkFault, Rule};
 use crate::error::Error;
 use crate::history::Place;
 use crate::tool::run;
@@ -59,13 +59,14 @@ impl Namespaces {
         ip(["-n", &switch, "link", "add", "br0", "type", "bridge"]).await?;
         ip(["-n", &switch, "link", "set", "br0", "up"]).await?;
         for place in 0..self.places {
-            self.plug(&place.to_string(), &address(place)).await?;
+            self.create_namespace(&place.to_string(), &address(place))
+                .await?;
             self.nft(place, &["add", "table", "inet", "chaos"]).await?;
             let chain = "{ type filter hook input priority -10; policy accept; }";
             self.nft(place, &["add", "chain", "inet", "chaos", "in", chain])
                 .await?;
         }
-        self.plug(
+        self.create_namespace(
             "harness",
             &Ipv4Addr::new(SUBNET[0], SUBNET[1], SUBNET[2], HARNESS_HOST),
         )
@@ -73,7 +74,7 @@ impl Namespaces {
     }
 
     /// Creates a namespace with an address on the bridge.
-    async fn plug(&self, what: &str, address: &Ipv4Addr) -> Result<(), Error> {
+    async fn create_namespace(&self, what: &str, address: &Ipv4Addr) -> Result<(), Error> {
         let (switch, name) = (self.name("switch"), self.name(what));
         let port = format!("v-{what}");
         ip(["netns", "add", &name]).await?;
@@ -135,20 +136,25 @@ impl Namespaces {
 
     /// Adds an nftables rule at `to` for the packets that come from `from`. Its counter shows
     /// whether it took effect.
-    pub(super) async fn harm(&self, from: Place, to: Place, harm: Harm) -> Result<Rule, Error> {
+    pub(super) async fn harm(
+        &self,
+        from: Place,
+        to: Place,
+        harm: LinkFault,
+    ) -> Result<Rule, Error> {
         let from_address = address(from).to_string();
         let percent;
         let port = PEER_PORT.to_string();
         let mut rule = vec!["ip", "saddr", &from_address];
         match harm {
-            Harm::Drop => rule.extend(["counter", "drop"]),
-            Harm::Refuse => rule.extend(["tcp", "dport", &port, "counter", "drop"]),
-            Harm::Delay(_) => return Err("a rule cannot delay packets".into()),
-            Harm::Reset => {
+            LinkFault::Drop => rule.extend(["counter", "drop"]),
+            LinkFault::Refuse => rule.extend(["tcp", "dport", &port, "counter", "drop"]),
+            LinkFault::Delay(_) => return Err("a rule cannot delay packets".into()),
+            LinkFault::Reset => {
                 rule.extend(["meta", "l4proto", "tcp", "counter", "reject"]);
                 rule.extend(["with", "tcp", "reset"]);
             }
-            Harm::Lose(loss_percent) => {
+            LinkFault::Lose(loss_percent) => {
                 percent = loss_percent.to_string();
                 rule.extend(["numgen", "random", "mod", "100", "<", &percent]);
                 rule.extend(["counter", "drop"]);
@@ -185,7 +191,7 @@ impl Namespaces {
         packets.ok_or_else(|| format!("nft knows no rule {}: {output}", rule.handle).into())
     }
 
-    pub(super) async fn lift(&self, rule: &Rule) -> Result<(), Error> {
+    pub(super) async fn remove_rule(&self, rule: &Rule) -> Result<(), Error> {
         let handle = rule.handle.to_string();
         let words = ["delete", "rule", "inet", "chaos", "in", "handle", &handle];
         self.nft(rule.to, &words).await.map(drop)

@@ -15,7 +15,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::{Harm, Rule};
+use super::{LinkFault, Rule};
 use crate::error::Error;
 use crate::history::Place;
 
@@ -102,8 +102,8 @@ impl Proxies {
         (Ipv4Addr::LOCALHOST, self.ports[place].proxy).into()
     }
 
-    pub(super) fn harm(&self, from: Place, to: Place, harm: Harm) -> Result<Rule, Error> {
-        if let Harm::Lose(_) = harm {
+    pub(super) fn harm(&self, from: Place, to: Place, harm: LinkFault) -> Result<Rule, Error> {
+        if let LinkFault::Lose(_) = harm {
             return Err("proxies cannot lose single packets".into());
         }
         let handle = {
@@ -128,7 +128,7 @@ impl Proxies {
         state.hits.get(&rule.handle).copied().unwrap_or(0)
     }
 
-    pub(super) fn lift(&self, rule: &Rule) {
+    pub(super) fn remove_rule(&self, rule: &Rule) {
         let same = |other: &Rule| other.handle == rule.handle;
         self.shared
             .rules
@@ -187,7 +187,7 @@ async fn serve(listener: TcpListener, to: Place, port: u16, shared: Arc<Shared>)
             let mut rules = shared.rules.subscribe();
             tokio::select! {
                 biased;
-                refusal = wait_for_rule(&mut rules, from, to, Harm::Refuse) => shared.hit(refusal),
+                refusal = wait_for_rule(&mut rules, from, to, LinkFault::Refuse) => shared.hit(refusal),
                 () = forward(near.0, far.1, from, to, &shared) => {}
                 () = forward(far.0, near.1, to, from, &shared) => {}
             }
@@ -231,7 +231,7 @@ async fn read(
     loop {
         let read = tokio::select! {
             read = source.read(&mut bytes) => read,
-            reset = wait_for_rule(&mut rules, from, to, Harm::Reset) => {
+            reset = wait_for_rule(&mut rules, from, to, LinkFault::Reset) => {
                 shared.hit(reset);
                 return;
             }
@@ -249,12 +249,12 @@ async fn read(
             let Some(rule) = rule else { break };
             shared.hit(rule.handle);
             match rule.harm {
-                Harm::Reset => return,
-                Harm::Delay(delay) => {
+                LinkFault::Reset => return,
+                LinkFault::Delay(delay) => {
                     due += delay;
                     break;
                 }
-                Harm::Drop | Harm::Lose(_) | Harm::Refuse => {}
+                LinkFault::Drop | LinkFault::Lose(_) | LinkFault::Refuse => {}
             }
             if rules.changed().await.is_err() {
                 return;
@@ -267,7 +267,7 @@ async fn read(
 }
 
 fn rule_for_bytes(rules: &[Rule], from: Place, to: Place) -> Option<Rule> {
-    let fits = |rule: &&Rule| (rule.from, rule.to) == (from, to) && rule.harm != Harm::Refuse;
+    let fits = |rule: &&Rule| (rule.from, rule.to) == (from, to) && rule.harm != LinkFault::Refuse;
     rules.iter().find(fits).cloned()
 }
 
@@ -276,7 +276,7 @@ async fn wait_for_rule(
     rules: &mut watch::Receiver<Vec<Rule>>,
     from: Place,
     to: Place,
-    harm: Harm,
+    harm: LinkFault,
 ) -> u64 {
     let handle = |rules: &[Rule]| {
         let mut rules = rules.iter();

@@ -59,7 +59,7 @@ pub(super) async fn register(
 
 /// Records the doubts of a single-use grant and replaces it when it is lost, until the future is
 /// dropped.
-pub(super) async fn look_after(world: &World, cli: &CommandLine, source: Source) {
+pub(super) async fn replace_lost_grants(world: &World, cli: &CommandLine, source: Source) {
     loop {
         sleep(STATUS_INTERVAL).await;
         match verdict(world, source).await {
@@ -88,7 +88,7 @@ pub(crate) async fn rotate(world: &World, source: Source) {
             .rotate_credential(request)
             .await
     };
-    world.anywhere(rotate).await;
+    world.ask_any_replica(rotate).await;
     sleep(STATUS_INTERVAL).await;
 }
 
@@ -168,7 +168,7 @@ async fn verdict(world: &World, source: Source) -> Option<Verdict> {
             };
             ConnectorsClient::new(channel).get_connection(request).await
         };
-        return Some(world.anywhere(get).await?.connection?.verdict());
+        return Some(world.ask_any_replica(get).await?.connection?.verdict());
     }
 
     let get = |channel| async move {
@@ -182,5 +182,12 @@ async fn verdict(world: &World, source: Source) -> Option<Verdict> {
             .get_refresh_status(request)
             .await
     };
-    Some(world.anywhere(get).await?.refreshes.first()?.verdict())
+    Some(
+        world
+            .ask_any_replica(get)
+            .await?
+            .refreshes
+            .first()?
+            .verdict(),
+    )
 }

@@ -106,8 +106,8 @@ impl Programs {
         self,
         faults: impl AsyncFnOnce(&Self) -> Result<(), Error>,
     ) -> Result<(), Error> {
-        let users =
-            Source::SINGLE_USE.map(|source| grants::look_after(&self.world, &self.cli, source));
+        let users = Source::SINGLE_USE
+            .map(|source| grants::replace_lost_grants(&self.world, &self.cli, source));
         tokio::select! {
             // The run goes on, because the calls are judged by the issuer's records at its end.
             injected = faults(&self) => injected.unwrap_or_else(|why| self.world.fail(why)),

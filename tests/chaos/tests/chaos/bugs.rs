@@ -121,7 +121,9 @@ async fn a_write_that_is_acknowledged_before_it_is_on_the_disk_is_caught() {
         let create = Call::CreateProvider {
             provider: own.to_owned(),
         };
-        operator.insist(create, WAIT_TIMEOUT, None).await?;
+        operator
+            .retry_until_done(create, WAIT_TIMEOUT, None)
+            .await?;
         sleep(DEFECT_DURATION).await;
         // Block all syncs from now on: the current files are what a power cut would leave.
         let hold = |place: &Place| {

@@ -145,7 +145,7 @@ impl Admin {
     }
 
     /// Returns the next replica in turn that is up.
-    pub(crate) fn turn(&self) -> Channel {
+    pub(crate) fn next_channel(&self) -> Channel {
         let first = self.next.fetch_add(1, Ordering::Relaxed);
         let turns = (first..).map(|turn| turn % self.channels.len());
         let mut up = turns.take(self.channels.len()).filter(|n| self.is_up(*n));
@@ -178,7 +178,7 @@ impl Admin {
     ) -> Result<T, Status> {
         let started = Instant::now();
         loop {
-            match call(self.turn()).await {
+            match call(self.next_channel()).await {
                 Ok(answer) => return Ok(answer.into_inner()),
                 Err(status) if may_pass(&status) && started.elapsed() < BOUND => {
                     tokio::time::sleep(PAUSE).await;

@@ -153,7 +153,7 @@ impl Cluster {
     pub async fn join_token(&self, n: usize) {
         let request = CreateJoinTokenRequest::default();
         let making = async || {
-            let mut client = cluster(self.admin.turn());
+            let mut client = cluster(self.admin.next_channel());
             let made = client.create_join_token(request).await;
             Ok(made
                 .map_err(|status| status.to_string())?

@@ -267,12 +267,14 @@ impl Reader {
                     let answer = answer.into_inner();
                     self.clock(replica, answer.server_time_ms);
                     let bundle = answer.bundle.unwrap_or_default();
-                    self.believe(replica, asked_ms, bundle);
+                    self.record_bundle(replica, asked_ms, bundle);
                     self.findings.answered(asked);
                     return;
                 }
-                Ok(Err(status)) if may_pass(&status) => said(&status),
-                Ok(Err(status)) => return self.broken(format!("a read: {}", said(&status))),
+                Ok(Err(status)) if may_pass(&status) => describe_status(&status),
+                Ok(Err(status)) => {
+                    return self.broken(format!("a read: {}", describe_status(&status)));
+                }
                 Err(_) => format!("no answer within {TRY:?}"),
             };
             if asked.elapsed() > READ_BOUND {
@@ -328,9 +330,9 @@ impl Reader {
         let (mut stream, first) = match timeout(TRY, open).await {
             Ok(Ok((stream, Some(first)))) => (stream, first),
             Ok(Ok((_, None))) => return Err("the stream ended at once".to_owned()),
-            Ok(Err(status)) if may_pass(&status) => return Err(said(&status)),
+            Ok(Err(status)) if may_pass(&status) => return Err(describe_status(&status)),
             Ok(Err(status)) => {
-                self.broken(format!("a stream: {}", said(&status)));
+                self.broken(format!("a stream: {}", describe_status(&status)));
                 return Ok(());
             }
             Err(_) => return Err(format!("no message within {TRY:?}")),
@@ -356,7 +358,7 @@ impl Reader {
     fn message(&mut self, replica: usize, message: WatchBundleResponse) {
         self.clock(replica, message.server_time_ms);
         match message.bundle {
-            Some(bundle) => self.believe(replica, message.server_time_ms, bundle),
+            Some(bundle) => self.record_bundle(replica, message.server_time_ms, bundle),
             None if message.generation < self.seen => self.broken(format!(
                 "replica {replica} sent a heartbeat of generation {} after {}",
                 message.generation, self.seen
@@ -365,7 +367,7 @@ impl Reader {
         }
     }
 
-    fn believe(&mut self, replica: usize, served_ms: u64, bundle: Bundle) {
+    fn record_bundle(&mut self, replica: usize, served_ms: u64, bundle: Bundle) {
         if bundle.generation < self.seen {
             return self.broken(format!(
                 "replica {replica} gave bundle generation {} after {}",
@@ -393,6 +395,6 @@ impl Reader {
     }
 }
 
-fn said(status: &Status) -> String {
+fn describe_status(status: &Status) -> String {
     format!("{:?}: {}", status.code(), status.message())
 }

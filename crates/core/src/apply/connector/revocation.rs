@@ -29,14 +29,14 @@ impl Tx<'_> {
     ) -> Result<(), Refusal> {
         // Earlier releases revoked only the current grant, and recorded nothing if there was no
         // endpoint.
-        let is_lasting = self.state.has(Feature::LastingRevocations);
+        let has_new_rules = self.state.has(Feature::RevocationRetries);
 
         let mut opened = Vec::new();
         if !command.keeps_grant {
             opened.extend(self.revocation_of(credential));
             opened.extend(
                 self.running_login_revocation(credential)
-                    .filter(|_| is_lasting),
+                    .filter(|_| has_new_rules),
             );
         }
 
@@ -44,7 +44,7 @@ impl Tx<'_> {
         // the user connected.
         for work in opened.iter_mut().filter_map(Revocation::work_mut) {
             work.config = work.config.following(template);
-            let has_new_endpoint = is_lasting
+            let has_new_endpoint = has_new_rules
                 && work.config.revoke_url.is_empty()
                 && work.config.has_client_of(template);
             if let Some(endpoint) = command
@@ -63,7 +63,7 @@ impl Tx<'_> {
         {
             self.check_revocation_limit(&credential.id, 1)?;
             opened.extend(self.replaced_grant_revocations(credential));
-        } else if !is_lasting {
+        } else if !has_new_rules {
             return Ok(());
         }
 

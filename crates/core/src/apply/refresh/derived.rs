@@ -7,7 +7,7 @@
 //! - A *borrower* is a child that is minted with the parent's refresh token. That token may be
 //!   single-use, so only one mint of the family may run at a time. The parent therefore *lends* its
 //!   ticket.
-//! - A *spare* is a child that nobody uses, but whose token is kept for the next sandbox with the
+//! - A child that nobody uses is marked as unused. Its token is kept for the next sandbox with the
 //!   same narrowing.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,7 +17,7 @@ use super::{drop_doubt, make_due};
 use crate::apply::provider::check_count;
 use crate::apply::{Tx, connector};
 use crate::attachment::{
-    Attachment, NARROWINGS_MAX, Narrowed, SESSION_NAME, SHRINKS, SHRINKS_REMEDY, SPARES_MAX,
+    Attachment, NARROWINGS_MAX, Narrowed, SESSION_NAME, SHRINKS, SHRINKS_REMEDY, UNUSED_MAX,
 };
 use crate::audit::MintEnd;
 use crate::command::{CommitMint, ConfigureRefresh, Done, FailMint, Kind, Outcome, Refusal};
@@ -58,7 +58,7 @@ impl Tx<'_> {
 
         let others = derived::children(self.state, &parent.id);
         let others = others
-            .filter(|child| !child.is_spare() && child.narrowing() != Some(&wanted.narrowing));
+            .filter(|child| !child.is_unused() && child.narrowing() != Some(&wanted.narrowing));
         let what = "different narrowings of one credential";
         check_count(what, others.count() + 1, NARROWINGS_MAX)
     }
@@ -72,15 +72,15 @@ impl Tx<'_> {
     ) -> Result<(), Refusal> {
         let key = wanted.key.base();
         let parent = self.credential(&CredentialId { provider, key })?;
-        self.drop_spares(&parent.id, SPARES_MAX);
+        self.drop_unused(&parent.id, UNUSED_MAX);
 
         // Users with the same narrowing share one derived credential.
         let equal = derived::children(self.state, &parent.id)
             .find(|child| child.narrowing() == Some(&wanted.narrowing));
         if let Some(child) = equal.cloned() {
             wanted.key = child.id.key.clone();
-            if child.is_spare() {
-                self.set_spare(&child, false);
+            if child.is_unused() {
+                self.set_unused(&child, false);
             }
             return Ok(());
         }
@@ -106,7 +106,7 @@ impl Tx<'_> {
     }
 
     /// Releases a derived credential that a sandbox or a client no longer uses. Without other
-    /// users, it becomes a spare, or is revoked and removed.
+    /// users, it is kept as unused, or is revoked and removed.
     pub(crate) fn release_derived(&mut self, provider: ProviderId, ended: Option<&Narrowed>) {
         let child = ended.and_then(|ended| derived::used(self.state, provider, ended));
         let unused = child.filter(|child| !derived::is_needed(self.state, &child.id));
@@ -116,10 +116,10 @@ impl Tx<'_> {
 
         if derived::is_used(self.state, &child.id) {
             // A suspended sandbox may still be resumed.
-            self.set_spare(&child, true);
-        } else if self.state.has(Feature::SparedGrants) && is_reusable(&child, self.stamp.at) {
-            self.drop_spares(&child.id.with_key(child.id.key.base()), SPARES_MAX - 1);
-            self.set_spare(&child, true);
+            self.set_unused(&child, true);
+        } else if self.state.has(Feature::ReusedNarrowings) && is_reusable(&child, self.stamp.at) {
+            self.drop_unused(&child.id.with_key(child.id.key.base()), UNUSED_MAX - 1);
+            self.set_unused(&child, true);
         } else {
             self.revoke_derived(&child);
             self.remove_credential(&child.id);
@@ -141,47 +141,48 @@ impl Tx<'_> {
             .narrowed
             .as_ref()
             .and_then(|ended| derived::used(self.state, provider, ended));
-        if let Some(spare) = child
-            .filter(|child| child.is_spare() && token_epoch > 1)
+        if let Some(unused) = child
+            .filter(|child| child.is_unused() && token_epoch > 1)
             .filter(|child| !derived::is_used(self.state, &child.id))
             .cloned()
         {
-            self.remove_credential(&spare.id);
+            self.remove_credential(&unused.id);
         }
     }
 
-    pub(crate) fn set_spare(&mut self, child: &Credential, is_spare: bool) {
+    pub(crate) fn set_unused(&mut self, child: &Credential, is_unused: bool) {
         let mut child = child.clone();
         if let Some(refresh) = &mut child.refresh {
-            refresh.is_spare = is_spare;
+            refresh.is_unused = is_unused;
         }
         let parent = derived::parent(self.state, &child.id).cloned();
         self.put_credential(child);
 
         // A mint in doubt is retried before the first token in use expires, and this token now
         // counts as one.
-        if let Some(parent) = parent.filter(|p| !is_spare && p.doubt().is_some_and(|d| d.waits())) {
+        if let Some(parent) = parent.filter(|p| !is_unused && p.doubt().is_some_and(|d| d.waits()))
+        {
             let mut parent = Credential::clone(&parent);
             self.reconsider_doubt(&mut parent);
             self.put_credential(parent);
         }
     }
 
-    /// Removes the spare tokens of a family that are due for replacement, and all but the newest
+    /// Removes the unused tokens of a family that are due for replacement, and all but the newest
     /// `kept`. Those of suspended sandboxes stay.
-    pub(crate) fn drop_spares(&mut self, parent: &CredentialId, kept: usize) {
-        let spares = derived::children(self.state, parent).filter(|child| child.is_spare());
-        let mut spares = Vec::from_iter(spares.cloned());
-        if spares.len() <= kept && spares.iter().all(|child| is_reusable(child, self.stamp.at)) {
+    pub(crate) fn drop_unused(&mut self, parent: &CredentialId, kept: usize) {
+        let unused = derived::children(self.state, parent).filter(|child| child.is_unused());
+        let mut unused = Vec::from_iter(unused.cloned());
+        if unused.len() <= kept && unused.iter().all(|child| is_reusable(child, self.stamp.at)) {
             return;
         }
 
         let suspended = self.state.sandboxes.values().filter(|s| s.is_suspended);
         let attached: BTreeSet<_> = suspended.flat_map(|s| derived::attached_to(s)).collect();
-        spares.retain(|child| !attached.contains(&child.id));
-        spares.sort_by_key(|child| std::cmp::Reverse(child.touched));
+        unused.retain(|child| !attached.contains(&child.id));
+        unused.sort_by_key(|child| std::cmp::Reverse(child.touched));
 
-        for (newer, child) in spares.iter().enumerate() {
+        for (newer, child) in unused.iter().enumerate() {
             if newer >= kept || !is_reusable(child, self.stamp.at) {
                 self.remove_credential(&child.id);
             }
@@ -217,14 +218,14 @@ impl Tx<'_> {
         let (old, new) = (was.refresh.as_ref(), is.refresh.as_ref());
         let is_same_grant = old.map(|r| r.epoch) == new.map(|r| r.epoch);
         if !is_same_grant || old.map(|r| &r.config) != new.map(|r| &r.config) {
-            self.drop_spares(&is.id, 0);
+            self.drop_unused(&is.id, 0);
             for child in self.children(&is.id) {
                 self.follow_parent(child, new, is_same_grant);
             }
         }
 
         if is.generation > was.generation {
-            self.drop_spares(&is.id, SPARES_MAX);
+            self.drop_unused(&is.id, UNUSED_MAX);
             self.retry_children(is);
         }
 
@@ -316,7 +317,7 @@ impl Tx<'_> {
         };
         let due = (self.stamp.at, Reason::First);
         child.refresh = Some(Refresh {
-            is_spare: child.is_spare(),
+            is_unused: child.is_unused(),
             ..self.new_refresh(&command, child.refresh.as_ref(), due)
         });
         drop_doubt(child);
@@ -483,7 +484,7 @@ impl Tx<'_> {
     }
 }
 
-/// Whether the token of a derived credential can become a spare: it is not revoked when its last
+/// Whether the token of a derived credential can be kept unused: it is not revoked when its last
 /// user leaves, is not tied to a session name, and is not due yet.
 fn is_reusable(child: &Credential, now: UnixMs) -> bool {
     let both = child.refresh.as_ref().zip(child.value.as_ref());

@@ -156,7 +156,7 @@ impl Tx<'_> {
             changes: None,
             usage: None,
             is_wanted: false,
-            is_spare: false,
+            is_unused: false,
             narrowed: old.and_then(|old| old.narrowed_at(&command.config)),
             granted: None,
             awaits_recovery: false,
@@ -223,7 +223,7 @@ impl Tx<'_> {
         self.audit_change("rotate-credential", id);
         self.put_credential(credential);
         self.hasten_retry(id);
-        self.drop_spares(&id.with_key(id.key.base()), 0);
+        self.drop_unused(&id.with_key(id.key.base()), 0);
         Ok(Done::Ok)
     }
 

@@ -70,7 +70,7 @@ impl Tx<'_> {
         old: &Refresh,
         new: &Refresh,
     ) -> Option<()> {
-        if !(self.state.has(Feature::LastingRevocations)
+        if !(self.state.has(Feature::RevocationRetries)
             && !was.is_derived()
             && was.has_working_grant())
         {

@@ -26,7 +26,7 @@ impl Tx<'_> {
     pub(super) fn hold_token_of(&mut self, was: &Credential, new: &Refresh) -> Option<()> {
         let old = was.refresh.as_ref()?;
         let is_revocable =
-            !(old.config.revoke_url.is_empty() || old.config.strategy.has_lasting_grant());
+            !(old.config.revoke_url.is_empty() || old.config.strategy.has_long_lived_grant());
         if !(self.state.has(Feature::ReplacedTokens)
             && is_revocable
             && can_revoke_for(new, &old.config))
@@ -58,18 +58,18 @@ impl Tx<'_> {
         Some(())
     }
 
-    /// After a credential without a lasting grant got new secrets, makes the restricted tokens that
+    /// After a credential without a long-lived grant got new secrets, makes the restricted tokens that
     /// are derived from it due, because the new secrets may belong to another account.
     pub(super) fn renew_derived(&mut self, parent: &Credential) {
         let has_grant = parent
             .refresh
             .iter()
-            .any(|refresh| refresh.config.strategy.has_lasting_grant());
+            .any(|refresh| refresh.config.strategy.has_long_lived_grant());
         if has_grant || !self.state.has(Feature::ReplacedTokens) {
             return;
         }
 
-        self.drop_spares(&parent.id, 0);
+        self.drop_unused(&parent.id, 0);
         let children =
             derived::children(self.state, &parent.id).map(|child| Credential::clone(child));
         for mut child in Vec::from_iter(children) {

@@ -40,7 +40,7 @@ impl Tx<'_> {
 
         // If the last holder's revocation is known to cover this grant, its tokens need not be
         // stored.
-        let is_same_token = work.token.is_some() && work.token == other.lasting_token();
+        let is_same_token = work.token.is_some() && work.token == other.non_rotating_token();
         if is_same_token || work.config.revocation.reach == Some(Reach::Account) {
             self.end_revocation(revocation.clone(), work, End::Kept(cause))?;
         } else if self

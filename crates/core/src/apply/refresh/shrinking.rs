@@ -32,7 +32,7 @@ impl Tx<'_> {
         // `narrowed` records what is known about the issuer, so only the first narrowed mint causes
         // a check.
         let is_at_risk = parent.narrowed.is_none() && mint.new_material.contains_key(REFRESH_TOKEN);
-        if !is_at_risk || !self.state.has(Feature::SparedGrants) {
+        if !is_at_risk || !self.state.has(Feature::ReusedNarrowings) {
             return;
         }
 

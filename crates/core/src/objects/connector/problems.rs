@@ -27,7 +27,7 @@ pub struct Summary<'a> {
     /// The number of connections with another problem.
     pub failing: u64,
     /// The number of failing connections that are in doubt, stopped, or have failed repeatedly.
-    lasting: u64,
+    persistently_failing: u64,
     /// The problems by cause, the most frequent first.
     pub problems: Vec<Problem<'a>>,
 }
@@ -60,7 +60,7 @@ impl<'a> Summary<'a> {
                 Verdict::NeedsReauthorization if !refresh.is_restored() => summary.ended += 1,
                 verdict => {
                     summary.failing += 1;
-                    summary.lasting +=
+                    summary.persistently_failing +=
                         u64::from(verdict == Verdict::InDoubt || credential.trouble().is_some());
                 }
             }
@@ -83,7 +83,7 @@ impl<'a> Summary<'a> {
             Verdict::NeedsReauthorization => self.ended >= USERS_MIN && self.ended * 2 >= self.all,
             // Idle connections are not minted and so cannot fail. Compare with a fixed number
             // instead of a share of all users.
-            _ => self.lasting >= USERS_MIN.min(self.all),
+            _ => self.persistently_failing >= USERS_MIN.min(self.all),
         }
     }
 

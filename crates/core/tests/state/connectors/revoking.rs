@@ -3,7 +3,7 @@
 use evermint_core::command::{ClaimRevocation, SettleRevocation};
 use evermint_core::mint::Failure;
 use evermint_core::profile::revocation::Reach;
-use evermint_core::revocation::{ENDED_MAX, End, HELD_MAX, LASTING_BOUND, Revocation, Stage};
+use evermint_core::revocation::{ENDED_MAX, End, HELD_MAX, RETRY_PERIOD, Revocation, Stage};
 use evermint_core::version::LEVEL_4;
 
 use super::*;
@@ -127,7 +127,7 @@ fn a_revocation_is_tried_for_days_and_successes_do_not_displace_its_failure() {
     while !running(&w).is_empty() {
         attempt(&mut w, Some(FailureClass::Transient));
     }
-    assert!(w.now.since(began).abs_diff(LASTING_BOUND) < Duration::from_secs(600));
+    assert!(w.now.since(began).abs_diff(RETRY_PERIOD) < Duration::from_secs(600));
     for _ in 0..=ENDED_MAX {
         connect(&mut w, token().provider, None);
         disconnect(&mut w, false);

@@ -123,6 +123,6 @@ impl Operations {
         let is_newer = own.token_url == stored.token_url
             && !own.revoke_url.is_empty()
             && (&own.revoke_url, own.revocation) != (&stored.revoke_url, stored.revocation);
-        (is_newer && state.has(Feature::LastingRevocations)).then_some(own)
+        (is_newer && state.has(Feature::RevocationRetries)).then_some(own)
     }
 }

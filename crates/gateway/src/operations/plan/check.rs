@@ -83,7 +83,7 @@ impl Planner<'_> {
         let refused = self.assign_subject(provider, &mut plan.config);
         plan.errors
             .extend(refused.map(|problem| FieldError::new(IDENTITY, problem)));
-        if !self.state.has(Feature::LastingRevocations) {
+        if !self.state.has(Feature::RevocationRetries) {
             plan.config.drop_revocation_rules();
         }
 

@@ -46,7 +46,7 @@ pub(crate) enum Token {
 impl PlannedRefresh {
     pub(crate) fn refresh_token(&self) -> Option<Secret> {
         refresh_token::from_material(&self.plan.secrets)
-            .filter(|_| self.plan.config.strategy.has_lasting_grant())
+            .filter(|_| self.plan.config.strategy.has_long_lived_grant())
     }
 
     /// Whether it is an OAuth app without a grant.
@@ -203,7 +203,7 @@ impl Planner<'_> {
     /// amendment cannot change.
     fn is_amendable_without_grant(&self, old: &Refresh, new: &PlannedRefresh) -> bool {
         let config = &new.plan.config;
-        !(config.strategy.has_lasting_grant() || config.strategy.is_pushed() || new.is_moved)
+        !(config.strategy.has_long_lived_grant() || config.strategy.is_pushed() || new.is_moved)
             && config.outputs == old.config.outputs
             && self.state.has(Feature::PendingAmendments)
     }
@@ -486,7 +486,7 @@ pub(crate) fn has_grant(provider: &Provider, credential: &Credential) -> bool {
     credential
         .refresh
         .iter()
-        .any(|refresh| is_discovered || refresh.config.strategy.has_lasting_grant())
+        .any(|refresh| is_discovered || refresh.config.strategy.has_long_lived_grant())
 }
 
 /// Whether the material has a refresh token, and not only the access token of its login.

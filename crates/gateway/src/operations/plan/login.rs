@@ -138,7 +138,7 @@ impl Planner<'_> {
             if finished.lacks_refresh_token && needs_refresh_token {
                 return Err(login_failed(NO_REFRESH_TOKEN));
             }
-            if finished.lacks_refresh_token && !self.state.has(Feature::LastingTokens) {
+            if finished.lacks_refresh_token && !self.state.has(Feature::LoginsWithoutRefreshToken) {
                 return Err(login_failed(
                     "the issuer returned no refresh token; request one, usually with --scope offline_access, or upgrade all replicas",
                 ));

@@ -80,7 +80,7 @@ impl Sorted {
 
         // The refresh token may be stored, or come with a login.
         let token = strategy
-            .filter(|s| s.has_lasting_grant())
+            .filter(|s| s.has_long_lived_grant())
             .map(|_| REFRESH_TOKEN);
         let found = profile.minted_from(&EnteredValues {
             credentials: &self

@@ -175,7 +175,7 @@ impl Planner<'_> {
         stored: RefreshRequest,
         request: &mut Option<RefreshRequest>,
     ) {
-        let has_grant = stored.strategy.is_some_and(Strategy::has_lasting_grant);
+        let has_grant = stored.strategy.is_some_and(Strategy::has_long_lived_grant);
         let describes_grant = has_grant && request.is_some() && self.asked_identity().is_none();
         let needs_stored_secret = self.change.credentials.iter().any(|(name, value)| {
             spec.is_some_and(|spec| is_material(spec, name)) && (has_grant || value.is_kept())

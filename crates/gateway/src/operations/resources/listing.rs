@@ -35,7 +35,7 @@ impl<'s> Stored<'s> {
         workspace: Option<&'s Workspace>,
     ) -> impl Iterator<Item = Self> {
         // Sandboxes that expire or belong to a user are created at run time, not from files.
-        let lasting = state
+        let permanent = state
             .sandboxes
             .values()
             .filter(|sandbox| sandbox.expires_at.is_none() && sandbox.user.is_none());
@@ -44,7 +44,7 @@ impl<'s> Stored<'s> {
         let all = (state.profiles.values().map(|p| Self::Profile(p)))
             .chain(providers.map(|p| Self::Provider(p)))
             .chain(state.routes.values().map(|r| Self::Route(r)))
-            .chain(lasting.map(|s| Self::Sandbox(s)))
+            .chain(permanent.map(|s| Self::Sandbox(s)))
             .chain(clients.map(|c| Self::Client(c)))
             .chain(state.webhooks.all.values().map(|w| Self::Webhook(w)));
         all.filter(move |stored| {

@@ -200,7 +200,7 @@ impl ErrorClassifier<'_> {
         // An assertion or a token file that has expired is replaced for the next mint.
         let is_exchange = self.strategy == Strategy::OAuth2TokenExchange;
         let is_stored =
-            self.strategy.has_lasting_grant() || (is_exchange && self.proof == Proof::Static);
+            self.strategy.has_long_lived_grant() || (is_exchange && self.proof == Proof::Static);
         let has_ended = is_stored && meaning::dead_grant(error).is_some_and(|said| said >= least);
         let refused = self.schema.refused;
         (has_ended && refused == FailureClass::GrantRefused).then_some(refused)

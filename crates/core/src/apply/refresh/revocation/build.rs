@@ -39,7 +39,7 @@ impl Tx<'_> {
             .get(parent)
             .and_then(|p| p.refresh.as_ref());
         let refresh = refresh.filter(|r| {
-            self.state.has(Feature::LastingRevocations)
+            self.state.has(Feature::RevocationRetries)
                 && r.config.strategy == Strategy::OAuth2RefreshToken
                 && r.config.revocation.token != Some(TokenKind::Refresh)
         });
@@ -122,10 +122,10 @@ impl Tx<'_> {
         // (`needless_from`).
         let counts_values = self.state.has(Feature::RevocationOfValues);
         let is_live = credential.value.as_ref().map(|v| !v.is_expired(now));
-        // Without a lasting grant, only the token can be revoked.
+        // Without a long-lived grant, only the token can be revoked.
         let has_ended = is_live == Some(false)
             && awaits.is_none()
-            && !refresh.config.strategy.has_lasting_grant();
+            && !refresh.config.strategy.has_long_lived_grant();
 
         let mut work = Work {
             tokens: token.cloned().into_iter().collect(),
@@ -137,12 +137,12 @@ impl Tx<'_> {
 
         // This hash of the grant's token identifies other credentials that hold the same grant.
         if self.state.has(Feature::SharedGrants) {
-            work.token = credential.lasting_token();
+            work.token = credential.non_rotating_token();
         }
 
         // Retries can outlast the access token, so its expiry is recorded. A derived credential has
         // nothing else to revoke after that.
-        if work.is_lasting && token.is_some() {
+        if work.retries_for_days && token.is_some() {
             work.token_ends_at = credential.value.as_ref().and_then(|v| v.expires_at);
             work.needless_from = work
                 .token_ends_at
@@ -167,9 +167,7 @@ impl Tx<'_> {
         refresh: &Refresh,
         due_at: UnixMs,
     ) -> Work {
-        // A *lasting* revocation is retried for days, whereas earlier releases gave up after a few
-        // attempts. This is unrelated to a lasting grant.
-        let is_lasting = self.state.has(Feature::LastingRevocations);
+        let retries_for_days = self.state.has(Feature::RevocationRetries);
         let mut work = Work {
             config: refresh.config.as_ref().clone(),
             material: self.revocation_material(id, refresh),
@@ -182,9 +180,9 @@ impl Tx<'_> {
             claim: None,
             cause: String::new(),
             lacks_token: false,
-            is_lasting,
+            retries_for_days,
             is_held: false,
-            connector: refresh.connector().filter(|_| is_lasting),
+            connector: refresh.connector().filter(|_| retries_for_days),
             token_ends_at: None,
             account: refresh.account().map(str::to_owned),
             token: None,
@@ -212,7 +210,7 @@ impl Tx<'_> {
             shard: credential.shard,
             target,
             asked_at: self.stamp.at,
-            user: provider.user().filter(|_| work.is_lasting).cloned(),
+            user: provider.user().filter(|_| work.retries_for_days).cloned(),
             resumed: None,
             has_lost_mint: false,
             stage: Stage::Open(Box::new(work)),

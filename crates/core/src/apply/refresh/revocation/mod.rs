@@ -132,7 +132,7 @@ impl Tx<'_> {
 
         // If all tokens come from one grant, an issuer may revoke the grant together with any of
         // them (RFC 7009 §2.1).
-        if refresh.config.strategy.has_lasting_grant() {
+        if refresh.config.strategy.has_long_lived_grant() {
             return Err(Refusal::GrantAtStake(id.key.clone()));
         }
         self.check_revocation_limit(id, 1)?;
@@ -376,7 +376,7 @@ impl Tx<'_> {
     }
 
     /// Opens a revocation for the token of a derived credential. Does nothing if the parent has a
-    /// lasting grant, which could be revoked with it: such a derived credential has no revocation
+    /// long-lived grant, which could be revoked with it: such a derived credential has no revocation
     /// endpoint.
     pub(crate) fn revoke_derived(&mut self, child: &Credential) {
         if let Some(revocation) = self.derived_revocation(child, None) {

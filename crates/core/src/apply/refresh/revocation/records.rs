@@ -95,9 +95,7 @@ impl Tx<'_> {
     /// successes.
     fn result_group(&self, end: &End) -> ResultGroup {
         match end {
-            End::NotRevoked(_) if self.state.has(Feature::LastingRevocations) => {
-                ResultGroup::Failed
-            }
+            End::NotRevoked(_) if self.state.has(Feature::RevocationRetries) => ResultGroup::Failed,
             End::Kept(_) => ResultGroup::Kept,
             End::NotRevoked(_) | End::Revoked | End::Expired => ResultGroup::Done,
         }
@@ -136,7 +134,7 @@ impl Tx<'_> {
         more: usize,
     ) -> Result<(), Refusal> {
         let provider = self.state.providers.get(&id.provider);
-        let own = provider.filter(|_| self.state.has(Feature::LastingRevocations));
+        let own = provider.filter(|_| self.state.has(Feature::RevocationRetries));
         let limit = own.map_or(OPEN_MAX, |_| RUNNING_MAX);
 
         // Avoids counting in the usual case.
