@@ -42,9 +42,10 @@ impl Connection {
         ensure!(head.starts_with("HTTP/1.1 2"), "{head}");
         let mut fields = head.lines().filter_map(|line| line.split_once(": "));
         let length = fields.find(|(name, _)| name.eq_ignore_ascii_case("content-length"));
-        let length: usize = match head.starts_with("HTTP/1.1 204") {
-            true => 0,
-            false => length.context("a response without a length")?.1.parse()?,
+        let length: usize = if head.starts_with("HTTP/1.1 204") {
+            0
+        } else {
+            length.context("a response without a length")?.1.parse()?
         };
         while self.response.len() < start + length {
             self.fill().await?;

@@ -190,9 +190,10 @@ impl Demo {
         let mut kill_at = kill_after.min().map(|time| begin + time);
         let is_terminal = Style::of_stdout().width.is_some();
         let mut keyboard = is_terminal.then(Keyboard::listen).flatten();
-        stdio::write(&match is_terminal {
-            true => "\x1b[2J".to_owned(),
-            false => format!("{}\n", self.commands),
+        stdio::write(&if is_terminal {
+            "\x1b[2J".to_owned()
+        } else {
+            format!("{}\n", self.commands)
         })?;
         let mut updates = tokio::time::interval(UPDATE);
         loop {
@@ -279,9 +280,10 @@ impl Demo {
             results = self.results();
         }
         stdio::write(&format!("\n{}", out::text(|page| results.render(page))))?;
-        Ok(match results.problems().is_empty() {
-            true => DemoOutcome::Passed,
-            false => DemoOutcome::Failed,
+        Ok(if results.problems().is_empty() {
+            DemoOutcome::Passed
+        } else {
+            DemoOutcome::Failed
         })
     }
 

@@ -208,9 +208,10 @@ impl CredentialLine {
     fn cells(&self, name: &str, page: &Page) -> page::Row {
         let expires = self.expires_at_ms.map(|at| page.end(Some(at)));
         let minted_by = self.minted_by.map(|id| format!("replica {id}"));
-        let next_mint = match self.is_minting {
-            true => Cell::new("minting", Tone::Warn),
-            false => page.when_any(self.due_at_ms),
+        let next_mint = if self.is_minting {
+            Cell::new("minting", Tone::Warn)
+        } else {
+            page.when_any(self.due_at_ms)
         };
         vec![
             ("CREDENTIAL", name.into()),

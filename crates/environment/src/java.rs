@@ -61,9 +61,10 @@ pub(crate) fn write_store(files: &PublicFiles, bundle: &[u8]) -> Result<String, 
 
 /// The JVM splits the variable at white space outside of quotes, and has no escapes.
 fn quoted(text: &str) -> String {
-    match text.contains(|c: char| c.is_whitespace() || c == '"' || c == '\'') {
-        true => format!("'{}'", text.replace('\'', "'\"'\"'")),
-        false => text.to_owned(),
+    if text.contains(|c: char| c.is_whitespace() || c == '"' || c == '\'') {
+        format!("'{}'", text.replace('\'', "'\"'\"'"))
+    } else {
+        text.to_owned()
     }
 }
 

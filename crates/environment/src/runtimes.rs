@@ -147,9 +147,10 @@ fn trust(
 fn node(variables: &mut Variables, path: String) {
     // Some frameworks split `NODE_OPTIONS` themselves and keep quotes, so they are used only where
     // needed.
-    let path = match path.contains([' ', '"']) {
-        true => format!("\"{}\"", path.replace('\\', "\\\\").replace('"', "\\\"")),
-        false => path,
+    let path = if path.contains([' ', '"']) {
+        format!("\"{}\"", path.replace('\\', "\\\\").replace('"', "\\\""))
+    } else {
+        path
     };
     variables.append("NODE_OPTIONS", &format!("--require={path}"));
 }

@@ -40,9 +40,10 @@ pub fn certificates(bytes: &[u8]) -> Result<Vec<CertificateDer<'static>>, Proble
         let found = found.ok_or_else(|| damaged("certificate"))?;
         all.extend(found.into_iter().map(|der| der.to_vec().into()));
     }
-    match all.is_empty() {
-        true => Err(missing(WANTED, &blocks)),
-        false => Ok(all),
+    if all.is_empty() {
+        Err(missing(WANTED, &blocks))
+    } else {
+        Ok(all)
     }
 }
 

@@ -44,9 +44,10 @@ pub(crate) fn content(bytes: &[u8]) -> Result<Content, Problem> {
 
 fn of_text(text: &str) -> Result<Option<Content>, Problem> {
     let blocks = pem::blocks(text);
-    match blocks.is_empty() {
-        true => Ok(jwk::all(trim(text))?.map(Content::Jwks)),
-        false => Ok(Some(Content::Blocks(blocks))),
+    if blocks.is_empty() {
+        Ok(jwk::all(trim(text))?.map(Content::Jwks))
+    } else {
+        Ok(Some(Content::Blocks(blocks)))
     }
 }
 

@@ -23,9 +23,10 @@ impl Problem {
     pub fn with_path(&self, path: &Path) -> String {
         let path = shown(path);
         let is_plain = |c: char| c.is_alphanumeric() || "_-./".contains(c);
-        match path.chars().all(is_plain) {
-            true => self.0.replace(FILE, &path),
-            false => (self.0).replace(FILE, &format!("'{}'", path.replace('\'', r"'\''"))),
+        if path.chars().all(is_plain) {
+            self.0.replace(FILE, &path)
+        } else {
+            (self.0).replace(FILE, &format!("'{}'", path.replace('\'', r"'\''")))
         }
     }
 }
@@ -58,9 +59,10 @@ pub fn shown(path: &Path) -> String {
     // not count, because base64 can begin with a slash.
     let parent = path.parent().filter(|dir| dir.parent().is_some());
     let is_secret = is_content || is_random(&name) && !parent.is_some_and(Path::is_dir);
-    match is_secret && !path.exists() {
-        true => "(not shown: this looks like a secret, not like the path of a file)".to_owned(),
-        false => name,
+    if is_secret && !path.exists() {
+        "(not shown: this looks like a secret, not like the path of a file)".to_owned()
+    } else {
+        name
     }
 }
 

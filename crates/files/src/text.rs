@@ -45,9 +45,10 @@ pub fn read_from(from: impl Read, max: usize) -> io::Result<Zeroizing<Vec<u8>>> 
     // A buffer that grows would leave copies of a secret behind.
     let mut bytes = Zeroizing::new(Vec::with_capacity(max.min(SECRET_MAX) + 1));
     from.take(max as u64 + 1).read_to_end(&mut bytes)?;
-    match bytes.len() > max {
-        true => Err(too_long(max)),
-        false => Ok(bytes),
+    if bytes.len() > max {
+        Err(too_long(max))
+    } else {
+        Ok(bytes)
     }
 }
 

@@ -47,15 +47,16 @@ pub fn lock() -> Result<()> {
     };
     let limit = getrlimit(Resource::Memlock);
     let raised = limit == unlimited || setrlimit(Resource::Memlock, unlimited).is_ok();
-    let problem = match raised {
-        false => format!(
-            "the limit of locked memory is {} bytes",
-            limit.current.unwrap_or_default()
-        ),
-        true => match system::lock_memory() {
+    let problem = if raised {
+        match system::lock_memory() {
             Ok(()) => return Ok(()),
             Err(error) => error.to_string(),
-        },
+        }
+    } else {
+        format!(
+            "the limit of locked memory is {} bytes",
+            limit.current.unwrap_or_default()
+        )
     };
     Err(advised(
         format!("cannot lock memory: {problem}"),

@@ -57,9 +57,10 @@ pub fn next_step(
         ));
     }
 
-    let next = match state.meta.voters.is_empty() {
-        true => next_voters(leader, voters, health),
-        false => chosen_voters(&state.meta.voters, voters, health),
+    let next = if state.meta.voters.is_empty() {
+        next_voters(leader, voters, health)
+    } else {
+        chosen_voters(&state.meta.voters, voters, health)
     };
     if let Some(next) = next {
         return Some(MembershipStep::SetVoters(next));

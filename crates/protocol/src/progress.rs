@@ -113,9 +113,10 @@ impl DiskWatch {
             let verdict = self.verdict.map(|(verdict, fast)| (verdict, fast + 1));
             self.verdict = verdict.filter(|(_, fast)| *fast < FAST_SYNCS);
         } else if now.since(*self.slow_since.get_or_insert(began)) >= STALL {
-            self.verdict = Some(match has_failed || took >= STALL {
-                true => (Impairment::DiskHangs, 0),
-                false => (Impairment::DiskCrawls, 0),
+            self.verdict = Some(if has_failed || took >= STALL {
+                (Impairment::DiskHangs, 0)
+            } else {
+                (Impairment::DiskCrawls, 0)
             });
         }
     }
@@ -128,9 +129,10 @@ impl DiskWatch {
 
     /// What is wrong with the disk at `now`.
     pub fn impairment(&self, now: MonoMs) -> Option<Impairment> {
-        match self.is_overdue(now) {
-            true => Some(Impairment::DiskHangs),
-            false => self.verdict.map(|(verdict, _)| verdict),
+        if self.is_overdue(now) {
+            Some(Impairment::DiskHangs)
+        } else {
+            self.verdict.map(|(verdict, _)| verdict)
         }
     }
 

@@ -161,9 +161,10 @@ pub fn check_choice(
         None => false,
     };
     let ready = chosen.iter().filter(|id| is_ready(id)).count();
-    match ready >= majority(chosen.len()) {
-        true => Ok(()),
-        false => Err(chosen.iter().copied().filter(|id| !is_ready(id)).collect()),
+    if ready >= majority(chosen.len()) {
+        Ok(())
+    } else {
+        Err(chosen.iter().copied().filter(|id| !is_ready(id)).collect())
     }
 }
 
@@ -292,9 +293,10 @@ impl Observer {
             // seen.
             let silence = now.since(contact.last_contact.unwrap_or(seen.first).max(awake));
 
-            seen.steady_since = match answers && contact.caught_up {
-                true => seen.steady_since.or(Some(now)),
-                false => None,
+            seen.steady_since = if answers && contact.caught_up {
+                seen.steady_since.or(Some(now))
+            } else {
+                None
             };
             let steady = seen.steady_since.map(|since| now.since(since));
 

@@ -183,9 +183,12 @@ impl Config {
     pub fn validate(&self) -> Result<(), Error> {
         let t = &self.timing;
         let ms = Duration::from_millis;
-        let require = |holds: bool, rule: &str| match holds {
-            true => Ok(()),
-            false => Err(Error::Config(rule.to_owned())),
+        let require = |holds: bool, rule: &str| {
+            if holds {
+                Ok(())
+            } else {
+                Err(Error::Config(rule.to_owned()))
+            }
         };
         let is_interval = |time| (ms(10)..=ms(10_000)).contains(&time);
         let (min, max) = (t.election_timeout_min, t.election_timeout_max);

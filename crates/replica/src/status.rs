@@ -108,9 +108,10 @@ pub(crate) fn collect(local: &Local, disk_bytes: u64) -> Status {
     for (id, health) in &mut health {
         // Show a replica as silent if its reported health cannot be trusted: this one if it has
         // failed, and the others if the report is outdated.
-        let is_silent = match *id == local.me.replica {
-            true => is_failed,
-            false => !is_informed,
+        let is_silent = if *id == local.me.replica {
+            is_failed
+        } else {
+            !is_informed
         };
         if is_silent {
             *health = VoterHealth::Silent.max(*health);
@@ -163,9 +164,10 @@ pub(crate) fn collect(local: &Local, disk_bytes: u64) -> Status {
         tolerated_failures,
         health,
         shards,
-        lag: match leads {
-            true => members::lag(&metrics),
-            false => BTreeMap::new(),
+        lag: if leads {
+            members::lag(&metrics)
+        } else {
+            BTreeMap::new()
         },
         reports: reports(local, &state),
         staleness: local.staleness(),

@@ -211,9 +211,10 @@ impl Explanation {
         let refresh = &self.refresh;
         let mut next = Vec::new();
         if let Some(doubt) = &refresh.doubt {
-            let retry = match doubt.answer_lost {
-                true => "the old refresh token is tried again",
-                false => "the old refresh token is tried again, unless the replica is back by then",
+            let retry = if doubt.answer_lost {
+                "the old refresh token is tried again"
+            } else {
+                "the old refresh token is tried again, unless the replica is back by then"
             };
             next.push((doubt.until_ms, retry.to_owned()));
         } else if let Some(due) = refresh.due_at_ms {

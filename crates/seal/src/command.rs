@@ -135,9 +135,10 @@ fn error_line(error_output: &[u8], output: &[u8]) -> String {
         return "it printed no error".to_owned();
     };
     let printed = printed.trim();
-    let line = match printed.is_empty() {
-        true => line.to_owned(),
-        false => line.replace(printed, "…"),
+    let line = if printed.is_empty() {
+        line.to_owned()
+    } else {
+        line.replace(printed, "…")
     };
     let clean = line.chars().filter(|c| !c.is_control());
     clean.take(ERROR_OUTPUT_MAX).collect()

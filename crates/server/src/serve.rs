@@ -153,8 +153,9 @@ fn without_heartbeats(filter: &str) -> String {
     let is_info = filter
         .split(',')
         .any(|part| part.eq_ignore_ascii_case("info"));
-    match is_info && !filter.contains("openraft") {
-        true => format!("{filter},openraft::core::raft_core=warn"),
-        false => filter.to_owned(),
+    if is_info && !filter.contains("openraft") {
+        format!("{filter},openraft::core::raft_core=warn")
+    } else {
+        filter.to_owned()
     }
 }

@@ -71,9 +71,10 @@ impl Operator {
         let process = Process::spawn(command.args(args).arg("--no-browser"), &log);
         eventually("the login begins", BOUND, async || {
             let said = std::fs::read_to_string(&log).unwrap_or_default();
-            match said.contains(wanted) {
-                true => Ok(()),
-                false => Err(said),
+            if said.contains(wanted) {
+                Ok(())
+            } else {
+                Err(said)
             }
         })
         .await;
@@ -199,9 +200,10 @@ async fn a_user_logs_in_and_logs_in_again_after_the_grant_has_ended() {
     eventually("the status names the command", BOUND, async || {
         let status = operator.status("crm");
         let remedy = status["remedy"].as_str().unwrap_or_default();
-        match remedy.contains("evermint provider login crm") {
-            true => Ok(()),
-            false => Err(status.to_string()),
+        if remedy.contains("evermint provider login crm") {
+            Ok(())
+        } else {
+            Err(status.to_string())
         }
     })
     .await;
@@ -252,9 +254,10 @@ async fn mcp_server(issuer: String) -> String {
             let length = stream.read(&mut head).await.unwrap_or(0);
             let is_metadata = head[..length]
                 .starts_with(b"GET /.well-known/oauth-protected-resource/mcp HTTP/1.1\r\n");
-            let (status, body) = match is_metadata {
-                true => (200, format!(r#"{{"authorization_servers":["{issuer}"]}}"#)),
-                false => (404, String::new()),
+            let (status, body) = if is_metadata {
+                (200, format!(r#"{{"authorization_servers":["{issuer}"]}}"#))
+            } else {
+                (404, String::new())
             };
             let answer = format!(
                 "HTTP/1.1 {status} X\r\nContent-Length: {}\r\nConnection: close\r\n\r\n{body}",

@@ -100,9 +100,10 @@ async fn replicas_show_each_documented_metric_without_a_complaint_of_promtool() 
             promtool(&["check", "metrics"], &text);
             all.push_str(&text);
         }
-        match metrics(&all) == expected {
-            true => Ok(all),
-            false => Err(format!("{:?}", &metrics(&all) ^ &expected)),
+        if metrics(&all) == expected {
+            Ok(all)
+        } else {
+            Err(format!("{:?}", &metrics(&all) ^ &expected))
         }
     })
     .await;

@@ -538,9 +538,10 @@ impl Config {
         let slot = d.below(self.replicas);
         let down = d.range(100, 5_000);
         let fault = Fault::LoseDisk { slot, down };
-        match d.chance(500) {
-            true => self.at(d, fault),
-            false => fault,
+        if d.chance(500) {
+            self.at(d, fault)
+        } else {
+            fault
         }
     }
 
@@ -691,9 +692,10 @@ impl Config {
             ]),
             twice: d.chance(300),
         };
-        match d.chance(500) {
-            true => self.at(d, fault),
-            false => fault,
+        if d.chance(500) {
+            self.at(d, fault)
+        } else {
+            fault
         }
     }
 

@@ -306,9 +306,10 @@ impl World {
         let Some(term) = self.replicas[slot].leading else {
             return;
         };
-        let upto = match self.truly_leads(slot) {
-            true => self.consensus.log.len(),
-            false => self.replicas[slot].applied,
+        let upto = if self.truly_leads(slot) {
+            self.consensus.log.len()
+        } else {
+            self.replicas[slot].applied
         };
         for other in (0..self.replicas.len()).filter(|s| *s != slot) {
             let leader = slot;

@@ -73,9 +73,10 @@ impl World {
                 suspended,
             } if self.replicas[slot].up && !self.replicas[slot].paused => {
                 self.coverage
-                    .note(match length > self.config.settings.ticket_ttl_ms {
-                        true => "pauses beyond a ticket",
-                        false => "pauses within a ticket",
+                    .note(if length > self.config.settings.ticket_ttl_ms {
+                        "pauses beyond a ticket"
+                    } else {
+                        "pauses within a ticket"
                     });
                 let now = self.now;
                 let replica = &mut self.replicas[slot];

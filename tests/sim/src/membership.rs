@@ -167,9 +167,10 @@ impl World {
         let state = self.replicas[slot].state.clone();
         let heartbeats = self.replicas[slot].observations.heartbeats.clone();
         let contact = |id: &ReplicaId| Contact {
-            last_contact: match *id == leader {
-                true => Some(now),
-                false => heartbeats.get(id).map(|heartbeat| heartbeat.at),
+            last_contact: if *id == leader {
+                Some(now)
+            } else {
+                heartbeats.get(id).map(|heartbeat| heartbeat.at)
             },
             caught_up: self
                 .slot_of(*id)
@@ -181,9 +182,12 @@ impl World {
         observations.health.clone_from(&health);
 
         let own = self.replicas[slot].version;
-        let version = |id: &ReplicaId| match *id == leader {
-            true => Some(own),
-            false => heartbeats.get(id).map(|heartbeat| heartbeat.version),
+        let version = |id: &ReplicaId| {
+            if *id == leader {
+                Some(own)
+            } else {
+                heartbeats.get(id).map(|heartbeat| heartbeat.version)
+            }
         };
         let versions = state.replicas.keys().map(version);
         let level = match self.mutant {

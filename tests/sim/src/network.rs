@@ -52,9 +52,10 @@ impl World {
         if is_request && !self.connects(from, to) {
             return;
         }
-        let copies = match self.healed.is_none() && self.rng.chance(self.config.doubled) {
-            true => 2,
-            false => 1,
+        let copies = if self.healed.is_none() && self.rng.chance(self.config.doubled) {
+            2
+        } else {
+            1
         };
         for _ in 0..copies {
             let lost = self.healed.is_none() && self.rng.chance(self.config.lost);
@@ -63,9 +64,10 @@ impl World {
                 continue;
             }
             let late = self.healed.is_none() && self.rng.chance(self.config.late);
-            let delay = match late {
-                true => self.rng.range(1_000, 20_000),
-                false => self.rng.range(1, 12) + self.distance(),
+            let delay = if late {
+                self.rng.range(1_000, 20_000)
+            } else {
+                self.rng.range(1, 12) + self.distance()
             };
             self.after(delay, EventKind::Message(to, message.clone()));
         }

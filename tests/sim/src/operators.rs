@@ -201,9 +201,10 @@ impl World {
     /// Returns the command that deletes a refresh; in half of the cases it also revokes the grant.
     pub(crate) fn delete_refresh(&mut self, credential: &CredentialId) -> Command {
         let credential = credential.clone();
-        match self.whim.chance(500) {
-            true => Command::RevokeRefresh(RevokeRefresh { credential }),
-            false => Command::DeleteRefresh(DeleteRefresh { credential }),
+        if self.whim.chance(500) {
+            Command::RevokeRefresh(RevokeRefresh { credential })
+        } else {
+            Command::DeleteRefresh(DeleteRefresh { credential })
         }
     }
 
@@ -222,12 +223,13 @@ impl World {
         let lasts = self.config.credentials[index]
             .strategy
             .has_long_lived_grant();
-        match !lasts && self.whim.chance(500) {
-            true => Command::RevokeValue(RevokeValue {
+        if !lasts && self.whim.chance(500) {
+            Command::RevokeValue(RevokeValue {
                 credential,
                 grace_ms,
-            }),
-            false => Command::RotateCredential(RotateCredential { credential }),
+            })
+        } else {
+            Command::RotateCredential(RotateCredential { credential })
         }
     }
 
@@ -258,9 +260,10 @@ impl World {
         })];
         commands.extend(sandboxes.clone().map(|s| self.detach(s, index)));
         let id = self.ids[index].provider;
-        commands.push(match self.whim.chance(500) {
-            true => Command::RevokeProvider(RevokeProvider { id }),
-            false => Command::DeleteProvider(DeleteProvider { id }),
+        commands.push(if self.whim.chance(500) {
+            Command::RevokeProvider(RevokeProvider { id })
+        } else {
+            Command::DeleteProvider(DeleteProvider { id })
         });
         self.ids[index] = new_id(self.rng.id(), index);
         commands.push(self.create(index));

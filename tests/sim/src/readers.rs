@@ -203,9 +203,10 @@ impl World {
                 })
             }
         };
-        let delay = match self.rng.chance(50) {
-            true => self.rng.range(100, 2_000),
-            false => self.rng.range(1, 20),
+        let delay = if self.rng.chance(50) {
+            self.rng.range(100, 2_000)
+        } else {
+            self.rng.range(1, 20)
         };
         let answer = Global::Answer {
             reader,

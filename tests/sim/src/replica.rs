@@ -383,9 +383,10 @@ impl World {
         replica.freshness.reached(replica.state.meta.position, boot);
         replica.leader.applied(&replica.state, mono);
         self.arm_leader(slot);
-        match push.as_millis() > 1_000 {
-            true => self.reconcile(slot, None),
-            false => self.reconcile(slot, Some(&touched)),
+        if push.as_millis() > 1_000 {
+            self.reconcile(slot, None)
+        } else {
+            self.reconcile(slot, Some(&touched))
         }
     }
 

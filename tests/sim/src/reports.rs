@@ -54,9 +54,10 @@ impl World {
         let twice = self.rng.chance(self.config.doubled);
         for _ in 0..=u8::from(twice) {
             let slot = self.rng.below(self.replicas.len());
-            let delay = match self.rng.chance(50) {
-                true => self.rng.range(1_000, 20_000),
-                false => self.rng.range(1, 20),
+            let delay = if self.rng.chance(50) {
+                self.rng.range(1_000, 20_000)
+            } else {
+                self.rng.range(1, 20)
             };
             let credential = credential.clone();
             let message = Message::Report(credential, generation);

@@ -246,9 +246,10 @@ impl World {
             return;
         };
         let deadline = run.task.deadline;
-        let class = match run.sent {
-            true => FailureClass::Unclear,
-            false => FailureClass::Unsent,
+        let class = if run.sent {
+            FailureClass::Unclear
+        } else {
+            FailureClass::Unsent
         };
         if deadline.passed(clocks) {
             self.coverage.note("revocations closed at the deadline");

@@ -140,9 +140,10 @@ impl World {
             self.act(slot, id, action);
         }
         if let Some(number) = queued {
-            let latency = match self.healed.is_none() && self.rng.chance(100) {
-                true => self.rng.range(5, 1_000),
-                false => 0,
+            let latency = if self.healed.is_none() && self.rng.chance(100) {
+                self.rng.range(5, 1_000)
+            } else {
+                0
             };
             self.later(slot, latency, Local::Admitted(id.clone(), number));
         }
@@ -188,9 +189,10 @@ impl World {
                 if !good {
                     self.coverage.note("journal writes that failed");
                 }
-                let latency = match self.rng.chance(50) {
-                    true => self.rng.range(100, 1_000),
-                    false => self.rng.range(1, 10),
+                let latency = if self.rng.chance(50) {
+                    self.rng.range(100, 1_000)
+                } else {
+                    self.rng.range(1, 10)
                 };
                 self.replicas[slot].writes.push(entry.clone());
                 // The file and its directory are synced.
@@ -314,9 +316,10 @@ impl World {
         };
         let task = mint.task.clone();
         if down || task.deadline.passed(clocks) {
-            self.coverage.note(match down {
-                true => "connections refused",
-                false => "deadlines that passed before the request was sent",
+            self.coverage.note(if down {
+                "connections refused"
+            } else {
+                "deadlines that passed before the request was sent"
             });
             let unsent = failure(FailureClass::Unsent);
             self.minted(slot, id, Err(unsent));
@@ -358,9 +361,10 @@ impl World {
 
     /// Returns a random delay of the issuer or the network.
     pub(crate) fn latency(&mut self) -> u64 {
-        match self.healed.is_some() || self.rng.chance(800) {
-            true => self.rng.range(5, 60),
-            false => self.rng.range(5, self.config.slowest),
+        if self.healed.is_some() || self.rng.chance(800) {
+            self.rng.range(5, 60)
+        } else {
+            self.rng.range(5, self.config.slowest)
         }
     }
 

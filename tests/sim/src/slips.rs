@@ -60,10 +60,11 @@ impl World {
             Slip::NewGrant => self.issuer.authorize(refresh.config.replay),
             Slip::FirstToken | Slip::PreviousToken | Slip::Timing | Slip::Scopes => stored,
         };
-        let command = match token == stored {
-            true => self.amend(&credential, refresh, slip),
+        let command = if token == stored {
+            self.amend(&credential, refresh, slip)
+        } else {
             // A gateway with an old state does not know that a token is spent, so `apply` has to.
-            false => self.replace(&credential, refresh, token),
+            self.replace(&credential, refresh, token)
         };
         let command = self.planned(
             &credential,
@@ -189,9 +190,10 @@ impl World {
                 );
             }
             if was.trial().is_some() && is.trial().is_none() {
-                self.coverage.note(match old.family == new.family {
-                    true => "trials that were given up",
-                    false => "trials that replaced a grant",
+                self.coverage.note(if old.family == new.family {
+                    "trials that were given up"
+                } else {
+                    "trials that replaced a grant"
                 });
             }
             if is.is_on_trial() && is.doubt().is_some() {

@@ -61,13 +61,16 @@ impl CallSpan {
         let caller = TraceContextPropagator::new().extract_with_context(&Context::new(), &carried);
         let caller = caller.span().span_context().clone();
 
-        let (trace, state) = match caller.is_valid() {
-            true if !caller.is_sampled() => return Self(None),
-            true => (caller.trace_id(), caller.trace_state().clone()),
-            false => (
+        if caller.is_valid() && !caller.is_sampled() {
+            return Self(None);
+        }
+        let (trace, state) = if caller.is_valid() {
+            (caller.trace_id(), caller.trace_state().clone())
+        } else {
+            (
                 RandomIdGenerator::default().new_trace_id(),
                 TraceState::NONE,
-            ),
+            )
         };
 
         let id = RandomIdGenerator::default().new_span_id();

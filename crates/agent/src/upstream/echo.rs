@@ -149,14 +149,17 @@ impl EchoDetector {
         B: HttpBody<Data = Bytes, Error = BoxError> + Send + Unpin + 'static,
     {
         self.check_headers(response.headers_mut())?;
-        Ok(response.map(|body| match self.secrets.is_empty() {
-            true => body.boxed_unsync(),
-            false => WatchedBody {
-                body,
-                detector: self,
-                trailers: None,
+        Ok(response.map(|body| {
+            if self.secrets.is_empty() {
+                body.boxed_unsync()
+            } else {
+                WatchedBody {
+                    body,
+                    detector: self,
+                    trailers: None,
+                }
+                .boxed_unsync()
             }
-            .boxed_unsync(),
         }))
     }
 

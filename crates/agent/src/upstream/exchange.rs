@@ -188,13 +188,14 @@ impl<'a> Exchange<'a> {
         let mut request = self.framed(attempt.request, attempt.protocol, upgrade.as_ref());
         // A token with access rules must not be echoed to the program, which could then make any
         // request without the agent.
-        let treatment = match tokens
+        let treatment = if tokens
             .iter()
             .filter_map(|t| t.access())
             .any(access::is_enforced)
         {
-            true => EchoedTokens::Block,
-            false => state.echoed_tokens,
+            EchoedTokens::Block
+        } else {
+            state.echoed_tokens
         };
 
         // A route's secret headers, such as the key of a model gateway, do not expire. They are

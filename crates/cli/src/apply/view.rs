@@ -133,15 +133,15 @@ impl Render for Report {
             count => format!(", {count} pending"),
         };
 
-        match self.applied {
-            true => page.line(format!(
+        // As with diff(1), a plan without differences has no output.
+        if self.applied {
+            page.line(format!(
                 "{new} created, {updated} updated, {deleted} deleted, {unchanged} unchanged{pending}"
-            )),
-            // As with diff(1), no difference is no output.
-            false if self.changes.is_empty() => {}
-            false => page.line(format!(
+            ));
+        } else if !self.changes.is_empty() {
+            page.line(format!(
                 "{new} to create, {updated} to update, {deleted} to delete, {unchanged} unchanged"
-            )),
+            ));
         }
     }
 }

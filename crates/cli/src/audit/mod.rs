@@ -170,12 +170,13 @@ impl AuditListArgs {
             }
             client.out.show(&answer)?;
             let last = answer.records.last().map_or(0, |r| r.position);
-            let hint = match request.newest {
-                _ if !answer.more => return Ok(()),
-                true => "older records match: raise --limit, or start with --since 0",
-                false => {
-                    &format!("more records match: continue with --since {last}, or raise --limit")
-                }
+            if !answer.more {
+                return Ok(());
+            }
+            let hint = if request.newest {
+                "older records match: raise --limit, or start with --since 0"
+            } else {
+                &format!("more records match: continue with --since {last}, or raise --limit")
             };
             return client.out.say(hint);
         }

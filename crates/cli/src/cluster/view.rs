@@ -12,10 +12,12 @@ use crate::common::out::Render;
 use crate::common::view::text_cell;
 
 fn replica_row(status: &v1::GetClusterStatusResponse, replica: &v1::Replica) -> Row {
-    let role = match replica.voter {
-        _ if status.leader == Some(replica.id) => Cell::new("leader", Tone::Good),
-        true => "voter".into(),
-        false => "standby".into(),
+    let role = if status.leader == Some(replica.id) {
+        Cell::new("leader", Tone::Good)
+    } else if replica.voter {
+        "voter".into()
+    } else {
+        "standby".into()
     };
     let heartbeat = replica.last_heard_ms.map(|ms| format!("{} ago", span(ms)));
     vec![

@@ -440,16 +440,16 @@ fn check_replaceable(path: &Path) -> Result<()> {
     };
     let existing: Value = serde_json::from_str(&existing).unwrap_or_default();
     let command = existing["credential_source"]["executable"]["command"].as_str();
-    match command.is_some_and(|c| c.contains(" credential gcloud ") || c.contains(GOOGLE_LAUNCHER))
-    {
-        true => Ok(()),
-        false => Err(advised(
+    if command.is_some_and(|c| c.contains(" credential gcloud ") || c.contains(GOOGLE_LAUNCHER)) {
+        Ok(())
+    } else {
+        Err(advised(
             format!(
                 "{} has other credentials, so it was not changed",
                 path.display()
             ),
             "give another file with --file, and name it in GOOGLE_APPLICATION_CREDENTIALS",
-        )),
+        ))
     }
 }
 
@@ -468,10 +468,11 @@ fn git_host(address: &str) -> Result<(&'static str, String)> {
 
 fn checked_host(host: String) -> Result<String> {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.:[]".contains(c);
-    match !host.is_empty() && !host.starts_with('-') && host.chars().all(is_plain) {
-        true => Ok(host),
+    if !host.is_empty() && !host.starts_with('-') && host.chars().all(is_plain) {
+        Ok(host)
+    } else {
         // The text is not repeated: a URL may contain a password.
-        false => Err(usage("--host must be HOST or HOST:PORT")),
+        Err(usage("--host must be HOST or HOST:PORT"))
     }
 }
 

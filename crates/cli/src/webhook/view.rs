@@ -66,13 +66,15 @@ impl Render for v1::ListWebhooksResponse {
             ..
         } in &self.webhooks
         {
-            let text = match disabled {
-                true => format!(
+            let text = if *disabled {
+                format!(
                     "{name} is disabled: {problem}; {} enables it",
                     hint!("webhook update {}", name)
-                ),
-                false if problem.is_empty() => continue,
-                false => format!("{name}: {problem}"),
+                )
+            } else if problem.is_empty() {
+                continue;
+            } else {
+                format!("{name}: {problem}")
             };
             page.line(Cell::new(text, Tone::Bad));
         }

@@ -398,16 +398,15 @@ fn a_secret_goes_to_its_endpoints_alone() {
     ] {
         let resolver = all.resolver(host, port, target, Some(NOW)).unwrap();
         let out = resolver.header("authorization", key.as_bytes());
-        match admitted {
-            true => assert_eq!(out.unwrap().unwrap().expose(), b"k", "{host}{target}"),
-            false => {
-                let refused = out.unwrap_err();
-                assert!(
-                    matches!(refused, ResolveError::WrongEndpoint { .. }),
-                    "{host}{target}"
-                );
-                assert_eq!(refused.status(), 403);
-            }
+        if admitted {
+            assert_eq!(out.unwrap().unwrap().expose(), b"k", "{host}{target}")
+        } else {
+            let refused = out.unwrap_err();
+            assert!(
+                matches!(refused, ResolveError::WrongEndpoint { .. }),
+                "{host}{target}"
+            );
+            assert_eq!(refused.status(), 403);
         }
     }
 }

@@ -79,9 +79,10 @@ pub(super) async fn save(visit: Visit, typed: Typed) -> Result<Done, Rejected> {
         lifetime_ms: typed.millis("lifetime_ms")?,
         expires_at_ms: None,
     };
-    let note = match visit.call(request).await?.changed {
-        true => "Saved.",
-        false => "Nothing has changed.",
+    let note = if visit.call(request).await?.changed {
+        "Saved."
+    } else {
+        "Nothing has changed."
     };
     Ok(Done::Page(show::page(&visit, &client.name), note.into()))
 }

@@ -100,11 +100,10 @@ pub(super) async fn create(visit: Visit, typed: Typed) -> Result<Done, Rejected>
 
     let created = visit.call(request).await?;
     let client = created.client.unwrap_or_default();
-    Ok(match created.secret.is_empty() {
-        true => {
-            let note = format!("Created client {}.", client.name);
-            Done::Page(show::page(&visit, &client.name), note)
-        }
-        false => show::new_secret(&visit, client, created.secret),
+    Ok(if created.secret.is_empty() {
+        let note = format!("Created client {}.", client.name);
+        Done::Page(show::page(&visit, &client.name), note)
+    } else {
+        show::new_secret(&visit, client, created.secret)
     })
 }

@@ -44,18 +44,18 @@ pub(super) async fn ask_link(visit: Visit) -> Result<Form, Status> {
         "Always begin with a page that names the app and the scopes",
     ));
 
-    let form = match connector.return_to.is_empty() {
-        true => form.about(
+    let form = if connector.return_to.is_empty() {
+        form.about(
             "The connector has no return address. After the login, the user gets a confirmation \
              code to send to you.",
-        ),
-        false => form
-            .about("After the login, your app confirms that the browser belongs to this user.")
+        )
+    } else {
+        form.about("After the login, your app confirms that the browser belongs to this user.")
             .field(name_field(
                 "return_to",
                 "Return address",
                 connector.return_to,
-            )),
+            ))
     };
     let ttl = Field::text("ttl_ms", "Valid for").placeholder("10m");
     Ok(form.field(ttl.hint("At most 1h.")))
@@ -106,9 +106,10 @@ pub(super) async fn confirm(visit: Visit, typed: Typed) -> Result<Done, Rejected
         user: user.to_owned(),
         confirmation: typed.text("secret.confirmation"),
     };
-    let note = match visit.call(request).await?.pending {
-        true => "The issuer has not responded yet. This page updates automatically.".to_owned(),
-        false => format!("Connected {user}."),
+    let note = if visit.call(request).await?.pending {
+        "The issuer has not responded yet. This page updates automatically.".to_owned()
+    } else {
+        format!("Connected {user}.")
     };
     Ok(Done::Page(show::page(&visit, name), note))
 }

@@ -108,11 +108,12 @@ async fn explain(
 
     // Check the role first. This page reloads on every change, and would otherwise fill the audit
     // trail with refused calls.
-    let mints = match visit.may_audit() {
-        true => visit.call(request).await.map(|list| list.records),
-        false => Err(Status::permission_denied(
+    let mints = if visit.may_audit() {
+        visit.call(request).await.map(|list| list.records)
+    } else {
+        Err(Status::permission_denied(
             "they need the role reader in all workspaces",
-        )),
+        ))
     };
     let mints = mints.map_err(|status| anyhow::anyhow!(status.message().to_owned()));
     let explanation = Explanation::new(refresh, mints, &cluster, &visit.target());

@@ -32,9 +32,10 @@ pub(super) async fn show(Query(filter): Query<Filter>, visit: Visit) -> Result<R
         limit: RECORDS,
         ..Default::default()
     };
-    let records = match visit.may_audit() {
-        true => Some(visit.call(newest).await?.records),
-        false => None,
+    let records = if visit.may_audit() {
+        Some(visit.call(newest).await?.records)
+    } else {
+        None
     };
     let mut notices = problems::all(&visit).await?;
 
@@ -122,10 +123,12 @@ fn replica(replica: &v1::Replica, cluster: &v1::GetClusterStatusResponse) -> pag
     details.push(replica.api_address.clone());
     pages::ReplicaRow {
         id: replica.id,
-        role: match replica.voter {
-            _ if cluster.leader == Some(replica.id) => "leader",
-            true => "voter",
-            false => "standby",
+        role: if cluster.leader == Some(replica.id) {
+            "leader"
+        } else if replica.voter {
+            "voter"
+        } else {
+            "standby"
         },
         health: match name(replica.health()).as_str() {
             // The health is unknown until a leader has reported it.

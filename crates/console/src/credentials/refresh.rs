@@ -116,9 +116,12 @@ pub(super) async fn form(visit: Visit) -> Result<Form, Status> {
 
 /// Sends only what has changed: the stored refresh completes the request.
 pub(super) async fn save(visit: Visit, typed: Typed) -> Result<Done, Rejected> {
-    let changed = |name| match typed.is_changed(name) {
-        true => typed.millis(name),
-        false => Ok(None),
+    let changed = |name| {
+        if typed.is_changed(name) {
+            typed.millis(name)
+        } else {
+            Ok(None)
+        }
     };
     let mut request = v1::ConfigureRefreshRequest {
         refresh_before_ms: changed("refresh_before_ms")?,

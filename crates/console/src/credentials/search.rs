@@ -218,9 +218,10 @@ impl Match<'_> {
                 provider.name.as_str(),
                 credential.id.key.as_str(),
             ),
-            workspace: match is_default {
-                true => String::new(),
-                false => provider.workspace.to_string(),
+            workspace: if is_default {
+                String::new()
+            } else {
+                provider.workspace.to_string()
             },
             provider: provider.name.to_string(),
             key: credential.id.key.to_string(),

@@ -133,9 +133,10 @@ async fn submit(action: Arc<Action>, site: Site, request: Request) -> Result<Res
 
     // The hidden field `form` identifies one rendering of the form. Without it, the request is
     // never treated as a repetition.
-    let body = match typed.is_on("form") {
-        true => body,
-        false => new_id().into(),
+    let body = if typed.is_on("form") {
+        body
+    } else {
+        new_id().into()
     };
     let work = {
         let visit = visit.clone();

@@ -128,9 +128,10 @@ impl Form {
             field.problem = format!("{} {}", field.label, error.problem);
             problems.push(field.problem.clone());
         }
-        self.problem = match problems.is_empty() {
-            true => rejected.message,
-            false => problems.join("; "),
+        self.problem = if problems.is_empty() {
+            rejected.message
+        } else {
+            problems.join("; ")
         };
     }
 

@@ -72,9 +72,10 @@ impl Field {
     pub(crate) fn secret(name: &str, label: impl Into<String>) -> Self {
         let lower = name.to_ascii_lowercase();
         let is_file = ["json", "private_key", "certificate"].map(|word| lower.contains(word));
-        let kind = match is_file.contains(&true) {
-            true => Kind::Lines,
-            false => Kind::Password,
+        let kind = if is_file.contains(&true) {
+            Kind::Lines
+        } else {
+            Kind::Password
         };
         Self::new(kind, format!("{SECRET}{name}"), label)
     }

@@ -22,12 +22,13 @@ use crate::visit::Visit;
 pub(crate) const LOGIN_PAGE: &str = "authorization_endpoint";
 
 fn require_reader(visit: &Visit) -> Result<(), Status> {
-    match visit.may::<v1::ListProfilesRequest>() {
-        true => Ok(()),
-        false => Err(Status::permission_denied(format!(
+    if visit.may::<v1::ListProfilesRequest>() {
+        Ok(())
+    } else {
+        Err(Status::permission_denied(format!(
             "role 'reader' required in workspace {}",
             visit.workspace
-        ))),
+        )))
     }
 }
 
@@ -143,9 +144,10 @@ pub(crate) fn settings(profile: Option<&Profile>, stored: &BTreeMap<String, Stri
 /// A field with a stored value. A value with line breaks needs a multi-line field, because a
 /// single-line one would drop them.
 pub(crate) fn stored_value(name: String, label: &str, value: &str) -> Field {
-    match value.contains('\n') {
-        true => Field::lines(name, label).value(value),
-        false => Field::text(name, label).value(value),
+    if value.contains('\n') {
+        Field::lines(name, label).value(value)
+    } else {
+        Field::text(name, label).value(value)
     }
 }
 
@@ -176,12 +178,11 @@ pub(crate) fn material(profile: &Profile, spec: &RefreshSpec, is_login: bool) ->
         {
             continue;
         }
-        let field = match m.secret {
-            true => Field::secret(&m.name, m.name.as_str()),
-            false => {
-                let name = format!("material.{}", m.name);
-                formatted(name, &m.name, &m.format, m.default.as_deref())
-            }
+        let field = if m.secret {
+            Field::secret(&m.name, m.name.as_str())
+        } else {
+            let name = format!("material.{}", m.name);
+            formatted(name, &m.name, &m.format, m.default.as_deref())
         };
 
         // A client can authenticate with a private key instead of its secret.
@@ -192,9 +193,10 @@ pub(crate) fn material(profile: &Profile, spec: &RefreshSpec, is_login: bool) ->
         fields.push(field.rare(!is_usual));
     }
 
-    let usual = match is_login && !spec.authorization_scopes.is_empty() {
-        true => &spec.authorization_scopes,
-        false => &spec.scopes,
+    let usual = if is_login && !spec.authorization_scopes.is_empty() {
+        &spec.authorization_scopes
+    } else {
+        &spec.scopes
     };
 
     // Scopes matter for a login and for strategies without a grant. An existing refresh token

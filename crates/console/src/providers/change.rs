@@ -147,13 +147,10 @@ pub(super) async fn delete(visit: Visit, typed: Typed) -> Result<Done, Rejected>
         revoke: typed.is_on("revoke"),
     };
     visit.call(request).await?;
-    let note = match typed.is_on("revoke") {
-        true => {
-            format!(
-                "Deleted provider {name}. The audit trail will show the result of its revocation."
-            )
-        }
-        false => format!("Deleted provider {name}."),
+    let note = if typed.is_on("revoke") {
+        format!("Deleted provider {name}. The audit trail will show the result of its revocation.")
+    } else {
+        format!("Deleted provider {name}.")
     };
     Ok(Done::Page("/providers".to_owned(), note))
 }

@@ -105,9 +105,10 @@ pub(super) async fn attach(visit: Visit, typed: Typed) -> Result<Done, Rejected>
     };
 
     let set = visit.call(request).await?;
-    let note = match set.attached {
-        true => format!("Attached {provider}."),
-        false => format!("Saved the attachment of {provider}."),
+    let note = if set.attached {
+        format!("Attached {provider}.")
+    } else {
+        format!("Saved the attachment of {provider}.")
     };
     let note = with_warnings(&visit, &note, &set.warnings);
     Ok(Done::Page(show::page(&visit, &sandbox.name), note))

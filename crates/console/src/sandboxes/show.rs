@@ -120,9 +120,10 @@ pub(super) async fn one(visit: Visit) -> Result<Response, Refusal> {
         let terms = sandbox.attachments.iter().find(|a| a.provider == *provider);
         let stored = provider.parse().ok();
         let stored = stored.and_then(|name| state.provider_named(&visit.workspace, &name));
-        let target = match stored.is_none_or(|p| p.is_plain()) {
-            true => visit.link("/provider", &[("provider", provider)]),
-            false => visit.link("/connector", &[("connector", provider)]),
+        let target = if stored.is_none_or(|p| p.is_plain()) {
+            visit.link("/provider", &[("provider", provider)])
+        } else {
+            visit.link("/connector", &[("connector", provider)])
         };
         let access = match terms {
             Some(terms) if terms.access.is_empty() && !terms.rules.is_empty() => "by rules",

@@ -76,8 +76,9 @@ fn check(scheme: Scheme, client: SocketAddr, request: &Request) -> Result<(), &'
 
     let origin = headers.get(header::ORIGIN);
     let is_ours = origin.is_some_and(|origin| *origin == scheme.origin(headers));
-    match request.method().is_safe() || is_ours {
-        true => Ok(()),
-        false => Err("this form belongs to another site\n"),
+    if request.method().is_safe() || is_ours {
+        Ok(())
+    } else {
+        Err("this form belongs to another site\n")
     }
 }

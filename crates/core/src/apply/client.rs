@@ -226,9 +226,10 @@ impl Tx<'_> {
         let provider = self.provider(command.credential.provider)?;
         let object = provider.audited_token(&command.credential.key);
 
-        let name = match command.is_response {
-            true => "read-issuer-response",
-            false => "read-token",
+        let name = if command.is_response {
+            "read-issuer-response"
+        } else {
+            "read-token"
         };
         self.audit_involving(Involved::from_provider(&provider), name, object);
         Ok(Done::Ok)

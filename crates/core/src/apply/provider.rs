@@ -379,9 +379,10 @@ impl Tx<'_> {
             let mut refreshes = c.refresh.iter();
             refreshes.any(|r| r.config.outputs.values().any(|output| output == key))
         });
-        match is_output {
-            true => Err(Refusal::RefreshManaged(key.clone())),
-            false => Ok(()),
+        if is_output {
+            Err(Refusal::RefreshManaged(key.clone()))
+        } else {
+            Ok(())
         }
     }
 

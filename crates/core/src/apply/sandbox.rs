@@ -190,9 +190,10 @@ impl Tx<'_> {
             self.state.signing_keys.insert(key.id, Arc::new(key));
         }
 
-        match revoke {
-            true => self.audit_change("add-signing-key", format_args!("{id}, older ones revoked")),
-            false => self.audit_change("add-signing-key", id),
+        if revoke {
+            self.audit_change("add-signing-key", format_args!("{id}, older ones revoked"))
+        } else {
+            self.audit_change("add-signing-key", id)
         }
         Ok(Done::Ok)
     }

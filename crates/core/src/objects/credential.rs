@@ -663,9 +663,10 @@ impl Credential {
             (Early::Irreplaceable, _) => return refresh.check_refusal(now),
         };
         let from = refresh.early_from.max(value.issued_at + floor.max(min_age));
-        match from <= now {
-            true => Ok(()),
-            false => Err(EarlyMintRefusal::NotBefore(from)),
+        if from <= now {
+            Ok(())
+        } else {
+            Err(EarlyMintRefusal::NotBefore(from))
         }
     }
 

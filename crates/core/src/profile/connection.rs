@@ -153,9 +153,10 @@ impl ConnectionValue {
 
 /// The host of a URL to which secrets may be sent, or the text itself if it is a host.
 fn host_of(text: &str) -> Option<String> {
-    let host = match text.contains("://") {
-        true => Binding::of_url(text)?.host,
-        false => text.to_ascii_lowercase(),
+    let host = if text.contains("://") {
+        Binding::of_url(text)?.host
+    } else {
+        text.to_ascii_lowercase()
     };
     template::is_host(&host).then_some(host)
 }

@@ -126,9 +126,10 @@ impl LoginRules {
 
     /// The accepted kinds of redirect URIs, the preferred one first.
     pub fn redirect_kinds(&self) -> &[RedirectKind] {
-        match self.redirect_uris.is_empty() {
-            true => &RedirectKind::ALL,
-            false => &self.redirect_uris,
+        if self.redirect_uris.is_empty() {
+            &RedirectKind::ALL
+        } else {
+            &self.redirect_uris
         }
     }
 

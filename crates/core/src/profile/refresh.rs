@@ -376,9 +376,10 @@ impl Profile {
 
         // With a target audience, the issuer returns an ID token, which has no scopes.
         let is_scoped = !request.scopes.is_empty() || material.contains_key("target_audience");
-        let outputs = match request.outputs.is_empty() {
-            true => self.output_keys(spec),
-            false => request.outputs,
+        let outputs = if request.outputs.is_empty() {
+            self.output_keys(spec)
+        } else {
+            request.outputs
         };
 
         Plan {
@@ -395,9 +396,10 @@ impl Profile {
                     spec.behavior.revocation
                 },
                 fixed_urls,
-                scopes: match is_scoped {
-                    true => request.scopes,
-                    false => spec.scopes.clone(),
+                scopes: if is_scoped {
+                    request.scopes
+                } else {
+                    spec.scopes.clone()
                 },
                 material,
                 material_ends: request.material_ends,

@@ -99,9 +99,10 @@ impl Profile {
 
         // No later command adds a secret to a federation, so missing material is an error now.
         let is_federation = spec.material.iter().all(|m| !m.secret);
-        match has_secret || (has_hint && (is_complete || is_federation) && takes_some) {
-            true => (credentials.len() + settings.len(), is_complete),
-            false => (0, false),
+        if has_secret || (has_hint && (is_complete || is_federation) && takes_some) {
+            (credentials.len() + settings.len(), is_complete)
+        } else {
+            (0, false)
         }
     }
 
@@ -139,9 +140,10 @@ impl Profile {
             };
 
             // The URL is kept only if the settings alone would not lead to it.
-            match is_whole {
-                true => settings.remove(&name),
-                false => settings.insert(name, url.to_owned()),
+            if is_whole {
+                settings.remove(&name)
+            } else {
+                settings.insert(name, url.to_owned())
             };
             for (found, value) in found {
                 let known = self.config.iter().find(|key| key.name == found);

@@ -122,9 +122,10 @@ pub(crate) fn until(
         }
     };
 
-    match is_safe {
-        true => doubt.since,
-        false => last_resort(state, credential, doubt),
+    if is_safe {
+        doubt.since
+    } else {
+        last_resort(state, credential, doubt)
     }
 }
 

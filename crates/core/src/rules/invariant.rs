@@ -148,9 +148,10 @@ fn revocations_are_bounded(state: &State) -> Result<(), Violation> {
         }
     }
 
-    match ended > ENDED_MAX + 2 * UNREVOKED_MAX {
-        true => violated(promise, format!("{ended} are remembered")),
-        false => Ok(()),
+    if ended > ENDED_MAX + 2 * UNREVOKED_MAX {
+        violated(promise, format!("{ended} are remembered"))
+    } else {
+        Ok(())
     }
 }
 
@@ -228,9 +229,10 @@ fn history_goes_forward(before: &State, after: &State) -> Result<(), Violation> 
         && was.clock <= is.clock
         && was.next_replica <= is.next_replica
         && was.placement_version <= is.placement_version;
-    match forward {
-        true => Ok(()),
-        false => violated("history goes forward", format!("{was:?} then {is:?}")),
+    if forward {
+        Ok(())
+    } else {
+        violated("history goes forward", format!("{was:?} then {is:?}"))
     }
 }
 
@@ -275,9 +277,10 @@ fn g1_a_family_has_one_ticket(
     let lent = derived::parent(before, &is.id).and_then(|parent| parent.open_ticket());
     let is_lent = lent.is_some_and(|ticket| ticket.derived.as_ref() == Some(&is.id.key));
     let is_minted = is.generation > was.generation;
-    match is.borrows_tickets() && (is.phase != Phase::Idle || (is_minted && !is_lent)) {
-        true => violated("G1 one ticket", format!("{}: not its parent's", is.id)),
-        false => Ok(()),
+    if is.borrows_tickets() && (is.phase != Phase::Idle || (is_minted && !is_lent)) {
+        violated("G1 one ticket", format!("{}: not its parent's", is.id))
+    } else {
+        Ok(())
     }
 }
 
@@ -345,9 +348,10 @@ fn g13_a_trial_replaces_a_grant_only_by_a_mint(
 ) -> Result<(), Violation> {
     let both = was.trial().zip(is.refresh.as_ref());
     let is_adopted = both.is_some_and(|(trial, refresh)| trial.refresh.epoch == refresh.epoch);
-    match is_adopted && !(was.is_on_trial() && is.generation > was.generation) {
-        true => violated("G13", format!("{}: replaced without a mint", is.id)),
-        false => Ok(()),
+    if is_adopted && !(was.is_on_trial() && is.generation > was.generation) {
+        violated("G13", format!("{}: replaced without a mint", is.id))
+    } else {
+        Ok(())
     }
 }
 
@@ -363,9 +367,10 @@ fn revocations_are_claimed(was: &Revocation, is: &Revocation) -> Result<(), Viol
             (_, None) => false,
         },
     };
-    match holds {
-        true => Ok(()),
-        false => violated(promise, format!("{was:?} then {is:?}")),
+    if holds {
+        Ok(())
+    } else {
+        violated(promise, format!("{was:?} then {is:?}"))
     }
 }
 
@@ -429,9 +434,10 @@ fn g10_the_audit_trail_is_one_chain(before: &State, after: &State) -> Result<(),
         meta.audit_head.number.max(meta.routine_head.number)
     };
     let added = after.audit.range(newest(before) + 1..).count() as u64;
-    match added == newest(after) - newest(before) {
-        true => Ok(()),
-        false => violated(promise, "a number was skipped".to_owned()),
+    if added == newest(after) - newest(before) {
+        Ok(())
+    } else {
+        violated(promise, "a number was skipped".to_owned())
     }
 }
 

@@ -72,9 +72,10 @@ impl SpentTokens {
 
     /// Records that the issuer replaced the current token.
     pub(crate) fn record(&mut self, token: Fingerprint) {
-        let (list, max) = match self.holds_issued {
-            true => (&mut self.issued, ISSUED_MAX),
-            false => (&mut self.given, GIVEN_MAX),
+        let (list, max) = if self.holds_issued {
+            (&mut self.issued, ISSUED_MAX)
+        } else {
+            (&mut self.given, GIVEN_MAX)
         };
         let kept = &list[list.len().saturating_sub(max - 1)..];
         *list = kept.iter().copied().chain([token]).collect();

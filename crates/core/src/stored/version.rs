@@ -226,11 +226,12 @@ pub struct Newer {
 /// # Errors
 /// [`Newer`] if it cannot.
 pub fn check(found: u32) -> Result<(), Newer> {
-    match found <= FEATURE_LEVEL {
-        true => Ok(()),
-        false => Err(Newer {
+    if found <= FEATURE_LEVEL {
+        Ok(())
+    } else {
+        Err(Newer {
             found,
             known: FEATURE_LEVEL,
-        }),
+        })
     }
 }

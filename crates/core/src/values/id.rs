@@ -203,9 +203,10 @@ impl CredentialKey {
 
     /// The key of the parent of a derived credential; any other key itself.
     pub fn base(&self) -> Self {
-        match self.is_derived() {
-            true => Self(self.base_str().into()),
-            false => self.clone(),
+        if self.is_derived() {
+            Self(self.base_str().into())
+        } else {
+            self.clone()
         }
     }
 

@@ -99,9 +99,12 @@ fn command(world: &World, step: &Step) -> Option<Command> {
     let known = world.state.credentials.contains_key(&token());
     let workspace = Workspace::default_workspace();
     let route = Name::new("inference.local").unwrap();
-    let scope = |is_platform: bool| match is_platform {
-        true => Scope::Platform,
-        false => Scope::Workspace(Workspace::default_workspace()),
+    let scope = |is_platform: bool| {
+        if is_platform {
+            Scope::Platform
+        } else {
+            Scope::Workspace(Workspace::default_workspace())
+        }
     };
     Some(match step {
         Step::ImportProfile(p) => Command::ImportProfiles(ImportProfiles {

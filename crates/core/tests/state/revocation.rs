@@ -218,9 +218,10 @@ fn a_mint_under_way_is_waited_for_and_revoked_with_the_rest() {
         let grant = w.claim(2);
         w.done(grant);
         let late = w.commit(2, "at-2");
-        w.done(match whole_provider {
-            true => Command::RevokeProvider(RevokeProvider { id: ProviderId(1) }),
-            false => revoke(),
+        w.done(if whole_provider {
+            Command::RevokeProvider(RevokeProvider { id: ProviderId(1) })
+        } else {
+            revoke()
         });
         assert_eq!(work(&w).awaits, Some(TicketId(2)));
         assert!(work(&w).due_at > w.now);

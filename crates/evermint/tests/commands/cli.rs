@@ -350,9 +350,10 @@ fn arguments<'a>(arguments: impl Iterator<Item = &'a clap::Arg>, page: &str) -> 
         )
         .expect("a string");
     }
-    match table.is_empty() {
-        true => table,
-        false => format!("\n| argument | meaning |\n| --- | --- |\n{table}"),
+    if table.is_empty() {
+        table
+    } else {
+        format!("\n| argument | meaning |\n| --- | --- |\n{table}")
     }
 }
 

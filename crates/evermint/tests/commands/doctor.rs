@@ -241,11 +241,14 @@ fn platform(serves: Arc<AtomicBool>) -> String {
             let mut head = [0; 4096];
             let length = connection.read(&mut head).unwrap();
             let head = String::from_utf8_lossy(&head[..length]);
-            let (status, body) = match head.starts_with("GET /keys ") {
-                _ if !serves.load(Ordering::Relaxed) => (404, &Value::Null),
-                true if !head.contains("application/jwk-set+json") => (406, &Value::Null),
-                true => (200, &keys),
-                false => (200, &configuration),
+            let (status, body) = if !serves.load(Ordering::Relaxed) {
+                (404, &Value::Null)
+            } else if !head.starts_with("GET /keys ") {
+                (200, &configuration)
+            } else if head.contains("application/jwk-set+json") {
+                (200, &keys)
+            } else {
+                (406, &Value::Null)
             };
             let answer = format!("HTTP/1.1 {status} X\r\nconnection: close\r\n\r\n{body}");
             connection.write_all(answer.as_bytes()).unwrap();

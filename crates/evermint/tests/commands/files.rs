@@ -101,12 +101,13 @@ fn issuer_for(audience: &'static str, public: &str) -> EndpointOverride {
         let mut form = request.split(['&', '\n']);
         let assertion = form.find_map(|field| field.strip_prefix("client_assertion="));
         let read = jsonwebtoken::decode::<Value>(assertion.unwrap_or_default(), &key, &rules);
-        let (status, body) = match read.is_ok_and(|t| t.header.kid.as_deref() == Some("key-1")) {
-            true => (
+        let (status, body) = if read.is_ok_and(|t| t.header.kid.as_deref() == Some("key-1")) {
+            (
                 "200 OK",
                 json!({ "access_token": "at", "expires_in": 3600 }),
-            ),
-            false => ("401 Unauthorized", json!({ "error": "invalid_client" })),
+            )
+        } else {
+            ("401 Unauthorized", json!({ "error": "invalid_client" }))
         };
         (status, "application/json", body.to_string())
     });

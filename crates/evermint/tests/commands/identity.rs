@@ -191,9 +191,10 @@ async fn a_workspace_uses_only_the_commands_and_token_files_that_are_for_it() {
     }
     let configure = |caller: &str, workspace: &str, strategy: &str, material: &[String]| {
         let strategy = format!("--strategy={strategy}");
-        let url = match strategy.ends_with("exec") {
-            true => String::new(),
-            false => format!("--token-url={}", env.issuer.token_url()),
+        let url = if strategy.ends_with("exec") {
+            String::new()
+        } else {
+            format!("--token-url={}", env.issuer.token_url())
         };
         let material = material.iter().map(|m| format!("--material={m}"));
         let given: Vec<String> = material.chain([strategy, url]).collect();

@@ -200,14 +200,14 @@ fn not_found(call: &Call) -> Answer {
 fn answer(call: &Call, issuer: &Handle, needs_quota_project: bool) -> Answer {
     let token = call.header("authorization").trim_start_matches("Bearer ");
     if call.host.ends_with("googleapis.com") {
-        return match issuer.is_live(token) {
-            false => error(401, "Request had invalid authentication credentials."),
-            // Google's libraries send the `quota_project_id` of a user's file in this header.
-            true if needs_quota_project && call.header("x-goog-user-project").is_empty() => {
-                error(403, "The API requires a quota project, which is not set.")
-            }
-            true => vertex(call).unwrap_or_else(|| not_found(call)),
-        };
+        if !issuer.is_live(token) {
+            return error(401, "Request had invalid authentication credentials.");
+        }
+        // Google's libraries send the `quota_project_id` of a user's file in this header.
+        if needs_quota_project && call.header("x-goog-user-project").is_empty() {
+            return error(403, "The API requires a quota project, which is not set.");
+        }
+        return vertex(call).unwrap_or_else(|| not_found(call));
     }
     if token != KEY && call.header("api-key") != KEY {
         return error(
@@ -289,9 +289,10 @@ fn watsonx(call: &Call) -> Answer {
             openai(call, "chat/completions", "deployed")
         }
         "/ml/v1/text/chat" | "/ml/v1/text/chat_stream" if model.starts_with("ibm/") => {
-            match query.starts_with("version=20") && call.body["project_id"].is_string() {
-                true => openai(call, "chat/completions", model),
-                false => error(400, "a version and a project_id are required"),
+            if query.starts_with("version=20") && call.body["project_id"].is_string() {
+                openai(call, "chat/completions", model)
+            } else {
+                error(400, "a version and a project_id are required")
             }
         }
         _ => not_found(call),
@@ -335,9 +336,10 @@ fn vertex(call: &Call) -> Option<Answer> {
     }
     let rest = rest.strip_prefix("publishers/google/models/")?;
     let (model, action) = rest.split_once(':').filter(|(model, _)| is_here(model))?;
-    let actions: &[&str] = match model.contains("embedding") {
-        true => &["embedContent", "predict"],
-        false => &["generateContent", "streamGenerateContent?alt=sse"],
+    let actions: &[&str] = if model.contains("embedding") {
+        &["embedContent", "predict"]
+    } else {
+        &["generateContent", "streamGenerateContent?alt=sse"]
     };
     let answer = (200, json!({"modelVersion": model}));
     actions.contains(&action).then_some(answer)
@@ -354,9 +356,10 @@ fn claude(call: &Call, model: &str, action: &str) -> Option<Answer> {
     }
     let (_, most) = CLAUDE.into_iter().find(|(name, _)| *name == model)?;
     // The action follows from `stream`, and there is no query. [sdk]
-    let expected = match body["stream"] == true {
-        true => "streamRawPredict",
-        false => "rawPredict",
+    let expected = if body["stream"] == true {
+        "streamRawPredict"
+    } else {
+        "rawPredict"
     };
     if action != expected {
         return None;

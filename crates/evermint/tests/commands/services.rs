@@ -164,9 +164,10 @@ async fn a_route_to_anthropic_works_without_a_key_and_each_mint_reads_the_token_
     let seen = Arc::clone(&requests);
     let cloud = Cloud::start(move |request| {
         seen.lock().unwrap().push(request.to_owned());
-        let body = match request.starts_with("POST /v1/oauth/token") {
-            true => r#"{"access_token":"federated","token_type":"Bearer","expires_in":600}"#,
-            false => r#"{"type":"message","content":[{"type":"text","text":"pong"}]}"#,
+        let body = if request.starts_with("POST /v1/oauth/token") {
+            r#"{"access_token":"federated","token_type":"Bearer","expires_in":600}"#
+        } else {
+            r#"{"type":"message","content":[{"type":"text","text":"pong"}]}"#
         };
         ("200 OK", "application/json", body.to_owned())
     });

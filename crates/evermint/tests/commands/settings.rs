@@ -121,9 +121,10 @@ const LOOPBACK: &str = "insecure_loopback = true\n";
 fn plain_text_and_calls_without_a_token_are_for_loopback_and_only_if_asked_for() {
     let api = "api_listen = \"192.0.2.1:7443\"\n";
     let peer = "peer_listen = \"192.0.2.1:7444\"\n";
-    let network: &[&str] = match TEST_BUILD {
-        true => &[],
-        false => &["has no TLS", "asks for no token", "no mutual TLS"],
+    let network: &[&str] = if TEST_BUILD {
+        &[]
+    } else {
+        &["has no TLS", "asks for no token", "no mutual TLS"]
     };
     for (given, wrong) in [
         (vec![], &["has no TLS", "asks for no token"][..]),

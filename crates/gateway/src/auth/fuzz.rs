@@ -91,9 +91,10 @@ struct FakeProvider {
 #[async_trait]
 impl Web for FakeProvider {
     async fn get(&self, url: &str) -> Result<Vec<u8>, String> {
-        match url.ends_with("/openid-configuration") {
-            true => Ok(self.about.clone()),
-            false => Ok(self.keys.clone()),
+        if url.ends_with("/openid-configuration") {
+            Ok(self.about.clone())
+        } else {
+            Ok(self.keys.clone())
         }
     }
 }

@@ -69,9 +69,12 @@ impl Bench {
 }
 
 fn provider(change: v1::CreateProviderRequest) -> v1::CreateProviderRequest {
-    let or = |given: String, default: &str| match given.is_empty() {
-        true => default.to_owned(),
-        false => given,
+    let or = |given: String, default: &str| {
+        if given.is_empty() {
+            default.to_owned()
+        } else {
+            given
+        }
     };
     v1::CreateProviderRequest {
         name: or(change.name, "new"),

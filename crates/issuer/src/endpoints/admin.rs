@@ -157,9 +157,10 @@ async fn ttl(desk: Desks, Json(ttl): Json<Ttl>) -> Response {
         )
             .into_response();
     };
-    match handle(desk).ttl(&ttl.client_id, access, refresh) {
-        true => Json(json!({ "ok": true })).into_response(),
-        false => not_found("no such client"),
+    if handle(desk).ttl(&ttl.client_id, access, refresh) {
+        Json(json!({ "ok": true })).into_response()
+    } else {
+        not_found("no such client")
     }
 }
 
@@ -187,9 +188,10 @@ struct Revoke {
 }
 
 async fn revoke(desk: Desks, Json(revoke): Json<Revoke>) -> Response {
-    match handle(desk).revoke(&revoke.grant_id) {
-        true => Json(json!({ "revoked": revoke.grant_id })).into_response(),
-        false => not_found("no such family"),
+    if handle(desk).revoke(&revoke.grant_id) {
+        Json(json!({ "revoked": revoke.grant_id })).into_response()
+    } else {
+        not_found("no such family")
     }
 }
 

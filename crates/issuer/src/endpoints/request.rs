@@ -160,9 +160,10 @@ impl TokenRequest {
                 .as_ref()
                 .is_none_or(|scopes| scopes.iter().any(|s| s == asked))
         };
-        match scope.split(' ').all(allowed) {
-            true => Ok(Some(scope.to_owned())),
-            false => Err(Code::InvalidScope.because("the client may not ask for this scope")),
+        if scope.split(' ').all(allowed) {
+            Ok(Some(scope.to_owned()))
+        } else {
+            Err(Code::InvalidScope.because("the client may not ask for this scope"))
         }
     }
 }

@@ -171,9 +171,10 @@ impl http_body::Body for DeadlineBody {
         if self.content.is_none() {
             return Poll::Ready(None);
         }
-        let confirmed = match self.deadline.passed() {
-            true => Err(NotWritten::TooLate),
-            false => ready!(self.poll_confirmed(cx)).map_err(NotWritten::NotConfirmed),
+        let confirmed = if self.deadline.passed() {
+            Err(NotWritten::TooLate)
+        } else {
+            ready!(self.poll_confirmed(cx)).map_err(NotWritten::NotConfirmed)
         };
         let content = self.content.take();
         if let Err(error) = confirmed {

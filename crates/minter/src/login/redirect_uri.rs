@@ -26,9 +26,10 @@ impl RedirectUri {
             RedirectKind::Localhost => Some("localhost"),
             RedirectKind::Https => None,
         })?;
-        let text = match rules.has_exact_port {
-            true => format!("http://{host}:{FIXED_PORT}/"),
-            false => format!("http://{host}/"),
+        let text = if rules.has_exact_port {
+            format!("http://{host}:{FIXED_PORT}/")
+        } else {
+            format!("http://{host}/")
         };
         text.parse().ok()
     }

@@ -34,9 +34,10 @@ impl IssuerMetadata {
     /// How a client with a secret authenticates here. The default is that of RFC 8414 §2.
     pub fn secret_method(&self) -> &'static str {
         let is_default = self.token_endpoint_auth_methods_supported.is_empty();
-        match is_default || (self.has_method(BASIC) && !self.has_method(POST)) {
-            true => BASIC,
-            false => POST,
+        if is_default || (self.has_method(BASIC) && !self.has_method(POST)) {
+            BASIC
+        } else {
+            POST
         }
     }
 

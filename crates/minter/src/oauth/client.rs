@@ -220,9 +220,10 @@ pub(crate) fn describe_response(public: &BTreeMap<String, String>) -> String {
     let lines: String = settings
         .map(|(name, value)| format!("\n  {name} = {value}"))
         .collect();
-    match lines.is_empty() {
-        true => lines,
-        false => format!("\nresponse:{lines}"),
+    if lines.is_empty() {
+        lines
+    } else {
+        format!("\nresponse:{lines}")
     }
 }
 

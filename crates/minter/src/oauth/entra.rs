@@ -51,9 +51,10 @@ pub(crate) fn endpoints(setup: &Setup<'_>) -> Vec<(&'static str, String)> {
     if is_direct(setup) {
         return Vec::new();
     }
-    let field = match setup.config.token_url.is_empty() && setup.material.has(TENANT) {
-        true => TENANT,
-        false => "token_url",
+    let field = if setup.config.token_url.is_empty() && setup.material.has(TENANT) {
+        TENANT
+    } else {
+        "token_url"
     };
     vec![(field, token_url(setup))]
 }

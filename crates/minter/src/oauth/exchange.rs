@@ -158,9 +158,10 @@ pub(crate) async fn send_as_client(
     let url = request.url.as_str();
     let outgoing = |client: &RequestAuth| {
         let form = request.form.with(&client.form);
-        let outgoing = match request.is_json {
-            true => IssuerRequest::json_bytes(url, form.into_json()),
-            false => IssuerRequest::form(url, form),
+        let outgoing = if request.is_json {
+            IssuerRequest::json_bytes(url, form.into_json())
+        } else {
+            IssuerRequest::form(url, form)
         };
         let mut outgoing = outgoing.headers(&request.headers);
         outgoing.method = request.method.clone();

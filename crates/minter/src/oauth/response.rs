@@ -245,9 +245,10 @@ pub(crate) fn read(
 
     let at = |place: Option<String>| fields(body, &place?).ok()?.wanted;
     let is_id_token = paths.token == ID_TOKEN;
-    let missing = match is_id_token {
-        true => "no id_token",
-        false => "no access_token",
+    let missing = if is_id_token {
+        "no id_token"
+    } else {
+        "no access_token"
     };
     let token = token(found.wanted.and_then(text), missing)?;
 
@@ -350,9 +351,10 @@ pub(crate) fn token(
     let token = token.ok_or(UnusableResponse::Problem(missing))?;
     // RFC 6750 §2.1. Other characters could inject HTTP headers, and a token with spaces is a
     // message.
-    match token.expose().iter().all(u8::is_ascii_graphic) {
-        true => Ok(token),
-        false => Err(UnusableResponse::Problem("a token with invalid characters")),
+    if token.expose().iter().all(u8::is_ascii_graphic) {
+        Ok(token)
+    } else {
+        Err(UnusableResponse::Problem("a token with invalid characters"))
     }
 }
 

@@ -279,9 +279,10 @@ impl Simulation {
         let payload = URL_SAFE_NO_PAD.decode(payload).unwrap_or_default();
         let payload: Value = serde_json::from_slice(&payload).map_err(|_| "not a JWT")?;
         let has = |(name, expected): (&String, &String)| payload[name] == expected.as_str();
-        match self.claims.iter().all(has) {
-            true => Ok(()),
-            false => Err(format!("the assertion contains {payload}")),
+        if self.claims.iter().all(has) {
+            Ok(())
+        } else {
+            Err(format!("the assertion contains {payload}"))
         }
     }
 
@@ -305,9 +306,10 @@ impl Simulation {
                 value => value,
             };
             let schema = refresher(self.strategy).schema();
-            match schema.field(name).is_some_and(|field| field.secret) {
-                true => drop(secrets.insert(name.to_owned(), Secret::from(value))),
-                false => drop(public.insert(name.to_owned(), value.to_owned())),
+            if schema.field(name).is_some_and(|field| field.secret) {
+                drop(secrets.insert(name.to_owned(), Secret::from(value)))
+            } else {
+                drop(public.insert(name.to_owned(), value.to_owned()))
             }
         }
         let options = RefreshRequest {
@@ -458,9 +460,10 @@ fn with_times(body: &str) -> String {
     let end = rest.find(|c: char| !c.is_ascii_digit()).unwrap();
     let seconds: i64 = rest[..end].parse().unwrap();
     let time = jiff::Timestamp::now() + jiff::SignedDuration::from_secs(seconds);
-    let time = match before.ends_with(':') {
-        true => time.as_second().to_string(),
-        false => time.to_string(),
+    let time = if before.ends_with(':') {
+        time.as_second().to_string()
+    } else {
+        time.to_string()
     };
     format!("{before}{time}{}", &rest[end..])
 }
@@ -540,9 +543,10 @@ fn end_of_login(spec: &RefreshSpec) -> String {
     let fixed = spec.login_lifetime_days;
     let fixed = fixed.map(|days| format!("{days} days after authorization"));
     let ends: Vec<_> = idle.into_iter().chain(fixed).collect();
-    match ends.is_empty() {
-        true => String::new(),
-        false => format!("expires {}", ends.join(", and ")),
+    if ends.is_empty() {
+        String::new()
+    } else {
+        format!("expires {}", ends.join(", and "))
     }
 }
 
@@ -586,12 +590,13 @@ fn table() -> String {
             "| {service} | `{id}` | `{}` | {} | {} | {} | {replay} | {login} | {} | {} |\n",
             variable.unwrap(),
             join(mine.iter().map(|s| format!("`{}`", s.strategy)).collect()),
-            match refresh.is_some_and(|spec| spec.behavior.ends_old_token) {
-                true => format!(
+            if refresh.is_some_and(|spec| spec.behavior.ends_old_token) {
+                format!(
                     "{}; revoked by the next mint",
                     note("access_token_lifetime")
-                ),
-                false => note("access_token_lifetime").to_owned(),
+                )
+            } else {
+                note("access_token_lifetime").to_owned()
             },
             refresh_token.join("; "),
             join(mine.iter().map(|s| s.summary()).collect()),

@@ -417,9 +417,10 @@ async fn a_service_account_of_another_universe_signs_its_own_tokens() {
 #[tokio::test]
 async fn a_foreign_token_is_downloaded_only_from_an_allowed_url() {
     let issuer = Issuer::start(Reply::Choose(Arc::new(|seen: &Seen| {
-        let body = match seen.head.starts_with("GET /identity") {
-            true => r#"{"value":"foreign"}"#,
-            false => r#"{"access_token":"at","expires_in":60}"#,
+        let body = if seen.head.starts_with("GET /identity") {
+            r#"{"value":"foreign"}"#
+        } else {
+            r#"{"access_token":"at","expires_in":60}"#
         };
         Reply::Raw(reply(200, body))
     })))

@@ -533,9 +533,10 @@ fn requests(row: &Row) -> usize {
 
 /// The class of a response that was lost or cannot be parsed.
 fn lost(row: &Row) -> FailureClass {
-    match row.strategy.consumes_material() {
-        true => Unclear,
-        false => Transient,
+    if row.strategy.consumes_material() {
+        Unclear
+    } else {
+        Transient
     }
 }
 

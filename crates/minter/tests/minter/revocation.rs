@@ -236,9 +236,10 @@ async fn taking(secret: &'static str) -> Issuer {
             .form()
             .get("client_secret")
             .is_some_and(|s| s == secret);
-        match posted || seen.header("authorization") == Some(basic) {
-            true => Reply::Raw(json(200, token)),
-            false => Reply::Raw(json(401, r#"{"error":"invalid_client"}"#)),
+        if posted || seen.header("authorization") == Some(basic) {
+            Reply::Raw(json(200, token))
+        } else {
+            Reply::Raw(json(401, r#"{"error":"invalid_client"}"#))
         }
     })))
     .await

@@ -180,9 +180,10 @@ impl World {
             "{name}"
         );
         assert!(value.is_expired(end), "{name}");
-        let then = match health.is_final {
-            true => verdict,
-            false => Verdict::Expired,
+        let then = if health.is_final {
+            verdict
+        } else {
+            Verdict::Expired
         };
         assert_eq!(after.verdict(end), then, "{name}");
     }

@@ -120,9 +120,10 @@ fn observe(
     let now = local.clock.boot();
     let last_contact = local.peer_status.each(|report| report.at);
     let mut contact = |id: &ReplicaId| {
-        let heard = match *id == local.me.replica {
-            true => Some(now),
-            false => last_contact.get(id).copied(),
+        let heard = if *id == local.me.replica {
+            Some(now)
+        } else {
+            last_contact.get(id).copied()
         };
         let impairment = local.peer_status.impairment(*id);
 

@@ -91,9 +91,10 @@ impl From<Vote> for Ballot {
 
 impl From<Ballot> for Vote {
     fn from(ballot: Ballot) -> Self {
-        match ballot.committed {
-            true => Self::new_committed(ballot.term, ballot.candidate),
-            false => Self::new(ballot.term, ballot.candidate),
+        if ballot.committed {
+            Self::new_committed(ballot.term, ballot.candidate)
+        } else {
+            Self::new(ballot.term, ballot.candidate)
         }
     }
 }

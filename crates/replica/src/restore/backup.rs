@@ -140,9 +140,10 @@ fn frame(file: &mut impl Read) -> Result<Vec<u8>, BackupError> {
     }
     let mut bytes = Vec::new();
     let read = file.take(len.into()).read_to_end(&mut bytes)?;
-    match read == len as usize {
-        true => Ok(bytes),
-        false => Err(BackupError::Damaged("the file ends too early".to_owned())),
+    if read == len as usize {
+        Ok(bytes)
+    } else {
+        Err(BackupError::Damaged("the file ends too early".to_owned()))
     }
 }
 

@@ -209,9 +209,10 @@ fn check_unused(path: &Path) -> Result<(), Damage> {
     let guarded = GuardClaims::read(&path.join(GUARD)).unwrap_or_default();
     let is_used =
         guarded.vote.is_some() || guarded.last.is_some() || scan::has_segments(&path.join(LOG));
-    match is_used || path.join(STORE).exists() || path.join(CHECKPOINT).exists() {
-        true => Err(Damage::new("identity", "missing, but there are data")),
-        false => Ok(()),
+    if is_used || path.join(STORE).exists() || path.join(CHECKPOINT).exists() {
+        Err(Damage::new("identity", "missing, but there are data"))
+    } else {
+        Ok(())
     }
 }
 

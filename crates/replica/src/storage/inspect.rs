@@ -40,9 +40,10 @@ pub async fn inspect(data_dir: &Path, scratch: &Path) -> Result<Inspection, Erro
 
     let is_locked = |file: File| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock));
     if locks(data_dir).flat_map(File::open).any(is_locked) {
-        return match data_dir.join(GUARD).exists() {
-            true => Ok(Inspection::Running),
-            false => Err(Damage::new("guard", "missing").into()),
+        return if data_dir.join(GUARD).exists() {
+            Ok(Inspection::Running)
+        } else {
+            Err(Damage::new("guard", "missing").into())
         };
     }
     Ok(Inspection::Intact(Box::new(

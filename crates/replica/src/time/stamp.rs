@@ -59,9 +59,12 @@ impl Stamper {
         // A majority that can commit an entry can also provide the time.
         let voters: Vec<_> = membership.membership().voter_ids().map(ReplicaId).collect();
         let now = self.clock.boot();
-        let known = voters.iter().filter_map(|voter| match *voter == self.me {
-            true => Some(self.clock.wall()),
-            false => self.peer_status.wall(*voter, now),
+        let known = voters.iter().filter_map(|voter| {
+            if *voter == self.me {
+                Some(self.clock.wall())
+            } else {
+                self.peer_status.wall(*voter, now)
+            }
         });
         majority(known, voters.len())
     }

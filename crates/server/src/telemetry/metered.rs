@@ -66,9 +66,10 @@ impl<T> Metered<T> {
         if known.len() < ISSUERS_MAX {
             known.insert(name.clone());
         }
-        match known.contains(&name) {
-            true => name,
-            false => OTHERS.to_owned(),
+        if known.contains(&name) {
+            name
+        } else {
+            OTHERS.to_owned()
         }
     }
 }

@@ -60,9 +60,10 @@ pub(crate) async fn keyring(settings: &Settings) -> Result<Arc<Keyring>> {
 /// # Errors
 /// The problem with the key or its source, with a remedy.
 fn read(settings: &Settings) -> Result<Keyring> {
-    let access = match settings.kek_any_mode {
-        true => FileAccess::Any,
-        false => FileAccess::OwnerOnly,
+    let access = if settings.kek_any_mode {
+        FileAccess::Any
+    } else {
+        FileAccess::OwnerOnly
     };
     let from = |file: &Option<PathBuf>, command: &[String], variable: &str| match file {
         Some(path) => from_file(path, access).map(Some),

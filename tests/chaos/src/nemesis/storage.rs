@@ -122,11 +122,12 @@ impl Nemesis for Storage {
         let mut places: Vec<Place> = world.members().collect();
         rng.shuffle(&mut places);
         let place = places[0];
-        let claim = match damages {
+        let claim = if damages {
             // A committed refresh token may be on only two disks at first, so damaging one is safe
             // only while all other replicas are healthy.
-            true => world.claim_all(REPLACEMENT_TIMEOUT).await,
-            false => world.claim(&[place]),
+            world.claim_all(REPLACEMENT_TIMEOUT).await
+        } else {
+            world.claim(&[place])
         };
         let Some(claim) = claim else {
             return Ok(Injected::No);

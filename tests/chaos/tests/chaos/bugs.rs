@@ -87,9 +87,10 @@ async fn replayable(world: &Arc<World>) -> Result<(Credential, Place), Error> {
 fn copy(dir: &Path) -> io::Result<PathBuf> {
     let copy = dir.with_extension("copy");
     let status = Command::new("cp").arg("-a").arg(dir).arg(&copy).status()?;
-    match status.success() {
-        true => Ok(copy),
-        false => Err(io::Error::other(format!("cp: {status}"))),
+    if status.success() {
+        Ok(copy)
+    } else {
+        Err(io::Error::other(format!("cp: {status}")))
     }
 }
 
@@ -103,9 +104,10 @@ async fn minted(
     world
         .until("it is minted", bound, || async {
             let now = world.refresh_status(credential).await.ok_or("no status")?;
-            match now.generation > after {
-                true => Ok(()),
-                false => Err(format!("{now:?}")),
+            if now.generation > after {
+                Ok(())
+            } else {
+                Err(format!("{now:?}"))
             }
         })
         .await

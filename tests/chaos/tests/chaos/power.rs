@@ -279,22 +279,24 @@ impl Drop for Disk {
 fn run(command: &mut Command) -> Result<(), String> {
     let name = Path::new(command.get_program()).display().to_string();
     let output = command.output().map_err(|e| format!("{name}: {e}"))?;
-    match output.status.success() {
-        true => Ok(()),
-        false => Err(format!(
+    if output.status.success() {
+        Ok(())
+    } else {
+        Err(format!(
             "{name}: {}",
             String::from_utf8_lossy(&output.stderr)
-        )),
+        ))
     }
 }
 
 /// Whether this machine can run the test. Prints a message if not, and fails if it has to.
 fn available() -> bool {
-    let problem = match rustix::process::geteuid().is_root() {
-        false => Err("not root".to_owned()),
-        true => run(Command::new("python3").arg("--version"))
+    let problem = if rustix::process::geteuid().is_root() {
+        run(Command::new("python3").arg("--version"))
             .and_then(|()| Disk::new(SMALL_DISK))
-            .map(drop),
+            .map(drop)
+    } else {
+        Err("not root".to_owned())
     };
     let Err(problem) = problem else {
         return true;

@@ -62,9 +62,10 @@ async fn a_leader_whose_disk_crawls_hands_over_unless_all_disks_do() {
     eventually("all share the work again", 2 * BOUND, async || {
         let status = fixture.status(healthy).await;
         let mut replicas = status.replicas.iter();
-        match replicas.all(|r| r.shards > 0 && !r.problem.is_empty()) {
-            true => Ok(()),
-            false => Err(format!("{status:?}")),
+        if replicas.all(|r| r.shards > 0 && !r.problem.is_empty()) {
+            Ok(())
+        } else {
+            Err(format!("{status:?}"))
         }
     })
     .await;

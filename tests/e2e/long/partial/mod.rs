@@ -141,9 +141,10 @@ impl Fixture {
                 let status = self.status(at).await;
                 let replica = status.replicas.iter().find(|r| r.id == id).unwrap();
                 let follows = status.leader.is_some_and(|leader| leader != id);
-                match follows && replica.shards == 0 && holds(&status, replica) {
-                    true => Ok(()),
-                    false => Err(format!("{status:?}")),
+                if follows && replica.shards == 0 && holds(&status, replica) {
+                    Ok(())
+                } else {
+                    Err(format!("{status:?}"))
                 }
             },
         )

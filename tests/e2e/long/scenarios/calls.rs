@@ -86,9 +86,10 @@ async fn call(url: &str) -> (u16, String) {
 async fn has_all(cluster: &Cluster, n: usize, calls: usize) -> Value {
     eventually("a replica has all calls", BOUND, async || {
         let listed = run(cluster, n, "sandbox calls box")?;
-        match listed["totals"][0]["calls"] == calls {
-            true => Ok(listed),
-            false => Err(listed["totals"].to_string()),
+        if listed["totals"][0]["calls"] == calls {
+            Ok(listed)
+        } else {
+            Err(listed["totals"].to_string())
         }
     })
     .await

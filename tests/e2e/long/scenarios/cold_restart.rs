@@ -101,9 +101,10 @@ async fn same_position(cluster: &Cluster) -> u64 {
             let status: GetClusterStatusResponse = cluster.status(n).await.ok_or("no status")?;
             seen.push((status.position, status.counts, status.placement_version));
         }
-        match seen.windows(2).all(|pair| pair[0] == pair[1]) {
-            true => Ok(seen[0].0),
-            false => Err(format!("{seen:?}")),
+        if seen.windows(2).all(|pair| pair[0] == pair[1]) {
+            Ok(seen[0].0)
+        } else {
+            Err(format!("{seen:?}"))
         }
     })
     .await

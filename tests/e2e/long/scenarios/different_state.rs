@@ -28,9 +28,10 @@ async fn stops(leads: bool) {
     }
     cluster.ready(BOUND).await;
     let leader = cluster.leader().await;
-    let different = match leads {
-        true => leader,
-        false => cluster.others(leader).next().expect("another one"),
+    let different = if leads {
+        leader
+    } else {
+        cluster.others(leader).next().expect("another one")
     };
     cluster.fail_at(different, Point::Apply);
     write(&cluster, "applied-differently").await;

@@ -213,9 +213,10 @@ async fn key_status(cluster: &Cluster) -> GetKeyStatusResponse {
 async fn until(cluster: &Cluster, what: &str, holds: impl Fn(&GetKeyStatusResponse) -> bool) {
     eventually(what, BOUND, async || {
         let status = key_status(cluster).await;
-        match holds(&status) {
-            true => Ok(()),
-            false => Err(format!("{status:?}")),
+        if holds(&status) {
+            Ok(())
+        } else {
+            Err(format!("{status:?}"))
         }
     })
     .await;

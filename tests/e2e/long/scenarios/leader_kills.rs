@@ -105,9 +105,10 @@ async fn register(admin: &Admin, idp: &Idp) -> Vec<Refreshing> {
 async fn open_sandboxes(admin: &Admin, credentials: &[Refreshing]) -> Sandboxes {
     let mut readers = Vec::new();
     for n in 0..2 * READERS_EACH_WAY {
-        let (name, way) = match n % READERS_EACH_WAY == n {
-            true => (format!("polling-{n}"), ReadMode::Polling),
-            false => (format!("watching-{n}"), ReadMode::Watching),
+        let (name, way) = if n % READERS_EACH_WAY == n {
+            (format!("polling-{n}"), ReadMode::Polling)
+        } else {
+            (format!("watching-{n}"), ReadMode::Watching)
         };
         let providers: Vec<String> = credentials
             .iter()
@@ -259,9 +260,10 @@ async fn release_all(idp: &Idp) {
         let record = history.records().find(|r| r.seq == held.seq);
         let record = record.expect("what is held has a record");
         let old = unix_ms() > record.arrived_unix_ms + HELD_MAX_MS;
-        let how = match old || record.end.is_some() {
-            true => Release::Drop,
-            false => Release::Answer,
+        let how = if old || record.end.is_some() {
+            Release::Drop
+        } else {
+            Release::Answer
         };
         idp.release(&held.client.expect("a client"), how).await;
     }

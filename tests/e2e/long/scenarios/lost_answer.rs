@@ -139,9 +139,10 @@ async fn an_answer_that_was_lost_with_its_replica_ends_in_a_verdict_that_names_t
         let answer = client.get_bundle(request).await;
         let bundle = answer.map_err(|e| e.to_string())?.into_inner().bundle;
         let credentials = bundle.unwrap_or_default().credentials;
-        match credentials.iter().all(|c| c.token.is_none()) {
-            true => Ok(()),
-            false => Err("still served".to_owned()),
+        if credentials.iter().all(|c| c.token.is_none()) {
+            Ok(())
+        } else {
+            Err("still served".to_owned())
         }
     })
     .await;

@@ -186,9 +186,10 @@ async fn site() -> (Site, Process) {
     site.keep("admin", admin);
     let process = serve(&site);
     eventually("the replica serves", BOUND, async || {
-        match site.run(&["provider", "list"]) {
-            true => Ok(()),
-            false => Err(site.last()),
+        if site.run(&["provider", "list"]) {
+            Ok(())
+        } else {
+            Err(site.last())
         }
     })
     .await;

@@ -119,9 +119,10 @@ async fn voting(cluster: &Cluster, voters: usize) {
         let status = cluster.status(n).await.ok_or("no status")?;
         let votes = status.replicas.iter().filter(|r| r.voter).count();
         let members = cluster.up().count();
-        match votes == voters && status.replicas.len() == members && status.leader.is_some() {
-            true => Ok(()),
-            false => Err(format!("{status:?}")),
+        if votes == voters && status.replicas.len() == members && status.leader.is_some() {
+            Ok(())
+        } else {
+            Err(format!("{status:?}"))
         }
     })
     .await;

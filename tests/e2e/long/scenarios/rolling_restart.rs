@@ -138,9 +138,10 @@ async fn a_rolling_restart_fails_no_read_and_pauses_writes_for_less_time_than_a_
 
     let (mut leaders, mut others) = (Vec::new(), Vec::new());
     for n in 0..cluster.len() {
-        let pauses = match cluster.leader().await == n {
-            true => &mut leaders,
-            false => &mut others,
+        let pauses = if cluster.leader().await == n {
+            &mut leaders
+        } else {
+            &mut others
         };
         pauses.push(restart(&mut cluster, &writer, n).await);
     }

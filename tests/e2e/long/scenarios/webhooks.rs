@@ -125,9 +125,10 @@ async fn an_event_survives_the_leader_that_was_sending_it() {
         let all = cluster.admin().call("list", list).await.webhooks;
         let states = Vec::from_iter(all.iter().map(|w| (w.waiting, w.disabled)));
         let text = format!("{all:?}");
-        match states == [(0, false), (1, true), (2, false)] {
-            true => Ok(text),
-            false => Err(text),
+        if states == [(0, false), (1, true), (2, false)] {
+            Ok(text)
+        } else {
+            Err(text)
         }
     })
     .await;

@@ -54,9 +54,10 @@ async fn a_wiped_replica_comes_back_as_a_new_one_by_snapshot() {
     // The new replica becomes a voter first.
     let status = eventually("the old replica is removed", BOUND, async || {
         let status = cluster.status(wiped).await.ok_or("no status")?;
-        match status.replicas.iter().any(|r| r.id == old) {
-            true => Err(format!("{status:?}")),
-            false => Ok(status),
+        if status.replicas.iter().any(|r| r.id == old) {
+            Err(format!("{status:?}"))
+        } else {
+            Ok(status)
         }
     })
     .await;

@@ -270,9 +270,10 @@ async fn a_response_with_the_live_token_is_reported_and_can_be_blocked() {
         let [tls, plain] = world.urls();
         let model = world.running.url(PATH);
         let request = |url: &str, special: &str| {
-            let client = match url == model {
-                true => reqwest::Client::new(),
-                false => world.client(),
+            let client = if url == model {
+                reqwest::Client::new()
+            } else {
+                world.client()
             };
             let request = client.post(url).header("x-test", special).body("{}");
             request.header("accept-encoding", "gzip")

@@ -158,9 +158,10 @@ async fn a_post_is_repeated_if_and_only_if_the_profile_takes_the_answer_for_a_re
         let world = World::start(Config::default(), move |request| async move {
             let is_html = body.starts_with("<html");
             let media = if is_html { "text/html" } else { "text/plain" };
-            match bearer(request.headers()) == live(2) {
-                true => response(status, &[("content-type", media)], full(body)),
-                false => response(200, &[], full(text(request.into_body()).await)),
+            if bearer(request.headers()) == live(2) {
+                response(status, &[("content-type", media)], full(body))
+            } else {
+                response(200, &[], full(text(request.into_body()).await))
             }
         })
         .await;
@@ -170,9 +171,10 @@ async fn a_post_is_repeated_if_and_only_if_the_profile_takes_the_answer_for_a_re
         let answer = world.minting(of_profile(&world, id, 3), call).await;
         let found = (answer.status().as_u16(), text(answer.into_body()).await);
         let counts = (world.tokens().len(), world.gateway.reported().len());
-        let expected = match is_refusal {
-            true => ((200, "sent".to_owned()), (2, 1)),
-            false => ((status, body.to_owned()), (1, 0)),
+        let expected = if is_refusal {
+            ((200, "sent".to_owned()), (2, 1))
+        } else {
+            ((status, body.to_owned()), (1, 0))
         };
         assert_eq!((found, counts), expected, "{id} {body}");
     }
@@ -267,13 +269,14 @@ async fn refusing(request: Request<Incoming>) -> Response<Body> {
         text(request.into_body()).await;
     }
     let message = format!("{token} is not welcome");
-    match is_compressed {
-        true => response(
+    if is_compressed {
+        response(
             status,
             &[("content-encoding", "gzip")],
             full(gzip(&message)),
-        ),
-        false => response(status, &[("x-error", &message)], full(message.clone())),
+        )
+    } else {
+        response(status, &[("x-error", &message)], full(message.clone()))
     }
 }
 

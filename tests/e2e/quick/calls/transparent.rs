@@ -236,9 +236,10 @@ async fn answer(
 
 /// The program's side of a case.
 async fn ask(world: &World, case: &Case, is_proxied: bool) -> Arrived {
-    let token = match is_proxied {
-        true => world.placeholder("API_TOKEN"),
-        false => live(1),
+    let token = if is_proxied {
+        world.placeholder("API_TOKEN")
+    } else {
+        live(1)
     };
     let (mut headers, body) = case.request.build(if case.status == 101 { 101 } else { 0 });
     headers.insert(AUTHORIZATION, format!("Bearer {token}").parse().unwrap());

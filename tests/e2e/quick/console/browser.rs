@@ -102,9 +102,10 @@ impl Browser {
     pub(super) async fn until(&self, page: &str, text: &str) -> Page {
         eventually(text, std::time::Duration::from_secs(60), async || {
             let page = self.get(page).await;
-            match page.text().contains(text) {
-                true => Ok(page),
-                false => Err(page.text()),
+            if page.text().contains(text) {
+                Ok(page)
+            } else {
+                Err(page.text())
             }
         })
         .await

@@ -85,9 +85,10 @@ impl Cluster {
                 api_port: free_port(),
                 admin_port: free_port(),
                 peer_port: free_port(),
-                host: match options.names {
-                    true => Hosts::name(n),
-                    false => "127.0.0.1".to_owned(),
+                host: if options.names {
+                    Hosts::name(n)
+                } else {
+                    "127.0.0.1".to_owned()
                 },
                 data_dir: dir.path().join(format!("replica-{n}")),
                 join_token: dir.path().join(format!("replica-{n}.join")),
@@ -115,9 +116,10 @@ impl Cluster {
             .then(|| disk_faults::compile(dir.path()));
         // Other replicas join with tokens, which the cluster has to create first.
         let joins_by_token = options.certificates.is_some();
-        let first = match joins_by_token {
-            true => 1,
-            false => options.replicas - options.later,
+        let first = if joins_by_token {
+            1
+        } else {
+            options.replicas - options.later
         };
         for replica in &replicas {
             config::write(&options, dir.path(), replica, (&replicas, first));

@@ -427,9 +427,10 @@ impl StateView for FakeCluster {
 
     fn settled(&self) -> Position {
         let inner = self.lock();
-        match inner.others_know {
-            true => inner.visible.meta.position,
-            false => Position(0),
+        if inner.others_know {
+            inner.visible.meta.position
+        } else {
+            Position(0)
         }
     }
 

@@ -163,10 +163,12 @@ fn open(page: &Url) {
     let has_screen = ["DISPLAY", "WAYLAND_DISPLAY"]
         .iter()
         .any(|name| std::env::var_os(name).is_some());
-    let program = match cfg!(target_os = "macos") {
-        true => "open",
-        false if has_screen => "xdg-open",
-        false => return,
+    let program = if cfg!(target_os = "macos") {
+        "open"
+    } else if has_screen {
+        "xdg-open"
+    } else {
+        return;
     };
     let mut command = std::process::Command::new(program);
     command.arg(page.as_str()).stdin(Stdio::null());

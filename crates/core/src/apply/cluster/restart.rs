@@ -135,9 +135,10 @@ impl Tx<'_> {
 
         // The ticket of a trial is dropped with the trial. An earlier request of the working grant
         // may still be unresolved.
-        let open = match credential.is_on_trial() {
-            true => credential.doubt().map(|doubt| doubt.ticket.clone()),
-            false => credential.open_ticket().cloned(),
+        let open = if credential.is_on_trial() {
+            credential.doubt().map(|doubt| doubt.ticket.clone())
+        } else {
+            credential.open_ticket().cloned()
         };
 
         if let Some(refresh) = &mut credential.refresh {

@@ -107,9 +107,10 @@ impl Tx<'_> {
         provider.touched = self.stamp.position;
         let version = provider.version;
 
-        let name = match command.resume {
-            true => "resume-connector",
-            false => "update-connector",
+        let name = if command.resume {
+            "resume-connector"
+        } else {
+            "update-connector"
         };
         self.audit_change(
             name,

@@ -74,18 +74,20 @@ impl Tx<'_> {
 
         let expired = "the mint did not end before its ticket expired";
         let (cause, remedy) = failure.map_or((expired, ""), |f| (&f.cause, &f.remedy));
-        refresh.health = match doubt.waits() {
-            true => self.health(
+        refresh.health = if doubt.waits() {
+            self.health(
                 Verdict::InDoubt,
                 format!("{cause}; {}", named(&doubt.lost())),
                 match remedy {
                     "" => usual_remedy(&doubt),
                     remedy => remedy.to_owned(),
                 },
-            ),
+            )
+        } else if refresh.refused_since().is_some() {
             // A lost response is no evidence against an earlier refusal.
-            false if refresh.refused_since().is_some() => refresh.health.clone(),
-            false => self.health(Verdict::Retrying, cause.to_owned(), String::new()),
+            refresh.health.clone()
+        } else {
+            self.health(Verdict::Retrying, cause.to_owned(), String::new())
         };
 
         let id = credential.id.clone();
@@ -212,20 +214,22 @@ impl Tx<'_> {
             return;
         };
         let (now, due_at) = (self.stamp.at, refresh.due_at);
-        refresh.due_at = match now <= window.last_start {
-            true => window.limit(due_at, now),
-            false => served(credential).map_or(due_at, |s| s.mandatory_from().max(due_at)),
+        refresh.due_at = if now <= window.last_start {
+            window.limit(due_at, now)
+        } else {
+            served(credential).map_or(due_at, |s| s.mandatory_from().max(due_at))
         };
     }
 }
 
 /// What the status advises an operator to do, unless the failure has its own remedy.
 fn usual_remedy(doubt: &Doubt) -> String {
-    match doubt.is_lost() {
-        true => NO_JOURNAL.to_owned(),
-        false => format!(
+    if doubt.is_lost() {
+        NO_JOURNAL.to_owned()
+    } else {
+        format!(
             "start replica {} again with its disk; otherwise the old token is tried once at the end of the waiting time",
             doubt.ticket.owner
-        ),
+        )
     }
 }

@@ -87,9 +87,10 @@ fn the_retry_comes_before_the_expiry_when_no_journal_can_bring_the_answer() {
         for command in history(&w) {
             w.done(command);
         }
-        let expected = match is_lost {
-            true => expiry.minus(Duration::from_secs(60)),
-            false => w.now + Duration::from_secs(120),
+        let expected = if is_lost {
+            expiry.minus(Duration::from_secs(60))
+        } else {
+            w.now + Duration::from_secs(120)
         };
         assert_eq!(due(&w), expected, "history {n}");
         let asks_for_replica = w.refresh().health.remedy.contains("start replica");

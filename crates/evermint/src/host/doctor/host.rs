@@ -59,14 +59,15 @@ fn disk(settings: &Settings, findings: &mut CheckResults) {
         Ok(disk) => {
             let free = disk.f_bavail * disk.f_frsize;
             let told = format!("{} MiB are free in {shown}", free >> 20);
-            match free < SPACE_MIN {
-                true => findings.problem(
+            if free < SPACE_MIN {
+                findings.problem(
                     "disk",
                     told,
                     "free some space; with a full disk, a replica only serves the tokens that \
                      it already has",
-                ),
-                false => findings.ok("disk", told),
+                )
+            } else {
+                findings.ok("disk", told)
             }
         }
         Err(error) => findings.error("disk", &error.into(), "check the data directory"),
@@ -77,13 +78,14 @@ fn disk(settings: &Settings, findings: &mut CheckResults) {
     match slowest_write(dir) {
         Ok(slowest) => {
             let told = format!("the slowest of {WRITES} synced writes took {slowest:.1?}");
-            match slowest > longest {
-                true => findings.warning(
+            if slowest > longest {
+                findings.warning(
                     "disk",
                     told,
                     "use a faster disk, or raise raft_election on all replicas",
-                ),
-                false => findings.ok("disk", told),
+                )
+            } else {
+                findings.ok("disk", told)
             }
         }
         Err(error) => findings.error(
@@ -150,9 +152,10 @@ fn certificate(path: &Path, now_ms: u64, findings: &mut CheckResults) {
         }
         Ok(end) => {
             let told = format!("{shown} expires in {}", span(end - now_ms));
-            match end - now_ms < CERTIFICATE_MIN_MS {
-                true => findings.warning("certificates", told, remedy),
-                false => findings.ok("certificates", told),
+            if end - now_ms < CERTIFICATE_MIN_MS {
+                findings.warning("certificates", told, remedy)
+            } else {
+                findings.ok("certificates", told)
             }
         }
     }

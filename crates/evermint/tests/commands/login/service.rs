@@ -156,9 +156,10 @@ impl Service {
             }
             said = format!("{said}{line}\n");
         }
-        match child.wait().unwrap().success() {
-            true => Ok(said),
-            false => Err(said),
+        if child.wait().unwrap().success() {
+            Ok(said)
+        } else {
+            Err(said)
         }
     }
 }

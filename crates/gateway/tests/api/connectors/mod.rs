@@ -112,9 +112,10 @@ impl Issuer {
                 kind: Default::default(),
                 retry_after_ms: None,
             };
-            Some(match is_refused {
-                true => cluster.fail(&credential.id, refusal),
-                false => cluster.mint(&credential.id, &format!("live-{}", seen.len()), HOUR),
+            Some(if is_refused {
+                cluster.fail(&credential.id, refusal)
+            } else {
+                cluster.mint(&credential.id, &format!("live-{}", seen.len()), HOUR)
             })
         };
         task.spawn(async move {

@@ -158,9 +158,10 @@ const fn cluster_act(
 
 /// Makes the login that `act` confirms, and returns its confirmation.
 async fn log_in(harness: &Harness, token: &str, act: &Act, now: &Now) -> String {
-    let (path, request) = match act.path.starts_with("Logins/") {
-        true => ("/evermint.v1.Logins/CreateProviderLink", provider_link(now)),
-        false => ("/evermint.v1.Connectors/CreateLink", connection(now)),
+    let (path, request) = if act.path.starts_with("Logins/") {
+        ("/evermint.v1.Logins/CreateProviderLink", provider_link(now))
+    } else {
+        ("/evermint.v1.Connectors/CreateLink", connection(now))
     };
     let created = answer(&harness.channel, path, Some(&bearer(token)), request).await;
     // Both answers begin with the same fields.
@@ -392,9 +393,10 @@ async fn try_all_acts(api: Api) {
         let (operator, rest) = (mixed % OPERATORS.len(), mixed / OPERATORS.len());
         let (act, place) = (&ACTS[rest % ACTS.len()], rest / ACTS.len());
         let (claim, roles) = OPERATORS[operator];
-        let held = match act.about_cluster {
-            true => roles.into_iter().min().unwrap(),
-            false => roles[place],
+        let held = if act.about_cluster {
+            roles.into_iter().min().unwrap()
+        } else {
+            roles[place]
         };
         let is_allowed = held >= act.needs;
         let part = if act.about_cluster {

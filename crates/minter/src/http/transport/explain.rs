@@ -47,9 +47,10 @@ pub(super) fn describe(request: &IssuerRequest) -> String {
     }
     let body = request.body.as_deref().unwrap_or_default();
     for (name, value) in fields(body) {
-        let value = match SHOWN.contains(&name.as_str()) {
-            true => value.as_str(),
-            false => HIDDEN,
+        let value = if SHOWN.contains(&name.as_str()) {
+            value.as_str()
+        } else {
+            HIDDEN
         };
         let _ = write!(text, "\n  {name} = {value}");
     }

@@ -139,11 +139,12 @@ pub(crate) fn check_certificate(
     let Some(name) = name else {
         return Ok(());
     };
-    match names::is_valid_for(certificate, name) {
-        true => Ok(()),
-        false => Err(Status::permission_denied(format!(
+    if names::is_valid_for(certificate, name) {
+        Ok(())
+    } else {
+        Err(Status::permission_denied(format!(
             "the certificate is not that of {}",
             name.to_str()
-        ))),
+        )))
     }
 }

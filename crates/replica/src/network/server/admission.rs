@@ -156,9 +156,10 @@ impl ServerState {
         }
 
         let refusal = Refusal::BadJoinToken(BadJoinToken::Unknown);
-        match known() {
-            true => Ok(()),
-            false => Err(Status::permission_denied(refusal.to_string())),
+        if known() {
+            Ok(())
+        } else {
+            Err(Status::permission_denied(refusal.to_string()))
         }
     }
 }

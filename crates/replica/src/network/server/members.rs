@@ -306,12 +306,11 @@ impl Replica for ServerState {
         let (_, extensions, request) = request.into_parts();
         let envelope = request.envelope.as_ref();
         let local = self.authorize(&extensions, envelope, MessageKind::Call)?;
-        let result = match local.leads() {
-            false => ReadAt::NotLeader(wire::Empty {}),
-            true => {
-                let position = local.confirmed_position().await;
-                ReadAt::Position(position.map_err(|e| Status::unavailable(e.to_string()))?.0)
-            }
+        let result = if local.leads() {
+            let position = local.confirmed_position().await;
+            ReadAt::Position(position.map_err(|e| Status::unavailable(e.to_string()))?.0)
+        } else {
+            ReadAt::NotLeader(wire::Empty {})
         };
         let result = Some(result);
         Ok(Response::new(wire::ReadIndexResponse { result }))
@@ -370,9 +369,10 @@ impl ServerState {
             leadership_transfer_from: transferring_leader(local, &request),
         };
 
-        let response = match is_pre_vote {
-            true => local.raft.pre_vote(vote).await,
-            false => local.raft.vote(vote).await,
+        let response = if is_pre_vote {
+            local.raft.pre_vote(vote).await
+        } else {
+            local.raft.vote(vote).await
         };
         let response = response.map_err(stopped)?;
         Ok(Response::new(wire::VoteResponse {

@@ -105,9 +105,10 @@ pub(crate) fn write_file(path: &Path, bytes: &[u8]) -> Result<(), StoreError> {
 
 /// Removes a file or a directory, if it is there.
 pub(crate) fn remove(path: &Path) -> Result<(), StoreError> {
-    let removed = match path.is_dir() {
-        true => fs::remove_dir_all(path),
-        false => fs::remove_file(path),
+    let removed = if path.is_dir() {
+        fs::remove_dir_all(path)
+    } else {
+        fs::remove_file(path)
     };
     match removed {
         Err(e) if e.kind() != io::ErrorKind::NotFound => {

@@ -91,12 +91,13 @@ impl Store {
         match meta.get(FORMAT_KEY)? {
             Some(bytes) => {
                 let found = bytes.try_into().map_or(0, u32::from_be_bytes);
-                match found == FORMAT {
-                    true => Ok(()),
-                    false => Err(StoreError::Newer(Newer {
+                if found == FORMAT {
+                    Ok(())
+                } else {
+                    Err(StoreError::Newer(Newer {
                         found,
                         known: FORMAT,
-                    })),
+                    }))
                 }
             }
             // A crash directly after the creation leaves an empty store without a format.

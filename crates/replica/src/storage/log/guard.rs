@@ -105,9 +105,10 @@ impl Guard {
     /// If an earlier write failed.
     pub(crate) fn write_later(&self, change: impl FnOnce(&mut GuardClaims)) -> io::Result<()> {
         change(&mut lock(&self.shared.claims));
-        match self.shared.has_failed.load(Ordering::Acquire) {
-            true => Err(io::Error::other("the guard record could not be written")),
-            false => Ok(()),
+        if self.shared.has_failed.load(Ordering::Acquire) {
+            Err(io::Error::other("the guard record could not be written"))
+        } else {
+            Ok(())
         }
     }
 

@@ -101,9 +101,10 @@ impl Segments {
             let is_replaced = firsts
                 .get(n + 1)
                 .is_some_and(|next| Some(next - 1) <= purged);
-            let bytes = match is_replaced {
-                true => Vec::new(),
-                false => fs::read(&path).map_err(failed())?,
+            let bytes = if is_replaced {
+                Vec::new()
+            } else {
+                fs::read(&path).map_err(failed())?
             };
 
             let mut rest = &bytes[..];

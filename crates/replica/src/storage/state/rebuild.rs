@@ -50,14 +50,16 @@ impl StorePlace<'_> {
             Err(error) => return Err(error),
         };
 
-        let reason = match Store::was_closed(self.path) {
-            true => match self.read(head.installation, covered) {
+        let reason = if Store::was_closed(self.path) {
+            match self.read(head.installation, covered) {
                 Ok(stored) => return Ok(FirstState::Stored(stored)),
                 Err(StoreError::Newer(newer)) => return Err(newer.into()),
                 Err(error) => error.to_string(),
-            },
-            false if self.path.exists() => "the replica did not stop in good order".to_owned(),
-            false => "there is none".to_owned(),
+            }
+        } else if self.path.exists() {
+            "the replica did not stop in good order".to_owned()
+        } else {
+            "there is none".to_owned()
         };
 
         // A new replica has never voted, and has nothing to rebuild.

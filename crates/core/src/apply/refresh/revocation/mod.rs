@@ -286,9 +286,10 @@ impl Tx<'_> {
             if !claim.is_outdated {
                 // The issuer accepted the request, but that is no success if the token that
                 // programs were using was not part of it.
-                let end = match work.lacks_token {
-                    true => End::NotRevoked(FOREIGN_TOKEN.to_owned()),
-                    false => End::Revoked,
+                let end = if work.lacks_token {
+                    End::NotRevoked(FOREIGN_TOKEN.to_owned())
+                } else {
+                    End::Revoked
                 };
                 return self.end_revocation(revocation, &work, end);
             }
