@@ -1,5 +1,5 @@
-//! Unmodified programs as clients of a cluster. The test is `tests/programs.rs`; `install` puts the
-//! programs in place.
+//! Unmodified programs as clients of a cluster. The tests are in `../programs`, and
+//! `tests/e2e/programs/install` puts the programs in place.
 //!
 //! | part | what it is |
 //! | --- | --- |
