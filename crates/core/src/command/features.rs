@@ -245,6 +245,7 @@ fn profile_level(profile: &Profile) -> u32 {
         || profile.has_login_rules();
     let rules_level = highest(&[
         (Feature::ProfileRules, has_rules),
+        (Feature::CredentialServers, !profile.servers.is_empty()),
         (Feature::RevocationRetries, profile.has_grant_rules()),
     ]);
 

@@ -17,7 +17,7 @@ const REFRESH: [&str; 5] = [
 ];
 
 /// Runs `evermint` as an operator does.
-fn run(cluster: &Cluster, args: &[&str]) -> Output {
+pub(super) fn run(cluster: &Cluster, args: &[&str]) -> Output {
     let gateways: Vec<_> = (0..cluster.len())
         .map(|n| format!("http://127.0.0.1:{}", cluster.replica(n).api_port))
         .collect();
@@ -31,7 +31,7 @@ fn run(cluster: &Cluster, args: &[&str]) -> Output {
 
 /// Checks that a command fails, and that its error output contains every text in `said`.
 #[track_caller]
-fn refused(cluster: &Cluster, args: &[&str], said: &[&str]) {
+pub(super) fn refused(cluster: &Cluster, args: &[&str], said: &[&str]) {
     let output = run(cluster, args);
     let error = String::from_utf8_lossy(&output.stderr);
     assert!(!output.status.success(), "{args:?} succeeded: {output:?}");

@@ -11,6 +11,8 @@ use evermint_harness::{
 };
 use futures::future::join_all;
 
+use super::bad_input::{refused, run};
+
 pub(crate) const LAST_RELEASE: &str = "6dfa551";
 const CREDENTIALS: usize = 10;
 const ACCESS_TTL: Duration = Duration::from_secs(40);
@@ -47,13 +49,74 @@ fn up_and_doctor_report_a_personal_replica_of_the_last_release_until_it_is_resta
     assert!(done.status.success(), "{output}");
     let (before, after) = output.split_once("local replica stopped").unwrap();
     let versions = concat!(
-        "0.1.5, but this program is version ",
+        "0.1.6, but this program is version ",
         env!("CARGO_PKG_VERSION")
     );
     for words in [versions, "evermint down && evermint up"] {
         assert_eq!(before.matches(words).count(), 2, "{output}");
         assert!(!after.contains(words), "{output}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn new_options_are_refused_until_the_last_replica_is_upgraded() {
+    let mut cluster = Cluster::start(Options {
+        binary: Some(release(LAST_RELEASE)),
+        ..Options::default()
+    })
+    .await;
+    let words = |line: &'static str| Vec::from_iter(line.split(' '));
+    let succeeds = |cluster: &Cluster, args: &[&str]| {
+        let output = run(cluster, args);
+        assert!(output.status.success(), "{args:?}: {output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    };
+    succeeds(
+        &cluster,
+        &words("provider create llm --type openai --credential OPENAI_API_KEY=by-hand"),
+    );
+
+    let profile = tempfile::NamedTempFile::with_suffix(".yaml").unwrap();
+    let text = "{id: crm, display_name: CRM, credentials: [{name: key, env_vars: [CRM_KEY]}], servers: [{}]}";
+    std::fs::write(&profile, text).unwrap();
+    let commands = [
+        words("provider create other --type openai --command key"),
+        words("provider update llm --command key"),
+        vec!["profile", "import", "-f", profile.path().to_str().unwrap()],
+    ];
+
+    for n in 0..cluster.len() {
+        assert!(cluster.terminate(n, BOUND).success());
+        let settings = std::fs::read_to_string(cluster.config(n)).unwrap();
+        let command = "[exec.commands.key]\ncommand = ['/bin/echo', 'from-command']\nworkspaces = ['default']";
+        std::fs::write(cluster.config(n), format!("{settings}\n{command}\n")).unwrap();
+        cluster.start_one_of(n, evermint());
+        cluster.ready(BOUND).await;
+
+        if n == 0 {
+            for command in &commands {
+                refused(&cluster, command, &["all replicas"]);
+            }
+            assert_eq!(succeeds(&cluster, &words("token llm")).trim(), "by-hand");
+        }
+    }
+
+    eventually("the first command is accepted", BOUND, async || {
+        let output = run(&cluster, &commands[0]);
+        output
+            .status
+            .success()
+            .then_some(())
+            .ok_or(format!("{output:?}"))
+    })
+    .await;
+    for command in &commands[1..] {
+        succeeds(&cluster, command);
+    }
+    assert_eq!(
+        succeeds(&cluster, &words("token llm")).trim(),
+        "from-command"
+    );
 }
 
 async fn upgrade_from(commit: &str) {
