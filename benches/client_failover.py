@@ -137,7 +137,8 @@ def agent_following(cluster: Processes, command: str, n: int) -> Attempt:
     return lambda: client.post("chat/completions", json={"model": "m", "messages": []}).is_success
 
 
-def measure_evermint(cluster: Processes, program: Path, fault: str, api_url: str) -> dict[str, float]:
+def start_evermint(cluster: Processes, program: Path, options: str = "") -> int:
+    """Starts three replicas, and returns the leader."""
     cluster.run(f"{program} keygen --out kek")
     peers = [f"127.0.0.1:{port}" for port in cluster.peer_ports]
     for n in REPLICAS:
@@ -145,14 +146,18 @@ def measure_evermint(cluster: Processes, program: Path, fault: str, api_url: str
             n,
             f"""{program} serve --data-dir data-{n} --kek-file kek --insecure-loopback --raft-stable-after 1s
             --api-listen 127.0.0.1:{cluster.api_ports[n]} --peer-listen {peers[n]} --admin-listen 127.0.0.1:0
-            --peers {",".join(peers)} --bootstrap-expect 3""",
+            --peers {",".join(peers)} --bootstrap-expect 3 {options}""",
         )
 
     status_command = f"{program} --gateway {cluster.urls[0]} cluster status -o json"
     wait_for("three voters", lambda: bool(json.loads(cluster.run(status_command)).get("tolerated_failures")))
     status = json.loads(cluster.run(status_command))
     [leader] = [replica["api_address"] for replica in status["replicas"] if replica["id"] == status["leader"]]
-    impaired = victim(cluster.urls.index(leader), fault)
+    return cluster.urls.index(leader)
+
+
+def measure_evermint(cluster: Processes, program: Path, fault: str, api_url: str) -> dict[str, float]:
+    impaired = victim(start_evermint(cluster, program), fault)
 
     command = f"{program} --gateway {cluster.starting_with(impaired)}"
     cluster.run(f"{command} provider create api --type openai --credential OPENAI_API_KEY=made-up-key-of-the-benchmark-1")
@@ -174,7 +179,8 @@ def measure_evermint(cluster: Processes, program: Path, fault: str, api_url: str
         return dict(zip(clients, pool.map(seconds_until, clients.values()), strict=True))
 
 
-def measure_etcd(cluster: Processes, fault: str) -> float:
+def start_etcd(cluster: Processes) -> int:
+    """Starts three members, and returns the leader."""
     peers = [f"http://127.0.0.1:{port}" for port in cluster.peer_ports]
     members = ",".join(f"etcd-{n}={peers[n]}" for n in REPLICAS)
     for n in REPLICAS:
@@ -189,7 +195,11 @@ def measure_etcd(cluster: Processes, fault: str) -> float:
         cluster.run(f"etcdctl --endpoints {url} --command-timeout {GIVE_UP_SECONDS}s put key old")
     statuses = json.loads(cluster.run(f"etcdctl --endpoints {cluster.starting_with(0)} endpoint status -w json"))
     [leader] = [s["Endpoint"] for s in statuses if s["Status"]["leader"] == s["Status"]["header"]["member_id"]]
-    impaired = victim(cluster.urls.index(leader), fault)
+    return cluster.urls.index(leader)
+
+
+def measure_etcd(cluster: Processes, fault: str) -> float:
+    impaired = victim(start_etcd(cluster), fault)
 
     cluster.impair(impaired, fault)
     return seconds_until(lambda: bool(cluster.run(f"etcdctl --endpoints {cluster.starting_with(impaired)} put key new")))

@@ -23,6 +23,22 @@ impl Process {
         self.0.id()
     }
 
+    /// How often its running threads have left a core, voluntarily or not.
+    pub(crate) fn context_switches(&self) -> anyhow::Result<u64> {
+        let mut sum = 0;
+        for thread in fs::read_dir(format!("/proc/{}/task", self.id()))? {
+            // The thread may have exited.
+            let status = fs::read_to_string(thread?.path().join("status")).unwrap_or_default();
+            for (_, count) in status
+                .lines()
+                .filter_map(|line| line.split_once("ctxt_switches:"))
+            {
+                sum += count.trim().parse::<u64>()?;
+            }
+        }
+        Ok(sum)
+    }
+
     /// CPU time so far, of the program and the kernel for it.
     pub(crate) fn cpu(&self) -> anyhow::Result<Duration> {
         let stat = fs::read_to_string(format!("/proc/{}/stat", self.0.id()))?;

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::Context as _;
 use bytes::Bytes;
 use tonic::transport::Channel;
 
@@ -83,6 +84,22 @@ pub(crate) async fn run(
         ));
     }
 
+    say(
+        "\nHand-overs for each write of one client; segments are those of the whole network namespace",
+    );
+    for (name, cluster) in [("evermint", Some(evermint)), ("etcd", etcd)] {
+        let Some(cluster) = cluster else { continue };
+        let before = hand_overs(cluster)?;
+        let (sample, _) = of_cluster(cluster, Load::Different, 1).await?;
+        let after = hand_overs(cluster)?;
+        let writes = sample.per_second * step.as_secs_f64();
+        let [switches, segments] =
+            [0, 1].map(|n| after[n].saturating_sub(before[n]) as f64 / writes);
+        say(format_args!(
+            "{name:>8}: {switches:.0} context switches, {segments:.1} TCP segments"
+        ));
+    }
+
     say("\nIdentical updates of one provider, beside different ones");
     say("clients  different/s  identical/s  ratio");
     for clients in CLIENTS {
@@ -100,6 +117,29 @@ pub(crate) async fn run(
         ));
     }
     Ok(())
+}
+
+/// The context switches of all members so far, and the TCP segments that were sent.
+fn hand_overs(cluster: &Cluster) -> anyhow::Result<[u64; 2]> {
+    let mut switches = 0;
+    for process in cluster
+        .members
+        .iter()
+        .filter_map(|member| member.process.as_ref())
+    {
+        switches += process.context_switches()?;
+    }
+
+    // Each protocol has a line with names, and then one with values.
+    let counters = std::fs::read_to_string("/proc/net/snmp")?;
+    let mut lines = counters.lines().filter(|line| line.starts_with("Tcp:"));
+    let (names, values) = lines.next().zip(lines.next()).unwrap_or_default();
+    let (_, segments) = names
+        .split(' ')
+        .zip(values.split(' '))
+        .find(|(name, _)| *name == "OutSegs")
+        .context("the kernel does not count TCP segments")?;
+    Ok([switches, segments.parse()?])
 }
 
 fn columns((sample, cpu): Cost) -> String {

@@ -55,7 +55,7 @@ class Deployment(replicas.Cluster):
         for line in [
             f"{new} -subj /CN=authority -keyout ca.key -out ca.pem",
             f"{new} -subj /CN=services -keyout server.key -out server.pem -CA ca.pem -CAkey ca.key"
-            f" -addext basicConstraints=CA:false -addext {names}",
+            + f" -addext basicConstraints=CA:false -addext {names}",
         ]:
             subprocess.run(line.split(), cwd=certificates, check=True, capture_output=True)
 

@@ -82,7 +82,13 @@ async fn new_options_are_refused_until_the_last_replica_is_upgraded() {
     let commands = [
         words("provider create other --type openai --command key"),
         words("provider update llm --command key"),
-        vec!["profile", "import", "-f", profile.path().to_str().unwrap()],
+        vec![
+            "provider",
+            "profile",
+            "import",
+            "-f",
+            profile.path().to_str().unwrap(),
+        ],
     ];
 
     for n in 0..cluster.len() {
@@ -97,7 +103,9 @@ async fn new_options_are_refused_until_the_last_replica_is_upgraded() {
             for command in &commands {
                 refused(&cluster, command, &["all replicas"]);
             }
-            assert_eq!(succeeds(&cluster, &words("token llm")).trim(), "by-hand");
+            assert!(
+                succeeds(&cluster, &words("credential env --provider llm")).contains("by-hand")
+            );
         }
     }
 
@@ -113,10 +121,7 @@ async fn new_options_are_refused_until_the_last_replica_is_upgraded() {
     for command in &commands[1..] {
         succeeds(&cluster, command);
     }
-    assert_eq!(
-        succeeds(&cluster, &words("token llm")).trim(),
-        "from-command"
-    );
+    assert!(succeeds(&cluster, &words("credential env --provider llm")).contains("from-command"));
 }
 
 async fn upgrade_from(commit: &str) {
