@@ -42,7 +42,11 @@ FURTHER_ARGUMENTS = {
     "batches.create": {"config": {"display_name": "batch"}} if expression.startswith("genai.") else {},
     "interactions.create": {"model": model, "input": "Hello"},
     "models.generate_videos": {"source": {"prompt": "A tree"}},
+    "images.edit": {"model": model},
+    "images.generate": {"model": model},
     "responses.create": {"model": model, "input": "Hello"},
+    "responses.input_tokens.count": {"model": model},
+    "responses.parse": {"model": model, "input": "Hello"},
     "inference.generate": {"prompt": "Hello"},
     "inference.generate_text": {"prompt": "Hello"},
     "inference.generate_text_stream": {"prompt": "Hello"},
@@ -112,7 +116,7 @@ client = create_client()
 report("", "ready")
 for name, method in operations(client):
     try:
-        result = method(**required_arguments(method) | FURTHER_ARGUMENTS.get(name, {}))
+        result = method(**required_arguments(method) | FURTHER_ARGUMENTS.get(name.removeprefix("beta."), {}))
         if isinstance(result, Iterator):
             next(result, None)
         elif type(result).__name__.endswith("Manager"):
