@@ -1,36 +1,39 @@
-//! The crypto provider of all TLS clients and servers.
+//! The crypto providers of all TLS clients and servers.
 
 use std::sync::{Arc, LazyLock};
 
 use rustls::crypto::CryptoProvider;
 use rustls::crypto::aws_lc_rs::{default_provider, kx_group};
 
-/// With `1` or `true`, clients begin with the post-quantum key exchange.
+/// With `1` or `true`, clients offer the post-quantum key exchange.
 const PREFER_ML_KEM: &str = "EVERMINT_PREFER_ML_KEM";
 
-static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
-    let mut provider = classical_first();
+static CLIENTS: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
     if matches!(std::env::var(PREFER_ML_KEM).as_deref(), Ok("1" | "true")) {
-        provider.kx_groups.rotate_right(1);
+        server_provider()
+    } else {
+        Arc::new(classical())
     }
-    Arc::new(provider)
 });
 
 /// aws-lc-rs, with a ClientHello that fits into one packet unless the user prefers ML-KEM.
 pub fn provider() -> Arc<CryptoProvider> {
-    Arc::clone(&PROVIDER)
+    Arc::clone(&CLIENTS)
 }
 
-/// A client sends a key share only for its first group. That of ML-KEM has 1,216 bytes, and some
-/// firewalls drop a ClientHello that needs two packets. A server can still ask for it.
-fn classical_first() -> CryptoProvider {
+/// aws-lc-rs with ML-KEM, which a server accepts from any client that prefers it.
+pub fn server_provider() -> Arc<CryptoProvider> {
+    let mut provider = classical();
+    provider.kx_groups.insert(0, kx_group::X25519MLKEM768);
+    Arc::new(provider)
+}
+
+/// A key share for ML-KEM has 1,216 bytes, and some firewalls drop a ClientHello that needs two
+/// packets. Listing that group last is not enough: rustls sends its share anyway, and a server may
+/// ask for it.
+fn classical() -> CryptoProvider {
     CryptoProvider {
-        kx_groups: vec![
-            kx_group::X25519,
-            kx_group::SECP256R1,
-            kx_group::SECP384R1,
-            kx_group::X25519MLKEM768,
-        ],
+        kx_groups: vec![kx_group::X25519, kx_group::SECP256R1, kx_group::SECP384R1],
         ..default_provider()
     }
 }
@@ -42,9 +45,8 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    fn the_client_hello_fits_into_the_smallest_tcp_segment_and_offers_ml_kem() {
-        let config = ClientConfig::builder_with_provider(classical_first().into())
+    fn client_hello(provider: Arc<CryptoProvider>) -> Vec<u8> {
+        let config = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_root_certificates(RootCertStore::empty())
@@ -55,19 +57,26 @@ mod tests {
             .unwrap()
             .write_tls(&mut hello)
             .unwrap();
+        hello
+    }
 
+    #[test]
+    fn the_client_hello_fits_into_the_smallest_tcp_segment() {
+        let length = client_hello(classical().into()).len();
         // The default segment size of RFC 9293 §3.7.1.
-        assert!(hello.len() <= 536, "{} bytes", hello.len());
+        assert!(length <= 536, "{length} bytes");
+    }
 
+    #[test]
+    fn ml_kem_comes_first_where_it_is_enabled() {
         let mut server = Acceptor::default();
-        server.read_tls(&mut &hello[..]).unwrap();
+        server
+            .read_tls(&mut &client_hello(server_provider())[..])
+            .unwrap();
         let accepted = server.accept().ok().flatten().unwrap();
-        assert!(
-            accepted
-                .client_hello()
-                .named_groups()
-                .unwrap()
-                .contains(&NamedGroup::X25519MLKEM768)
+        assert_eq!(
+            accepted.client_hello().named_groups().unwrap()[0],
+            NamedGroup::X25519MLKEM768
         );
     }
 }

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use evermint_files::{ListedServers, reloading_authorities, reloading_identity};
-use evermint_net::tls::provider;
+use evermint_net::tls::{provider, server_provider};
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::pki_types::CertificateDer;
@@ -60,7 +60,7 @@ pub fn server_config(
         ClientAuth::Custom(verifier) => Ok(verifier),
     };
     let verifier = verifier.map_err(unusable)?;
-    let mut config = ServerConfig::builder_with_provider(provider())
+    let mut config = ServerConfig::builder_with_provider(server_provider())
         .with_protocol_versions(&[&TLS13])?
         .with_client_cert_verifier(verifier)
         .with_cert_resolver(Arc::new(SingleCertAndKey::from(identity)));

@@ -303,7 +303,7 @@ impl AgentServer {
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
-        let provider = evermint_net::tls::provider();
+        let provider = evermint_net::tls::server_provider();
         let shown = HostCertificate {
             ca: Arc::clone(&self.common.ca),
             has_any_name: matches!(self.served, Served::Many(_)),
