@@ -95,7 +95,7 @@ impl AppShares {
         let Some(own) = usage.apps.get(app) else {
             return true;
         };
-        let reserved = self.slots.div_ceil(8);
+        let reserved = self.slots / 8;
         own.running == 0
             || usage.total + reserved < self.slots
             || (own.gets_responses && own.running < self.slots / 2)

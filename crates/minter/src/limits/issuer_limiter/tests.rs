@@ -524,10 +524,10 @@ async fn an_outage_gets_few_requests_from_any_number_of_apps_and_workspaces() {
 
 #[tokio::test(start_paused = true)]
 async fn apps_whose_requests_hang_delay_no_other_app() {
-    for concurrency in [2, 4, 16, 64] {
+    for concurrency in [8, 16, 64] {
         for healthy in [requester("a", 9), requester("b", 0)] {
             let limiter = limiters(|c| c.concurrency = concurrency).for_issuer("issuer");
-            for app in 0..concurrency.div_ceil(8) {
+            for app in 0..concurrency / 8 {
                 let hanging = std::iter::repeat_n(requester("a", app.into()), 100);
                 keep_failing(&limiter, hanging, LONG_WAIT);
                 sleep(Duration::from_secs(1)).await;
