@@ -52,6 +52,18 @@ impl ProviderApi {
             .find(|c| c.key == key || c.outputs.iter().any(|output| output == key))
     }
 
+    /// Whether the profile has an AWS key pair, which signs requests instead of being sent.
+    pub(super) fn signs_requests(&self) -> bool {
+        self.profile.as_ref().is_some_and(|profile| {
+            let mut variables = profile.credentials.iter().flat_map(|c| &c.env_vars);
+            variables.any(|name| name.as_str() == "AWS_SECRET_ACCESS_KEY")
+                || profile
+                    .endpoints
+                    .iter()
+                    .any(|endpoint| endpoint.signing.is_some())
+        })
+    }
+
     /// The place of a credential in requests. An undeclared one is treated like the profile's first.
     pub(super) fn auth(&self, key: &str) -> Auth {
         let mut all = self.profile.iter().flat_map(|profile| &profile.credentials);

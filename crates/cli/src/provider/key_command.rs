@@ -246,14 +246,16 @@ fn split(text: &str) -> Result<Vec<String>> {
 
 /// The variable of the API key that a type expects, apart from the `given` ones.
 pub(super) fn usual_key(profile: &Profile, given: &[&String]) -> Result<String> {
-    let mut keys = profile.credentials.iter().filter(|credential| {
-        credential.refresh.is_empty()
-            && credential.auth != Auth::Unspecified
+    let open = profile.credentials.iter().filter(|credential| {
+        credential.auth != Auth::Unspecified
             && !credential
                 .env_vars
                 .iter()
                 .any(|name| given.iter().any(|given| *given == name.as_str()))
     });
+    // Some types, such as `openai`, have one variable for both a key and a minted token.
+    let has_plain_key = open.clone().any(|credential| credential.refresh.is_empty());
+    let mut keys = open.filter(|credential| credential.refresh.is_empty() || !has_plain_key);
     match keys.next().and_then(|first| first.env_vars.first()) {
         Some(key) if !keys.any(|other| other.required) => Ok(key.to_string()),
         _ => Err(usage(

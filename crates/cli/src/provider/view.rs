@@ -164,6 +164,7 @@ mod tests {
                     "outputs": [],
                     "destinations": ["aiplatform.googleapis.com:443"],
                     "route_only_destinations": [],
+                    "refusal": null,
                 }],
                 "version": 3,
                 "created_at": "2026-07-15T23:00:00.000Z",

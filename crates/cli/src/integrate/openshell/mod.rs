@@ -135,12 +135,7 @@ credentials:
     fn placement(&self, notes: &mut Vec<String>) -> Result<String> {
         let key = self.key;
         let auth = self.api.auth(key);
-        let mut endpoints = self
-            .api
-            .profile
-            .iter()
-            .flat_map(|profile| &profile.endpoints);
-        if auth == Auth::Unspecified && endpoints.any(|endpoint| endpoint.signing.is_some()) {
+        if auth == Auth::Unspecified && self.api.signs_requests() {
             return Err(advised(
                 format!(
                     "OpenShell cannot fetch {key}: requests are signed with several values, and its token request returns one"
