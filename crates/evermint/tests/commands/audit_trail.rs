@@ -113,7 +113,7 @@ async fn the_records_of_a_provider_include_its_routes_clients_and_profile() {
             "a",
         ),
         ("inference set --provider b --model m", "ab"),
-        ("inference delete", "b"),
+        ("inference delete inference.local", "b"),
         ("client create app --provider a", "a"),
         ("client rotate app", "a"),
         ("client update app --provider b --remove-provider a", "ab"),

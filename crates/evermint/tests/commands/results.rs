@@ -213,11 +213,12 @@ async fn the_audit_trail_of_a_deleted_provider_is_found_by_its_last_name() {
             "create-provider",
             "configure-refresh",
             "mint",
+            "update-provider",
             "rename-provider",
             "delete-provider"
         ]
     );
-    assert_eq!(records[4]["by"]["who"], "admin-token:admin");
+    assert_eq!(records[5]["by"]["who"], "admin-token:admin");
 
     assert_eq!(run(&env, "audit --provider=never").code, Some(1));
     env.stop().await;

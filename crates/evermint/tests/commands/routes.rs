@@ -582,6 +582,11 @@ async fn the_check_makes_one_call_and_its_failure_is_a_warning() {
         let answer: Value = serde_json::from_str(&done.out).unwrap();
         assert!(options.ends_with(answer["route"]["model"].as_str().unwrap()));
     }
+    let replaced = set("vertex --model claude-typo --no-check").err;
+    assert!(
+        replaced.contains("had the provider azure") && replaced.lines().count() == 1,
+        "{replaced}"
+    );
     assert_eq!(set("vertex --model claude-typo --no-check").err, "");
     assert!(operator.apis.calls().is_empty());
     operator.env.stop().await;

@@ -302,16 +302,27 @@ async fn every_kind_of_caller_is_named_where_it_changed_something_and_where_it_w
 
 #[tokio::test]
 async fn a_read_without_a_leader_is_recorded_later_even_if_its_provider_is_gone() {
-    let harness = Harness::start().await;
+    let harness = guarded().await;
     let cluster = &harness.cluster;
     cluster.apply(Command::RaiseFeatureLevel(RaiseFeatureLevel {
         level: LEVEL_8,
     }));
-    harness.provider("crm", "KEY", "live").await;
+    let create = v1::CreateProviderRequest {
+        name: "crm".to_owned(),
+        r#type: "generic".to_owned(),
+        credentials: credentials(&[("KEY", "live")]),
+        ..Default::default()
+    };
+    harness
+        .providers()
+        .create_provider(by(ADMIN, create))
+        .await
+        .unwrap();
     let id = *cluster.committed().providers.keys().next().unwrap();
 
     cluster.cut_off();
     let read = http(&harness, Method::GET, "/v1/token/crm/KEY")
+        .bearer_auth(ADMIN)
         .send()
         .await;
     assert_eq!(read.unwrap().text().await.unwrap(), "live");
@@ -329,7 +340,7 @@ async fn a_read_without_a_leader_is_recorded_later_even_if_its_provider_is_gone(
     let fields = soon("the read is recorded", recorded).await;
     assert_eq!(
         [&fields["object"], &fields["providers"], &fields["who"]],
-        ["default/crm KEY", "crm", "anyone"]
+        ["default/crm KEY", "crm", "admin-token:admin"]
     );
     let time = |name: &str| fields[name].parse::<u64>().unwrap();
     assert!(time("read_at_ms") + 60_000 <= time("at_ms"), "{fields:?}");

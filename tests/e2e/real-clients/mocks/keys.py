@@ -44,7 +44,7 @@ def datadog(request):
 
 HOSTS = {
     "generativelanguage.googleapis.com": [
-        post("/v1beta/models/{model}:generateContent", gemini),
+        post("/{version}/models/{model}:generateContent", gemini),
         post("/v1beta/openai/chat/completions", chat("gemini")),
     ],
     "openrouter.ai": [post("/api/v1/chat/completions", chat("openrouter"))],

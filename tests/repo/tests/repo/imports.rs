@@ -222,6 +222,7 @@ fn only_crates_with_io_have_failpoints() {
     let allowed = [
         "evermint-actors",
         "evermint-chaos",
+        "evermint-client",
         "evermint-harness",
         "evermint-gateway",
         "evermint-replica",

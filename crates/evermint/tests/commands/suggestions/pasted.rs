@@ -431,7 +431,7 @@ async fn the_hints_for_a_missing_refresh_work_as_printed() {
         "provider rotate empty",
         "provider rotate key --credential-key KEY",
         "provider refresh status",
-        "explain key",
+        "explain empty",
     ] {
         let ran = env.run(&Vec::from_iter(line.split(' ')));
         let printed = ran.out + &ran.err;
