@@ -263,6 +263,53 @@ async fn a_credential_that_a_route_uses_cannot_be_removed() {
     env.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn the_vendors_key_is_not_cut_off_silently_beside_a_gateway() {
+    let env = env_with_provider(&format!(
+        "--credential OTHER=k --config server.OTHER={GATEWAY}"
+    ))
+    .await;
+    let set =
+        format!("inference set g --provider corp --model m --url {GATEWAY} --credential-key OTHER");
+    run_ok(&env, "inference set v --provider corp --model m");
+    assert_eq!(run_ok(&env, &set).err, "");
+    for route in ["v", "g"] {
+        run_ok(&env, &format!("inference delete {route}"));
+        assert!(vendor_gets(&env, "OPENAI_API_KEY") && !vendor_gets(&env, "OTHER"));
+    }
+    assert_eq!(
+        env.json(&["provider", "get", "corp"])["provider"]["config"]["server.OTHER"],
+        GATEWAY
+    );
+
+    run_ok(
+        &env,
+        "provider update corp --remove-config server.OPENAI_API_KEY",
+    );
+    assert!(run_ok(&env, &set).err.contains("server.OPENAI_API_KEY=URL"));
+    env.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_omitted_url_does_not_move_a_route_to_another_resource() {
+    let env = TestEnv::start().await;
+    run_ok(
+        &env,
+        "provider create az --type azure-openai --config resource=us --credential AZURE_OPENAI_API_KEY=a --credential EU_KEY=b",
+    );
+    let set = "inference set --provider az --model m";
+    run_ok(
+        &env,
+        &format!("{set} --url https://eu.openai.azure.com --credential-key EU_KEY"),
+    );
+    refused(&env, set, "--url");
+    run_ok(
+        &env,
+        &format!("{set} --credential-key AZURE_OPENAI_API_KEY"),
+    );
+    env.stop().await;
+}
+
 /// The credential that the sandbox `box` gets for its route; empty if there is none.
 fn key_of_route(env: &TestEnv) -> String {
     let bundle = env.json(&["sandbox", "bundle", "box"]);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use evermint_core::bundle::RouteInput;
 use evermint_core::command::{Command, DeleteRoute, Kind, Refusal, SetRoute};
-use evermint_core::destinations::{Choice, NoChoice, ProviderDestinations};
+use evermint_core::destinations::{Choice, NoChoice, ProviderDestinations, server_setting};
 use evermint_core::id::{CredentialKey, Name, Position, Workspace};
 use evermint_core::profile::Auth;
 use evermint_core::provider::{Provider, Route};
@@ -127,6 +127,12 @@ impl Operations {
             return Err(missing_url(&route, &provider, &destinations));
         }
 
+        for key in destinations.withheld_by(&route.name, Some(&route)) {
+            if destinations.for_key(key).model_apis.is_empty() {
+                warnings.push(format!("{key} may belong to this gateway too, so the vendor no longer gets it; if it is the \
+                     vendor's, give provider {} the setting {}=URL with the vendor's address", provider.name, server_setting(key)));
+            }
+        }
         self.keep_keys_at_their_servers(&permit, &workspace, &route.name, Some(&route))
             .await?;
         let written = self.propose(&permit, set_route_command(route)).await?;

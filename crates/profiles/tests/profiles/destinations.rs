@@ -58,6 +58,7 @@ const ROWS: &[(&str, &str, &str, &str)] = &[
     ("dynamics-365", "param.scope=https://acme.api.crm.dynamics.cn/.default", "acme.crm.dynamics.cn acme.api.crm.dynamics.cn", "globex.crm.dynamics.cn"),
     ("dynamics-365", "param.scope=https://globaldisco.crm.dynamics.com/.default", "globaldisco.crm.dynamics.com disco.crm4.dynamics.com", ""),
     ("figma", "", "api.figma.com", ""),
+    ("github", "GITHUB_HOST=git.acme.example", "git.acme.example raw.git.acme.example", "github.com api.github.com"),
     ("gemini", "", "generativelanguage.googleapis.com", "globex.storage.googleapis.com"),
     ("generic-oauth2", "api_host=api.acme.example base_url=https://llm.acme.example", "api.acme.example llm.acme.example", "api.openai.com"),
     ("github", "", "api.github.com github.com api.githubcopilot.com", "globex.github.io globex.ghe.com"),

@@ -125,6 +125,26 @@ impl<'a> ProviderDestinations<'a> {
         server.is_some_and(|server| server.has_own_hosts())
     }
 
+    /// The credentials that would have no destination left if the route `name` were replaced by `new`,
+    /// or deleted, although the vendor gets them now.
+    pub fn withheld_by(&self, name: &Name, new: Option<&Route>) -> Vec<&'a CredentialKey> {
+        let others = self
+            .routes
+            .iter()
+            .map(|routed| routed.route)
+            .filter(|route| route.name != *name);
+        let mut routes = Vec::from_iter(others);
+        routes.extend(new);
+        let after = self.with_routes(self.provider, routes);
+        self.provider
+            .credentials
+            .iter()
+            .filter(|key| {
+                !self.withholds(key) && after.withholds(key) && after.for_key(key).all().is_empty()
+            })
+            .collect()
+    }
+
     /// The settings that keep each credential at its server when the route `name` is replaced by
     /// `new`, or deleted. `reads_servers` says whether all replicas know the setting `server.KEY`.
     pub fn settings_to_keep(
@@ -152,7 +172,27 @@ impl<'a> ProviderDestinations<'a> {
                 .iter()
                 .filter(|key| was_sent(key) && !self.only_signs(key))
             {
-                settings.insert(server_setting(key), url.origin.clone());
+                let named = self.provider.config.get(&server_setting(key));
+                if !named.is_some_and(|named| named.starts_with(&format!("{}/", url.origin))) {
+                    settings.insert(server_setting(key), url.origin.clone());
+                }
+            }
+        }
+
+        // Without its route, the vendor's key would follow the provider's routes to a gateway.
+        if let Some(address) = old
+            .and_then(|old| old.api.as_ref())
+            .filter(|api| !api.is_gateway && self.base_url.is_none())
+            .and_then(|api| api.addresses.first())
+        {
+            for key in self
+                .withheld_by(name, new)
+                .into_iter()
+                .filter(|key| was_sent(key) && self.declaration(key).is_some())
+            {
+                settings
+                    .entry(server_setting(key))
+                    .or_insert_with(|| format!("https://{}", address.host));
             }
         }
         let mut provider = self.provider.clone();

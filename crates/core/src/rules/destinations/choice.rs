@@ -46,6 +46,13 @@ impl<'a> ProviderDestinations<'a> {
             return Ok(Choice::Kept(key.clone()));
         }
 
+        if let Some(current) = self.current_credential(new)
+            && *current != default
+            && self.leaves_resource(current, new)
+        {
+            return Err(NoChoice::OtherServer(current.clone()));
+        }
+
         let mut others = self.tokens_for(new);
         others.retain(|key| **key != default);
         let ownership = self.ownership(&default, new);
@@ -126,6 +133,14 @@ impl<'a> ProviderDestinations<'a> {
     fn current_credential(&self, new: &Route) -> Option<&'a CredentialKey> {
         let key = self.route(&new.name)?.route.token(self.provider)?;
         (self.provider.credentials.contains(key) && !new.has_in_header(key)).then_some(key)
+    }
+
+    /// Whether an omitted URL takes a route away from the vendor's host to which `key` belongs.
+    fn leaves_resource(&self, key: &CredentialKey, new: &Route) -> bool {
+        let old = self.route(&new.name).and_then(|old| old.api.as_ref());
+        new.upstream.url.is_none()
+            && old.is_some_and(|api| !api.is_gateway)
+            && self.ownership(key, new) == Ownership::Elsewhere
     }
 
     /// That credential, if the route stays at its server or its gateway has only moved.
