@@ -261,7 +261,8 @@ fn check_end(
 fn tampering_error(problem: String) -> anyhow::Error {
     advised(
         format!("the audit trail is not as it was written: {problem}"),
-        "to find the original records, compare with an earlier export or with another \
+        "give files in the order of their export, without overlaps; \
+         to find the original records, compare with an earlier export or with another \
          replica's trail (--gateway)",
     )
 }
@@ -274,8 +275,19 @@ async fn export(path: Option<PathBuf>, after: u64, client: &ClientContext) -> Re
             |line: ExportedRecord| stdio::write(&format!("{}\n", serde_json::to_string(&line)?));
         return for_each_record(client, after, write).await.map(drop);
     };
+    let file =
+        File::create_new(path).with_context(|| format!("cannot write {}", path.display()))?;
+    let written = write_records(file, path, after, client).await;
+    if written.is_err() {
+        // The file would look like a complete export, and would block the next attempt.
+        let _ = std::fs::remove_file(path);
+    }
+    written
+}
+
+async fn write_records(file: File, path: &Path, after: u64, client: &ClientContext) -> Result<()> {
     let write_failed = || format!("cannot write {}", path.display());
-    let mut file = BufWriter::new(File::create_new(path).with_context(write_failed)?);
+    let mut file = BufWriter::new(file);
     let write = |line: ExportedRecord| {
         serde_json::to_writer(&mut file, &line)?;
         file.write_all(b"\n").with_context(write_failed)

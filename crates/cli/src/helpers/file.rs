@@ -222,8 +222,11 @@ impl FileArgs {
     }
 
     fn is_written(&self, content: &Secret) -> bool {
-        let present = std::fs::read(&self.out).map(Secret::new);
-        present.is_ok_and(|present| present.expose() == content.expose())
+        // Reading a pipe would block.
+        self.out.is_file()
+            && std::fs::read(&self.out)
+                .map(Secret::new)
+                .is_ok_and(|present| present.expose() == content.expose())
     }
 
     /// Writes the file and sends the signal, if the content differs. Returns whether it did.

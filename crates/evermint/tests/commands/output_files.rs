@@ -99,7 +99,8 @@ async fn no_command_overwrites_a_key_the_settings_a_backup_or_its_login() {
     let mut operator = Operator::start().await;
     operator.env.run_ok(&["cluster", "backup", "--out=backup"]);
     operator.env.run_ok(&["keygen", "--out=other-key"]);
-    let mut files = vec!["kek", "other-key", "admin", "backup"];
+    operator.env.run_ok(&["audit", "export", "--out=trail"]);
+    let mut files = vec!["kek", "other-key", "admin", "backup", "trail"];
     for (name, content) in [
         ("key-without-line-break", operator.read("kek").trim_ascii()),
         ("hex-key", format!("{}\n", HEX.replace('8', "7")).as_bytes()),
@@ -202,6 +203,41 @@ async fn apply_writes_no_secret_to_a_file_that_it_reads() {
     assert_eq!(operator.read("key"), b"the-only-copy");
     assert_eq!(operator.changes(), changes);
     operator.env.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pipe_gets_the_output_and_stays_a_pipe() {
+    let mut operator = Operator::start().await;
+    let pipe = operator.env.path().join("pipe");
+    assert!(
+        std::process::Command::new("mkfifo")
+            .arg(&pipe)
+            .status()
+            .unwrap()
+            .success()
+    );
+
+    for command in ["cluster backup --out FILE", "client rotate app --out FILE"] {
+        let path = pipe.clone();
+        let reader = std::thread::spawn(move || fs::read(path).unwrap());
+        assert_eq!(operator.run(command, "pipe").code, Some(0), "{command}");
+        assert!(!pipe.is_file(), "{command}");
+        assert!(!reader.join().unwrap().is_empty(), "{command}");
+    }
+    operator.env.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failed_audit_export_leaves_no_file() {
+    let env = TestEnv::start().await;
+    let token = fs::read_to_string(env.path().join("admin")).unwrap();
+    env.write("admin", "not-the-token-of-this-cluster");
+    let export = ["audit", "export", "--out=trail"];
+    assert_eq!(env.run(&export).code, Some(1));
+
+    env.write("admin", &token);
+    env.run_ok(&export);
+    env.stop().await;
 }
 
 #[test]

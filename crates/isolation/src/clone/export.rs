@@ -51,7 +51,8 @@ pub(super) fn deliver(
     let (prefix, branches) = fetch(name, &bundle, origin)?;
     if prefix != format!("isolated/{name}") {
         warn(&format!(
-            "isolated/{name}/… was left as it is, because it is checked out or has commits that the clone lacks"
+            "isolated/{name}/… was left as it is, because it is checked out, has commits that the clone lacks, \
+             or clashes with the name of a new branch"
         ));
     }
     Ok(branches)

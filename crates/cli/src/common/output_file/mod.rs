@@ -9,7 +9,7 @@ mod protected;
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, Write as _};
-use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
@@ -39,7 +39,9 @@ impl OutputFile {
         check(path, content, inputs)?;
 
         let file = Self(path.to_owned());
-        file.begin()?;
+        if !file.is_stream() {
+            file.begin()?;
+        }
         Ok(file)
     }
 
@@ -55,6 +57,10 @@ impl OutputFile {
 
     /// Replaces the file atomically, with mode 0600. A symbolic link is replaced, not its target.
     pub(crate) fn write(&self, content: &[u8]) -> Result<()> {
+        if self.is_stream() {
+            return self.write_to_stream(content);
+        }
+
         let mut draft = self.begin()?;
         draft.write_all(content).with_context(|| self.failure())?;
         self.commit(draft)
@@ -66,6 +72,8 @@ impl OutputFile {
             || self.0.as_os_str().as_encoded_bytes().ends_with(b"/");
         let draft = if is_directory {
             Err(io::ErrorKind::IsADirectory.into())
+        } else if self.is_stream() {
+            NamedTempFile::new()
         } else {
             NamedTempFile::new_in(directory(&self.0))
         };
@@ -74,12 +82,33 @@ impl OutputFile {
 
     /// Puts a complete draft in the place of the file, and syncs both to disk.
     pub(crate) fn commit(&self, draft: NamedTempFile) -> Result<()> {
+        if self.is_stream() {
+            return self.write_to_stream(draft.reopen()?);
+        }
+
         draft.as_file().sync_all().with_context(|| self.failure())?;
         draft.persist(&self.0).with_context(|| self.failure())?;
 
         // The file is in place even if its directory cannot be read or synced, as on some shares.
         let _ = File::open(directory(&self.0)).and_then(|dir| dir.sync_all());
         Ok(())
+    }
+
+    /// Whether it is a pipe or a device, which is written to instead of being replaced.
+    fn is_stream(&self) -> bool {
+        self.0
+            .metadata()
+            .is_ok_and(|found| found.file_type().is_fifo() || found.file_type().is_char_device())
+    }
+
+    fn write_to_stream(&self, mut content: impl io::Read) -> Result<()> {
+        let mut stream = File::options()
+            .write(true)
+            .open(&self.0)
+            .with_context(|| self.failure())?;
+        io::copy(&mut content, &mut stream)
+            .map(drop)
+            .with_context(|| self.failure())
     }
 
     pub(crate) fn failure(&self) -> String {

@@ -57,6 +57,8 @@ pub(super) enum Protected {
     Settings,
     #[display("a backup")]
     Backup,
+    #[display("an export of the audit trail")]
+    AuditExport,
 }
 
 /// The kind of the file at `path`, unless it may be an earlier version of `content`.
@@ -97,7 +99,7 @@ pub(super) fn find(path: &Path, content: Content<'_>) -> Option<Protected> {
         }
         Content::Backup => kind == Protected::Backup,
         // A program can put any text into the record of its calls.
-        Content::Log => old.starts_with(b"{\""),
+        Content::Log => kind != Protected::AuditExport && old.starts_with(b"{\""),
     };
     (!may_be_output).then_some(kind)
 }
@@ -118,6 +120,15 @@ fn read_start(path: &Path) -> io::Result<Secret> {
 fn recognize(bytes: &[u8]) -> Option<Protected> {
     if bytes.starts_with(BACKUP_MAGIC) {
         return Some(Protected::Backup);
+    }
+
+    let first_line = bytes.split(|byte| *byte == b'\n').next()?;
+    let record: serde_json::Value = serde_json::from_slice(first_line).unwrap_or_default();
+    if ["number", "previous", "digest"]
+        .iter()
+        .all(|field| record[field].is_string())
+    {
+        return Some(Protected::AuditExport);
     }
 
     // The label also covers the keys that Evermint cannot use, such as encrypted ones.
