@@ -206,7 +206,9 @@ async fn mint(
     // `reach` and `check` are failpoints, at which tests stop the replica or inject an error.
     reach(Point::BeforeSend, key);
     let minted = app.minter.mint(order).await;
-    let minted = minted.map_err(|failure| delay_retry_for_operator(app, task, failure))?;
+    let minted = minted
+        .map_err(|failure| without_current_key(app, &task.credential, failure))
+        .map_err(|failure| delay_retry_for_operator(app, task, failure))?;
     check(Point::AfterAnswer, key).map_err(|e| failure(FailureClass::Unclear, e.to_string()))?;
 
     let tokens = fingerprints(app, &task.credential, &minted);
@@ -392,6 +394,22 @@ fn cap_repeated_token(
         minted.lifetime = Some(minted.lifetime.map_or(left, |lifetime| lifetime.min(left)));
     }
     minted
+}
+
+/// Hides the stored key in the error of its command. The minter does not know that key.
+fn without_current_key(app: &AppState, credential: &Credential, mut failure: Failure) -> Failure {
+    let id = &credential.id;
+    if credential.has_key_command()
+        && let Some(sealed) = credential
+            .value
+            .as_ref()
+            .and_then(|value| value.outputs.get(&id.key))
+        && let Ok(key) = app.keyring().open(&Context::value(id, &id.key), sealed)
+        && let Some(key) = key.expose_str()
+    {
+        failure.cause = failure.cause.replace(key, "[redacted]");
+    }
+    failure
 }
 
 /// Whether a mint has returned the credential's current value.

@@ -60,6 +60,31 @@ def test_the_personal_replica_follows_pass(laptop):
     assert not [key for _, key in world.used if key in printed]
 
 
+def test_the_timing_can_change_while_the_manager_is_locked_and_no_error_has_the_key(laptop):
+    def set_manager(script):
+        laptop.run(f"printf '#!/bin/sh\\n%s\\n' '{script}' > ~/manager; chmod +x ~/manager")
+
+    def expiry():
+        return json.loads(laptop.run("evermint provider get timed -o json"))["provider"]["credentials"][0]["expires_at"]
+
+    set_manager("echo short-key")
+    laptop.run("evermint provider create timed --type openai --from-command ~/manager")
+    laptop.run("evermint provider update timed --lifetime 1h")
+    wait_for("an expiry", expiry)
+    laptop.run("evermint provider update timed --lifetime off")
+    wait_for("no expiry", lambda: not expiry())
+
+    set_manager("set -x; KEY=other-key; echo locked short-key >&2; exit 1")
+    failed = laptop.attempt("evermint provider rotate timed --wait")
+    printed = failed.stdout + failed.stderr + laptop.run("evermint audit -o json")
+    assert "locked [redacted]" in printed and "short-key" not in printed and "other-key" not in printed
+
+    laptop.run("evermint provider update timed --interval off")
+    status = json.loads(laptop.run("evermint provider refresh status timed -o json"))
+    assert status["refreshes"][0]["public_material"]["interval"] == "off"
+    laptop.run("evermint provider delete timed")
+
+
 def test_the_replica_runs_no_file_that_an_isolated_program_can_write(laptop):
     laptop.run("printf '#!/bin/sh\\necho made-up\\n' > key; chmod +x key; ln -s $PWD/key ~/link; cp key ~/own")
     laptop.run('echo ". $PWD/key" > ~/wrapper')

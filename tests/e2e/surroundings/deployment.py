@@ -20,7 +20,7 @@ DIRECTORIES = ["audit", "backups", "calls", "certificates", "commands", "secrets
 COMMAND = """#!/bin/sh
 while [ -e {directory}/command-hangs ]; do sleep 1; done
 [ ! -e {directory}/command-fails ] || exit 1
-echo '{{"access_token": "printed-'$$'", "expires_in": 3600}}'
+echo '{{"token": "printed-'$$'", "expires_in": 3600}}'
 """
 
 
@@ -102,7 +102,7 @@ class Deployment(replicas.Cluster):
     def add_route(self, name, url):
         key = f"{name.upper()}_KEY"
         self.evermint(f"provider create {name}-api --type openai --credential {key}=made-up-key --config base_url={url}/v1")
-        self.evermint(f"inference set --route {name} --provider {name}-api --model {name} --credential-key {key}")
+        self.evermint(f"inference set {name} --provider {name}-api --model {name} --credential-key {key}")
         self.evermint(f"sandbox attach box {name}-api")
 
     def variables(self):

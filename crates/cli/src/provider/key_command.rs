@@ -10,7 +10,6 @@ use evermint_core::profile::{Auth, Profile};
 use evermint_core::strategy::Strategy;
 use evermint_isolation::is_in_current_project;
 use evermint_minter::{CloudTool, CommandLine, try_command};
-use evermint_process::duration::Time;
 use evermint_process::exit::{advised, usage};
 use evermint_process::stdio::note;
 use evermint_proto::v1;
@@ -55,9 +54,10 @@ pub(super) struct KeyCommandArgs {
     #[arg(long, value_name = "TIME")]
     interval: Option<Interval>,
 
-    /// The command prints a token that expires after this time. A JWT states its own expiry.
+    /// The command prints a token that expires after this time; off removes that. A JWT states its
+    /// own expiry.
     #[arg(long, value_name = "TIME")]
-    lifetime: Option<Time>,
+    lifetime: Option<Interval>,
 }
 
 impl KeyCommandArgs {
@@ -111,10 +111,11 @@ impl KeyCommandArgs {
             credential_key: key,
             strategy: Strategy::Exec.to_string(),
             material,
-            max_lifetime_ms: self
-                .lifetime
-                .map(Time::as_millis)
-                .or(stored.and_then(|stored| stored.max_lifetime_ms)),
+            max_lifetime_ms: match self.lifetime {
+                Some(Interval::Every(time)) => Some(time.as_millis()),
+                Some(Interval::Off) => None,
+                None => stored.and_then(|stored| stored.max_lifetime_ms),
+            },
             ..Default::default()
         })
     }

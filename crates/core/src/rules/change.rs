@@ -24,6 +24,7 @@ use crate::amendment::{Amendment, Pending};
 use crate::command::Waiting;
 use crate::credential::{Credential, Doubt, Phase, Refresh, RefreshConfig, Verdict};
 use crate::id::{AuthorizationEpoch, Position, TicketId};
+use crate::key_command::INTERVAL;
 pub use crate::legacy_causes::NO_LOGIN;
 use crate::mint::FailureKind;
 use crate::spent::Fingerprint;
@@ -262,7 +263,19 @@ impl RefreshConfig {
     /// issuer.
     #[must_use]
     pub fn with_timing_of(&self, other: &Self) -> Self {
+        let mut material = self.material.clone();
+        if self.is_key_command() && other.is_key_command() {
+            material.remove(INTERVAL);
+            material.extend(
+                other
+                    .material
+                    .get(INTERVAL)
+                    .map(|interval| (INTERVAL.to_owned(), interval.clone())),
+            );
+        }
+
         Self {
+            material,
             revoke_url: other.revoke_url.clone(),
             revocation: other.revocation,
             material_ends: other.material_ends.clone(),

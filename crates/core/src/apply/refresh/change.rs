@@ -168,7 +168,13 @@ impl Tx<'_> {
         let is_changed =
             changes_request || *old != *config || command.expires_at.is_some() || command.withdraws;
         let retries = command.retries && refresh.failures > 0;
-        let mints = (changes_request || retries) && !refresh.is_restored();
+        // A key gets its expiry and its next run from a run. Only turning the interval off needs none.
+        let retimes_key = config.is_key_command()
+            && (old.timing != config.timing
+                || config
+                    .key_interval()
+                    .is_some_and(|new| old.key_interval() != Some(new)));
+        let mints = (changes_request || retries || retimes_key) && !refresh.is_restored();
         if !is_changed && !mints && refresh.rejected().is_none() {
             return changed(false);
         }

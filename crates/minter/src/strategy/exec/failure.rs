@@ -123,7 +123,11 @@ impl CommandFailure<'_> {
 
     /// The line of the error output that says the most, without secrets.
     fn error_line(&self, result: &CommandOutput) -> String {
-        let mut lines = result.errors.lines().filter(|line| !line.trim().is_empty());
+        // With `set -x`, a shell prints each command with its secrets after a `+`.
+        let mut lines = result
+            .errors
+            .lines()
+            .filter(|line| !line.trim().is_empty() && !line.starts_with('+'));
         let with_error = lines
             .clone()
             .find(|line| line.to_ascii_lowercase().contains("error"));

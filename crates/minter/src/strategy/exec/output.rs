@@ -65,6 +65,8 @@ pub(super) enum UnusableOutput {
     Expired,
     #[error("an empty token or output")]
     EmptyValue,
+    #[error("nothing, or a word such as null; check the names of the secret and its field")]
+    Missing,
     #[error("several lines; if the key is the first, use --first-line or the format first-line")]
     SeveralLines,
     #[error("a document or a quoted text; make it print only the key")]

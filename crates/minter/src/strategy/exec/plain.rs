@@ -29,7 +29,7 @@ pub(super) fn parse(output: &[u8], format: PlainFormat) -> Result<PrintedToken, 
     let key = str::from_utf8(output.trim_ascii()).map_err(|_| UnusableOutput::NotOneWord)?;
 
     if key.is_empty() || MISSING.iter().any(|word| key.eq_ignore_ascii_case(word)) {
-        return Err(UnusableOutput::EmptyValue);
+        return Err(UnusableOutput::Missing);
     }
     if key.len() > KEY_MAX {
         return Err(UnusableOutput::TooLong);
