@@ -51,7 +51,8 @@ def test_the_personal_replica_follows_pass(laptop):
 
     laptop.run("pass rm --force openai")
     assert laptop.attempt(rotate).returncode == 1
-    assert "is not in the password store" in laptop.run(f"{CALL}; evermint doctor")
+    # With a replica's variables, doctor would check the settings of `evermint serve` instead.
+    assert "is not in the password store" in laptop.run(CALL + "; unset ${!EVERMINT_ISSUERS_*}; evermint doctor")
 
     world.tokens.clear()
     assert laptop.attempt(CALL).returncode == 22
