@@ -125,7 +125,9 @@ def kill_during_a_mint(replicas: list[Replica], issuer: Issuer) -> Replica:
     sending = journalled(owner)
     # Lets the stores write what is pending.
     time.sleep(2)
-    owner.call("provider create late --type openai --credential OPENAI_API_KEY=late-key")
+    # The settings take a new log file beyond the limit below.
+    padding = " ".join(f"--config note{n}={'x' * 900}" for n in range(5))
+    owner.call(f"provider create late --type openai --credential OPENAI_API_KEY=late-key {padding}")
     # A journal file fits into this limit. Each write to the store fails.
     assert owner.process is not None
     resource.prlimit(owner.process.pid, resource.RLIMIT_FSIZE, (4096, 4096))
