@@ -83,7 +83,12 @@ class Deployment(replicas.Cluster):
         for name, host in HOSTS.items():
             self.add_grant(name, host)
             self.add_route(name, self.api.url(host))
-        self.add_grant("asserted", options=f"--config client_assertion_file={self.directory}/secrets/assertion")
+        self.add_grant("asserted")
+        self.evermint(
+            f"provider refresh configure asserted --credential-key TOKEN --strategy oauth2-refresh-token --wait"
+            f" --token-url {self.issuer.url()}/token --material client_id=asserted"
+            f" --material client_assertion_file={self.directory}/secrets/assertion"
+        )
         self.evermint("provider create printed --type openai --credential OPENAI_API_KEY=first")
         self.evermint("provider refresh configure printed --credential-key OPENAI_API_KEY --strategy exec --material command=printer")
         self.evermint(f"webhook create app --url {self.receiver.url()}/events")
@@ -93,10 +98,10 @@ class Deployment(replicas.Cluster):
     def evermint(self, line):
         return self.run(*line.split())
 
-    def add_grant(self, name, host="127.0.0.1", options=""):
+    def add_grant(self, name, host="127.0.0.1"):
         self.evermint(
             f"provider create {name} --type generic-oauth2 --credential-key TOKEN --token-url {self.issuer.url(host)}/token"
-            f" --config client_id={name} --credential refresh_token={name}-0 {options}"
+            f" --config client_id={name} --credential refresh_token={name}-0"
         )
 
     def add_route(self, name, url):

@@ -30,6 +30,7 @@ class Outcome:
     result: CompletedProcess
     before: set
     after: set
+    ever: frozenset = frozenset()  # at any time before the command
 
 
 @dataclass
@@ -84,7 +85,7 @@ class Comparison:
             if step.words[:2] == ("sandbox", "create") and codes == {0}:
                 sandboxes.append(step.words[2])
             old, new = (
-                Outcome(result, last.after, {reach for name in sandboxes for reach in build.allowed(name)})
+                Outcome(result, last.after, {reach for name in sandboxes for reach in build.allowed(name)}, last.ever | last.after)
                 for build, result, last in zip(self.builds, results, (old, new), strict=True)
             )
             counts.update(commands=1, accepted=int(codes == {0}), allowed=len(old.after | new.after))

@@ -1,1 +1,119 @@
-INTENDED = {}
+"""The differences between releases that are intended. Each docstring names the wrong result that a release corrects."""
+
+import re
+
+from release import PLACEHOLDER
+from scripts import DECLARED_KEYS
+
+AZURE = re.compile(r"\.azure\.(com|us|cn):")
+VENDORS = re.compile(r"(openai|anthropic)\.com:|" + AZURE.pattern)
+
+
+def key_of(reach):
+    """The provider and the name of a credential, which stay when its value is replaced."""
+    return reach.provider, reach.secret.split("-", 2)[-1]
+
+
+def routed_hosts(reaches, key):
+    return {reach.host for reach in reaches if key_of(reach) == key and reach.way != PLACEHOLDER}
+
+
+def keys_of_route(reaches, route):
+    return {key_of(reach) for reach in reaches if (reach.provider, reach.way) == (route.provider, route.way)}
+
+
+def azure_key_stays_at_its_resource(difference):
+    """An Azure key could reach the resources of other customers, or other resources than that of its routes."""
+    reach = difference.reach
+    if not (reach and reach.way == PLACEHOLDER and AZURE.search(reach.host)):
+        return False
+    name, domain = reach.host.split(".", 1)
+    if difference.is_gained:
+        return reach._replace(host=f"*.{domain}") in difference.old.after
+    own = {(host.split(".")[0], host.split(".")[-1]) for host in routed_hosts(difference.new.after, key_of(reach))}
+    return (name, domain.split(".")[-1]) not in own
+
+
+def named_resource_gets_its_key(difference):
+    """A route to a gateway kept Azure's own key from the resource that the provider names."""
+    reach = difference.reach
+    if not (reach and difference.is_gained and reach.way == PLACEHOLDER and key_of(reach)[1] == "AZURE_OPENAI_API_KEY"):
+        return False
+    return any(f"--config=resource={reach.host.split('.')[0]}" in step.words and reach.provider in step.words for step in difference.script)
+
+
+def route_follows_a_new_key(difference):
+    """Adding a new key and then removing the old one was refused, or left the route without a key."""
+    reach, old, new = difference.reach, difference.old, difference.new
+    if not reach:
+        return "so nothing was changed; set the route without it" in old.result.stderr and "error" not in new.result.stderr
+    is_unrelated = re.search(r"(openai|anthropic)\.com:", reach.host) and key_of(reach)[1] not in DECLARED_KEYS.values()
+    had_key = keys_of_route(new.before, reach)
+    return difference.is_gained and reach.way != PLACEHOLDER and had_key and not keys_of_route(old.after, reach) and not is_unrelated
+
+
+def gateway_key_stays_there(difference):
+    """The vendor got a key whose routes had led to a gateway."""
+    reach = difference.reach
+    if not (reach and difference.is_lost and reach.way == PLACEHOLDER):
+        return False
+    now, ever = (routed_hosts(reaches, key_of(reach)) for reaches in (difference.new.after, difference.new.ever))
+    return reach.host not in now and not any(map(VENDORS.search, now)) and any(not VENDORS.search(host) for host in (now | ever) - {reach.host})
+
+
+def unrouted_key_stays_at_the_base_url(difference):
+    """A route to the vendor also opened it for the keys without a route, although the provider names a gateway."""
+    reach = difference.reach
+    if not (reach and difference.is_lost and reach.way == PLACEHOLDER and VENDORS.search(reach.host)):
+        return False
+    urls = [word for step in difference.script if reach.provider in step.words for word in step.words if "=base_url=" in word]
+    return urls and "//api." not in urls[-1] and not routed_hosts(difference.new.after, key_of(reach))
+
+
+def placeholder_follows_a_corrected_route(difference):
+    """A key that a route had got by mistake also had the hosts of that route. The routes themselves are compared too."""
+    reach = difference.reach
+    differing = difference.old.after ^ difference.new.after
+    return reach and reach.way == PLACEHOLDER and routed_hosts(differing, key_of(reach))
+
+
+def route_keeps_its_address(difference):
+    """An edit without --url reported success, and left a working route without an address."""
+    return not difference.reach and "would have no address" in difference.new.result.stderr
+
+
+def route_gets_the_key_of_its_server(difference):
+    """Without --credential-key, a route got the default key in place of its own, or of the one that its server had."""
+    reach, new = difference.reach, difference.new
+    if not reach or reach.way == PLACEHOLDER:
+        return False
+    chosen = keys_of_route(new.after, reach)
+    had_it = chosen <= keys_of_route(new.before, reach) or all(reach.host in routed_hosts(new.ever, key) for key in chosen)
+    return chosen and had_it and keys_of_route(difference.old.after, reach) not in (chosen, set())
+
+
+def omission_is_refused(difference):
+    """Among several static keys, an omitted option took one to a second server, or exchanged that of a route."""
+    error = "" if difference.reach else difference.new.result.stderr
+    return re.search(r"is missing, (and (?!MINTED)\w+ belongs to|so route \S+ would send the key or the calls of) another server", error)
+
+
+def similar_name_is_accepted(difference):
+    """A static credential was refused because its name resembles material that the provider does not use."""
+    return not difference.reach and "--allow-long-lived" in difference.old.result.stderr and "error" not in difference.new.result.stderr
+
+
+INTENDED = {
+    (0, 1, 7): [
+        azure_key_stays_at_its_resource,
+        named_resource_gets_its_key,
+        route_follows_a_new_key,
+        gateway_key_stays_there,
+        route_gets_the_key_of_its_server,
+        unrouted_key_stays_at_the_base_url,
+        placeholder_follows_a_corrected_route,
+        route_keeps_its_address,
+        omission_is_refused,
+        similar_name_is_accepted,
+    ],
+}

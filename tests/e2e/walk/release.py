@@ -84,7 +84,9 @@ class Release:
         bundle = self.bundle(sandbox)
         found = set()
         for route in bundle["routes"]:
-            secrets = SECRET.findall(json.dumps(route["token"]))
+            # The command omits the token of a route that has a query or secret headers.
+            own = [c["token"] for c in bundle["credentials"] if c["key"] == route["credential_key"] and route["base_url"]]
+            secrets = SECRET.findall(json.dumps(route["token"] or own))
             found |= {Reach(sandbox, route["name"], secret, address(route["base_url"])) for secret in secrets}
         for credential in bundle["credentials"]:
             hosts = [f"{endpoint['host']}:{endpoint['port']}" for endpoint in credential["endpoints"]]

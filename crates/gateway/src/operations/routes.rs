@@ -86,7 +86,7 @@ impl Operations {
         let mut warnings = Vec::new();
         if route.credential.is_none() {
             match destinations.choose_credential(&route) {
-                Ok(Choice::Kept(key)) if replaced.iter().any(|old| old.credential.is_some()) => {
+                Ok(Choice::Kept(key)) if replaced.iter().any(|old| old.is_pinned) => {
                     route.credential = Some(key)
                 }
                 Ok(Choice::Kept(key) | Choice::Evident(key)) => {

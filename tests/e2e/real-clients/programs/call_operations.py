@@ -7,6 +7,7 @@ operation and its outcome as JSON, and waits for a line of input.
 import inspect
 import json
 import os
+import signal
 import sys
 import warnings
 from collections.abc import Iterator
@@ -115,6 +116,8 @@ def report(name, outcome):
 client = create_client()
 report("", "ready")
 for name, method in operations(client):
+    # A library that hangs ends the program.
+    signal.alarm(120)
     try:
         result = method(**required_arguments(method) | FURTHER_ARGUMENTS.get(name.removeprefix("beta."), {}))
         if isinstance(result, Iterator):

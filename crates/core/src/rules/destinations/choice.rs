@@ -67,7 +67,11 @@ impl<'a> ProviderDestinations<'a> {
             .find(|key| self.ownership(key, new) == Ownership::Here)
         {
             Some(key) => Ok(Choice::Evident(key.clone())),
-            None if ownership == Ownership::Elsewhere => Err(NoChoice::OtherServer(default)),
+            None if ownership == Ownership::Elsewhere
+                && !self.may_have_several_servers(&default) =>
+            {
+                Err(NoChoice::OtherServer(default))
+            }
             // An edit must not exchange the route's credential on a guess.
             None => match self.current_credential(new) {
                 Some(current) => Err(NoChoice::OtherServer(current.clone())),
@@ -133,6 +137,11 @@ impl<'a> ProviderDestinations<'a> {
     fn current_credential(&self, new: &Route) -> Option<&'a CredentialKey> {
         let key = self.route(&new.name)?.route.token(self.provider)?;
         (self.provider.credentials.contains(key) && !new.has_in_header(key)).then_some(key)
+    }
+
+    /// Unlike a key, an issuer's token is often valid at several servers.
+    fn may_have_several_servers(&self, key: &CredentialKey) -> bool {
+        self.refreshes.contains_key(key) || self.allows_vendor()
     }
 
     /// Whether an omitted URL takes a route away from the vendor's host to which `key` belongs.
