@@ -61,6 +61,24 @@ def gateway_key_stays_there(difference):
     return reach.host not in now and not any(map(VENDORS.search, now)) and any(not VENDORS.search(host) for host in (now | ever) - {reach.host})
 
 
+def header_secret_stays_at_its_gateway(difference):
+    """The vendor got a secret that a route sends to a gateway in a header."""
+    reach = difference.reach
+    if not (reach and difference.is_lost and reach.way == PLACEHOLDER and VENDORS.search(reach.host)):
+        return False
+    to_gateway = re.compile(rf"--provider={reach.provider} .*--url=https?://(127|llm)\..*\{{{key_of(reach)[1]}\}}")
+    return any(to_gateway.search(str(step)) for step in difference.script)
+
+
+def key_keeps_its_server(difference):
+    """When its last route ended, one of several keys lost its server, and got that of the others."""
+    reach, new = difference.reach, difference.new
+    if not (reach and difference.is_gained and reach.way == PLACEHOLDER):
+        return False
+    had_it = any(key_of(old) == key_of(reach) and old.host == reach.host for old in new.before)
+    return had_it and routed_hosts(new.ever, key_of(reach)) and not routed_hosts(new.after, key_of(reach))
+
+
 def unrouted_key_stays_at_the_base_url(difference):
     """A route to the vendor also opened it for the keys without a route, although the provider names a gateway."""
     reach = difference.reach
@@ -75,6 +93,21 @@ def placeholder_follows_a_corrected_route(difference):
     reach = difference.reach
     differing = difference.old.after ^ difference.new.after
     return reach and reach.way == PLACEHOLDER and routed_hosts(differing, key_of(reach))
+
+
+def diff_accepts_a_corrected_route(difference):
+    """`diff` reported a route that had lost its key."""
+    old, new = difference.old, difference.new
+    if difference.reach or difference.script[-1].words[0] != "diff" or (old.result.returncode, new.result.returncode) != (1, 0):
+        return False
+    return any(reach.way != PLACEHOLDER and not keys_of_route(old.after, reach) for reach in new.after)
+
+
+def government_foundry_is_a_vendor_host(difference):
+    """Even with all of the vendor's hosts, Foundry in Azure Government got no credential."""
+    reach = difference.reach
+    is_foundry = reach and difference.is_gained and reach.host == "*.services.ai.azure.us:443"
+    return is_foundry and any("--config=allow_vendor_hosts=true" in step.words for step in difference.script)
 
 
 def route_keeps_its_address(difference):
@@ -113,6 +146,10 @@ INTENDED = {
         unrouted_key_stays_at_the_base_url,
         placeholder_follows_a_corrected_route,
         route_keeps_its_address,
+        header_secret_stays_at_its_gateway,
+        key_keeps_its_server,
+        diff_accepts_a_corrected_route,
+        government_foundry_is_a_vendor_host,
         omission_is_refused,
         similar_name_is_accepted,
     ],

@@ -310,6 +310,19 @@ async fn an_omitted_url_does_not_move_a_route_to_another_resource() {
     env.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_gateways_key_with_the_vendors_name_does_not_displace_the_vendors_key() {
+    let env = env_with_provider(&format!("--config base_url={GATEWAY} --credential REAL=k")).await;
+    let options = "--provider corp --model m --url https://api.openai.com/v1";
+    run_ok(
+        &env,
+        &format!("inference set one {options} --credential-key REAL"),
+    );
+    run_ok(&env, &format!("inference set two {options}"));
+    assert!(!vendor_gets(&env, "OPENAI_API_KEY"));
+    env.stop().await;
+}
+
 /// The credential that the sandbox `box` gets for its route; empty if there is none.
 fn key_of_route(env: &TestEnv) -> String {
     let bundle = env.json(&["sandbox", "bundle", "box"]);

@@ -50,10 +50,11 @@ impl Site {
             serve: format!(
                 "serve --data-dir data --kek-file kek --insecure-loopback --api-listen {api} \
                  --peer-listen {} --admin-listen {} --issuers-allow-loopback \
-                 --issuers-endpoint-overrides {}",
+                 --issuers-endpoint-overrides {} --issuers-allow-endpoints {}",
                 free_address(),
                 free_address(),
-                overrides.join(",")
+                overrides.join(","),
+                CLOUDS.map(|cloud| cloud.authority).join(",")
             ),
             replica: None,
             _issuer: issuer,

@@ -58,7 +58,9 @@ impl<'a> ProviderDestinations<'a> {
         let ownership = self.ownership(&default, new);
         let is_expected =
             ownership == Ownership::Unknown && self.is_expected_by_vendor(&default, new);
-        if others.is_empty() || ownership == Ownership::Here || is_expected {
+        // A gateway's key often has the vendor's name, so that name counts less than another key's routes.
+        let is_vendors = is_expected && !self.withholds(&default);
+        if others.is_empty() || ownership == Ownership::Here || is_vendors {
             return Ok(Choice::Evident(default));
         }
 
@@ -67,6 +69,7 @@ impl<'a> ProviderDestinations<'a> {
             .find(|key| self.ownership(key, new) == Ownership::Here)
         {
             Some(key) => Ok(Choice::Evident(key.clone())),
+            None if is_expected => Ok(Choice::Evident(default)),
             None if ownership == Ownership::Elsewhere
                 && !self.may_have_several_servers(&default) =>
             {
@@ -74,8 +77,8 @@ impl<'a> ProviderDestinations<'a> {
             }
             // An edit must not exchange the route's credential on a guess.
             None => match self.current_credential(new) {
-                Some(current) => Err(NoChoice::OtherServer(current.clone())),
-                None => Ok(Choice::Guessed(default)),
+                Some(current) if *current != default => Err(NoChoice::OtherServer(current.clone())),
+                Some(_) | None => Ok(Choice::Guessed(default)),
             },
         }
     }
