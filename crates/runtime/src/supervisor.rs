@@ -13,6 +13,8 @@ use crate::simulator;
 /// The pause between a panic and the restart.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
 
+const PLANTED_PANICS: &str = "EVERMINT_PLANTED_PANICS";
+
 /// Runs the task that `start` creates, and a new one after each panic, until one returns.
 pub async fn supervise<F: Future>(name: &'static str, mut start: impl FnMut() -> F) -> F::Output {
     loop {
@@ -53,7 +55,7 @@ pub fn catch_panic<F: Future>(
 /// with this name. In other builds, it does nothing.
 pub fn panic_if_planted(name: &str) {
     if cfg!(feature = "failpoints")
-        && let Some(directory) = std::env::var_os("EVERMINT_PLANTED_PANICS")
+        && let Some(directory) = std::env::var_os(PLANTED_PANICS)
     {
         assert!(
             !std::path::Path::new(&directory).join(name).exists(),
@@ -64,6 +66,11 @@ pub fn panic_if_planted(name: &str) {
 
 #[cfg(feature = "failpoints")]
 async fn with_planted_panic<F: Future + Unpin>(name: &str, mut task: F) -> F::Output {
+    // The timer polls the task, which would hide a missed wake-up from other tests.
+    if std::env::var_os(PLANTED_PANICS).is_none() {
+        return task.await;
+    }
+
     loop {
         panic_if_planted(name);
         panic_if_planted("all supervised tasks");
