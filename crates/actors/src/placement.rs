@@ -72,7 +72,10 @@ impl Actor for PlacementActor {
     ) -> Result<PlacementState, ActorProcessingErr> {
         let actor = myself.clone();
         let feed = feed::start(&app, move |_, change| {
-            drop(actor.cast(PlacementMsg::Changed(change)))
+            let affects_actors = |key: &Key| matches!(key, Key::Shard(_) | Key::Credential(_));
+            if change.touched.any(affects_actors) {
+                drop(actor.cast(PlacementMsg::Changed(change)));
+            }
         });
 
         let clock = myself.send_interval(CLOCK_INTERVAL, || PlacementMsg::CheckClock);

@@ -10,7 +10,6 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -18,7 +17,8 @@ use evermint_core::id::InstallationId;
 use evermint_core::port::Touched;
 use evermint_core::state::State;
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout, timeout_at};
+use tokio_util::sync::CancellationToken;
 
 use super::layout;
 use super::rebuild::StorePlace;
@@ -39,10 +39,6 @@ const REBUILD_DELAY: Duration = Duration::from_secs(5);
 /// of a sync of the log.
 const WRITE_EVERY: Duration = Duration::from_secs(1);
 
-/// Interval at which the writer checks whether a pending write has to start early. A thread that
-/// waited for changes instead would be woken for each entry.
-const NAP: Duration = Duration::from_millis(20);
-
 /// The records are also written when the index of the newest entry is a multiple of this: replicas
 /// can compare only digests of the same state.
 const DIGEST_EVERY: u64 = 64;
@@ -59,8 +55,9 @@ pub(crate) struct RecordChanges {
 #[derive(Default)]
 struct PendingWrite {
     changes: Mutex<Option<RecordChanges>>,
-    /// Set once no more changes will be added, so the writer has no reason to wait.
-    is_complete: AtomicBool,
+    /// Cancelled once no more changes will be added. Only that wakes the writer early, so its
+    /// thread is not woken for each entry.
+    collecting: CancellationToken,
 }
 
 /// The recorder's right to add changes to a write. Dropping it completes the write.
@@ -69,7 +66,7 @@ struct OpenWrite(Arc<PendingWrite>);
 
 impl Drop for OpenWrite {
     fn drop(&mut self) {
-        self.0.is_complete.store(true, Ordering::Release);
+        self.0.collecting.cancel();
     }
 }
 
@@ -200,9 +197,7 @@ impl Writer {
                 Err(_) => continue,
             };
 
-            while !pending.is_complete.load(Ordering::Acquire) && Instant::now() < next_write {
-                sleep(NAP).await;
-            }
+            let _ = timeout_at(next_write, pending.collecting.cancelled()).await;
             next_write = Instant::now() + WRITE_EVERY;
 
             let changes = lock(&pending.changes).take();
