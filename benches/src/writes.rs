@@ -84,17 +84,19 @@ pub(crate) async fn run(
         ));
     }
 
-    say(
-        "\nHand-overs for each write of one client; segments are those of the whole network namespace",
-    );
+    say("\nHand-overs for each write of one client, without those of idle clusters");
     for (name, cluster) in [("evermint", Some(evermint)), ("etcd", etcd)] {
         let Some(cluster) = cluster else { continue };
+        let idle = hand_overs(cluster)?;
+        tokio::time::sleep(step).await;
         let before = hand_overs(cluster)?;
         let (sample, _) = of_cluster(cluster, Load::Different, 1).await?;
         let after = hand_overs(cluster)?;
         let writes = sample.per_second * step.as_secs_f64();
-        let [switches, segments] =
-            [0, 1].map(|n| after[n].saturating_sub(before[n]) as f64 / writes);
+        let [switches, segments] = [0, 1].map(|n| {
+            let background = before[n].saturating_sub(idle[n]);
+            after[n].saturating_sub(before[n] + background) as f64 / writes
+        });
         say(format_args!(
             "{name:>8}: {switches:.0} context switches, {segments:.1} TCP segments"
         ));
