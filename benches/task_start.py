@@ -46,11 +46,11 @@ class Issuer(http.server.BaseHTTPRequestHandler):
 def prepare(cluster: Processes, program: Path, issuer: str, users: int) -> dict[str, Step]:
     cluster.run(
         "openssl req -x509 -newkey ec -pkeyopt group:P-256 -noenc -subj /CN=bench -addext subjectAltName=IP:127.0.0.1"
-        " -keyout api.key -out api.crt"
+        " -addext basicConstraints=CA:FALSE -keyout api.key -out api.crt"
     )
     cluster.urls = [url.replace("http:", "https:") for url in cluster.urls]
-    cluster.variables["EVERMINT_CA"] = "api.crt"
-    start_evermint(cluster, program, f"--api-tls-cert api.crt --api-tls-key api.key --issuers-allow-endpoints {issuer}")
+    cluster.variables["EVERMINT_TLS_CA"] = "api.crt"
+    start_evermint(cluster, program, f"--api-tls-cert api.crt --api-tls-key api.key --issuers-allow-loopback --issuers-allow-endpoints {issuer}")
 
     command = f"{program} --gateway {cluster.starting_with(0)}"
     cluster.run(f"{command} provider create code --type github --credential GITHUB_TOKEN={GIT_TOKEN}")
