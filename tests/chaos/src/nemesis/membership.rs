@@ -16,6 +16,8 @@ use crate::history::Place;
 use crate::rng::SeededRng;
 use crate::world::World;
 
+/// Further replicas are standbys.
+const VOTERS_MAX: usize = 5;
 /// How long a replica may take to become a voter, or to be removed.
 const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(90);
 /// How long the larger cluster stays.
@@ -55,7 +57,7 @@ impl Nemesis for GrowAndShrink {
         for place in &spares {
             ids.push(joined(world, *place).await?);
         }
-        fault.took_effect(format!("{ids:?} are voters now"));
+        fault.took_effect(format!("{ids:?} are members now"));
         sleep(rng.time(&LARGER_CLUSTER_DURATION)).await;
         let mut leaving: Vec<(Place, u64)> = spares.into_iter().zip(ids).collect();
         rng.shuffle(&mut leaving);
@@ -85,13 +87,15 @@ async fn all_vote(world: &Arc<World>) -> Result<(), Missed> {
     Ok(voting.await?)
 }
 
-/// Waits until the replica at `place` is a voter. Returns its id.
+/// Waits until the replica at `place` is a voter, or a standby of a cluster that has enough voters.
+/// Returns its id.
 async fn joined(world: &Arc<World>, place: Place) -> Result<u64, Missed> {
     let joined = world
         .until("a replica joins", MEMBERSHIP_TIMEOUT, || async {
             let status = world.status(place).await.ok_or("it does not answer")?;
             let mut members = status.replicas.iter();
-            if members.any(|r| r.id == status.replica && r.voter) {
+            let may_stand_by = world.settings.replicas >= VOTERS_MAX && status.leader.is_some();
+            if members.any(|r| r.id == status.replica && (r.voter || may_stand_by)) {
                 Ok(status.replica)
             } else {
                 Err(format!("replica {} does not vote", status.replica))
