@@ -484,6 +484,11 @@ impl Node {
         Error::Stopped(reason.unwrap_or_else(|| "Raft has stopped".to_owned()))
     }
 
+    /// Whether the disk has refused a write to the log, which stops Raft.
+    pub fn has_log_failed(&self) -> bool {
+        self.0.local.trust.activity.has_write_error()
+    }
+
     /// Stops gracefully: assigns shards to others, waits for unfinished work, and closes the store.
     /// Acknowledged data is on the disk in any case.
     pub async fn shutdown(&self) {

@@ -21,6 +21,7 @@ struct Syncs {
     running: u32,
     begun: u64,
     succeeded: u64,
+    has_write_error: bool,
     /// While some are running: the end of the newest one, or the start of the first one after a
     /// pause.
     since: Option<Instant>,
@@ -41,6 +42,15 @@ impl DiskActivity {
         syncs.running -= 1;
         syncs.succeeded += u64::from(has_succeeded);
         syncs.since = (syncs.running > 0).then(Instant::now);
+    }
+
+    /// Records that the disk has refused a write, after which the log accepts no more.
+    pub(crate) fn note_write_error(&self) {
+        lock(&self.0).has_write_error = true;
+    }
+
+    pub(crate) fn has_write_error(&self) -> bool {
+        lock(&self.0).has_write_error
     }
 
     /// Returns when all syncs that have begun so far have succeeded; never if one fails.

@@ -29,14 +29,16 @@ pub(super) async fn watch(
         sleep(STATUS_EVERY).await;
         let status = node.status_without_disk();
 
-        if node.failed().now_or_never().is_some()
+        // A failing disk can make sled panic too, but then the disk is the cause.
+        if let Some(error) = node.failed().now_or_never()
+            && !node.has_log_failed()
             && let Some(panic) = Incident::Panic.recent()
         {
             tracing::error!(
                 "Raft has stopped after a panic; serving reads until the others have a leader, or for max_staleness"
             );
             serve_without_raft(&node, &published, max_staleness).await;
-            return Err(anyhow!("Raft has stopped because {panic}"));
+            return Err(anyhow!("{error}; before that, {panic}"));
         }
         if let Some(why) = status.stopped {
             return Err(anyhow!(why));

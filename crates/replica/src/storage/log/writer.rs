@@ -85,12 +85,12 @@ impl Writer {
     /// Starts the thread, which reports its progress to `activity`.
     pub(super) fn start(self, activity: DiskActivity) -> Result<Queue, StoreError> {
         let (jobs, waiting) = mpsc::unbounded_channel();
-        evermint_runtime::spawn_worker("evermint-log", self.run(waiting))
+        evermint_runtime::spawn_worker("evermint-log", self.run(waiting, activity.clone()))
             .map_err(StoreError::io("start the thread that writes the log"))?;
         Ok(Queue { jobs, activity })
     }
 
-    async fn run(mut self, mut queue: Jobs) {
+    async fn run(mut self, mut queue: Jobs, activity: DiskActivity) {
         // After a failed sync, the kernel may have dropped the pages that it could not write, and
         // the next sync does not report that. So after one failure, all jobs fail.
         let mut result: Result<(), String> = Ok(());
@@ -113,7 +113,9 @@ impl Writer {
 
                 if result.is_ok() {
                     let written = self.write_when_there_is_room(&job, &queue).await;
-                    result = written.map_err(|e| format!("write the log: {e}"));
+                    result = written
+                        .inspect_err(|_| activity.note_write_error())
+                        .map_err(|e| format!("write the log: {e}"));
                 }
                 for done in waiting {
                     done(result.clone().map_err(io::Error::other));
