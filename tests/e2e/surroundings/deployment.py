@@ -113,8 +113,8 @@ class Deployment(replicas.Cluster):
     def variables(self):
         return {"TMPDIR": f"{self.directory}/temporary", "EVERMINT_PLANTED_PANICS": f"{self.directory}/panics"}
 
-    def launch(self, n):
-        self.replicas[n].stderr, self.replicas[n].variables = self.collector.writer, self.variables()
+    def launch(self, n, **variables):
+        self.replicas[n].stderr, self.replicas[n].variables = self.collector.writer, self.variables() | variables
         super().launch(n, f"--console-listen=127.0.0.1:{7500 + n}", f"--peer-advertise=replica-{n}.test:{7200 + n}")
 
     def start_agent(self, options="--sandbox box", host="127.0.0.1"):

@@ -25,7 +25,7 @@ def mint(site, provider):
 def read(site):
     for gateway in site.gateways:
         response = site.http.get(f"{gateway}/v1/token/direct", auth=site.client)
-        assert response.text.strip() == site.issuer.newest("direct")
+        assert response.text.strip() == site.issuer.newest("direct"), f"{response.url}: {response.text}"
 
 
 def call(site, route="direct"):

@@ -134,7 +134,15 @@ fn watch_apply(
     local: &Local,
     waiting: Option<(Option<u64>, MonoMs)>,
 ) -> Option<(Option<u64>, MonoMs)> {
-    let committed = local.metrics().local_committed.map(|id| id.index);
+    // The same panic may have stopped Raft on all replicas, so that clients have no better one.
+    // If the others have a leader, its confirmations still show that this replica is behind.
+    let metrics = local.metrics();
+    let committed = metrics
+        .running_state
+        .ok()
+        .and(metrics.local_committed)
+        .map(|id| id.index);
+
     let (applied, now) = (local.views.watch().borrow().index, local.clock.boot());
     let unchanged = waiting.filter(|(index, _)| *index == applied);
     let waiting = (applied < committed).then(|| unchanged.unwrap_or((applied, now)));

@@ -60,7 +60,8 @@ async fn send_all(local: &Local) {
                 Ok(Err(error)) => tracing::debug!(%error, "heartbeat failed"),
                 Err(_) => tracing::debug!("heartbeat timed out"),
             },
-            _ = local.leader_changed(local.leader()) => {}
+            // After Raft has stopped, only the responses show that the others have a leader.
+            true = local.leader_changed(local.leader()) => {}
         }
     }
 }

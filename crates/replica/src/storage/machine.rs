@@ -5,6 +5,7 @@
 //! copies the changed records to sled in the background.
 
 use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex};
 
 use evermint_core::apply::apply_all;
@@ -234,10 +235,17 @@ impl RaftStateMachine<TypeConfig> for Machine {
         S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
     {
         hold(Point::BeforeApply).await;
-        evermint_runtime::panic_if_planted("Raft");
         let entries: Vec<_> = entries.try_collect().await?;
         let (entries, responders): (Vec<_>, Vec<_>) = entries.into_iter().unzip();
-        for (answers, responder) in self.try_apply(entries)?.into_iter().zip(responders) {
+
+        // An error stops Raft at once. A panic of this task would go unnoticed until the next entry.
+        let applied = catch_unwind(AssertUnwindSafe(|| {
+            evermint_runtime::panic_if_planted("Raft");
+            self.try_apply(entries)
+        }));
+        let answers = applied.map_err(|_| io::Error::other("applying an entry panicked"))??;
+
+        for (answers, responder) in answers.into_iter().zip(responders) {
             if let Some(responder) = responder {
                 responder.send(answers);
             }
