@@ -89,6 +89,9 @@ class Author:
 
     def new_key(self, provider, name=None):
         declared = DECLARED_KEYS[provider.kind]
+        # Without a vendor's variable to go by, users name a key after its provider.
+        if not name and self.sometimes(0.6 if provider.kind.startswith("generic") else 0.1):
+            name = f"{provider.name.upper().replace('-', '_')}_{self.random.choice(NOUNS)}"
         name = name or self.random.choice([
             declared,
             f"{declared}_{self.random.choice(['2', 'OLD', 'PROD'])}",
@@ -120,7 +123,10 @@ class Author:
         return {}
 
     def create_provider(self, _):
-        provider = Provider(f"p{len(self.providers)}", self.random.choice(["openai", *DECLARED_KEYS]), {})
+        name = self.random.choice(SERVICES).lower().replace("_", "-")
+        if any(other.name == name for other in self.providers):
+            name += f"-{len(self.providers)}"
+        provider = Provider(name, self.random.choice(["openai", *DECLARED_KEYS]), {})
         self.providers.append(provider)
         if provider.kind == "generic" or self.sometimes(0.6):
             provider.config = self.address_setting(provider)
