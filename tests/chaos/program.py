@@ -26,7 +26,7 @@ parser.add_argument("--defect", default="", help="a defect to plant in the clien
 args = parser.parse_args()
 
 http = httpx.Client(trust_env=False, timeout=TIMEOUT_SECONDS)
-# The Python package has no planted defects, but a list of one replica has the same effect as this one.
+# The helpers and the Python package have no planted defects, but a list of one replica has the same effect as this one.
 gateways = args.gateways.partition(",")[0] if args.defect == "asks-only-first-replica" else args.gateways
 source = evermint.TokenSource("api", user=args.user, gateways=gateways, workspace=args.workspace, max_age=1)
 
@@ -42,12 +42,11 @@ def agent():
 
 
 def helper():
-    command = [args.evermint, "--gateway", args.gateways, "--workspace", args.workspace]
+    command = [args.evermint, "--gateway", gateways, "--workspace", args.workspace]
     command += ["credential", "env", "--provider", "api", "--format", "docker"]
     if args.user:
         command += ["--user", args.user]
-    variables = {"EVERMINT_PLANTED_BUG": args.defect} if args.defect else {}
-    done = subprocess.run(command, capture_output=True, text=True, env=variables, check=False)
+    done = subprocess.run(command, capture_output=True, text=True, env={}, check=False)
     if done.returncode:
         return done.stderr
     return call(args.api_url, done.stdout.splitlines()[0].partition("=")[2])
