@@ -62,9 +62,12 @@ def gateway_key_stays_there(difference):
 
 
 def header_secret_stays_at_its_gateway(difference):
-    """The vendor got a secret that a route sends to a gateway in a header."""
+    """A secret in a header for one gateway also went to the vendor, or to the base_url once its route was deleted."""
     reach = difference.reach
-    if not (reach and difference.is_lost and reach.way == PLACEHOLDER and VENDORS.search(reach.host)):
+    if not (reach and difference.is_lost and reach.way == PLACEHOLDER):
+        return False
+    is_opened_by_deletion = difference.script[-1].words[:2] == ("inference", "delete") and reach not in difference.old.before
+    if not (VENDORS.search(reach.host) or is_opened_by_deletion):
         return False
     to_gateway = re.compile(rf"--provider={reach.provider} .*--url=https?://(127|llm)\..*\{{{key_of(reach)[1]}\}}")
     return any(to_gateway.search(str(step)) for step in difference.script)
@@ -125,6 +128,21 @@ def route_gets_the_key_of_its_server(difference):
     return chosen and had_it and keys_of_route(difference.old.after, reach) not in (chosen, set())
 
 
+def key_of_a_corrected_route_is_in_use(difference):
+    """A route's key could be removed only because an edit had given the route another key by mistake."""
+    refusal = re.search(r"route (\S+) uses (\w+), so nothing was changed", "" if difference.reach else difference.new.result.stderr)
+    if not refusal:
+        return False
+    old, new = ({key_of(reach)[1] for reach in build.before if reach.way == refusal[1]} for build in (difference.old, difference.new))
+    return new == {refusal[2]} and old - new
+
+
+def harmless_edit_is_accepted(difference):
+    """An edit without --url was refused because of another route's key, although it takes no key anywhere else."""
+    old, new = difference.old, difference.new
+    return not difference.reach and "url is missing" in old.result.stderr and new.result.returncode == 0 and new.after <= new.before
+
+
 def omission_is_refused(difference):
     """Among several static keys, an omitted option took one to a second server, or exchanged that of a route."""
     error = "" if difference.reach else difference.new.result.stderr
@@ -150,6 +168,8 @@ INTENDED = {
         key_keeps_its_server,
         diff_accepts_a_corrected_route,
         government_foundry_is_a_vendor_host,
+        key_of_a_corrected_route_is_in_use,
+        harmless_edit_is_accepted,
         omission_is_refused,
         similar_name_is_accepted,
     ],

@@ -84,8 +84,11 @@ class Release:
         bundle = self.bundle(sandbox)
         found = set()
         for route in bundle["routes"]:
+            if not route["base_url"]:
+                continue
+
             # The command omits the token of a route that has a query or secret headers.
-            own = [c["token"] for c in bundle["credentials"] if c["key"] == route["credential_key"] and route["base_url"]]
+            own = [c["token"] for c in bundle["credentials"] if c["key"] == route["credential_key"]]
             secrets = SECRET.findall(json.dumps(route["token"] or own))
             found |= {Reach(sandbox, route["name"], secret, address(route["base_url"])) for secret in secrets}
         for credential in bundle["credentials"]:
