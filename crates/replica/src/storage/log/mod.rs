@@ -284,7 +284,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         self.reader.set_committed(committed);
         let index = committed.map(|id| id.index);
-        self.guard.write_later(|claims| claims.committed = index)
+        self.guard
+            .write_later(|claims| claims.committed = index)
+            .inspect_err(|_| self.activity.note_write_error())
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> io::Result<()>
