@@ -76,3 +76,36 @@ fn a_new_run_replaces_an_earlier_pass_from_its_start() {
         run_suite good; result_of good";
     assert_eq!(run("repeated", script), "unfinished failed");
 }
+
+#[test]
+fn a_result_belongs_to_the_modes_of_files_and_to_the_content_of_a_named_program() {
+    let script = "
+        export EVERMINT_BIN=target/program; echo 1 >target/program
+        run_suite good
+        chmod +x code; result_of good
+        chmod -x code; result_of good
+        echo 2 >target/program; result_of good";
+    assert_eq!(run("program", script), "not-run passed not-run");
+}
+
+#[test]
+fn an_edit_that_is_undone_during_the_run_still_voids_it() {
+    let script = "
+        touch --date=yesterday code
+        suite_undone() { echo 2 >code; echo 1 >code; }
+        run_suite undone; result_of undone";
+    assert_eq!(run("undone", script), "code-changed");
+}
+
+#[test]
+fn a_pass_does_not_hide_a_failure_of_the_same_code() {
+    let script = "run_suite bad; suite_bad() { true; }; run_suite bad; show_results bad";
+    let table = run("flaky", script);
+    assert!(table.ends_with("failed runs of that code: 1"), "{table}");
+}
+
+#[test]
+fn nothing_runs_where_git_cannot_list_the_files() {
+    let script = r#"(export GIT_DIR=missing; source "$0"; echo runs) || echo $?"#;
+    assert_eq!(run("without-git", script), "2");
+}
