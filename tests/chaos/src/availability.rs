@@ -9,7 +9,7 @@ use evermint_harness::say;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::error::Error;
-use crate::history::Place;
+use crate::history::{Event, Place};
 use crate::nemesis::power::PowerDisks;
 use crate::nemesis::process::{kill, wait_until_responding};
 use crate::nemesis::{self, Breadth, INJECTION_MAX, Injected, Missed, Nemesis, selected};
@@ -52,10 +52,10 @@ pub(crate) async fn inject(
     }
 
     let covered = is_covered.iter().filter(|is_covered| **is_covered).count();
-    say(&format!(
-        "{covered} of {} kinds of faults were injected",
-        kinds.len()
-    ));
+    world.recorder.note(Event::KindsCovered {
+        injected: covered,
+        all: kinds.len(),
+    });
     if covered == 0 {
         return Err("no fault was injected; check SECONDS and --only".into());
     }

@@ -248,6 +248,13 @@ pub enum Event {
         /// Number of the fault.
         fault: FaultId,
     },
+    /// The availability schedule has ended.
+    KindsCovered {
+        /// The kinds of faults that it injected at least once.
+        injected: usize,
+        /// The kinds that a long enough run would inject.
+        all: usize,
+    },
 
     /// A replica's process was started.
     ReplicaStarts {

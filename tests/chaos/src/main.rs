@@ -204,10 +204,9 @@ fn evaluate(dir: &Path, failed: &[String], keep: bool) -> ExitCode {
     let calls = check::judge_calls(&history);
     let result = format!("{calls}{}", summary.result(&violations, failed));
     say(&text);
-    say(&summary.row(&violations));
     for family in ["step", "power", "storage"] {
         if let Some(table) = campaign::table(&history, family, &violations) {
-            say(&table);
+            say(&format!("faults of the family {family}\n{table}"));
         }
     }
     // Last, because a log of CI may be cut.

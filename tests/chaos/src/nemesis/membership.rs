@@ -57,7 +57,7 @@ impl Nemesis for GrowAndShrink {
         for place in &spares {
             ids.push(joined(world, *place).await?);
         }
-        fault.took_effect(format!("{ids:?} are members now"));
+        fault.took_effect(format!("they are members now, with the ids {ids:?}"));
         sleep(rng.time(&LARGER_CLUSTER_DURATION)).await;
         let mut leaving: Vec<(Place, u64)> = spares.into_iter().zip(ids).collect();
         rng.shuffle(&mut leaving);

@@ -34,6 +34,8 @@ pub struct Summary {
     pub length: Nanos,
     /// Every fault, in order.
     pub injections: Vec<Injection>,
+    /// The kinds of faults that the availability schedule has injected, and all that it has.
+    pub covered_kinds: Option<(usize, usize)>,
     /// Every measured failover.
     pub failovers: Vec<Failover>,
     /// Requests to issuers.
@@ -93,6 +95,9 @@ impl Summary {
                         this.injections[n].ended = line.at;
                     }
                 }
+                Event::KindsCovered { injected, all } => {
+                    this.covered_kinds = Some((*injected, *all));
+                }
                 Event::Failover(failover) => this.failovers.push(failover.clone()),
                 Event::Mint { record, .. } => {
                     this.requests += 1;
@@ -134,34 +139,6 @@ impl Summary {
         kinds
     }
 
-    fn injected(&self, part: &str) -> u64 {
-        let named = self.injections.iter().filter(|s| s.name.contains(part));
-        named.count() as u64
-    }
-
-    /// Returns the row of this run for the table in `README.md`.
-    pub fn row(&self, violations: &[Violation]) -> String {
-        let network = self
-            .injections
-            .iter()
-            .filter(|s| s.family == "network")
-            .count();
-        format!(
-            "| {} | {} | {} s | {} | {} | {network} | {} | {} | {} ms | {} ms | {} | {} |",
-            self.run.seed,
-            self.run.replicas,
-            self.run.seconds,
-            self.mints,
-            self.injected("kill"),
-            self.injected("pause"),
-            self.reads,
-            worst(self.failovers.iter().map(|f| f.write_ms)),
-            worst(self.failovers.iter().map(|f| f.mint_ms)),
-            self.failovers.iter().map(|f| f.failed_reads).sum::<u64>(),
-            violations.len(),
-        )
-    }
-
     /// Returns the counts and the timeline as text.
     pub fn text(&self) -> String {
         let mut text = String::new();
@@ -181,7 +158,7 @@ impl Summary {
         );
         let _ = writeln!(
             text,
-            "{} mints by {} requests · {} reads, {} failed · {} calls, {} acknowledged · {} processes ended · {} changes of leader · {} grants replaced",
+            "{} mints by {} requests · {} reads, {} failed · {} calls of operators, {} acknowledged · {} processes ended · {} changes of leader · {} grants replaced",
             self.mints,
             self.requests,
             self.reads,
@@ -216,6 +193,12 @@ impl Summary {
     /// Returns the violations, the failures, and the command that repeats the run.
     pub fn result(&self, violations: &[Violation], failed: &[String]) -> String {
         let mut text = String::new();
+        if let Some((injected, all)) = self.covered_kinds {
+            let _ = writeln!(
+                text,
+                "the availability schedule injected {injected} of its {all} kinds of faults"
+            );
+        }
         for violation in violations.iter().take(50) {
             let _ = writeln!(text, "BROKEN  {violation}");
         }
@@ -264,13 +247,6 @@ fn seconds(at: Nanos) -> f64 {
     at as f64 / 1e9
 }
 
-fn worst(times: impl Iterator<Item = Option<u64>>) -> String {
-    times
-        .flatten()
-        .max()
-        .map_or("–".to_owned(), |ms| ms.to_string())
-}
-
 /// Returns median, 95th percentile and maximum of times in milliseconds.
 fn spread(times: impl Iterator<Item = Option<u64>>) -> String {
     let (mut known, mut missing) = (Vec::new(), 0);
@@ -300,6 +276,21 @@ fn spread(times: impl Iterator<Item = Option<u64>>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_result_says_how_many_kinds_of_faults_it_covers() {
+        let event = Event::KindsCovered {
+            injected: 7,
+            all: 77,
+        };
+        let line = Line {
+            at: 0,
+            unix_ms: 0,
+            event,
+        };
+        let result = Summary::from_history(&[line]).result(&[], &[]);
+        assert!(result.contains("7 of its 77 kinds"), "{result}");
+    }
 
     #[test]
     fn spread_names_median_and_worst_and_what_is_missing() {
