@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use evermint_harness::{Cluster, Idp, Mints, Options, Refreshing, eventually};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::support::find;
 
@@ -61,6 +61,29 @@ fn promtool(args: &[&str], input: &str) -> Option<String> {
     Some(text)
 }
 
+async fn report_refused_key(cluster: &Cluster) {
+    let [(_, token_file)] = cluster.login();
+    let token = std::fs::read_to_string(token_file).unwrap();
+    let http = reqwest::Client::builder().no_proxy().build().unwrap();
+    let post = async |path: &str, body: Value| {
+        let url = format!("http://127.0.0.1:{}/v1/{path}", cluster.replica(0).api_port);
+        let request = http
+            .post(url)
+            .bearer_auth(token.trim())
+            .header("content-type", "application/json")
+            .body(body.to_string());
+        request.send().await.unwrap().error_for_status().unwrap();
+    };
+
+    let keys = json!({"OPENAI_API_KEY": {"value": "made-up"}});
+    let provider = json!({"name": "models", "type": "openai", "credentials": keys});
+    post("providers", provider).await;
+    post("sandboxes", json!({"name": "box", "providers": ["models"]})).await;
+
+    let report = json!({"provider": "models", "credential_key": "OPENAI_API_KEY", "generation": 1});
+    post("sandboxes/box/bundle:report", report).await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn replicas_show_each_documented_metric_without_a_complaint_of_promtool() {
     if find("promtool").is_none() {
@@ -70,6 +93,7 @@ async fn replicas_show_each_documented_metric_without_a_complaint_of_promtool() 
     let cluster = Cluster::start(Options::default()).await;
     let credential = Refreshing::register(cluster.admin(), &idp, "crm", &Mints::default()).await;
     credential.minted_after(cluster.admin(), 0).await;
+    report_refused_key(&cluster).await;
     let scrape = async |n: usize| {
         let url = format!("http://127.0.0.1:{}/metrics", cluster.replica(n).admin_port);
         let http = reqwest::Client::builder().no_proxy().build().unwrap();
@@ -108,7 +132,7 @@ async fn replicas_show_each_documented_metric_without_a_complaint_of_promtool() 
     })
     .await;
     for line in [
-        "evermint_credentials{verdict=\"fresh\"} 1\n",
+        "evermint_credentials{verdict=\"fresh\"} 2\n",
         "evermint_mints_total{outcome=\"success\",strategy=\"oauth2-refresh-token\"} 1\n",
         "evermint_late_tokens{provider=\"crm\",workspace=\"default\"} 0\n",
         "evermint_tolerated_failures 1\n",
