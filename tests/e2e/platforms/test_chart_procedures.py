@@ -25,6 +25,7 @@ GROW, *SHRINK = blocks(PAGE, section="Change the number of replicas")
 FROM_VOLUME, FROM_BUCKET, FROM_FILE, RESTORE = blocks(PAGE, section="Restore a backup")
 CHOOSE_SURVIVOR, RECOVER = blocks(PAGE, section="Recover after the majority is lost")
 CHECK, DELETE_VOLUMES, RETURN, DELETE_OLD_DATA = blocks(PAGE, section="Finish a recovery")
+(CANCEL,) = blocks(PAGE, section="Cancel a failed recovery")
 (DIAGNOSE,) = blocks(PAGE, section="Find the cause of a problem")
 
 EXAMPLE_BACKUP = "evermint-1-20260131T030000Z-3f9a1c2e.backup"
@@ -177,6 +178,8 @@ class Release:
         return new.pop()
 
     def finish_recovery(self, pod=0):
+        assert "no recovery is failing" in self.shell.call(CANCEL).stderr
+
         # Each step has a new shell, and the deletion is pasted twice.
         for commands in (CHECK, DELETE_VOLUMES, DELETE_VOLUMES, RETURN, f"pod={pod}\n{DELETE_OLD_DATA}"):
             self.shell.run(commands)
@@ -232,7 +235,7 @@ def test_a_block_that_is_pasted_alone_destroys_nothing(release, uninterrupted):
     state = """cat evermint-secrets/* | sha256sum
         kubectl get statefulset,pods,pvc -o custom-columns=:.metadata.uid,:.metadata.deletionTimestamp"""
     before = release.shell.run(state)
-    for block in (SECRETS, *SHRINK[1:], RESTORE, RECOVER, DELETE_VOLUMES, DELETE_OLD_DATA):
+    for block in (SECRETS, *SHRINK[1:], RESTORE, RECOVER, DELETE_VOLUMES, DELETE_OLD_DATA, CANCEL):
         # Unlike a script, an interactive shell continues after an error.
         release.kubernetes.write("pasted", block)
         release.shell.call("setsid --wait bash --norc -i < pasted")
@@ -291,6 +294,9 @@ def test_a_truncated_backup_and_a_wrong_key_lose_nothing(release):
     shell.run(f"evermint keygen --out wrong; kubectl delete secret evermint; {set_key.format('wrong')}")
     assert "was wrapped with KEK" in release.fail_to_restore(FROM_VOLUME.replace(EXAMPLE_BACKUP, backup))
 
+    # With the right key, the pod's next attempt would succeed.
+    shell.run(CANCEL)
+    assert release.pods() == {}
     shell.run(f"kubectl delete secret evermint; {set_key.format('evermint-secrets/kek')}")
     shell.run(RETURN)
     release.settle()
