@@ -216,8 +216,14 @@ impl IssuerState {
             return Ok(());
         };
 
-        let earlier = std::mem::replace(&mut used.last_by, order.ticket);
+        let (earlier, scopes) = (used.last_by, order.config.requested_scopes());
         let is_in_grace = is_newest_spent && now() < used.first_at + grace_ms;
+        // The refusal of a narrowed mint may be about its scope, so the parent tries the token
+        // next. That request is judged against the one that has spent the token.
+        if is_in_grace || scopes.is_empty() {
+            used.last_by = order.ticket;
+        }
+
         grant.has_refused_reuse = !is_in_grace;
         grant.is_revoked = !is_in_grace && !self.keeps_grants;
         self.complain(ComplaintKind::SpentToken, earlier, order.ticket);
@@ -226,7 +232,7 @@ impl IssuerState {
         }
 
         note(format!(
-            "grant {} is refused, because token {token} was sent twice",
+            "grant {} is refused for the scopes {scopes:?}, because token {token} was sent twice",
             provider.0
         ));
         Err(refusal)

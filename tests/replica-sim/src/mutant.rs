@@ -39,7 +39,7 @@ pub enum Mutant {
 impl Mutant {
     /// Each mutant with its *known seed*, which found it last time and is tried first.
     pub const ALL: &[(Self, u64)] = &[
-        (Self::Replica(Defect::IgnoresConfiguredPeers), 15),
+        (Self::Replica(Defect::IgnoresConfiguredPeers), 327),
         (Self::Replica(Defect::FollowsAnyHistory), 123),
         (Self::Replica(Defect::StopsWithoutMajority), 567),
         (Self::Replica(Defect::HeartbeatsAreHealth), 5),

@@ -98,6 +98,10 @@ fn find_mutants(name: &str) {
             Run::with_seed(run.seed, Some(mutant)).events,
             "the failing seed does not replay"
         );
+        assert!(
+            Run::with_seed(run.seed, None).has_passed,
+            "the seed fails without the mutant too"
+        );
     }
     assert_eq!(missed, [], "no seed finds these planted defects");
 }

@@ -17,6 +17,10 @@ fn is_caught(mutant: Mutant, known_seed: u64) {
     for seed in [known_seed].into_iter().chain(0..SEEDS_MAX) {
         let run = World::new(Config::derive(seed), Some(mutant)).run();
         if run.is_err_and(|(broken, _)| broken.promise == promise) {
+            assert!(
+                World::new(Config::derive(seed), None).run().is_ok(),
+                "seed {seed} fails without the mutant too"
+            );
             if seed != known_seed {
                 println!("{mutant:?} is found by seed {seed}; make that its known seed");
             }
