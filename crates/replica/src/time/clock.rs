@@ -93,9 +93,15 @@ impl SharedClock {
     /// boot time `made_after`. Returns how far the clock moved.
     pub(crate) fn follow_leader(&self, stamp: UnixMs, made_after: MonoMs) -> Duration {
         let went_back = {
-            let continuity = lock(&self.continuity);
+            let mut continuity = lock(&self.continuity);
             let (newest_entry, _) = continuity.newest_entry;
-            lock(&self.cluster).fall_back(stamp, made_after, newest_entry, self.boot())
+            let went_back =
+                lock(&self.cluster).fall_back(stamp, made_after, newest_entry, self.boot());
+
+            // A single voter spends no single-use token before this time, so it must not stay in
+            // the future.
+            continuity.resumed_at = continuity.resumed_at.min(self.now());
+            went_back
         };
         if !went_back.is_zero() {
             tracing::warn!(
@@ -163,6 +169,16 @@ mod tests {
                 wall: UnixMs(0),
             }
         }
+    }
+
+    #[test]
+    fn a_jump_that_the_leader_takes_back_leaves_no_gap_in_the_future() {
+        let time = SharedClock::new(Arc::new(Slept));
+        let right = UnixMs(1_000_000);
+        time.synchronize(right + Duration::from_secs(86_400));
+
+        time.follow_leader(right, time.boot());
+        assert_eq!((time.now(), time.resumed_at()), (right, right));
     }
 
     #[test]
