@@ -13,6 +13,8 @@ from pathlib import Path
 
 from support import EVERMINT, HERE
 
+STARTUP_SECONDS = 2
+
 
 @dataclass
 class Image:
@@ -63,7 +65,7 @@ class Container:
         self.pod, self.spec, self.name = pod, spec, spec["name"]
         self.image = IMAGES[re.search(r"([^/:@]+)([:@][^/]*)?$", spec["image"])[1]]
         self.process, self.pid, self.probes = None, None, {}
-        self.starts, self.next_start = 0, 0
+        self.starts, self.started_at, self.next_start = 0, 0, 0
 
     def environment(self):
         variables = {"PATH": "/usr/local/bin:/usr/bin"}
@@ -134,7 +136,8 @@ class Container:
             if kind in self.spec
         }
         self.starts += 1
-        self.next_start = time.monotonic() + min(2**self.starts, 30)
+        self.started_at = time.monotonic()
+        self.next_start = self.started_at + min(2**self.starts, 30)
 
     def keep_running(self):
         """Starts the container, restarts it with a backoff, and runs its probes."""
@@ -158,6 +161,11 @@ class Container:
 
     def has_succeeded(self):
         return self.process is not None and self.process.poll() == 0
+
+    def terminate(self):
+        # Linux drops a signal for process 1 until it has a handler, and no program has one at its very start.
+        time.sleep(max(0, self.started_at + STARTUP_SECONDS - time.monotonic()))
+        self.send(signal.SIGTERM)
 
     def send(self, signal_number):
         if self.is_running():

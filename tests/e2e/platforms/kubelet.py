@@ -94,7 +94,7 @@ class Pod(threading.Thread):
     def terminate(self):
         containers = self.init_containers + self.containers
         for container in containers:
-            container.send(signal.SIGTERM)
+            container.terminate()
 
         deadline = time.monotonic() + self.spec["terminationGracePeriodSeconds"]
         for container in containers:
