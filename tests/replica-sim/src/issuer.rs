@@ -161,6 +161,16 @@ impl IssuerState {
         response
     }
 
+    /// Ends a request whose sender has its response. [`now`] advances in ticks, so it may not have
+    /// reached the planned end yet.
+    fn note_response(&mut self, order: &MintOrder) {
+        if let Some((ticket, busy_until)) = self.newest.get_mut(&ticket_holder(order))
+            && *ticket == order.ticket
+        {
+            *busy_until = now().min(*busy_until);
+        }
+    }
+
     /// An access token is the ticket of the request for which it was first issued.
     fn access_token(&mut self, ticket: TicketId, request: &Request) -> TicketId {
         if request.scope.as_deref() != Some(CACHED_SCOPE) {
@@ -362,6 +372,7 @@ impl Minter for IssuerClient {
         let duration_ms = rand::random_range(20..slowest_ms);
         let response = self.issuers.lock().handle(&order, request, duration_ms);
         sleep(Duration::from_millis(duration_ms)).await;
+        self.issuers.lock().note_response(&order);
         response
     }
 

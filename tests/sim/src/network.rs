@@ -173,7 +173,8 @@ impl World {
                 }
                 let newest_entry = replica.state.meta.clock;
                 let went_back = replica.clock.fall_back(clock, as_of, newest_entry, boot);
-                if !went_back.is_zero() {
+                let is_first_contact = replica.clock.lead().is_none();
+                if is_first_contact || !went_back.is_zero() {
                     // It has taken over the leader's drift.
                     replica.clock_right_at = replica.clock_right_at.min(clock_right_at);
                 }
