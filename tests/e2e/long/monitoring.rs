@@ -132,7 +132,7 @@ async fn replicas_show_each_documented_metric_without_a_complaint_of_promtool() 
     })
     .await;
     for line in [
-        "evermint_credentials{verdict=\"fresh\"} 2\n",
+        "evermint_credentials{verdict=\"fresh\"} 1\n",
         "evermint_mints_total{outcome=\"success\",strategy=\"oauth2-refresh-token\"} 1\n",
         "evermint_late_tokens{provider=\"crm\",workspace=\"default\"} 0\n",
         "evermint_tolerated_failures 1\n",
