@@ -31,7 +31,7 @@ pub(super) fn run(cluster: &Cluster, args: &[&str]) -> Output {
 
 /// Checks that a command fails, and that its error output contains every text in `said`.
 #[track_caller]
-pub(super) fn refused(cluster: &Cluster, args: &[&str], said: &[&str]) {
+fn refused(cluster: &Cluster, args: &[&str], said: &[&str]) {
     let output = run(cluster, args);
     let error = String::from_utf8_lossy(&output.stderr);
     assert!(!output.status.success(), "{args:?} succeeded: {output:?}");

@@ -11,7 +11,7 @@ use evermint_harness::{
 };
 use futures::future::join_all;
 
-use super::bad_input::{refused, run};
+use super::bad_input::run;
 
 pub(crate) const LAST_RELEASE: &str = "6dfa551";
 const CREDENTIALS: usize = 10;
@@ -100,8 +100,10 @@ async fn new_options_are_refused_until_the_last_replica_is_upgraded() {
         cluster.ready(BOUND).await;
 
         if n == 0 {
-            for command in &commands {
-                refused(&cluster, command, &["all replicas"]);
+            let said_by_old = ["all replicas", "all replicas", "servers is unknown"];
+            for (command, by_old) in commands.iter().zip(said_by_old) {
+                assert_refused_by(&cluster, 0, command, "all replicas");
+                assert_refused_by(&cluster, 1, command, by_old);
             }
             assert!(
                 succeeds(&cluster, &words("credential env --provider llm")).contains("by-hand")
@@ -122,6 +124,20 @@ async fn new_options_are_refused_until_the_last_replica_is_upgraded() {
         succeeds(&cluster, command);
     }
     assert!(succeeds(&cluster, &words("credential env --provider llm")).contains("from-command"));
+}
+
+fn assert_refused_by(cluster: &Cluster, n: usize, args: &[&str], words: &str) {
+    let gateway = format!("http://127.0.0.1:{}", cluster.replica(n).api_port);
+    let output = std::process::Command::new(evermint())
+        .envs(cluster.login())
+        .args(["--gateway", &gateway])
+        .args(args)
+        .output()
+        .unwrap();
+
+    let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    assert!(!output.status.success(), "{args:?}: {said}");
+    assert!(said.contains(words), "{args:?}: {said}");
 }
 
 async fn upgrade_from(commit: &str) {
