@@ -46,7 +46,7 @@ use crate::sandbox::Sandbox;
 /// Measures clusters of real processes on loopback, and an agent.
 #[derive(Debug, Parser)]
 struct Args {
-    /// Which to run; all but `soak`, `baseline` and `deletions` if none is named.
+    /// Which to run; all but `soak`, `baseline`, `deletions` and `dead-grants` if none is named.
     #[arg(value_enum)]
     which: Vec<Which>,
     /// Seconds for each measured step. On a noisy machine, many rounds of a fraction of a second
