@@ -12,6 +12,7 @@ use evermint_proto::replica::v1::{HelloRequest, HelloResponse};
 use evermint_seal::Keyring;
 use evermint_tls::{ClientConfigs, Connector};
 use rustls::pki_types::ServerName;
+use tokio::runtime::Handle;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
 
@@ -88,6 +89,9 @@ pub(crate) struct PeerClients {
     keyring: Arc<Keyring>,
     me: Arc<OnceLock<Member>>,
     connections: Arc<Mutex<PeerConnections>>,
+    /// Runs the shared connections. On the runtime of their first caller, heartbeats could wait
+    /// behind the tasks of the API or of the actors.
+    runtime: Handle,
 }
 
 impl PeerClients {
@@ -97,6 +101,7 @@ impl PeerClients {
             keyring,
             me: Arc::default(),
             connections: Arc::default(),
+            runtime: Handle::current(),
         }
     }
 
@@ -125,6 +130,7 @@ impl PeerClients {
         let names = self.security.names();
         let name = names.map(|names| names.for_replica(replica, Some(address)));
         let name = name.transpose()?.flatten();
+        let _entered = self.runtime.enter();
         let channel = channel(address, self.security.client(), name)?;
         let credentials = ProofSigner::new(&self.keyring, *me, replica);
         let client = ReplicaClient::with_interceptor(channel, credentials)

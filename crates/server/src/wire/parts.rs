@@ -1,9 +1,9 @@
 //! Supervises the *parts* of a replica: its long-running tasks, such as the API and the actors. If
 //! one returns unexpectedly, the whole replica stops.
 
-use anyhow::{Result, anyhow};
+use anyhow::{Context as _, Result, anyhow};
 use futures::FutureExt as _;
-use tokio::runtime::Handle;
+use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
@@ -15,6 +15,16 @@ pub(super) struct Parts {
     pub(super) kill: CancellationToken,
     /// Each task returns its name, and whether it completed all its work.
     tasks: JoinSet<(&'static str, Result<bool>)>,
+    /// The runtimes of the parts that have their own threads.
+    runtimes: Vec<Runtime>,
+}
+
+impl Drop for Parts {
+    fn drop(&mut self) {
+        self.runtimes
+            .drain(..)
+            .for_each(Runtime::shutdown_background);
+    }
 }
 
 impl Parts {
@@ -27,7 +37,25 @@ impl Parts {
         self.spawn_on(&Handle::current(), name, run);
     }
 
-    pub(super) fn spawn_on(
+    /// Like [`spawn`](Self::spawn), but on new threads, so that the tasks of this part and those of
+    /// Raft do not wait in one queue.
+    pub(super) fn spawn_on_own_threads(
+        &mut self,
+        name: &'static str,
+        thread_name: &str,
+        run: impl Future<Output = Result<bool>> + Send + 'static,
+    ) -> Result<()> {
+        let runtime = Builder::new_multi_thread()
+            .thread_name(thread_name)
+            .enable_all()
+            .build()
+            .with_context(|| format!("cannot start the threads of {name}"))?;
+        self.spawn_on(runtime.handle(), name, run);
+        self.runtimes.push(runtime);
+        Ok(())
+    }
+
+    fn spawn_on(
         &mut self,
         runtime: &Handle,
         name: &'static str,
@@ -79,5 +107,54 @@ impl Parts {
             is_complete &= matches!(ended, Ok((_, Ok(true))));
         }
         is_complete
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+    use std::time::Duration;
+
+    use tokio::sync::oneshot;
+
+    use super::*;
+
+    const WAIT: Duration = Duration::from_secs(30);
+
+    #[tokio::test]
+    async fn a_busy_task_on_own_threads_does_not_delay_other_parts() {
+        let (started, has_started) = oneshot::channel();
+        let (release, released) = mpsc::channel();
+        let busy_task = async move {
+            started.send(()).unwrap();
+            released.recv_timeout(WAIT).is_ok()
+        };
+
+        let mut parts = Parts::default();
+        let busy = async { Ok(tokio::spawn(busy_task).await?) };
+        parts.spawn_on_own_threads("busy", "busy", busy).unwrap();
+        parts.spawn("other", async move {
+            has_started.await?;
+            Ok(release.send(()).is_ok())
+        });
+
+        assert!(parts.ended().await);
+    }
+
+    #[tokio::test]
+    async fn a_detached_task_outlives_its_part_but_not_the_replica() {
+        let (mut alive, held) = oneshot::channel::<()>();
+        let mut parts = Parts::default();
+        let part = async {
+            tokio::spawn(held);
+            Ok(true)
+        };
+        parts.spawn_on_own_threads("part", "part", part).unwrap();
+        assert!(parts.ended().await);
+        assert!(!alive.is_closed());
+
+        drop(parts);
+
+        tokio::time::timeout(WAIT, alive.closed()).await.unwrap();
     }
 }

@@ -4,10 +4,10 @@
 //! Each of them is spawned as a part of the replica (see `parts`).
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use evermint_actors::Responses;
 use evermint_client::Snapshot;
 use evermint_core::port::StateView;
@@ -18,7 +18,6 @@ use evermint_replica::{Node, SystemClock};
 use evermint_runtime::{catch_panic, supervise};
 use evermint_seal::Keyring;
 use tokio::net::TcpListener;
-use tokio::runtime::{self, Runtime};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -41,14 +40,6 @@ use crate::webhooks::WebhookClient;
 /// Longest wait for running mints when a replica stops. The unit and the chart in `deploy` wait
 /// longer.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(30);
-
-/// Runs the API on its own threads, so that reads do not queue behind thousands of actors or a
-/// write to sled. It is never stopped: connections to other replicas that a call has opened are
-/// still needed during the shutdown.
-static API_RUNTIME: LazyLock<std::io::Result<Runtime>> = LazyLock::new(|| {
-    let mut builder = runtime::Builder::new_multi_thread();
-    builder.thread_name("evermint-api").enable_all().build()
-});
 
 /// The clients for other servers.
 pub(super) struct Outbound {
@@ -168,11 +159,10 @@ impl Services<'_> {
             journal_dir: self.settings.data_dir.join(JOURNAL),
             responses: Arc::clone(&self.responses),
         };
-        parts.spawn(
-            "the actors",
-            run_actors(config, has_key, parts.stop.clone(), parts.kill.clone()),
-        );
-        Ok(())
+
+        // Thousands of actors can wake at once, which must not delay Raft's heartbeats.
+        let actors = run_actors(config, has_key, parts.stop.clone(), parts.kill.clone());
+        parts.spawn_on_own_threads("the actors", "evermint-actors", actors)
     }
 
     fn backups(&self, parts: &mut Parts, monitor: &Monitor) {
@@ -306,18 +296,16 @@ fn serve_api(
     ports: Ports,
     config: evermint_gateway::Config,
 ) -> Result<()> {
-    let runtime = API_RUNTIME
-        .as_ref()
-        .context("cannot start the threads of the API")?;
     let (stop, kill) = (parts.stop.clone(), parts.kill.clone());
-    parts.spawn_on(runtime.handle(), "the API", async move {
+
+    // Reads must not wait behind the work of Raft or of the actors.
+    parts.spawn_on_own_threads("the API", "evermint-api", async move {
         // Moves the socket to the runtime of this task.
         let listener = TcpListener::from_std(listener.into_std()?)?;
         let server = evermint_gateway::serve(listener, ports, config, stop);
         kill.run_until_cancelled(server).await.transpose()?;
         Ok(true)
-    });
-    Ok(())
+    })
 }
 
 /// Runs the actors from the arrival of the first data key until the replica stops. Returns whether
