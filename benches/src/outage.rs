@@ -73,12 +73,17 @@ pub(crate) async fn run(count: usize, rate: usize, rounds: usize) -> anyhow::Res
     busy.settle().await?;
     let good = count * GOOD / token_urls.len();
     // Each replica starts its actors first.
-    let deadline = Instant::now() + FIRST_MINTS;
+    let (formed, first_term) = (Instant::now(), term(&busy).await?);
     while answers.count() < 2 * GOOD * MEMBERS * rate {
-        ensure!(Instant::now() < deadline, "the replicas do not mint");
+        ensure!(formed.elapsed() < FIRST_MINTS, "the replicas do not mint");
         sleep(PAUSE).await;
     }
+    let (first_mints, first_time) = (answers.count(), formed.elapsed());
     let during = measure(&busy, &answers, rounds).await?;
+    say(format_args!(
+        "the first {first_mints} mints took {first_time:.0?}; {} elections until the last round",
+        term(&busy).await? - first_term
+    ));
     let overloaded = overload(&busy, &answers).await?;
     ensure!(
         answers.count() < good,
