@@ -293,7 +293,12 @@ impl Local {
 
     /// The health of all registered replicas, as the leader last reported it.
     pub(crate) fn health(&self) -> RegisteredReplicas {
-        let known = self.peer_status.health();
+        let mut known = self.peer_status.health();
+
+        // This replica serves requests before the leader has first assessed it.
+        let own = known.entry(self.me.replica);
+        own.or_insert(VoterHealth::Settling);
+
         let state = self.views.state();
         let health = |id: &ReplicaId| known.get(id).copied().unwrap_or(VoterHealth::Silent);
         state.replicas.keys().map(|id| (*id, health(id))).collect()

@@ -118,6 +118,22 @@ async fn a_wiped_disk_comes_back_as_another_replica_in_the_old_ones_place() {
     write(&cluster[2].1, 10).await;
 }
 
+// With one thread, the replica's background tasks have not run yet when `start` returns.
+#[tokio::test]
+async fn the_first_status_of_a_new_cluster_reports_a_majority() {
+    let home = Home::new();
+    let config = Config {
+        bootstrap: Some(bootstrap()),
+        ..home.config()
+    };
+    let node = start(config).await;
+
+    let status = node.status().await;
+
+    assert_eq!(status.tolerated_failures, Some(0));
+    assert!(status.health[&ReplicaId(1)].answers());
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_second_replica_that_joins_for_a_try_and_is_deleted_does_not_stop_writes() {
     let cluster = cluster(1).await;

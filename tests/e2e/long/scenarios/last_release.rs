@@ -33,6 +33,8 @@ fn up_and_doctor_report_a_personal_replica_of_the_last_release_until_it_is_resta
     let home = tempfile::tempdir().unwrap();
     let script = r#"exec 2>&1; trap '"$new" down' EXIT
         "$old" up --api-listen 127.0.0.1:$port --peer-listen 127.0.0.1:0 --admin-listen 127.0.0.1:0
+        # A replica of 0.1.6 reports itself as silent for a moment after its first start.
+        for try in $(seq 50); do "$old" doctor >/dev/null && break; sleep 0.1; done
         "$new" up; "$new" doctor
         "$new" down; "$new" up; "$new" up; "$new" doctor"#;
     let done = std::process::Command::new("/bin/sh")
