@@ -16,7 +16,8 @@ use crate::support::{
 const MINUTE: u64 = 60_000;
 const HOUR: u64 = 60 * MINUTE;
 
-#[tokio::test(flavor = "multi_thread")]
+/// With one thread, the client cannot read anything before the test first awaits.
+#[tokio::test]
 async fn routes_and_environment_are_there_once_it_is_ready() {
     let clock = ManualClock::new();
     let replica = Replica::start(&clock, bundle(7, "one"));
