@@ -4,10 +4,10 @@ Usage: call_operations.py CLIENT MODEL, where CLIENT is a Python expression. Aft
 operation and its outcome as JSON, and waits for a line of input.
 """
 
+import faulthandler
 import inspect
 import json
 import os
-import signal
 import sys
 import warnings
 from collections.abc import Iterator
@@ -116,8 +116,8 @@ def report(name, outcome):
 client = create_client()
 report("", "ready")
 for name, method in operations(client):
-    # A library that hangs ends the program.
-    signal.alarm(120)
+    # A library that hangs ends the program, with the stack of each thread.
+    faulthandler.dump_traceback_later(120, exit=True)
     try:
         result = method(**required_arguments(method) | FURTHER_ARGUMENTS.get(name.removeprefix("beta."), {}))
         if isinstance(result, Iterator):
