@@ -54,10 +54,15 @@ def test_the_example_works_without_the_leader_and_without_the_owners_route(sandb
         cluster.leader()
 
 
-def test_the_example_recovers_by_itself_after_google_has_refused_the_key_for_a_minute(sandbox, cluster):
+def test_the_example_recovers_by_itself_after_google_has_refused_the_key_for_a_minute(sandbox, cluster, site):
     sandbox.write("work/agent.py", re.search(r"(?s)```python\n(.*?)```", GUIDE)[1])
     leader = cluster.leader()
-    sandbox.attach("google", "claude-sonnet-5-5")
+    account = json.loads((site / "service-account.json").read_text()) | {"client_email": google.REFUSED_ACCOUNT}
+    (site / "refused-account.json").write_text(json.dumps(account))
+    sandbox.evermint("provider create google --type vertex --credential GOOGLE_SERVICE_ACCOUNT_JSON=@refused-account.json")
+    sandbox.evermint("sandbox attach agent-1 google")
+    sandbox.providers.append("google")
+    sandbox.evermint("inference set --provider google --model claude-sonnet-5-5")
     assert ANSWER in sandbox.run("python3", "agent.py", options=["--isolate"])
 
     def verdict():

@@ -4,6 +4,7 @@ import base64
 import json
 import secrets
 import time
+from urllib.parse import parse_qsl
 
 from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
@@ -24,15 +25,26 @@ def oauth(api, **more):
     )
 
 
+def service_account(form):
+    """The account that has signed the request's assertion, if it has one."""
+    if "assertion" not in form:
+        return None
+    return json.loads(base64.urlsafe_b64decode(form["assertion"].split(".")[1] + "=="))["iss"]
+
+
 class Google:
     """Google's token endpoint. While a key is disabled, it responds as in spring-cloud-gcp issue 2634."""
+
+    # Only this account is refused and counted, because the providers of earlier tests keep refreshing.
+    REFUSED_ACCOUNT = "refused@project-7.iam.gserviceaccount.com"
 
     def __init__(self):
         self.refuses_until = 0
         self.refusals = 0
 
-    def respond(self, request):
-        if time.monotonic() >= self.refuses_until:
+    async def respond(self, request):
+        form = dict(parse_qsl((await request.body()).decode()))
+        if service_account(form) != self.REFUSED_ACCOUNT or time.monotonic() >= self.refuses_until:
             return oauth("google")(request)
         self.refusals += 1
         return JSONResponse({"error": "invalid_grant", "error_description": "Invalid JWT Signature."}, 400)
