@@ -140,6 +140,7 @@ class Replica(replicas.Replica):
         self.has_identity = run(program, "cluster", "identity", "--help", check=False).returncode == 0
         self.has_model_gateways = "--protocol" in run(program, "inference", "set", "--help").stdout
         self.keeps_replaced_tokens = "--clone" in run(program, "agent", "run", "--help").stdout
+        self.has_key_commands = "--from-command" in run(program, "provider", "create", "--help").stdout
 
     def options(self) -> list[str]:
         overrides = ",".join(f"{IDP}/{path}={self.issuer.url}/{path}" for path in ("token", "revoke", "events"))

@@ -21,3 +21,9 @@ credentials:
         - { name: refresh_token, aliases: [DIARY_REFRESH_TOKEN], required: true, secret: true }
 endpoints:
   - { host: api.diary.example, port: 443, refused_statuses: [403] }
+  - { host: "*.diary.example", port: 443 }
+servers:
+  - keys_only: true
+    when: { url: ["{account}.diary.example"] }
+    replaces: [diary.example]
+    hosts: ["{account}.diary.example"]

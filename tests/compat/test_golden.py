@@ -96,12 +96,24 @@ class GoldenCase(unittest.TestCase):
         if "successor" in self.expected["mints"]:
             replica.call("provider rotate replaced --wait")
             self.assertGreater(self.issuer.mints["successor"], self.expected["mints"]["successor"])
+        # Releases before 0.1.7 have no server for a single key.
+        if any(provider["name"] == "two" for provider in self.expected["providers"]):
+            self.assert_destinations(replica)
 
         replica.call("audit verify")
         records = [json.loads(line) for line in replica.call("audit export").stdout.splitlines()]
         self.assertGreater(len(self.expected["audit"]), 15)
         for record in self.expected["audit"]:
             self.assertIn(record, records)
+
+    def assert_destinations(self, replica):
+        shown = replica.call("provider get two").stdout + replica.call("provider get resource").stdout
+        hosts = dict(re.findall(r"(\w+) may be sent to (.*)", shown))
+        self.assertIn("api.openai.com", hosts["OPENAI_API_KEY"])
+        self.assertNotIn("other.example.com", hosts["OPENAI_API_KEY"])
+        self.assertNotIn("api.openai.com", hosts.get("OTHER_KEY", ""))
+        self.assertIn("contoso.openai.azure.com", hosts["AZURE_OPENAI_API_KEY"])
+        self.assertNotIn("*", hosts["AZURE_OPENAI_API_KEY"])
 
     def assert_users_and_sets(self, replica):
         self.assertIn("/events", replica.call("webhook list -o json").stdout)

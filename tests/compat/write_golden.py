@@ -106,6 +106,13 @@ def fill(replica: Replica, deletes: bool) -> None:
         replica.add_grant("replaced")
         replica.call("provider update replaced --credential refresh_token=successor-0")
         eventually("the new grant", lambda: "successor" in replica.issuer.mints)
+    if replica.has_key_commands:
+        replica.call("provider create two --type openai --credential OPENAI_API_KEY=vendor-key")
+        replica.call(
+            "provider update two --credential OTHER_KEY=other-key --config server.OTHER_KEY=https://other.example.com/v1"
+            " --config server.OPENAI_API_KEY=https://api.openai.com/v1"
+        )
+        replica.call("provider create resource --type azure-openai --config resource=contoso --credential AZURE_OPENAI_API_KEY=k")
     if deletes:
         replica.add_grant("revoked")
         replica.call("provider delete revoked --revoke --wait")

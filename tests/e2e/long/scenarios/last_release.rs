@@ -13,7 +13,7 @@ use futures::future::join_all;
 
 use super::bad_input::run;
 
-pub(crate) const LAST_RELEASE: &str = "6dfa551";
+pub(crate) const LAST_RELEASE: &str = "2f5462c";
 const CREDENTIALS: usize = 10;
 const ACCESS_TTL: Duration = Duration::from_secs(40);
 const BOUND: Duration = Duration::from_secs(60);
@@ -63,7 +63,7 @@ fn up_and_doctor_report_a_personal_replica_of_the_last_release_until_it_is_resta
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn new_options_are_refused_until_the_last_replica_is_upgraded() {
     let mut cluster = Cluster::start(Options {
-        binary: Some(release(LAST_RELEASE)),
+        binary: Some(release("6dfa551")),
         ..Options::default()
     })
     .await;
