@@ -339,6 +339,11 @@ impl Config {
     /// Derives the configuration from `seed`. Each kind of fault is in about half of the seeds,
     /// because one fault can hide the effects of another.
     pub fn derive(seed: u64) -> Self {
+        Self::at_level(seed, starting_level(seed))
+    }
+
+    /// Like [`derive`](Self::derive), for replicas that start at the feature level `level`.
+    pub fn at_level(seed: u64, level: u32) -> Self {
         let mut rng = SeededRng::new(seed, 1);
         let d = &mut rng;
         let ttl = d.pick(&[2_000, 4_000, 8_000]);
@@ -387,7 +392,7 @@ impl Config {
         let mut config = Self {
             seed,
             replicas,
-            level: starting_level(seed),
+            level,
             credentials,
             sandboxes: 2,
             duration: d.range(30_000, 120_000),

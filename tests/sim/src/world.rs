@@ -335,6 +335,30 @@ impl World {
     /// # Errors
     /// The first violation, and the last events before it.
     pub fn run(mut self) -> Result<Passed, (Broken, Vec<String>)> {
+        let events = self.handle_events();
+        if let Some(broken) = self.broken.take() {
+            return Err((broken, self.trace));
+        }
+
+        let state = self.consensus.state().hash();
+        self.stir(state);
+        Ok(Passed {
+            hash: self.hash,
+            events,
+            coverage: self.coverage,
+        })
+    }
+
+    /// Runs until the end or the first violation, and returns the committed log.
+    pub fn into_log(mut self) -> Vec<(UnixMs, Proposal)> {
+        self.handle_events();
+        let log = self.consensus.log.iter();
+        log.map(|entry| (entry.at, entry.proposal.clone()))
+            .collect()
+    }
+
+    /// Handles events until the end or the first violation, and returns their number.
+    fn handle_events(&mut self) -> u64 {
         let mut events = 0;
         while let Some(Reverse((time, number))) = self.queue.pop() {
             let Some(what) = self.waiting.remove(&number) else {
@@ -345,20 +369,11 @@ impl World {
             self.stir(time ^ (number << 20));
             self.happen(what);
             self.watch_majority();
-            if let Some(broken) = self.broken.take() {
-                return Err((broken, self.trace));
-            }
-            if self.done {
+            if self.broken.is_some() || self.done {
                 break;
             }
         }
-        let state = self.consensus.state().hash();
-        self.stir(state);
-        Ok(Passed {
-            hash: self.hash,
-            events,
-            coverage: self.coverage,
-        })
+        events
     }
 
     fn stir(&mut self, revoke: u64) {
