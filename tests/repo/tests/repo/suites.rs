@@ -1,4 +1,4 @@
-//! `.ci/full` counts a suite as passed only for the code on which it ran to its end.
+//! `.ci/full` counts a suite as passed only for the covered code on which it ran to its end.
 #![cfg(target_os = "linux")]
 
 use std::fs;
@@ -10,6 +10,8 @@ const SET_UP: &str = r#"
     echo target >.gitignore
     echo 1 >code
     source "$0"
+    covered_paths() { if [ "$1" = narrow ]; then echo 'part/*'; else printf '%s\n' . ':!CHANGELOG.md'; fi; }
+    suite_narrow() { true; }
     suite_good() { true; }
     suite_bad() { false; true; }
     suite_edited() { echo 2 >code; }
@@ -108,4 +110,72 @@ fn a_pass_does_not_hide_a_failure_of_the_same_code() {
 fn nothing_runs_where_git_cannot_list_the_files() {
     let script = r#"(export GIT_DIR=missing; source "$0"; echo runs) || echo $?"#;
     assert_eq!(run("without-git", script), "2");
+}
+
+#[test]
+fn a_pass_stays_valid_until_a_covered_file_changes() {
+    let script = "
+        mkdir part; echo 1 >part/code; run_suite narrow
+        echo 2 >code; result_of narrow
+        touch part/new; result_of narrow; rm part/new
+        echo 2 >part/code; result_of narrow";
+    assert_eq!(run("covered", script), "passed not-run not-run");
+}
+
+#[test]
+fn the_suites_for_a_change_are_those_that_cover_a_new_changed_or_deleted_file() {
+    let script = "
+        commit() { git add .; git -c user.name=a -c user.email=a@example.com commit --quiet -m a; }
+        chosen() { echo $(covering_changes start good narrow) /; }
+        mkdir part; echo 1 >part/code; commit; git tag start; chosen
+        echo 2 >code; chosen
+        touch part/new; chosen; rm part/new
+        rm part/code; commit; chosen";
+    assert_eq!(
+        run("changed", script),
+        "/ good / good narrow / good narrow /"
+    );
+}
+
+/// Runs a script in this checkout with the functions of `.ci/coverage`, and returns its lines.
+fn in_checkout(script: &str) -> Vec<String> {
+    let output = Command::new("bash")
+        .args(["-euo", "pipefail", "-c"])
+        .arg(format!("source .ci/coverage; {script}"))
+        .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../.."))
+        .output()
+        .unwrap();
+
+    assert!(output.status.success(), "{output:?}");
+    let text = String::from_utf8(output.stdout).unwrap();
+    text.lines().map(str::to_owned).collect()
+}
+
+/// After a rename, a suite would otherwise keep its pass although its code changes.
+#[test]
+fn each_suite_has_an_entry_whose_paths_exist() {
+    let script = r#"
+        suites=$(.ci/full --list)
+        for name in $suites; do suite_paths "$name"; done | grep -v '^:!' | sort -u | while read -r path; do
+            [ -n "$(git ls-files --cached --others --exclude-standard -- "$path")" ] || echo "$path"
+        done"#;
+    assert_eq!(in_checkout(script), Vec::<String>::new());
+}
+
+#[test]
+fn a_suite_covers_the_pages_that_its_tests_run_and_no_design_note() {
+    let script = r#"
+        mapfile -t paths < <(covered_paths containers)
+        git ls-files -- "${paths[@]}""#;
+    let covered = in_checkout(script);
+    let covers = |file: &str| covered.iter().any(|path| path == file);
+
+    assert!(covers("docs/guides/run-a-cluster.md"));
+    assert!(covers("deploy/evermint.service"));
+    assert!(!covers("docs/internals/storage.md"));
+}
+
+#[test]
+fn quick_is_another_name_for_the_required_suite() {
+    assert_eq!(in_checkout(".ci/full --list quick"), ["required"]);
 }
