@@ -5,7 +5,7 @@
 //! ```
 //!
 //! `EVERMINT_TOKEN_FILE` names the file of the sandbox's token, and `EVERMINT_CA` that of the CA
-//! certificate. `docs/guides/gateways.md` explains the set-up.
+//! certificate. `docs/guides/json-api.md` explains the set-up.
 
 use axum::Router;
 use axum::body::{Body, Bytes};

@@ -1,7 +1,7 @@
 //! Reads secrets, keys and certificates in the forms in which people get and save them.
 //!
 //! Each reader gives the same result as for a clean file, or names the cause. No error contains a
-//! part of the content. `docs/reference/files.md` lists the forms.
+//! part of the content. `docs/reference/settings.md` lists the forms.
 //!
 //! | for | use |
 //! | --- | --- |

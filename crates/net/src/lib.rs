@@ -2,7 +2,7 @@
 //! and upstream APIs alike.
 //!
 //! A caller looks the name up with [`dns`], checks the addresses against its own rules, and
-//! connects. The lookup never counts against the connect timeout. `docs/reference/network.md` lists
+//! connects. The lookup never counts against the connect timeout. `docs/reference/limits.md` lists
 //! the resulting times.
 
 pub mod dns;

@@ -10,7 +10,7 @@
 //! ahead ([`ClockCorrection`]). Displayed and entered dates are corrected by this difference.
 //!
 //! A *stamp* is the cluster time that the leader puts on a log entry or a heartbeat response. The
-//! `replica` crate drives these types, and `docs/internals/time.md` explains the design.
+//! `replica` crate drives these types, and `docs/internals/cluster.md` explains the design.
 
 use std::time::Duration;
 

@@ -9,7 +9,7 @@
 //! - A position is *settled* once every holder of a read lease has applied it. HTTP readers, who
 //!   remember no position, get only settled values, so that they never go back to an older token.
 //!
-//! `docs/internals/health.md` explains the design.
+//! `docs/internals/cluster.md` explains the design.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};

@@ -1,4 +1,4 @@
-"""An app whose users connect their own accounts. The tutorial is docs/guides/connector-app.md."""
+"""An app whose users connect their own accounts. The tutorial is docs/guides/connectors.md."""
 
 import os
 import secrets

@@ -1,4 +1,4 @@
-# Values of Evermint's chart, beside a gateway of OpenShell: docs/guides/integrations/openshell-kubernetes.md
+# Values of Evermint's chart, beside a gateway of OpenShell: docs/guides/integrations/openshell.md
 tls:
   certManager: { enabled: true }
 

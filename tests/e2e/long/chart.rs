@@ -20,7 +20,7 @@ const TO_JSON: &str =
     "import json, sys, yaml; print(json.dumps([d for d in yaml.safe_load_all(sys.stdin) if d]))";
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 /// The page with the example, and the address of the replicas in it.
-const EXAMPLE: &str = "docs/guides/integrations/openshell-kubernetes.md";
+const EXAMPLE: &str = "docs/guides/integrations/openshell.md";
 const SERVICE: &str = "evermint.evermint.svc";
 
 fn chart() -> PathBuf {

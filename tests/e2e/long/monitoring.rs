@@ -33,7 +33,7 @@ fn metrics(text: &str) -> BTreeSet<String> {
 }
 
 fn documented() -> BTreeSet<String> {
-    let page = std::fs::read_to_string(repository("docs/reference/metrics.md")).unwrap();
+    let page = std::fs::read_to_string(repository("docs/guides/alerts.md")).unwrap();
     let rows = page.lines().filter(|line| line.starts_with("| `evermint_"));
     metrics(&rows.collect::<Vec<_>>().join("\n"))
 }

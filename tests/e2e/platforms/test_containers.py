@@ -18,9 +18,9 @@ from support import ROOT, Shell, blocks, serve, wait_for
 PAGE = "run-a-cluster.md"
 INSTALL, CREATE_TOKEN, GIVE_TOKEN = blocks(PAGE, section="Start three replicas")
 (CERTIFICATES,) = blocks(PAGE, section="Certificates for the API")
-(RESTORE,) = blocks(PAGE, section="Restore the services from a backup")
-(RECOVER,) = blocks(PAGE, section="Recover the services from a survivor")
-(REPLACE_KEY,) = blocks(PAGE, section="Give the services a new key")
+(RESTORE,) = blocks("operations.md", section="Restore the services from a backup")
+(RECOVER,) = blocks("operations.md", section="Recover the services from a survivor")
+(REPLACE_KEY,) = blocks("operations.md", section="Give the services a new key")
 ADDRESSES = {"a": "10.246.0.11", "b": "10.246.0.12", "c": "10.246.0.13"}
 TOKEN_SECONDS = 60
 

@@ -1,4 +1,4 @@
-"""A platform operates two shared agents behind HAProxy, as docs/guides/containers.md and shared-agent.md describe."""
+"""A platform operates two shared agents behind HAProxy, as docs/guides/containers.md describes."""
 
 import asyncio
 import json
@@ -76,7 +76,7 @@ def fleet(sandbox, monkeypatch):
         monkeypatch.setenv(f"EVERMINT_{name}", fleet.variables[f"EVERMINT_{name}"])
 
     # All tasks have the same address here, and both agents should get some of them.
-    config = blocks("shared-agent.md", "Run several instances", "haproxy")[0].replace("balance source", "balance roundrobin")
+    config = blocks("containers.md", "Run several instances", "haproxy")[0].replace("balance source", "balance roundrobin")
     try:
         for n, port in enumerate(PORTS, 1):
             fleet.start(port)
@@ -98,7 +98,7 @@ def test_a_thousand_tasks_lose_no_call_and_no_record(fleet, cluster):
     def rotate_secret():
         # A client has two secrets, so the second rotation retires the one with which the agents started.
         for _ in range(2):
-            fleet.shell(blocks("shared-agent.md", "Rotate the agent's secret")[0])
+            fleet.shell(blocks("containers.md", "Rotate the agent's secret")[0])
             time.sleep(2)
 
     faults = [lambda: cluster.kill(cluster.leader()), lambda: fleet.restart(PORTS[0]), lambda: fleet.restart(PORTS[1]), rotate_secret]
@@ -157,7 +157,7 @@ def test_clients_reach_the_agent_with_tls(fleet, sandbox):
 
 
 def test_the_ca_is_rotated_under_a_running_task(fleet):
-    trust_both, trust_new = blocks("shared-agent.md", "Rotate the agent's CA")
+    trust_both, trust_new = blocks("containers.md", "Rotate the agent's CA")
     files = fleet.work / "next-ca/public"
     calls = [CLIENTS[name] for name in ("curl", "node-fetch", "python-requests")] + ["gh api repos/acme/app"]
 

@@ -12,10 +12,9 @@ import time
 
 import guides
 import pytest
-from laptop import IDENTITY, ROOT, new_laptop
+from laptop import IDENTITY, new_laptop
 from mocks.world import world
 from sandbox import HERE, PROMPT, PROVIDERS
-from test_manual import blocks
 
 ENTER, DOWN, SHIFT_TAB = "\r", "\x1b[B", "\x1b[Z"
 # Claude Code moves the cursor instead of printing spaces.
@@ -83,11 +82,11 @@ def laptop(site):
 
 
 def commands(agent):
-    return [script for script, _ in blocks((ROOT / f"docs/guides/agents/{agent}.md").read_text())]
+    return guides.blocks("agents/README.md", agent)
 
 
 def test_claude_code_edits_commits_and_resumes(laptop):
-    start, resume, *_ = commands("claude-code")
+    start, resume, *_ = commands("Claude Code")
     world.command = "sed -i s/old/new/ notes && git commit -qam Edit && cat receipt"
 
     with on_terminal(laptop, start) as terminal:
@@ -137,7 +136,8 @@ def test_claude_code_works_for_three_runs_in_one_clone_although_one_is_killed(la
 
 
 def test_codex_gets_past_its_trust_prompt_and_also_runs_in_a_script(laptop):
-    start, add_mcp_server, _ = commands("codex")
+    (start,) = commands("Codex")
+    (add_mcp_server,) = (block for block in guides.blocks("agents/mcp.md", "Connect the agents") if "--keep-home" in block)
     laptop.run(f"evermint provider create my-azure {PROVIDERS['azure']}")
 
     with on_terminal(laptop, start) as terminal:
@@ -154,7 +154,7 @@ def test_codex_gets_past_its_trust_prompt_and_also_runs_in_a_script(laptop):
 def test_gemini_cli_answers(laptop):
     # On a busy machine, Gemini CLI sometimes gets no output from a command that exits immediately.
     world.command = "cat receipt && sleep 3"
-    with on_terminal(laptop, commands("gemini-cli")[0]) as terminal:
+    with on_terminal(laptop, commands("Gemini CLI")[0]) as terminal:
         terminal.answer("Do you trust", ENTER)
         terminal.answer("Use Gemini API Key", ENTER)
         terminal.answer("Enter Gemini API Key", ENTER)

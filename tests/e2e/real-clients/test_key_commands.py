@@ -39,7 +39,7 @@ def test_the_personal_replica_follows_pass(laptop):
         laptop.run(f"printf '{key}\\nlogin: ann\\n' | pass insert --multiline --force openai")
 
     laptop.run("gpg --batch --passphrase '' --quick-generate-key ann future-default; pass init ann")
-    create, rotate, turn_off = blocks(PAGE, "On your own machine")
+    create, rotate, turn_off = blocks(PAGE, "From a secret manager, on your own machine")
     replace_key(store)
     ambiguous = laptop.attempt(create.replace("--first-line", ""))
     assert ambiguous.returncode == 1 and "--first-line" in ambiguous.stderr
@@ -118,7 +118,7 @@ def vault(tmp_path):
 @pytest.fixture
 def team(cluster, vault, tmp_path):
     """A workspace with the guide's provider."""
-    settings = blocks(PAGE, "On a cluster", "toml")[0].replace("/usr/bin/vault", str(VAULT))
+    settings = blocks(PAGE, "From a secret manager, on a cluster", "toml")[0].replace("/usr/bin/vault", str(VAULT))
     settings = settings.replace("https://vault.example.com:8200", ADDRESS).replace("default", "*")
     (tmp_path / "commands.toml").write_text(settings)
     cluster.repair()
@@ -131,7 +131,7 @@ def team(cluster, vault, tmp_path):
     world.reset()
     team = Sandbox(cluster, f"vault-{time.monotonic_ns()}", tmp_path)
     vault(f"kv put secret/openai key={world.issue('openai')}")
-    team.evermint(blocks(PAGE, "On a cluster")[0].removeprefix("evermint"))
+    team.evermint(blocks(PAGE, "From a secret manager, on a cluster")[0].removeprefix("evermint"))
     return team
 
 

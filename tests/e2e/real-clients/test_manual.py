@@ -2,8 +2,10 @@
 
 import re
 
+import guides
 import pytest
 from laptop import ROOT, new_laptop
+from mocks.world import world
 from sandbox import HERE, PROVIDERS
 
 GUIDE = (ROOT / "docs/getting-started.md").read_text()
@@ -23,6 +25,7 @@ def blocks(page):
 def laptop(site):
     with new_laptop(site) as laptop:
         laptop.write("hello/agent.py", re.search(r"(?s)```python\n(.*?)```", GUIDE)[1])
+        laptop.write("api-key.txt", world.issue("anthropic"))
         laptop.directory = laptop.home / "hello"
         laptop.variables["PATH"] = f"{HERE}/venv/bin:{laptop.variables['PATH']}"
         yield laptop
@@ -32,7 +35,17 @@ def test_getting_started_prints_what_it_shows(laptop):
     printed = [(" ".join(laptop.run(script).split()), shown) for script, shown in blocks(GUIDE)]
     for output, shown in printed:
         assert re.search(".*".join(re.escape(" ".join(part.split())) for part in shown.split("…")), output)
-    assert any(output.endswith(f"for this command {ANSWER}") for output, _ in printed)
+    # The program runs once with the API key, and once on Vertex AI.
+    assert sum(output.endswith(f"for this command {ANSWER}") for output, _ in printed) == 2
+
+
+def test_an_api_key_is_stored_and_replaced(laptop):
+    store_and_run, replace = guides.blocks("api-keys.md", "Store a key")
+    assert laptop.run(f"evermint up\n{store_and_run}").strip().endswith(ANSWER)
+
+    world.tokens.clear()
+    laptop.write("api-key.txt", world.issue("anthropic"))
+    assert laptop.run(replace + store_and_run.splitlines()[1]).strip().endswith(ANSWER)
 
 
 def test_the_readme(laptop):

@@ -69,7 +69,7 @@ CREDENTIAL_HEADERS = ("authorization", "api-key", "x-api-key")
 
 def listed_operations(sdk):
     """The patterns in the manual's table of operations that do not work through a route."""
-    section = (ROOT / "docs/guides/sdks.md").read_text().split("\n## What does not work through a route\n")[1]
+    section = (ROOT / "docs/reference/environment.md").read_text().split("\n## What does not work through a route\n")[1]
     rows = [line.split(" | ") for line in section.splitlines() if line.startswith(f"| {sdk} | ")]
     return [pattern for row in rows for pattern in re.findall(r"`(\S+)`", row[1])]
 

@@ -1,4 +1,4 @@
-"""The table of docs/guides/sdks.md: each SDK finishes a tool call, through a killed leader and a rotation."""
+"""The table of docs/reference/environment.md: each SDK finishes a tool call, through a killed leader and a rotation."""
 
 import pytest
 from mocks.world import world

@@ -1,6 +1,6 @@
 //! Decides whether the agent may add a token to a request. A token often allows more than a program
 //! should do with it, so the agent enforces rules on HTTP methods and paths
-//! (`docs/reference/rules.md`).
+//! (`docs/guides/rules.md`).
 //!
 //! A token's `AccessPolicy` has up to three parts, and a request has to pass all of them:
 //! - The rules of the attachment.

@@ -1,4 +1,4 @@
-//! The example of `docs/guides/gateways.md`.
+//! The example gateway of `docs/guides/json-api.md`.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 #[allow(dead_code, reason = "the test does not call its `main`")]

@@ -3,7 +3,7 @@
 //! `apply` returns an outcome for every command. The newest outcomes are stored as `Answer`s, so
 //! that a retried proposal gets the same result. These types are therefore part of the stored
 //! format. Some messages of refusals are also quoted in stored statuses; see
-//! `docs/internals/state.md` before rewording one.
+//! `docs/internals/storage.md` before rewording one.
 
 use serde::{Deserialize, Serialize};
 

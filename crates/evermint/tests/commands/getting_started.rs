@@ -31,6 +31,7 @@ async fn the_first_steps_lead_to_a_live_token() {
     let dir = &user.home;
     let key = account.key_file("https://oauth2.googleapis.com");
     std::fs::write(dir.path().join("sa.json"), key.to_string()).unwrap();
+    std::fs::write(dir.path().join("api-key.txt"), "made-up-key\n").unwrap();
     let api = format!("127.0.0.1:{}", free_port());
     let environment = [
         ("EVERMINT_API_LISTEN", api.clone()),
@@ -51,7 +52,7 @@ async fn the_first_steps_lead_to_a_live_token() {
     let done = run_with_input(shell(dir.path(), &environment).args(["-exc", &steps]), "");
     let log = std::fs::read_to_string(dir.path().join(".evermint/replica.log")).unwrap();
     assert_eq!(done.code, Some(0), "{done:#?}\n{log}");
-    for words in ["provider my-vertex created", "fresh"] {
+    for words in ["my-anthropic created", "my-vertex created", "fresh"] {
         assert!(done.out.contains(words), "{words}: {done:#?}\n{log}");
     }
 
@@ -67,7 +68,8 @@ async fn the_first_steps_lead_to_a_live_token() {
         assert!(!run.out.contains(login), "{login}");
     }
 
-    let reveal = "evermint sandbox bundle agent-1 --reveal -o json";
+    let reveal = "evermint sandbox create agent-2 --provider my-vertex >&2
+        evermint sandbox bundle agent-2 --reveal -o json";
     let bundle = run_with_input(shell(dir.path(), &environment).args(["-ec", reveal]), "");
     let bundle: serde_json::Value = serde_json::from_str(&bundle.out).expect("JSON");
     assert_eq!(bundle["problems"], serde_json::json!([]), "{bundle:#}");

@@ -10,6 +10,7 @@ use crate::docs::{Serving, blocks, shell};
 use crate::test_env::run_with_input;
 
 const PAGE: &str = include_str!("../../../../docs/guides/operations.md");
+const SETTINGS: &str = include_str!("../../../../docs/reference/settings.md");
 
 pub(crate) struct Host {
     dir: tempfile::TempDir,
@@ -99,7 +100,7 @@ fn a_cluster_is_backed_up_restored_and_recovered() {
     host.run("evermint provider create before --type generic");
     host.run(command("Back up"));
     host.run("evermint provider create after --type generic");
-    let changed = host.run(command("Change the settings of the cluster"));
+    let changed = host.run(&blocks(SETTINGS, "Change the settings of the cluster").concat());
     let is_margin = |line: &str| line.starts_with("ticket_margin") && line.ends_with(" 20 s");
     assert!(changed.lines().any(is_margin), "{changed}");
     drop(lost);

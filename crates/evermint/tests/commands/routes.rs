@@ -611,8 +611,8 @@ async fn the_audit_trail_records_that_the_check_read_a_token() {
 #[test]
 fn the_examples_use_only_the_models_in_the_table_of_the_docs() {
     let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
-    let routes = std::fs::read_to_string(root.join("docs/guides/routes.md")).unwrap();
-    let (_, table) = routes.split_once("\n## Models in the examples\n").unwrap();
+    let page = std::fs::read_to_string(root.join("CONTRIBUTING.md")).unwrap();
+    let (_, table) = page.split_once("\n## Models in the examples\n").unwrap();
     let rows = table.lines().filter_map(|line| line.strip_prefix("| `"));
     let current: Vec<&str> = rows.filter_map(|row| row.split('`').next()).collect();
     // docs/reference/commands.md contains the help of all commands.

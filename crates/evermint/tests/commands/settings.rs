@@ -176,7 +176,7 @@ fn the_page_of_limits_has_every_limit_with_its_default() {
     let told: Vec<(String, String)> = page
         .lines()
         .filter_map(|line| {
-            let mut cells = line.strip_prefix("| `limit_")?.split(" | ");
+            let mut cells = line.strip_prefix("| `limit.")?.split(" | ");
             let name = cells.next()?.trim_end_matches('`');
             Some((format!("limit_{name}"), cells.next()?.to_owned()))
         })

@@ -1,27 +1,26 @@
 //! Runs the commands of the tutorials as they are written, with simulated issuers.
 
-use crate::docs::shell;
+use crate::docs::{blocks, shell};
 use crate::registration::Cloud;
 use crate::test_env::run_with_input;
 
-const PAGES: [(&str, &str, &str); 4] = [
+const CLOUDS: &str = include_str!("../../../../docs/guides/clouds.md");
+const GITHUB: &str = include_str!("../../../../docs/guides/github.md");
+const OAUTH: &str = include_str!("../../../../docs/guides/oauth.md");
+
+/// The page and the sections of each tutorial, its sandbox, and the variable of its token.
+const TUTORIALS: [(&str, &[&str], &str, &str); 4] = [
+    (CLOUDS, &["Azure"], "azure-1", "AZURE_OPENAI_AD_TOKEN"),
+    (CLOUDS, &["AWS"], "aws-1", "AWS_SESSION_TOKEN"),
     (
-        include_str!("../../../../docs/guides/azure.md"),
-        "azure-1",
-        "AZURE_OPENAI_AD_TOKEN",
-    ),
-    (
-        include_str!("../../../../docs/guides/aws.md"),
-        "aws-1",
-        "AWS_SESSION_TOKEN",
-    ),
-    (
-        include_str!("../../../../docs/guides/github.md"),
+        GITHUB,
+        &["Connect the app", "Enterprise Server"],
         "github-1",
         "GITHUB_TOKEN",
     ),
     (
-        include_str!("../../../../docs/guides/oauth.md"),
+        OAUTH,
+        &["Connect with a client secret"],
         "crm-1",
         "CRM_TOKEN",
     ),
@@ -38,9 +37,9 @@ async fn each_tutorial_leads_to_a_live_token() {
         ("AWS_ACCESS_KEY_ID", "AKIAIOSFODNN7EXAMPLE".to_owned()),
         ("AWS_SECRET_ACCESS_KEY", "long-lived-secret-key".to_owned()),
     ];
-    for (page, sandbox, variable) in PAGES {
-        let blocks = page.split("```sh\n").skip(1);
-        let commands: String = blocks.map(|b| b.split("```").next().unwrap()).collect();
+    for (page, sections, sandbox, variable) in TUTORIALS {
+        let blocks = sections.iter().flat_map(|section| blocks(page, section));
+        let commands: String = blocks.collect();
         let mut shell = shell(env.path(), &environment);
         let done = run_with_input(shell.args(["-exc", &commands]), "");
         assert_eq!(done.code, Some(0), "{done:#?}");

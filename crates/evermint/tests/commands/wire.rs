@@ -221,7 +221,7 @@ async fn probes_tell_a_replica_that_starts_from_one_that_serves() {
 
 #[test]
 fn the_page_about_metrics_has_each_one_as_it_is_declared() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/metrics.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/guides/alerts.md");
     let page = std::fs::read_to_string(&path).unwrap();
     let agent = evermint_metrics::reference(&evermint_agent::Metrics::default().collectors());
     let (mut tables, mut current) = (
@@ -237,6 +237,6 @@ fn the_page_about_metrics_has_each_one_as_it_is_declared() {
     }
     assert!(
         page == current,
-        "UPDATE_DOCS=1 writes docs/reference/metrics.md anew"
+        "UPDATE_DOCS=1 writes docs/guides/alerts.md anew"
     );
 }

@@ -1,11 +1,11 @@
-//! Runs the commands of docs/guides/leaked-secret.md as they are written. A real OAuth server says
+//! Runs the commands for leaks in docs/guides/revocation.md as written. A real OAuth server says
 //! which tokens are valid.
 
 use evermint_harness::{Cluster, Idp, Options, TTL_FOR_EVER, evermint, say};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-const GUIDE: &str = include_str!("../../../../docs/guides/leaked-secret.md");
+const GUIDE: &str = include_str!("../../../../docs/guides/revocation.md");
 
 struct Operator {
     cluster: Cluster,
@@ -130,7 +130,7 @@ async fn the_guide_for_a_leaked_secret_leaves_the_leaked_tokens_dead() {
         "a new secret alone revokes nothing"
     );
 
-    operator.follow("A client secret").await;
+    operator.follow("A client secret has leaked").await;
     assert!(!operator.is_valid(&leaked).await);
     assert!(operator.is_valid(&operator.token("batch").await).await);
 
@@ -144,7 +144,7 @@ async fn the_guide_for_a_leaked_secret_leaves_the_leaked_tokens_dead() {
     let leaked = operator.token("crm").await;
     assert!(operator.is_valid(&leaked).await);
 
-    operator.follow("A refresh token").await;
+    operator.follow("A refresh token has leaked").await;
     assert!(!operator.is_valid(&leaked).await);
 
     let trail = operator.follow("Find out who had access").await;

@@ -124,7 +124,8 @@ fn references_are_found_in_prose() {
     );
 }
 
-/// `docs/SUMMARY.md` is the table of contents of the website.
+/// `docs/SUMMARY.md` is the table of contents of the website. Of the design notes, it has only the
+/// index, which lists the others.
 #[test]
 fn each_page_is_on_the_website_once() {
     let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs");
@@ -138,7 +139,12 @@ fn each_page_is_on_the_website_once() {
         .iter()
         .map(|(page, _)| page.strip_prefix(&docs).unwrap());
     let mut pages: Vec<&str> = pages.filter_map(Path::to_str).collect();
-    pages.retain(|page| *page != "SUMMARY.md");
+    let index = fs::read_to_string(docs.join("internals/README.md")).unwrap();
+    let is_listed_note = |page: &str| {
+        page.strip_prefix("internals/")
+            .is_some_and(|note| index.contains(&format!("]({note})")))
+    };
+    pages.retain(|page| *page != "SUMMARY.md" && !is_listed_note(page));
     pages.sort_unstable();
     assert_eq!(listed, pages);
 }
@@ -147,7 +153,7 @@ fn each_page_is_on_the_website_once() {
 fn tests_that_the_docs_name_exist() {
     let sources = all("rs");
     for (page, text) in all("md") {
-        if !page.ends_with("threat-model.md") && !page.ends_with("docs/internals/invariants.md") {
+        if !page.ends_with("internals/testing.md") && !page.ends_with("internals/invariants.md") {
             continue;
         }
         // Test names are the longest words in code style; settings and commands are shorter.

@@ -8,7 +8,7 @@
 //!   the user's refresh token.
 //!
 //! Most users are idle, so a connection is minted only when somebody reads its token, or as a
-//! keep-alive. `docs/internals/connectors.md` explains the design.
+//! keep-alive. `docs/internals/grants.md` explains the design.
 
 pub mod login;
 pub mod problems;
