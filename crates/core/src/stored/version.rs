@@ -9,7 +9,7 @@
 /// or a stored field.
 ///
 /// The feature `next-version` of this crate pretends to be the next version, for tests of upgrades.
-pub const FEATURE_LEVEL: u32 = if cfg!(feature = "next-version") { 9 } else { 8 };
+pub const FEATURE_LEVEL: u32 = if cfg!(feature = "next-version") { 10 } else { 9 };
 
 /// From this level on, replicas store audit records and answers in groups.
 pub const GROUPED_RECORDS: u32 = 2;
@@ -31,6 +31,9 @@ pub const LEVEL_7: u32 = 7;
 
 /// The level of release 0.1.7.
 pub const LEVEL_8: u32 = 8;
+
+/// The level of release 0.1.8.
+pub const LEVEL_9: u32 = 9;
 
 /// A command, stored field or rule that replicas of an earlier release do not know.
 ///
@@ -151,6 +154,10 @@ pub enum Feature {
     /// The `servers` of profiles, the server of a credential without a route, and the mark on a
     /// route whose credential was pinned.
     CredentialServers,
+    /// The server of each key is stored, and a plan commits a provider together with its routes.
+    StoredServers,
+    /// A refused command is rolled back even if it has already written records.
+    AtomicRefusals,
 }
 
 impl Feature {
@@ -205,6 +212,7 @@ impl Feature {
             | Self::InvolvedRecords
             | Self::PinnedRoutes => LEVEL_7,
             Self::CredentialServers | Self::CompleteRecords | Self::ApiKeys => LEVEL_8,
+            Self::StoredServers | Self::AtomicRefusals => LEVEL_9,
         }
     }
 }
