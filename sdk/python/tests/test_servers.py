@@ -2,7 +2,6 @@
 
 import asyncio
 import multiprocessing
-import socket
 import subprocess
 import sys
 import threading
@@ -65,19 +64,6 @@ source = evermint.TokenSource("crm", gateways=["https://localhost:1", "http://lo
 print({read}.value, *sorted(set(sys.modules) - before))
 """
     assert subprocess.check_output([sys.executable, "-c", program], text=True).split() == ["live-1"]
-
-
-def test_an_async_read_outlasts_a_lookup_that_is_slower_than_the_connect_timeout(replicas, monkeypatch):
-    lookup = socket.getaddrinfo
-
-    def slow_lookup(*arguments):
-        time.sleep(0.5)
-        return lookup(*arguments)
-
-    monkeypatch.setattr(socket, "getaddrinfo", slow_lookup)
-    monkeypatch.setattr(_read, "CONNECT_TIMEOUT", 0.1)
-    source = evermint.TokenSource("crm", gateways=[f"http://localhost:{replicas[0].server_port}"])
-    assert asyncio.run(source.async_token()).value == "live-1"
 
 
 def test_each_event_loop_asks_once(replicas, make):

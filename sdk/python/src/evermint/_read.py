@@ -1,9 +1,14 @@
-"""One read of a token, without IO: which replica to ask, what its answer means, and how long to pause."""
+"""One read of a token: which replica to ask, what its answer means, and how long to pause.
+
+The caller sends the requests and does the waiting, so that threads and asyncio share these decisions.
+"""
 
 import logging
 import math
 import random
+import ssl
 import time
+from concurrent.futures import Future
 from dataclasses import dataclass, replace
 from datetime import datetime
 from email.utils import parsedate_to_datetime
@@ -19,8 +24,8 @@ log = logging.getLogger("evermint")
 
 # All in seconds.
 CONNECT_TIMEOUT = 2.0
-# asyncio counts the DNS lookup against the connect timeout, and glibc waits five seconds for a dead name server.
-SLOW_LOOKUP_CONNECT_TIMEOUT = 8.0
+# The wait for a name without a known address, before the next replica is tried. The lookup itself continues.
+FIRST_ROUND_LOOKUP_TIMEOUT = 2.0
 FIRST_ROUND_TIMEOUT = 4.0
 # A replica may wait 10 seconds for a mint.
 LATER_ROUND_TIMEOUT = 15.0
@@ -62,23 +67,42 @@ class Read:
         self._problems: dict[str, str] = {}
         self._known: Entry | None = None
         self._has_moved = False
-        self._has_response = False
         self._is_token_missing = False
+        # The address of the current request, and the other ones of the same replica that are still to be tried.
+        self._address = ""
+        self._untried: list[str] = []
 
     @property
     def index(self) -> int:
         """The replica of the current request."""
         return (self._first + self._failures) % len(self._target.replicas.urls)
 
-    def request(self, *, is_async: bool = False) -> httpx.Request:
-        target, self._known = self._target, self._target.cache.entry
+    def look_up(self) -> tuple[Future[None], float]:
+        """Chooses the replica of the next request. Returns the lookup of its name, and the seconds to wait for that."""
+        replicas = self._target.replicas
+        if self._untried:
+            return Future(), 0.0
         if not self._failures:
-            self._first = target.replicas.preferred
-        headers, query = {"Accept": "application/json", **target.login.headers()}, dict(target.query)
-        is_first_round = self._failures < len(target.replicas.urls)
-        limit = FIRST_ROUND_TIMEOUT if is_first_round else LATER_ROUND_TIMEOUT
-        suspects_dns = is_async and not is_first_round and not self._has_response
-        connect = SLOW_LOOKUP_CONNECT_TIMEOUT if suspects_dns else CONNECT_TIMEOUT
+            self._first = replicas.preferred
+
+        limit = FIRST_ROUND_LOOKUP_TIMEOUT if self._is_first_round() else LATER_ROUND_TIMEOUT
+        lookup = replicas.hosts[self.index].look_up(min(limit, self._deadline - time.monotonic()))
+        for host in replicas.hosts:
+            host.prepare()
+        return lookup
+
+    def request(self) -> httpx.Request:
+        """The request that follows `look_up`. Raises `httpx.ConnectError` if the replica has no known address."""
+        target, self._known = self._target, self._target.cache.entry
+        host = target.replicas.hosts[self.index]
+        addresses = self._untried or host.addresses()
+        if not addresses:
+            raise httpx.ConnectError(f"the DNS lookup of {host.name} failed: {host.problem}")
+        self._address, *self._untried = addresses
+
+        url = httpx.URL(target.replicas.urls[self.index] + target.path)
+        headers = {"Host": url.netloc.decode("ascii"), "Accept": "application/json", **target.login.headers()}
+        query = dict(target.query)
         if self._known:
             # A replica that does not know this token yet refuses, and never answers with an older one.
             headers["If-None-Match"] = self._known.tag
@@ -88,10 +112,14 @@ class Read:
             if self._wait:
                 is_current = target.replicas.current == self.index
                 query["wait"] = str(self._wait if is_current else min(self._wait, STALE_PAUSE))
+
+        limit = FIRST_ROUND_TIMEOUT if self._is_first_round() else LATER_ROUND_TIMEOUT
         limit = max(0.01, min(limit + self._wait, self._deadline - time.monotonic()))
-        timeout = httpx.Timeout(limit, connect=min(limit, connect)).as_dict()
-        url = target.replicas.urls[self.index] + target.path
-        return httpx.Request("GET", url, params=query, headers=headers, extensions={"timeout": timeout})
+        timeout = httpx.Timeout(limit, connect=min(limit, CONNECT_TIMEOUT)).as_dict()
+        # The certificate has to be valid for the name, not for the address.
+        extensions = {"timeout": timeout, "sni_hostname": host.name}
+        url = url.copy_with(host=self._address)
+        return httpx.Request("GET", url, params=query, headers=headers, extensions=extensions)
 
     def abandon(self) -> None:
         """The caller gave up before the replica answered, so the next read starts with another one."""
@@ -100,7 +128,12 @@ class Read:
     def outcome(self, answer: httpx.Response | httpx.RequestError) -> Token | float:
         """The token, or the pause before the next request."""
         target = self._target
-        self._has_response |= isinstance(answer, httpx.Response)
+        if isinstance(answer, httpx.RequestError):
+            target.replicas.hosts[self.index].avoid(self._address)
+            if _is_unreachable(answer) and self._untried and time.monotonic() < self._deadline:
+                return 0.0
+        self._untried = []
+
         better = target.replicas.current
         if is_stale(answer) and better is not None and not self._has_moved:
             # Start again there. If that fails, the round comes back to this replica.
@@ -139,6 +172,9 @@ class Read:
             raise UnavailableError(f"no replica gave a live token for {target.path}: {problems}")
         return pause
 
+    def _is_first_round(self) -> bool:
+        return self._failures < len(self._target.replicas.urls)
+
     def _examine(self, answer: httpx.Response) -> Entry | str:
         """The token in an answer, or the problem of the replica."""
         if is_stale(answer) and self._is_token_missing:
@@ -164,6 +200,17 @@ class Read:
         if (delay := answer.headers.get("retry-after", "")).isdecimal():
             self._retry_after = max(self._retry_after, float(delay))
         return f"{message} ({reason})"
+
+
+def _is_unreachable(error: httpx.RequestError) -> bool:
+    """Whether no connection was made. A failed TLS handshake does not count: another address would hide its cause."""
+    if isinstance(error, httpx.ConnectTimeout):
+        return True
+
+    cause: BaseException | None = error
+    while cause and not isinstance(cause, ssl.SSLError):
+        cause = cause.__cause__ or cause.__context__
+    return isinstance(error, httpx.ConnectError) and cause is None
 
 
 def _entry(answer: httpx.Response) -> Entry:

@@ -12,6 +12,8 @@ from concurrent.futures import Future
 
 import httpx
 
+from ._dns import Host
+
 # A replica sends this header with every response while it is not in contact with a leader.
 NO_LEADER = "evermint-no-leader"
 # A path that replicas serve immediately, and without credentials.
@@ -50,6 +52,7 @@ class Replicas:
 
     def __init__(self, urls: tuple[str, ...]) -> None:
         self.urls = urls
+        self.hosts = [Host(httpx.URL(url).raw_host.decode("ascii")) for url in urls]
         self.preferred = 0
         self.current: int | None = None
         """The replica that was last seen with a leader, unless it has failed or lost the leader since."""
@@ -80,8 +83,10 @@ class Replicas:
 
         stale_since = self._stale_since = self._stale_since or now
         if stale_since == now or now >= self._searched_at + SEARCH_TIME:
-            self._search, self._searched_at = Future(), now
-            threading.Thread(target=self._run_search, args=(index, known, tls, self._search), daemon=True).start()
+            search: Future[None] = Future()
+            search.set_running_or_notify_cancel()
+            self._search, self._searched_at = search, now
+            threading.Thread(target=self._run_search, args=(index, known, tls, search), daemon=True).start()
         return self._search, max(0.0, stale_since + STALE_WAIT - now)
 
     def _run_search(self, stale: int, known: Contact, tls: ssl.SSLContext, search: Future[None]) -> None:

@@ -5,6 +5,7 @@ import concurrent.futures
 import math
 import time
 from collections.abc import AsyncGenerator, Generator, Sequence
+from concurrent.futures import Future
 from contextlib import AbstractAsyncContextManager, nullcontext
 
 import httpx
@@ -169,35 +170,37 @@ class TokenSource:
         wait = int(max(1, min(WAIT_MAX, self._cache.remaining() / 3)))
         return Read(self._target, math.inf, wait=wait, may_use_cache=False)
 
-    # Proxies of the environment are ignored: one that inspects TLS, or gets plain HTTP, would see the login.
+    # `_run` and `_async_run` take the same steps, and leave all decisions to `Read`.
     def _run(self, read: Read) -> Token:
-        with httpx.Client(verify=self._tls.context(), trust_env=False) as client:
-            while True:
-                answer: httpx.Response | httpx.RequestError
-                try:
+        while True:
+            answer: httpx.Response | httpx.RequestError
+            try:
+                _wait(*read.look_up())
+                # Proxies of the environment are ignored: one that inspects TLS, or gets plain HTTP, would see the login.
+                with httpx.Client(verify=self._tls.context(), trust_env=False) as client:
                     answer = client.send(read.request())
-                except httpx.RequestError as error:
-                    answer = error
-                except BaseException:
-                    # Such as the timeout of gevent, or of a signal handler.
-                    read.abandon()
-                    raise
+            except httpx.RequestError as error:
+                answer = error
+            except BaseException:
+                # Such as the timeout of gevent, or of a signal handler.
+                read.abandon()
+                raise
 
-                if is_stale(answer):
-                    search, wait = self._target.replicas.found_stale(
-                        read.index, _replicas.contact(answer), self._tls.context()
-                    )
-                    concurrent.futures.wait([search], wait)
-                if isinstance(outcome := read.outcome(answer), Token):
-                    return outcome
-                time.sleep(outcome)
+            if is_stale(answer):
+                _wait(*self._search(read, answer))
+            outcome = read.outcome(answer)
+            if isinstance(outcome, Token):
+                return outcome
+            time.sleep(outcome)
 
     async def _async_run(self, read: Read, slot: AbstractAsyncContextManager[None]) -> Token:
         while True:
-            async with slot, httpx.AsyncClient(verify=self._tls.context(), trust_env=False) as client:
+            async with slot:
                 answer: httpx.Response | httpx.RequestError
                 try:
-                    answer = await client.send(read.request(is_async=True))
+                    await _async_wait(*read.look_up())
+                    async with httpx.AsyncClient(verify=self._tls.context(), trust_env=False) as client:
+                        answer = await client.send(read.request())
                 except httpx.RequestError as error:
                     answer = error
                 except asyncio.CancelledError:
@@ -205,12 +208,29 @@ class TokenSource:
                     raise
 
                 if is_stale(answer):
-                    search, wait = self._target.replicas.found_stale(
-                        read.index, _replicas.contact(answer), self._tls.context()
-                    )
-                    if wait:
-                        await asyncio.wait([asyncio.wrap_future(search)], timeout=wait)
+                    await _async_wait(*self._search(read, answer))
                 outcome = read.outcome(answer)
             if isinstance(outcome, Token):
                 return outcome
             await asyncio.sleep(outcome)
+
+    def _search(self, read: Read, answer: httpx.Response | httpx.RequestError) -> tuple[Future[None], float]:
+        """Starts a search for a replica with a leader. Returns it, and the seconds to wait for it."""
+        return self._target.replicas.found_stale(read.index, _replicas.contact(answer), self._tls.context())
+
+
+def _wait(work: Future[None], seconds: float) -> None:
+    """Waits for background work, which continues after the time is up."""
+    if seconds:
+        concurrent.futures.wait([work], seconds)
+
+
+async def _async_wait(work: Future[None], seconds: float) -> None:
+    """As `_wait`, for asyncio."""
+    if seconds:
+        waiting = asyncio.wrap_future(work)
+        try:
+            await asyncio.wait([waiting], timeout=seconds)
+        finally:
+            # The event loop may be closed when the work ends. This does not cancel work that is running.
+            waiting.cancel()
