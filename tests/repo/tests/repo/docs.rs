@@ -3,21 +3,23 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+/// The names of directories that hold builds, installed packages or git's own files.
+const UNTRACKED: [&str; 7] = [
+    "target",
+    "node_modules",
+    "venv",
+    "conda",
+    "cloud-tools",
+    "home",
+    ".git",
+];
+
 /// Reads all files below `path` with this extension, apart from installed packages and builds.
 fn read(path: &Path, extension: &str, found: &mut Vec<(PathBuf, String)>) {
     if path.is_dir() {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
-        if ![
-            "target",
-            "node_modules",
-            "venv",
-            "conda",
-            "cloud-tools",
-            "home",
-            ".git",
-        ]
-        .contains(&name.as_ref())
-        {
+        let is_installed = path.join("pyvenv.cfg").exists();
+        if !is_installed && !UNTRACKED.contains(&name.as_ref()) {
             for entry in fs::read_dir(path).unwrap() {
                 read(&entry.unwrap().path(), extension, found);
             }
@@ -48,6 +50,11 @@ fn anchor(heading: &str) -> String {
     kept.collect()
 }
 
+fn has_heading(page: &str, wanted: &str) -> bool {
+    let mut headings = page.lines().filter(|line| line.starts_with('#'));
+    headings.any(|line| anchor(line.trim_start_matches('#')) == wanted)
+}
+
 #[test]
 fn links_in_the_docs_lead_to_files_and_headings() {
     let mut broken = Vec::new();
@@ -66,11 +73,9 @@ fn links_in_the_docs_lead_to_files_and_headings() {
             };
             let exists = match heading {
                 "" => target.exists(),
-                heading => fs::read_to_string(&target).is_ok_and(|text| {
-                    let headings = text.lines().filter(|line| line.starts_with('#'));
-                    let mut anchors = headings.map(|line| anchor(line.trim_start_matches('#')));
-                    anchors.any(|anchor| anchor == heading)
-                }),
+                heading => {
+                    fs::read_to_string(&target).is_ok_and(|text| has_heading(&text, heading))
+                }
             };
             if !exists {
                 broken.push(format!("{}: {link}", page.display()));
@@ -177,4 +182,128 @@ fn tests_that_the_docs_name_exist() {
             assert!(exists, "{}: no {} in {linked:?}", page.display(), span[0]);
         }
     }
+}
+
+fn read_in_docs(path: &str) -> Option<String> {
+    let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs");
+    fs::read_to_string(docs.join(path)).ok()
+}
+
+/// Whether a page below `docs` exists, and has the heading if `link` ends with one.
+fn is_in_docs(link: &str) -> bool {
+    let (file, heading) = link.split_once('#').unwrap_or((link, ""));
+    read_in_docs(file).is_some_and(|text| heading.is_empty() || has_heading(&text, heading))
+}
+
+/// Messages, alert rules and settings files of earlier releases send their readers to these places.
+#[test]
+fn pages_that_released_programs_name_stay_where_they_are() {
+    let named = [
+        "concepts/encryption.md",
+        "guarantees.md",
+        "guides/agents/README.md",
+        "guides/alerts.md#checks",
+        "guides/alerts.md#replicas",
+        "guides/alerts.md#shared-agents",
+        "guides/alerts.md#the-api",
+        "guides/alerts.md#tokens",
+        "guides/audit.md",
+        "guides/containers.md",
+        "guides/integrations/README.md",
+        "guides/keyless.md",
+        "guides/kubernetes.md",
+        "guides/migration.md",
+        "guides/operations.md",
+        "guides/run-a-cluster.md",
+        "guides/troubleshooting.md#a-replica-that-differs",
+        "guides/troubleshooting.md#conflicting-histories",
+        "reference/limits.md",
+        "reference/profiles.md",
+    ];
+    let missing: Vec<_> = named.iter().filter(|link| !is_in_docs(link)).collect();
+    assert!(missing.is_empty(), "{missing:#?}");
+}
+
+/// The address of the website to which `link` leads from the address `from`.
+fn resolve(from: &str, link: &str) -> String {
+    let mut parts: Vec<&str> = from.split('/').collect();
+    parts.pop();
+    for part in link.split('/') {
+        if part == ".." {
+            parts.pop();
+        } else {
+            parts.push(part);
+        }
+    }
+    parts.join("/")
+}
+
+#[test]
+fn redirects_lead_to_pages_and_headings_of_the_website() {
+    let (book, summary) = (read_in_docs("book.toml"), read_in_docs("SUMMARY.md"));
+    let (book, summary) = (book.unwrap(), summary.unwrap());
+    let redirects: Vec<(&str, &str)> = book
+        .lines()
+        .filter_map(|line| line.strip_prefix("\"/")?.split_once("\" = \""))
+        .map(|(from, link)| (from, link.trim_end_matches('"')))
+        .collect();
+    assert!(redirects.len() > 100, "{redirects:?}");
+
+    let is_on_website = |address: &str| {
+        let link = address.replace("index.html", "README.html");
+        let link = link.replace(".html", ".md");
+        let file = link.split('#').next().unwrap();
+        summary.contains(&format!("]({file})")) && is_in_docs(&link)
+    };
+    let mut broken = Vec::new();
+    for (from, link) in &redirects {
+        let mut target = resolve(from, link);
+        if let Some((next, link)) = redirects.iter().find(|(next, _)| *next == target) {
+            target = resolve(next, link);
+        }
+        if is_on_website(from) || !is_on_website(&target) {
+            broken.push(format!("{from}: {target}"));
+        }
+    }
+    assert!(broken.is_empty(), "{broken:#?}");
+}
+
+/// The reason codes in the agent's source: texts that follow a status or `temporary(`.
+fn reasons_in(source: &str) -> Vec<&str> {
+    let product = source.split("#[cfg(test)]\nmod tests {").next().unwrap();
+    let parts: Vec<&str> = product.split('"').collect();
+    let mut reasons = Vec::new();
+    for pair in parts.windows(2) {
+        let (before, text) = (pair[0].trim_end(), pair[1]);
+        let last_word = before.rsplit([' ', '(']).next().unwrap();
+        let is_constant = last_word.starts_with("StatusCode::") && last_word.ends_with(',');
+        let follows_status = is_constant || last_word == "status,";
+        let is_code = !text.is_empty() && !text.contains([' ', '/', '{', '\\']);
+        if is_code && (follows_status || before.ends_with("temporary(")) {
+            reasons.push(text);
+        }
+    }
+    reasons
+}
+
+#[test]
+fn troubleshooting_has_each_reason_of_the_agent() {
+    let sources = all("rs");
+    let mut reasons = Vec::new();
+    for (file, text) in &sources {
+        let file = file.to_string_lossy();
+        if file.contains("crates/agent/src/") && !file.contains("/metadata/") {
+            reasons.extend(reasons_in(text));
+        } else if file.ends_with("crates/client/src/placeholder/resolver.rs") {
+            let texts = text.split('"');
+            reasons.extend(texts.filter(|text| text.starts_with("credential_")));
+        }
+    }
+    reasons.sort_unstable();
+    reasons.dedup();
+    assert!(reasons.len() >= 34, "{reasons:?}");
+
+    let page = read_in_docs("guides/troubleshooting.md").unwrap();
+    reasons.retain(|reason| !page.contains(&format!("\n| `{reason}` | ")));
+    assert!(reasons.is_empty(), "{reasons:#?}");
 }
