@@ -49,6 +49,11 @@ impl World {
         {
             self.broken(violation.promise, violation.what);
         }
+        if let Err(violation) = invariant::check_refusal(before, after, command, &answer.outcome)
+            && self.mutant.is_none()
+        {
+            self.broken(violation.promise, violation.what);
+        }
         if after.meta.position.0.is_multiple_of(8)
             && let Err(violation) = invariant::check(after)
         {

@@ -515,6 +515,7 @@ impl Tx<'_> {
                 settle(credential, ticket.id, TicketEnd::Voided);
                 self.put_credential(credential.clone());
                 self.audit_mint(&credential.id.clone(), &ticket, MintEnd::Voided);
+                self.keep_changes();
                 Ok((ticket, None))
             }
         }

@@ -2,7 +2,8 @@
 //!
 //! [`apply`] can refuse a command, but it cannot fail. It reads no clock: the time is the leader's
 //! timestamp, clamped so that it never goes backwards. It returns the keys of the records that it
-//! wrote or removed, which tell the store what to persist and the readers what to reload.
+//! wrote or removed, which tell the store what to persist and the readers what to reload. A refused
+//! command is rolled back, except for the changes that its handler asks to keep (see `rollback`).
 //!
 //! `Tx::execute` passes each command to its handler, and each family of commands has a module.
 //! Start with `mint`, which implements the mint protocol.
@@ -20,6 +21,7 @@ mod plan;
 mod profile;
 mod provider;
 mod refresh;
+mod rollback;
 mod route;
 mod sandbox;
 mod suspension;
@@ -32,6 +34,7 @@ use std::sync::Arc;
 pub use cluster::restart::{Restart, Restarted, is_after_restart, is_restarted, restart};
 
 use self::refresh::change::Testing;
+use self::rollback::Savepoint;
 use crate::audit::Origin;
 use crate::command::{Answer, Command, Done, Kind, Outcome, Proposal, Refusal};
 use crate::credential::{Credential, Value};
@@ -115,16 +118,32 @@ fn try_apply(
         return Ok(tx.finish(proposal, Err(Refusal::TooOld)));
     }
 
-    match catch_unwind(AssertUnwindSafe(|| execute(&mut tx, &proposal.command))) {
-        Err(_) => Err(Refusal::Internal),
-        // Only `Meta` is marked, as it is for every command. Roll back, in case the handler changed
-        // its counters.
-        Ok(Err(refusal)) if tx.touched.len() == 1 => Err(refusal),
-        Ok(outcome) => Ok(tx.finish(proposal, outcome)),
+    let outcome = catch_unwind(AssertUnwindSafe(|| execute(&mut tx, &proposal.command)))
+        .map_err(|_| Refusal::Internal)?;
+
+    if let Err(refusal) = &outcome
+        && !tx.must_keep_partial_changes(&proposal.command)
+    {
+        match tx.kept.take() {
+            Some(kept) => tx.roll_back_to(*kept),
+            None => return Err(refusal.clone()),
+        }
     }
+    Ok(tx.finish(proposal, outcome))
 }
 
 impl<'a> Tx<'a> {
+    fn new(state: &'a mut State, stamp: Stamp, by: Option<&'a Origin>) -> Self {
+        Self {
+            state,
+            stamp,
+            by,
+            involved: None,
+            touched: BTreeSet::new(),
+            kept: None,
+        }
+    }
+
     /// Advances the position and the clock of the state, which happens even for a refused command.
     fn begin(state: &'a mut State, proposal: &'a Proposal, at: UnixMs) -> Self {
         let stamp = Stamp {
@@ -133,13 +152,10 @@ impl<'a> Tx<'a> {
         };
         state.meta.position = stamp.position;
         state.meta.clock = stamp.at;
-        Self {
-            state,
-            stamp,
-            by: proposal.by.as_ref(),
-            involved: None,
-            touched: BTreeSet::from([Key::Meta]),
-        }
+
+        let mut tx = Self::new(state, stamp, proposal.by.as_ref());
+        tx.touched.insert(Key::Meta);
+        tx
     }
 
     /// Whether the answer to an earlier copy of this proposal may have been removed to make room
@@ -219,6 +235,8 @@ struct Tx<'a> {
     involved: Option<Involved>,
     /// The keys of the records that were written or removed.
     touched: BTreeSet<Key>,
+    /// The changes that remain if the command is refused; `None` if all are rolled back.
+    kept: Option<Box<Savepoint>>,
 }
 
 impl Tx<'_> {
@@ -489,6 +507,55 @@ mod tests {
         assert_eq!(again, answer);
         let (next, _) = apply(&mut state, &proposal(2), UnixMs(8));
         assert_eq!(next.position, Position(3));
+    }
+
+    /// Applies a command that is refused, and returns the number of audit records that remain.
+    fn records_after_refusal(level: u32, handler: fn(&mut Tx<'_>)) -> usize {
+        let mut state = State::default();
+        state.meta.feature_level = level;
+        let (answers, touched) = apply_by(&mut state, &[proposal(1)], UnixMs(7), |tx, _| {
+            handler(tx);
+            Err(Refusal::Stopped)
+        });
+
+        assert_eq!(answers[0].outcome, Err(Refusal::Stopped));
+        let reported = touched.iter().filter(|key| matches!(key, Key::Audit(_)));
+        assert_eq!(reported.count(), state.audit.len());
+        state.audit.len()
+    }
+
+    #[test]
+    fn a_refused_command_keeps_only_the_changes_that_it_asks_for() {
+        let level = Feature::AtomicRefusals.level();
+        let writes = |tx: &mut Tx<'_>| tx.audit_change("first", "record");
+        let keeps_the_first = |tx: &mut Tx<'_>| {
+            tx.audit_change("first", "record");
+            tx.keep_changes();
+            tx.audit_change("second", "record");
+        };
+
+        assert_eq!(records_after_refusal(level, writes), 0);
+        assert_eq!(records_after_refusal(level, keeps_the_first), 1);
+
+        // Release 0.1.7 keeps every record, and may be part of such a cluster.
+        assert_eq!(records_after_refusal(level - 1, writes), 1);
+        assert_eq!(records_after_refusal(level - 1, keeps_the_first), 2);
+    }
+
+    #[test]
+    fn a_refused_deferred_change_is_rolled_back_alone() {
+        let mut state = State::default();
+        state.meta.feature_level = Feature::AtomicRefusals.level();
+        apply_by(&mut state, &[proposal(1)], UnixMs(7), |tx, _| {
+            tx.audit_change("outer", "record");
+            let outcome = tx.run_deferred(None, |nested| {
+                nested.audit_change("nested", "record");
+                Err(Refusal::Stopped)
+            });
+            changed(outcome.is_ok())
+        });
+
+        assert_eq!(state.audit.len(), 1);
     }
 
     #[test]

@@ -10,8 +10,6 @@
 //! *fingerprints* (keyed hashes), so that a spent token is recognized when somebody submits it
 //! again.
 
-use std::collections::BTreeSet;
-
 use super::provider::check_count;
 use super::refresh::change::Testing;
 use super::{Tx, check_version};
@@ -32,15 +30,8 @@ const WAITING_MAX: usize = 64;
 const EXPIRIES_MAX: usize = 16;
 
 impl Tx<'_> {
+    /// Runs the steps of a plan. If one is refused, `apply` rolls back the earlier ones.
     pub(super) fn apply_plan(&mut self, plan: &ApplyPlan) -> Outcome {
-        // The steps before a refused one may have changed the state. Marking only `Meta` as changed
-        // makes `apply` roll them back.
-        self.try_plan(plan)
-            .inspect_err(|_| self.touched = BTreeSet::from([Key::Meta]))
-    }
-
-    /// Runs the plan, and may leave changes behind if a step is refused.
-    fn try_plan(&mut self, plan: &ApplyPlan) -> Outcome {
         let provider = plan.provider.map(|id| self.provider(id)).transpose()?;
         if let Some(provider) = &provider {
             check_version(Kind::Provider, provider.version, plan.version)?;
@@ -49,7 +40,7 @@ impl Tx<'_> {
         // Whether a mint has to test the change is known only once its commands have run, so run
         // them on a copy of the state.
         let tested = plan.awaits.iter().find(|id| {
-            self.rehearse(|tx| {
+            self.dry_run(|tx| {
                 tx.run_steps(plan, &plan.refreshes).is_ok()
                     && tx
                         .credential(id)
@@ -61,7 +52,7 @@ impl Tx<'_> {
         // wait for the mint.
         let done = if let Some(tested) = tested {
             let done = self.run_steps(plan, &plan.refreshes)?;
-            self.rehearse(|tx| tx.run_steps(plan, &plan.edits))?;
+            self.dry_run(|tx| tx.run_steps(plan, &plan.edits))?;
             self.defer_edits(tested, &plan.edits)?;
             done
         } else {
@@ -112,17 +103,6 @@ impl Tx<'_> {
             Command::ReplaceGrant(c) => self.replace_grant(c, testing(&c.configure.credential)),
             Command::AmendRefresh(c) => self.amend_refresh(c, testing(&c.credential)),
             step => self.execute(step),
-        })
-    }
-
-    /// Runs `work` on a copy of the state, and discards its changes: a dry run.
-    pub(super) fn rehearse<T>(&self, work: impl FnOnce(&mut Tx<'_>) -> T) -> T {
-        work(&mut Tx {
-            state: &mut self.state.clone(),
-            stamp: self.stamp,
-            by: self.by,
-            involved: None,
-            touched: BTreeSet::new(),
         })
     }
 
@@ -190,14 +170,7 @@ impl Tx<'_> {
 
         // Each edit runs in the name of its original author, for the audit trail.
         for (by, edit) in &waiting.edits {
-            let mut tx = Tx {
-                state: self.state,
-                stamp: self.stamp,
-                by: by.as_ref(),
-                involved: None,
-                touched: BTreeSet::new(),
-            };
-            let outcome = tx.execute(edit);
+            let outcome = self.run_deferred(by.as_ref(), |tx| tx.execute(edit));
 
             // The edit can fail because a sandbox has meanwhile used the name of one of its new
             // credentials. The new token still needs the provider's settings, so apply those alone.
@@ -205,9 +178,8 @@ impl Tx<'_> {
                 let mut settings = update.clone();
                 settings.credentials.clear();
                 settings.expires_at.clear();
-                drop(tx.update_provider(&settings));
+                drop(self.run_deferred(by.as_ref(), |tx| tx.update_provider(&settings)));
             }
-            self.touched.extend(tx.touched);
 
             if let Err(refusal) = outcome {
                 let cause =

@@ -73,9 +73,10 @@ impl Tx<'_> {
             set: String::new(),
         };
 
-        // A refresh can only be checked against the stored provider. If one is refused, this copy
-        // rolls everything back.
-        let before = (self.state.clone(), self.touched.clone());
+        // A refresh can only be checked against the stored provider. If one is refused, the
+        // provider has to be removed again, also at the feature levels at which `apply` keeps
+        // partial changes.
+        let before = self.savepoint();
         self.put_provider(provider.clone());
         for (key, value) in credentials {
             let blank = self.blank_credential(&provider, key);
@@ -101,7 +102,7 @@ impl Tx<'_> {
                 expires_at: None,
             };
             if let Err(refusal) = self.configure_refresh(&configure) {
-                (*self.state, self.touched) = before;
+                self.roll_back_to(before);
                 return Err(refusal);
             }
         }

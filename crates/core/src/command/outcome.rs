@@ -13,7 +13,7 @@ use crate::id::{
 };
 use crate::time::UnixMs;
 
-/// The result of a command. A refused command changes nothing.
+/// The result of a command.
 pub type Outcome = Result<Done, Refusal>;
 
 /// The result of a command that took effect, now or at an earlier proposal.
@@ -45,8 +45,9 @@ pub enum Done {
     Imported(u32),
 }
 
-/// Why a command was refused. A refused command changes nothing except the log position, but
-/// [`Voided`](Self::Voided) also frees the ticket.
+/// Why a command was refused. A refused command changes nothing except the log position.
+/// [`check_refusal`](crate::invariant::check_refusal) names the exceptions, such as
+/// [`Voided`](Self::Voided), which frees the ticket.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Refusal {
     /// The cluster was already bootstrapped.

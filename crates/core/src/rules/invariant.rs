@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use crate::audit::Trail;
 use crate::bundle;
+use crate::command::{AbandonTicket, Command, CommitMint, FailMint, Outcome, Refusal};
 use crate::credential::{Credential, Phase, Value};
 use crate::derived;
 use crate::id::ProviderId;
@@ -14,6 +15,8 @@ use crate::placement::shard_of;
 use crate::provider::Sandbox;
 use crate::revocation::{ENDED_MAX, Revocation, TRIES_MAX, UNREVOKED_MAX};
 use crate::state::State;
+use crate::time::UnixMs;
+use crate::version::Feature;
 
 /// A violated invariant, which is always a bug.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -71,6 +74,111 @@ pub fn check_step(before: &State, after: &State) -> Result<(), Violation> {
     shard_epochs_grow(before, after)?;
     g10_the_audit_trail_is_one_chain(before, after)?;
     g6_bundles_never_grow_older(before, after)
+}
+
+/// Checks that a refused command has changed nothing but the log position, the clock and the stored
+/// answers.
+///
+/// The exceptions are results of mints, whose requests have already had an effect at the issuer:
+/// - A [voided](Refusal::Voided) result frees its ticket.
+/// - A result that a revocation waits for is added to that revocation.
+/// - A late response without a new refresh token ends the wait for that response.
+/// - The response for a derived credential stores its parent's new refresh token.
+///
+/// # Errors
+/// The records that have changed.
+pub fn check_refusal(
+    before: &State,
+    after: &State,
+    command: &Command,
+    outcome: &Outcome,
+) -> Result<(), Violation> {
+    let Err(refusal) = outcome else {
+        return Ok(());
+    };
+    if may_keep_changes(before, command, refusal, after.meta.clock) {
+        return Ok(());
+    }
+
+    let mut expected = before.clone();
+    expected.meta.position = after.meta.position;
+    expected.meta.clock = after.meta.clock;
+    expected
+        .meta
+        .clock_changes
+        .forget_confirmed(after.meta.clock);
+    expected.answers = after.answers.clone();
+    expected.answer_order = after.answer_order.clone();
+
+    // A retried proposal only gets its stored answer, and forgets no change of the clock.
+    if after.meta.clock_changes == before.meta.clock_changes {
+        expected.meta.clock_changes = before.meta.clock_changes.clone();
+    }
+    if is_awaited_by_revocation(before, command) {
+        expected.revocations = after.revocations.clone();
+    }
+    if expected == *after {
+        return Ok(());
+    }
+
+    let changed: BTreeSet<_> = expected
+        .keys()
+        .chain(after.keys())
+        .filter(|key| expected.record(key) != after.record(key))
+        .collect();
+    violated(
+        "a refused command changes nothing",
+        format!("{} ({refusal}) changed {changed:?}", command.name()),
+    )
+}
+
+/// Whether the refusal is an exception that may change a credential or a sandbox.
+fn may_keep_changes(before: &State, command: &Command, refusal: &Refusal, now: UnixMs) -> bool {
+    let is_atomic = before.has(Feature::AtomicRefusals);
+
+    match (command, refusal) {
+        (_, Refusal::Voided) => true,
+        (Command::CommitMint(commit), _) => {
+            let Some(credential) = before.credentials.get(&commit.credential) else {
+                return false;
+            };
+            let is_for_child = credential
+                .open_ticket()
+                .is_some_and(|t| t.derived.is_some());
+
+            match refusal {
+                Refusal::TicketNotCurrent => credential.superseded_ticket(commit.ticket).is_some(),
+                // Earlier releases also keep the verdict on an amendment that the mint has tested.
+                Refusal::WrongOutputs => is_for_child || !is_atomic,
+                _ => false,
+            }
+        }
+        // Earlier releases delete an expired sandbox of the same name before they check the rest.
+        (Command::CreateSandbox(_) | Command::CreateForSet(_), _) if !is_atomic => before
+            .sandboxes
+            .values()
+            .any(|sandbox| sandbox.is_expired(now)),
+        _ => false,
+    }
+}
+
+/// Whether the command ends a mint whose tokens have to be revoked.
+fn is_awaited_by_revocation(state: &State, command: &Command) -> bool {
+    let (Command::CommitMint(CommitMint {
+        credential, ticket, ..
+    })
+    | Command::FailMint(FailMint {
+        credential, ticket, ..
+    })
+    | Command::AbandonTicket(AbandonTicket { credential, ticket })) = command
+    else {
+        return false;
+    };
+
+    state
+        .revocations_of(credential)
+        .filter_map(|revocation| revocation.work())
+        .any(|work| work.awaits == Some(*ticket))
 }
 
 /// Every object that another object refers to exists.

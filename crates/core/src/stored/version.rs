@@ -9,7 +9,11 @@
 /// or a stored field.
 ///
 /// The feature `next-version` of this crate pretends to be the next version, for tests of upgrades.
-pub const FEATURE_LEVEL: u32 = if cfg!(feature = "next-version") { 10 } else { 9 };
+pub const FEATURE_LEVEL: u32 = if cfg!(feature = "next-version") {
+    10
+} else {
+    9
+};
 
 /// From this level on, replicas store audit records and answers in groups.
 pub const GROUPED_RECORDS: u32 = 2;

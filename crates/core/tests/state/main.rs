@@ -26,6 +26,7 @@ mod outputs;
 mod profiles;
 mod properties;
 mod pushed;
+mod refusals;
 mod restart;
 mod revocation;
 mod secrets;

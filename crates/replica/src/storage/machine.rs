@@ -8,9 +8,10 @@ use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex};
 
-use evermint_core::apply::apply_all;
-use evermint_core::command::{Answer, Command, RaiseFeatureLevel, Refusal};
+use evermint_core::apply::{apply, apply_all};
+use evermint_core::command::{Answer, Batch, Command, RaiseFeatureLevel, Refusal};
 use evermint_core::id::ReplicaId;
+use evermint_core::invariant;
 use evermint_core::lineage::{self, Tenure};
 use evermint_core::port::Touched;
 use evermint_core::record::Key;
@@ -151,7 +152,11 @@ impl Machine {
             began_at: batch.at,
         };
         lineage::record(&mut self.state, writer);
+        let before = cfg!(debug_assertions).then(|| self.state.clone());
         let (answers, keys) = apply_all(&mut self.state, &batch.proposals, batch.at);
+        if let Some(before) = before {
+            check_refusals(before, &batch, &answers);
+        }
         touched.extend(keys);
 
         for (proposal, answer) in batch.proposals.iter().zip(&answers) {
@@ -302,8 +307,25 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
 fn check_invariants(state: &State) {
     if cfg!(debug_assertions)
         && state.meta.position.0.is_multiple_of(CHECK_EVERY)
-        && let Err(violation) = evermint_core::invariant::check(state)
+        && let Err(violation) = invariant::check(state)
     {
         panic!("{violation}");
+    }
+}
+
+/// Panics if a refused command of `batch` has changed the state. The states between its commands
+/// are not kept, so this applies them again, one at a time.
+fn check_refusals(mut state: State, batch: &Batch, answers: &[Answer]) {
+    if answers.iter().all(|answer| answer.outcome.is_ok()) {
+        return;
+    }
+
+    for proposal in &batch.proposals {
+        let before = state.clone();
+        let (answer, _) = apply(&mut state, proposal, batch.at);
+        let checked = invariant::check_refusal(&before, &state, &proposal.command, &answer.outcome);
+        if let Err(violation) = checked {
+            panic!("{violation}");
+        }
     }
 }

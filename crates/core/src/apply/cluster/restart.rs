@@ -4,7 +4,6 @@
 //! have used since are skipped. And a credential with a single-use refresh token is stopped until
 //! an operator allows it to continue, because that token may be spent.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use imbl::OrdMap;
@@ -72,13 +71,7 @@ pub fn restart(state: &mut State, restart: &Restart, now: CalendarMs) -> Restart
     state.meta.position = stamp.position;
     state.meta.clock = stamp.at;
 
-    let mut tx = Tx {
-        state,
-        stamp,
-        by: None,
-        involved: None,
-        touched: BTreeSet::new(),
-    };
+    let mut tx = Tx::new(state, stamp, None);
     tx.note_clock_jump(saved_at);
     let replica = tx.replace_replicas(restart);
 

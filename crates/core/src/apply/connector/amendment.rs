@@ -26,9 +26,8 @@ impl Tx<'_> {
     /// Queues the change as an amendment if the command names testers, and otherwise applies it
     /// immediately.
     pub(crate) fn amend_connector(&mut self, command: &AmendConnector) -> Outcome {
-        // A refused command must change nothing, but the steps below write before their last check.
-        // So run the checks on a copy of the state first.
-        self.rehearse(|tx| tx.replace_client(command))?;
+        // Refuse now what could not be applied after its test.
+        self.dry_run(|tx| tx.replace_client(command))?;
         let Rollout::TestedBy(testers) = &command.rollout else {
             return self.replace_client(command);
         };
@@ -181,16 +180,7 @@ impl Tx<'_> {
         };
 
         // The audit trail names the operator who asked for the change.
-        let mut tx = Tx {
-            state: self.state,
-            stamp: self.stamp,
-            by: amendment.by.as_ref(),
-            involved: None,
-            touched: BTreeSet::new(),
-        };
-        let outcome = tx.write_connector(&update);
-        self.touched.extend(tx.touched);
-
+        let outcome = self.run_deferred(amendment.by.as_ref(), |tx| tx.write_connector(&update));
         if let Err(refusal) = outcome {
             let mut template = self.credential(holder).ok()?;
             let cause =

@@ -366,6 +366,8 @@ impl Tx<'_> {
 
         let id = parent.id.clone();
         self.return_ticket(parent, refresh, ticket, TicketEnd::Committed);
+        self.keep_changes();
+
         let Some(credential) =
             self.pass_ticket_to_child(&id, ticket, mint.excess.is_none().then_some(mint))
         else {

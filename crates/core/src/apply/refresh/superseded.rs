@@ -51,6 +51,7 @@ impl Tx<'_> {
                 superseded.tickets.retain(|other| other.id != ticket.id);
             }
             self.put_credential(credential);
+            self.keep_changes();
             return Err(Refusal::TicketNotCurrent);
         }
 

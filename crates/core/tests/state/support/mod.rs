@@ -206,6 +206,8 @@ impl World {
     pub fn apply(&mut self, proposal: &Proposal) -> Outcome {
         let before = self.state.clone();
         let (answer, touched) = apply(&mut self.state, proposal, self.now);
+        invariant::check_refusal(&before, &self.state, &proposal.command, &answer.outcome).unwrap();
+
         // The checks take a time that grows with the state, and some tests fill it up to a limit.
         if self.state.keys().nth(800).is_some() && !self.requests.is_multiple_of(50) {
             return answer.outcome;

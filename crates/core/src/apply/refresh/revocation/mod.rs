@@ -373,6 +373,9 @@ impl Tx<'_> {
             work.due_at = work.due_at.min(self.stamp.at);
         }
         self.put_revocation(revocation);
+
+        // The command is usually refused next, because the refresh is gone.
+        self.keep_changes();
         true
     }
 
