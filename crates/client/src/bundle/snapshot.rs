@@ -274,6 +274,13 @@ impl Snapshot {
         self.content().map_or(&[], |c| &c.bundle.plain)
     }
 
+    /// Whether a [plain variable](Self::plain) has its profile's default, because the provider lacks
+    /// that setting. Always false with replicas before release 0.1.8.
+    pub fn is_default_variable(&self, key: &str) -> bool {
+        self.content()
+            .is_some_and(|c| c.bundle.default_variables.iter().any(|name| name == key))
+    }
+
     /// Identifies the environment, including plain variables; 0 without a bundle.
     pub fn environment_revision(&self) -> u64 {
         self.content().map_or(0, |c| c.bundle.environment_revision)

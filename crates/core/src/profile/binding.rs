@@ -195,4 +195,16 @@ impl Profile {
             })
             .collect()
     }
+
+    /// Whether a variable of [`environment`](Self::environment) has the profile's default, because
+    /// the provider lacks its setting.
+    pub fn is_default_variable(
+        &self,
+        config: &BTreeMap<String, String>,
+        variable: &CredentialKey,
+    ) -> bool {
+        self.config
+            .iter()
+            .any(|key| key.env_vars.contains(variable) && key.given_value(config).is_none())
+    }
 }

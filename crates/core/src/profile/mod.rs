@@ -542,12 +542,16 @@ impl ConfigKey {
     /// The value in a provider's settings under the name or an alias, or the default. Blank values
     /// are ignored.
     pub fn value<'a>(&'a self, config: &'a BTreeMap<String, String>) -> Option<&'a str> {
+        self.given_value(config).or(self.default.as_deref())
+    }
+
+    /// The provider's own value, without the profile's default.
+    fn given_value<'a>(&self, config: &'a BTreeMap<String, String>) -> Option<&'a str> {
         std::iter::once(&self.name)
             .chain(&self.aliases)
             .filter_map(|name| config.get(name))
             .map(String::as_str)
             .find(|value| !value.trim().is_empty())
-            .or(self.default.as_deref())
     }
 }
 

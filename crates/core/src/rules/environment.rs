@@ -127,6 +127,8 @@ pub struct Plain {
     pub key: String,
     /// The value, which is not secret.
     pub value: String,
+    /// Whether the value is the profile's default for a setting that the provider does not have.
+    pub is_default: bool,
 }
 
 /// A variable that is not delivered.
@@ -238,12 +240,14 @@ impl<'a> EnvironmentBuilder<'a> {
         let credentials = attached.credentials.iter();
         let material = credentials.filter_map(|c| Some(profile?.material_environment(c)));
         for (key, value) in plain.into_iter().flatten().chain(material.flatten()) {
+            let is_default = profile.is_some_and(|p| p.is_default_variable(&provider.config, &key));
             let key = attached.attachment.variable(&key);
             if self.reserve_name(provider, &key) {
                 self.environment.plain.push(Plain {
                     provider: provider.name.to_string(),
                     key: key.to_string(),
                     value,
+                    is_default,
                 });
             }
         }
@@ -274,6 +278,7 @@ impl<'a> EnvironmentBuilder<'a> {
                     provider: provider.name.to_string(),
                     key: name.to_owned(),
                     value,
+                    is_default: false,
                 });
             }
         }

@@ -203,6 +203,9 @@ pub(crate) fn build(
     if let Some(user) = &inputs.sandbox.user {
         bundle.user = user.to_string();
     }
+    // Likewise, earlier releases do not have this list in their revision.
+    let defaults = environment.plain.iter().filter(|plain| plain.is_default);
+    bundle.default_variables = defaults.map(|plain| plain.key.clone()).collect();
     // Without a data key, no agent gets this bundle, because its secret cannot be checked.
     bundle.report_key = report_key::derive(keyring, &inputs.sandbox).unwrap_or_default();
 
