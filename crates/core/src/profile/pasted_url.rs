@@ -8,6 +8,9 @@ use crate::upstream::{ApiFamily, UpstreamUrl, parameter_name};
 /// requires one there.
 pub const AZURE_API_VERSION: &str = "2024-10-21";
 
+/// The version of Azure's Model Inference API, which is below `/models` and requires one too.
+const AZURE_INFERENCE_VERSION: &str = "2024-05-01-preview";
+
 const CHAT: &str = "/chat/completions";
 
 /// The path suffixes of model calls, with their APIs. `CHAT` has to come before `/completions`,
@@ -45,19 +48,27 @@ impl PastedUrl {
         });
         let (path, mut family) = call.unwrap_or((&url.path, None));
 
-        // The URL of an Azure OpenAI deployment implies OpenAI's API, and needs an `api-version`.
+        // The URL of a deployment implies OpenAI's API, and so does that of Azure's Model Inference
+        // API. At Azure, both need an `api-version`.
+        let needed_version = match deployment(path) {
+            Some((root, _)) if root.ends_with("/openai") => Some(AZURE_API_VERSION),
+            None if path == "/models" && url.origin.contains(".azure.") => {
+                Some(AZURE_INFERENCE_VERSION)
+            }
+            _ => None,
+        };
         let mut query = url.query.clone();
-        if let Some((root, _)) = deployment(path) {
-            let has_api_version = query
-                .split('&')
-                .any(|pair| parameter_name(pair) == "api-version");
-            if root.ends_with("/openai") || has_api_version {
-                family = family.or(Some(ApiFamily::OpenAi));
-            }
-            if root.ends_with("/openai") && !has_api_version {
-                let separator = if query.is_empty() { "" } else { "&" };
-                query = format!("{query}{separator}api-version={AZURE_API_VERSION}");
-            }
+        let has_api_version = query
+            .split('&')
+            .any(|pair| parameter_name(pair) == "api-version");
+        if needed_version.is_some() || (has_api_version && deployment(path).is_some()) {
+            family = family.or(Some(ApiFamily::OpenAi));
+        }
+        if let Some(version) = needed_version
+            && !has_api_version
+        {
+            let separator = if query.is_empty() { "" } else { "&" };
+            query = format!("{query}{separator}api-version={version}");
         }
 
         Self {

@@ -129,6 +129,8 @@ fn a_given_url_gets_the_path_of_the_models_api() {
         ("azure", FOUNDRY, "/api/projects/p", "claude-x", "/anthropic/v1"),
         ("azure", FOUNDRY, "/anthropic/", "deployment", "/anthropic/v1"),
         ("azure", FOUNDRY, "", "gpt", "/openai/v1"),
+        ("azure", FOUNDRY, "/models", "gpt", "/models"),
+        ("azure", FOUNDRY, "/models", "claude-x", "/anthropic/v1"),
         ("bedrock", MANTLE, "/openai/v1", "gpt", "/openai/v1"),
         ("bedrock", MANTLE, "/v1", "gpt", "/v1"),
         ("bedrock", MANTLE, "/openai/v1", "anthropic.claude-x", "/anthropic/v1"),
