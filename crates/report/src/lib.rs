@@ -12,6 +12,7 @@ pub mod chain;
 pub mod changes;
 pub mod cluster;
 pub mod connectors;
+pub mod destinations;
 pub mod explain;
 pub mod page;
 pub mod refused_key;

@@ -348,6 +348,7 @@ fn describe_change(
     };
     Some(Changed {
         fields: result.changes.clone(),
+        destinations: result.destinations.clone(),
         ..Changed::new(name, action)
     })
 }

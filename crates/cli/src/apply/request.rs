@@ -247,6 +247,7 @@ pub(super) fn route(given: Route) -> Converted<v1::Resource> {
         url: given.url,
         protocol: given.protocol,
         headers: given.headers,
+        refuse_doubtful_credential: crate::common::prompt::is_interactive(),
         ..Default::default()
     });
     Ok(v1::Resource {

@@ -1,7 +1,7 @@
 //! Sends the objects to the cluster in batches: first as a dry run, to learn what would change, and
 //! then to change it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
@@ -17,6 +17,8 @@ use crate::common::release::require_current_replica;
 
 /// The most objects in one call, including the dependencies that a dry run repeats.
 const BATCH_MAX: usize = 250;
+/// The most routes that go into the call of their provider, so that it fits the limit of the API.
+const JOINED_ROUTES_MAX: usize = 700;
 /// Bytes of one call, well below the limit of the API.
 const BATCH_BYTES_MAX: usize = 1 << 20;
 /// How long objects are sent again while the cluster has no leader.
@@ -71,7 +73,12 @@ impl<'f> Sender<'f> {
         let mut pending: Vec<_> = self.files.objects.keys().collect();
         pending.reverse();
         let mut room = Room::new();
+        let routes = self.routes_by_provider();
         while let Some(first) = pending.last().copied() {
+            if results.contains_key(first) {
+                pending.pop();
+                continue;
+            }
             line.bar("comparing", results.len(), self.files.objects.len());
 
             // A dry run stores nothing, so each call has to repeat the changed objects that its own
@@ -81,7 +88,12 @@ impl<'f> Sender<'f> {
             while let Some(name) = pending.pop_if(|name| {
                 can_share_call(first, name) && batch.len() < BATCH_MAX && bytes < BATCH_BYTES_MAX
             }) {
-                for needed in self.changed_providers(name, &results).chain([name]) {
+                if results.contains_key(name) {
+                    continue;
+                }
+                let own_routes = routes.get(name).into_iter().flatten().copied();
+                let providers = self.changed_providers(name, &results);
+                for needed in providers.chain([name]).chain(own_routes) {
                     if batch.insert(needed) {
                         bytes += self.files.objects[needed].encoded.len();
                     }
@@ -108,6 +120,25 @@ impl<'f> Sender<'f> {
             [] => Ok(results),
             problems => Err(refusal(problems)),
         }
+    }
+
+    /// The routes that are sent with each provider. The cluster commits them together, so that it
+    /// never has a new key with an old address, or the reverse.
+    fn routes_by_provider(&self) -> BTreeMap<ObjectName, Vec<&'f ObjectName>> {
+        let mut routes: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for (name, declared) in &self.files.objects {
+            if name.kind != Kind::Route {
+                continue;
+            }
+            let sources = name.sources(&declared.resource()).into_iter();
+            for provider in sources.filter(|source| source.kind == Kind::Provider) {
+                let own = routes.entry(provider).or_default();
+                if own.len() < JOINED_ROUTES_MAX {
+                    own.push(name);
+                }
+            }
+        }
+        routes
     }
 
     /// The new or changed profiles that `object` may use.
@@ -154,6 +185,7 @@ impl<'f> Sender<'f> {
             .rev()
             .collect();
         let (total, mut line) = (pending.len(), ProgressLine::default());
+        let routes = self.routes_by_provider();
         while let Some(first) = pending.last().copied() {
             line.bar("applying", total - pending.len(), total);
 
@@ -168,8 +200,13 @@ impl<'f> Sender<'f> {
             while let Some(name) = pending.pop_if(|name| {
                 can_share_call(first, name) && batch.len() < room && bytes < BATCH_BYTES_MAX
             }) {
-                bytes += self.files.objects[name].encoded.len();
-                batch.push(name);
+                for joined in [name].iter().chain(routes.get(name).into_iter().flatten()) {
+                    bytes += self.files.objects[*joined].encoded.len();
+                    batch.push(*joined);
+                }
+            }
+            if first.kind == Kind::Provider {
+                pending.retain(|name| name.kind != Kind::Route || !batch.contains(name));
             }
             let results = self.send(batch, None).await?;
             let problems = self.problems(&results);

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use evermint_proto::v1;
+use evermint_report::destinations;
 use evermint_report::page::{Cell, Page, Tone};
 use evermint_report::words::text_or;
 use serde::Serialize;
@@ -25,6 +26,8 @@ pub(super) struct Changed {
     pub(super) object: ObjectName,
     pub(super) action: Change,
     pub(super) fields: Vec<v1::ResourceChange>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) destinations: Vec<v1::DestinationChange>,
     /// Whether deleting the object also deletes a grant.
     pub(super) has_grant: bool,
     /// Whether the change takes effect only after its new material has minted a token.
@@ -43,6 +46,7 @@ impl Changed {
             object: object.clone(),
             action,
             fields: Vec::new(),
+            destinations: Vec::new(),
             has_grant: false,
             pending: false,
             client_id: String::new(),
@@ -97,6 +101,9 @@ impl Render for Report {
                 } else {
                     page.line(line);
                 }
+            }
+            for sentence in destinations::sentences(&changed.destinations) {
+                page.line(format!("    {sentence}"));
             }
 
             let secret = if changed.object.kind == Kind::Client {

@@ -7,6 +7,8 @@ use std::sync::OnceLock;
 
 use evermint_core::suggestion::Target;
 use evermint_process::stdio::note;
+use evermint_proto::v1;
+use evermint_report::destinations;
 
 static TARGET: OnceLock<Target> = OnceLock::new();
 
@@ -32,5 +34,12 @@ pub fn target() -> Target {
 pub(crate) fn warn(warnings: &[String]) {
     for warning in warnings {
         note(&format!("warning: {}", target().complete(warning)));
+    }
+}
+
+/// Prints the destinations that a change has added or removed.
+pub(crate) fn note_destinations(changes: &[v1::DestinationChange]) {
+    for sentence in destinations::sentences(changes) {
+        note(&sentence);
     }
 }

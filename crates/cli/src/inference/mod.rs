@@ -15,7 +15,8 @@ use evermint_process::stdio::note;
 use evermint_proto::v1;
 
 use crate::common::context::ClientContext;
-use crate::common::hints::hint;
+use crate::common::hints::{hint, note_destinations};
+use crate::common::prompt::is_interactive;
 use crate::common::release::require_current_replica;
 use crate::common::{DeleteArgs, PAGE, ReadArgs, all_pages, delete_all};
 
@@ -132,6 +133,7 @@ async fn set(args: InferenceSetArgs, client: &ClientContext) -> Result<()> {
         url: url.clone(),
         protocol: args.protocol.unwrap_or_default(),
         headers: parse_headers(&args.header)?,
+        refuse_doubtful_credential: is_interactive(),
     };
     if !request.url.is_empty() || !request.headers.is_empty() {
         require_current_replica(client, "--url and --header").await?;
@@ -158,6 +160,7 @@ async fn set(args: InferenceSetArgs, client: &ClientContext) -> Result<()> {
     {
         note(&text);
     }
+    note_destinations(&answer.destinations);
     for warning in &answer.warnings {
         note(&format!("warning: {warning}"));
     }
@@ -169,6 +172,8 @@ async fn set(args: InferenceSetArgs, client: &ClientContext) -> Result<()> {
             answer.problem,
             hint!("provider update {} --config KEY=VALUE", provider)
         ));
+    } else if answer.credential_is_doubtful && !args.no_check {
+        note("the check was skipped, because it would have sent that credential");
     } else if !args.no_check {
         let authorities = authorities.unwrap_or_default();
         return route_check::report(&name, &url, authorities.as_bytes(), client).await;
@@ -216,6 +221,7 @@ async fn delete(args: DeleteArgs, client: &ClientContext) -> Result<()> {
         name,
     };
     let deleted = delete_all(client, "route", args.names, request, |answer| {
+        note_destinations(&answer.destinations);
         (answer.deleted, answer.position)
     });
     client.out.show(&deleted.await?)

@@ -14,6 +14,7 @@ use serde_json::json;
 
 use crate::common::context::ClientContext;
 use crate::common::delete_all;
+use crate::common::hints::note_destinations;
 use crate::profile::view::contains;
 
 const EXAMPLES: &str = "\
@@ -162,6 +163,7 @@ async fn import(args: TextArgs, client: &ClientContext) -> Result<ExitCode> {
     };
     let answer = client.gateways.write(request).await?;
     client.out.show(&answer)?;
+    note_destinations(&answer.destinations);
     Ok(success_if(answer.imported))
 }
 
@@ -185,6 +187,7 @@ async fn update(args: ProfileUpdateArgs, client: &ClientContext) -> Result<ExitC
     };
     let answer = client.gateways.write(request).await?;
     client.out.show(&answer)?;
+    note_destinations(&answer.destinations);
     Ok(success_if(answer.updated))
 }
 

@@ -11,7 +11,7 @@ use evermint_process::stdio::note;
 use evermint_proto::v1;
 
 use crate::common::context::ClientContext;
-use crate::common::hints::warn;
+use crate::common::hints::{note_destinations, warn};
 use crate::common::labels;
 use crate::common::prompt::ProgressLine;
 use crate::common::value::unique;
@@ -59,6 +59,20 @@ pub(crate) async fn profile(kind: &str, client: &ClientContext) -> Result<Profil
     profile.with_context(|| format!("this program cannot read the profile {kind} of the cluster"))
 }
 
+/// Like [`profile`], for a type that may have none.
+pub(super) async fn find_profile(kind: &str, client: &ClientContext) -> Result<Option<Profile>> {
+    let known = profile::all(false, client).await?;
+    let lower = kind.to_ascii_lowercase();
+    if known
+        .iter()
+        .any(|p| p.id == lower || p.aliases.contains(&lower))
+    {
+        profile(kind, client).await.map(Some)
+    } else {
+        Ok(None)
+    }
+}
+
 /// Registers a provider, waits for its first tokens, and shows it with them.
 pub(crate) async fn register(
     request: v1::CreateProviderRequest,
@@ -104,6 +118,7 @@ pub(crate) async fn change(
         .as_ref()
         .map(|provider| provider.name.clone())
         .unwrap_or_default();
+    note_destinations(&answer.destinations);
     warn(&answer.warnings);
     if answer.known_refresh_token {
         note(KNOWN_TOKEN);

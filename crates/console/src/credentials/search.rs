@@ -276,6 +276,7 @@ mod tests {
             kind: "generic".parse().unwrap(),
             config: BTreeMap::new(),
             credentials: vec!["KEY".parse().unwrap()],
+            servers: Default::default(),
             version: 1,
             created_at: CalendarMs(NOW.0),
             touched: Position(1),

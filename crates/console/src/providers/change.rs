@@ -119,6 +119,10 @@ pub(super) async fn save(visit: Visit, typed: Typed) -> Result<Done, Rejected> {
     } else {
         "Saved.".to_owned()
     };
+    let moves = evermint_report::destinations::sentences(&saved.destinations);
+    let note = moves
+        .iter()
+        .fold(note, |note, text| format!("{note} {text}."));
     let note = with_warnings(&visit, &note, &saved.warnings);
     Ok(Done::Page(show::page(&visit, name), note))
 }

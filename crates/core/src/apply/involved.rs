@@ -120,6 +120,7 @@ pub(super) fn in_command(state: &State, command: &Command) -> Option<Involved> {
         | Command::ClaimIdempotencyKey(_)
         | Command::SettleIdempotencyKey(_)
         | Command::AssignShards(_)
+        | Command::SetServers(_)
         | Command::Reseal(_)
         | Command::RecordDeniedCalls(_)
         | Command::NoteClockJump(_) => None,

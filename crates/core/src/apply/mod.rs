@@ -345,6 +345,7 @@ impl Tx<'_> {
             Command::AmendRefresh(c) => self.amend_refresh(c, Testing::IfWorking),
             Command::ApplyPlan(c) => self.apply_plan(c),
             Command::RenameProvider(c) => self.rename_provider(c),
+            Command::SetServers(c) => self.set_servers(c),
             Command::AssignSet(c) => self.assign_set(c),
             Command::DrainReplica(c) => self.drain_replica(c),
             #[cfg(feature = "next-version")]

@@ -10,13 +10,15 @@
 //! *fingerprints* (keyed hashes), so that a spent token is recognized when somebody submits it
 //! again.
 
+use std::collections::BTreeSet;
+
 use super::provider::check_count;
 use super::refresh::change::Testing;
 use super::{Tx, check_version};
 use crate::change::NO_LOGIN;
 use crate::command::{ApplyPlan, Command, Done, Kind, Outcome, Refusal, RenameProvider, Waiting};
 use crate::credential::{Credential, Verdict};
-use crate::id::CredentialId;
+use crate::id::{CredentialId, Position};
 use crate::involved::Involved;
 use crate::mint::FailureKind;
 use crate::record::Key;
@@ -37,6 +39,16 @@ impl Tx<'_> {
             check_version(Kind::Provider, provider.version, plan.version)?;
         }
 
+        for (id, touched) in &plan.based_on {
+            let provider = self.provider(*id)?;
+            if provider.touched != *touched {
+                return Err(Refusal::VersionMismatch {
+                    kind: Kind::Provider,
+                    current: provider.version,
+                });
+            }
+        }
+
         // Whether a mint has to test the change is known only once its commands have run, so run
         // them on a copy of the state.
         let tested = plan.awaits.iter().find(|id| {
@@ -50,10 +62,10 @@ impl Tx<'_> {
 
         // With a test, only the refresh commands run now. The edits are checked on a copy, and then
         // wait for the mint.
-        let done = if let Some(tested) = tested {
+        let done = if let Some(holder) = plan.moved.as_ref().or(tested) {
             let done = self.run_steps(plan, &plan.refreshes)?;
-            self.dry_run(|tx| tx.run_steps(plan, &plan.edits))?;
-            self.defer_edits(tested, &plan.edits)?;
+            self.dry_run(|tx| tx.run_steps(plan, plan.deferrable()))?;
+            self.defer_edits(holder, plan)?;
             done
         } else {
             let done = self.run_steps(plan, plan.steps())?;
@@ -63,7 +75,7 @@ impl Tx<'_> {
             let own = provider.iter().flat_map(|p| self.state.credentials_of(p));
             let holders = own.filter(|c| c.waiting().is_some()).map(|c| c.id.clone());
             for holder in Vec::from_iter(holders) {
-                self.defer_edits(&holder, &plan.edits)?;
+                self.defer_edits(&holder, plan)?;
             }
             done
         };
@@ -106,17 +118,19 @@ impl Tx<'_> {
         })
     }
 
-    /// Stores edits in `holder` until the change that it is testing has minted. Drops the waiting
-    /// edits of a replaced change.
-    fn defer_edits(&mut self, holder: &CredentialId, edits: &[Command]) -> Result<(), Refusal> {
+    /// Stores the edits of a plan in `holder` until the change that it is testing has minted, or
+    /// without a test until its next mint. Drops the waiting edits of a replaced change.
+    fn defer_edits(&mut self, holder: &CredentialId, plan: &ApplyPlan) -> Result<(), Refusal> {
+        let edits = Vec::from_iter(plan.deferrable().cloned());
         let mut credential = self.credential(holder)?;
         let pending = credential.pending_change();
-        let changes = credential.changes_mut().ok_or(Refusal::NoRefresh)?;
+        let refresh = credential.refresh.as_mut().ok_or(Refusal::NoRefresh)?;
+        let changes = refresh.change_at(refresh.revision());
 
         let earlier = changes.waiting.take();
         let asked = pending
             .or(earlier.as_ref().map(|w| w.asked))
-            .unwrap_or_default();
+            .unwrap_or(self.stamp.position);
         let mut all = earlier
             .filter(|w| w.asked == asked)
             .map(|w| w.edits)
@@ -126,7 +140,7 @@ impl Tx<'_> {
         // A later value for a credential replaces an earlier waiting one, so that applying the
         // edits changes each value at most once.
         for (_, earlier) in &mut all {
-            for later in edits {
+            for later in &edits {
                 if let (Command::UpdateProvider(earlier), Command::UpdateProvider(later)) =
                     (&mut *earlier, later)
                 {
@@ -147,10 +161,13 @@ impl Tx<'_> {
     /// Applies the edits that have waited for the mint that `holder` has just committed.
     pub(super) fn apply_waiting(&mut self, holder: &CredentialId) -> Option<()> {
         let known = self.state.credentials.get(holder)?;
-        let waiting = known
-            .waiting()
-            .filter(|w| !known.is_testing(w.asked))?
-            .clone();
+        let mut waiting = known.untested_edits()?.clone();
+        if self.state.has(Feature::StoredServers) {
+            let asked = waiting.asked;
+            waiting
+                .edits
+                .retain(|(_, edit)| !self.is_route_newer(edit, asked));
+        }
 
         let mut credential = Credential::clone(known);
         let refresh = credential.refresh.as_mut()?;
@@ -169,14 +186,21 @@ impl Tx<'_> {
         self.put_credential(credential);
 
         // Each edit runs in the name of its original author, for the audit trail.
-        for (by, edit) in &waiting.edits {
+        let mut unstored = BTreeSet::new();
+        for (by, edit) in &mut waiting.edits {
+            // An old value must not go to the server of a new one that could not be stored.
+            if let Command::SetServers(set) = edit {
+                set.servers.retain(|key, _| !unstored.contains(key));
+            }
+            let edit = &*edit;
+
             let outcome = self.run_deferred(by.as_ref(), |tx| tx.execute(edit));
 
             // The edit can fail because a sandbox has meanwhile used the name of one of its new
             // credentials. The new token still needs the provider's settings, so apply those alone.
             if let (Err(_), Command::UpdateProvider(update)) = (&outcome, edit) {
                 let mut settings = update.clone();
-                settings.credentials.clear();
+                unstored.extend(std::mem::take(&mut settings.credentials).into_keys());
                 settings.expires_at.clear();
                 drop(self.run_deferred(by.as_ref(), |tx| tx.update_provider(&settings)));
             }
@@ -190,6 +214,20 @@ impl Tx<'_> {
             }
         }
         Some(())
+    }
+
+    /// Whether `edit` sets a route that may have been set or deleted after `asked`.
+    fn is_route_newer(&self, edit: &Command, asked: Position) -> bool {
+        match edit {
+            Command::CreateForSet(marked) => self.is_route_newer(&marked.command, asked),
+            Command::SetRoute(set) => {
+                let name = (set.workspace.clone(), set.name.clone());
+                let stored = self.state.routes.get(&name).map(|route| route.touched);
+                let marks = self.state.workspaces.get(&set.workspace);
+                stored.or(marks.map(|marks| marks.route_deleted)) > Some(asked)
+            }
+            _ => false,
+        }
     }
 
     /// Records the fingerprint of a refresh token that this plan has stored and no mint has used

@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use super::{Tx, changed, check_version};
 use crate::command::{
-    ConfigureRefresh, CreateProvider, DeleteProvider, DetachProvider, Done, Kind, NewRefresh,
-    Outcome, Refusal, StaticValue, UpdateProvider,
+    Command, ConfigureRefresh, CreateProvider, DeleteProvider, DetachProvider, Done, Kind,
+    NewRefresh, Outcome, Refusal, SetServers, StaticValue, UpdateProvider,
 };
 use crate::credential::{Credential, Health, Phase, Reason, Value, Verdict};
 use crate::id::{Attempt, CredentialId, CredentialKey, Generation};
@@ -64,6 +64,7 @@ impl Tx<'_> {
             kind: kind.clone(),
             config: config.clone(),
             credentials: credentials.keys().cloned().collect(),
+            servers: Default::default(),
             version: 1,
             created_at: self.date(),
             touched: self.stamp.position,
@@ -161,6 +162,7 @@ impl Tx<'_> {
                         remove.push(credential_id);
                     }
                     provider.credentials.retain(|k| k != key);
+                    provider.servers = provider.servers.changed([(key.clone(), None)].into());
                 }
                 Some(value) => {
                     let credential = match known {
@@ -235,6 +237,32 @@ impl Tx<'_> {
         );
         self.put_provider(provider);
         Ok(Done::Version(version))
+    }
+
+    /// Leaves the provider's version as it is, because a change of a route can also cause this.
+    pub(super) fn set_servers(&mut self, command: &SetServers) -> Outcome {
+        let mut provider = self.provider(command.provider)?;
+        provider.servers = provider.servers.changed(command.servers.clone());
+        provider.touched = self.stamp.position;
+
+        // A server that waits for a mint is out of date now, unless it is that of the awaited value.
+        let holders = self.state.credentials_of(&provider);
+        for holder in Vec::from_iter(holders.filter(|c| c.waiting().is_some()).cloned()) {
+            let mut changed = Credential::clone(&holder);
+            let waiting = changed.changes_mut().and_then(|c| c.waiting.as_mut());
+            for (_, edit) in waiting.into_iter().flat_map(|waiting| &mut waiting.edits) {
+                if let Command::SetServers(earlier) = edit {
+                    let is_newer = |key: &CredentialKey| command.servers.contains_key(key);
+                    earlier
+                        .servers
+                        .retain(|key, _| *key == holder.id.key || !is_newer(key));
+                }
+            }
+            self.put_credential(changed);
+        }
+
+        self.put_provider(provider);
+        Ok(Done::Ok)
     }
 
     /// Deletes a provider or a connector with its credentials, unless something still uses it.

@@ -38,10 +38,16 @@ impl Command {
             Self::SetLabels(_) => Feature::Labels.level(),
             Self::UpdateClient(_) => Feature::Apply.level(),
             Self::CreateForSet(c) => Feature::Apply.level().max(c.command.feature_level()),
-            Self::ApplyPlan(c) => c
-                .steps()
-                .map(Self::feature_level)
-                .fold(Feature::Plans.level(), u32::max),
+            Self::ApplyPlan(c) => {
+                let has_servers =
+                    !c.routes.is_empty() || c.moved.is_some() || !c.based_on.is_empty();
+                let own = highest(&[
+                    (Feature::Plans, true),
+                    (Feature::StoredServers, has_servers),
+                ]);
+                c.steps().map(Self::feature_level).fold(own, u32::max)
+            }
+            Self::SetServers(_) => Feature::StoredServers.level(),
             Self::RenameProvider(_) | Self::AssignSet(_) => Feature::Plans.level(),
             Self::UseAssertion(_) => Feature::IdentityGuards.level(),
             Self::ReportKey(_) => Feature::ApiKeys.level(),

@@ -194,6 +194,7 @@ pub enum Command {
     AssignSet(AssignSet),
     AmendConnector(Box<AmendConnector>),
     DropFailedLogin(DropFailedLogin),
+    SetServers(SetServers),
 
     // Failover of one credential.
     PassCredential(PassCredential),

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::Command;
 use crate::audit::Origin;
 use crate::id::{CredentialId, Name, Position, ProviderId};
+use crate::key_server::ServerChanges;
 use crate::keys::Place;
 use crate::record::Key;
 use crate::secret::Sealed;
@@ -36,13 +37,40 @@ pub struct ApplyPlan {
     pub tokens: Vec<(CredentialId, Fingerprint)>,
     /// The refreshes that are not minted before their first login.
     pub without_login: Vec<CredentialId>,
+    /// The commands for the provider's routes. They come last, because they can name a credential
+    /// that one of the `refreshes` creates, and they wait together with the `edits`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub routes: Vec<Command>,
+    /// A credential whose next value belongs to another server than its current one. The `edits`
+    /// wait for its next mint, even if that tests nothing.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub moved: Option<CredentialId>,
+    /// The providers whose servers the plan has decided, each with the `touched` position that it
+    /// saw. The plan is refused if one of them has changed since.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub based_on: Vec<(ProviderId, Position)>,
 }
 
 impl ApplyPlan {
     /// All commands, in the order in which they apply if nothing waits.
     pub fn steps(&self) -> impl Iterator<Item = &Command> {
-        self.edits.iter().chain(&self.refreshes)
+        self.edits.iter().chain(&self.refreshes).chain(&self.routes)
     }
+
+    /// The commands that can wait for a mint.
+    pub fn deferrable(&self) -> impl Iterator<Item = &Command> {
+        self.edits.iter().chain(&self.routes)
+    }
+}
+
+/// Stores the servers of some credentials. It is one step of the plan that brings their values or
+/// names their servers, and that plan's other steps appear in the audit trail.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SetServers {
+    /// The provider of the credentials.
+    pub provider: ProviderId,
+    /// A key can be one that a later step of the plan creates.
+    pub servers: ServerChanges,
 }
 
 /// The edits that came with new material. They apply with its first mint, and are dropped if it is

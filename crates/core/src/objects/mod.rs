@@ -12,6 +12,7 @@ pub mod granted;
 pub mod idempotency;
 pub mod identity;
 pub mod involved;
+pub mod key_server;
 pub mod keys;
 pub mod kind;
 pub mod mint;

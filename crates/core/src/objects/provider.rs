@@ -14,6 +14,7 @@ use crate::client::IdentityRule;
 use crate::connector::{Connection, Connector, UserId};
 use crate::hosts::HostPattern;
 use crate::id::{CredentialKey, Name, Position, ProviderId, ProviderType, SandboxId, Workspace};
+use crate::key_server::KeyServers;
 pub use crate::labels::Labels;
 use crate::renewal::ChainEnd;
 use crate::time::{CalendarMs, UnixMs};
@@ -52,6 +53,9 @@ pub struct Provider {
     pub config: BTreeMap<String, String>,
     /// The keys of its credentials in order.
     pub credentials: Vec<CredentialKey>,
+    /// The server of each credential.
+    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+    pub servers: KeyServers,
     /// Increases with every change by an operator, for optimistic concurrency.
     pub version: u64,
     /// When it was created.

@@ -85,6 +85,17 @@ pub enum NoUpstream {
     /// The address is one of the profile's endpoints, but not one at which the credential is valid.
     #[error("{0} is not in the cloud of the route's credential; give a URL in that cloud")]
     OtherCloud(String),
+    /// The address is not the stored server of a credential that the route sends.
+    #[error(
+        "{key} belongs to another server than {host}; set the route again with the URL of that \
+         server (--url), or with another credential (--credential-key)"
+    )]
+    OtherServer {
+        /// The credential.
+        key: CredentialKey,
+        /// The host of the route.
+        host: String,
+    },
     /// A placeholder in the base URL has no valid value.
     #[error("the base URL {0}")]
     Template(#[from] TemplateError),

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::binding::Binding;
-use super::{Profile, refusal, template};
+use super::{Format, Profile, refusal, template};
 use crate::credential::RefreshConfig;
 
 /// What a condition can test besides settings and public material.
@@ -137,6 +137,21 @@ impl Server<'_> {
     /// Moves a base URL of the profile to the credential's domain. `None` if it stays.
     pub(crate) fn move_url(&self, url: &str) -> Option<String> {
         self.rule.move_url(url)
+    }
+}
+
+impl Profile {
+    /// The [`bindings`](Self::bindings) that do not depend on a host that the operator has entered.
+    pub(crate) fn fixed_bindings(&self, config: &BTreeMap<String, String>) -> Vec<Binding> {
+        let entered = self
+            .config
+            .iter()
+            .filter(|key| key.format == Format::Host && self.is_given(config, &key.name));
+        let entered = Vec::from_iter(entered.map(|key| format!("{{{}}}", key.name)));
+
+        let templates = self.endpoints.iter().map(|endpoint| endpoint.host.as_str());
+        let dependent = templates.filter(|host| entered.iter().any(|name| host.contains(name)));
+        self.bindings_without(config, &Vec::from_iter(dependent))
     }
 }
 

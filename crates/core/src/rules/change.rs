@@ -399,6 +399,12 @@ impl Credential {
         self.refresh.as_ref()?.changes.as_ref()?.waiting.as_deref()
     }
 
+    /// The waiting edits that its next mint applies, because they depend on no test.
+    pub fn untested_edits(&self) -> Option<&Waiting> {
+        self.waiting()
+            .filter(|waiting| !self.is_testing(waiting.asked))
+    }
+
     pub(crate) fn changes_mut(&mut self) -> Option<&mut Changes> {
         self.refresh.as_mut()?.changes.as_deref_mut()
     }

@@ -96,6 +96,7 @@ fn allowed_sender(command: &Command) -> AllowedSender<'_> {
 
         Command::ApplyPlan(_)
         | Command::RenameProvider(_)
+        | Command::SetServers(_)
         | Command::AssignSet(_)
         | Command::ChangeSettings(_)
         | Command::RemoveReplica(_)

@@ -56,7 +56,21 @@ impl RefreshConfig {
         self.strategy == Strategy::Exec && self.material.contains_key(FORMAT)
     }
 
-    /// The time between the runs of such a command. `None` for other refreshes, and if it is off.
+    /// The name of the command that it runs, whatever that prints.
+    pub fn command(&self) -> Option<&String> {
+        self.material
+            .get(COMMAND)
+            .filter(|_| self.strategy == Strategy::Exec)
+    }
+
+    /// Whether both get their values from the same issuer or command.
+    pub fn has_source_of(&self, other: &Self) -> bool {
+        (self.strategy, &self.token_url, self.command())
+            == (other.strategy, &other.token_url, other.command())
+    }
+
+    /// The time between the runs of a command that prints a plain secret.
+    /// `None` for other refreshes, and if it is off.
     pub fn key_interval(&self) -> Option<Duration> {
         if !self.is_key_command() {
             return None;

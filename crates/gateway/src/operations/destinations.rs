@@ -1,22 +1,138 @@
-//! Guards the [destinations](evermint_core::destinations) of credentials when routes or profiles
-//! change. The [planner](super::plan) does the same for the settings of providers.
+//! Stores what a change of routes or profiles means for the [servers](evermint_core::destinations)
+//! of credentials. The [planner](super::plan) does the same for a change of a provider.
 
 use std::collections::BTreeMap;
 
-use evermint_core::command::{Command, UpdateProvider};
-use evermint_core::destinations::{ALLOW_VENDOR_HOSTS, ProviderDestinations};
-use evermint_core::id::{Name, Workspace};
+use evermint_core::command::{ApplyPlan, Command, UpdateProvider};
+use evermint_core::destinations::{Draft, PairChange, server_setting};
+use evermint_core::id::{Name, Position, ProviderId, Workspace};
 use evermint_core::profile::binding::Binding;
+use evermint_core::profile::catalog::Catalog;
 use evermint_core::profile::{Profile, Scope};
 use evermint_core::provider::{Provider, Route};
-use evermint_core::suggest;
+use evermint_core::state::State;
 use evermint_core::version::Feature;
 use evermint_proto::{Method as _, v1};
 
-use super::Operations;
+use super::{Operations, Written};
 use crate::auth::caller::{Call, Permit};
 use crate::error::{self, Error};
 use crate::reason::Reason;
+
+/// Maximum number of credentials that the response to a change of profiles lists.
+const LISTED_MAX: usize = 100;
+
+/// The effects of a change on the servers of some providers.
+#[derive(Default)]
+pub(crate) struct Moves {
+    /// The commands that have to be committed with the change.
+    pub(super) edits: Vec<Command>,
+    /// As in [`ApplyPlan`].
+    pub(super) based_on: Vec<(ProviderId, Position)>,
+    pub(super) warnings: Vec<String>,
+    pub(crate) destinations: Vec<v1::DestinationChange>,
+}
+
+impl Moves {
+    /// Replaces or deletes a route of the `stored` provider, whose unchanged draft is given.
+    pub(super) fn change_route(
+        &mut self,
+        state: &State,
+        stored: &Provider,
+        mut draft: Draft<'_>,
+        name: &Name,
+        new: Option<Route>,
+    ) {
+        let before = draft.clone();
+        let settings = draft.change_route(name, new, state);
+        self.edits.extend(settings_command(stored, settings));
+        self.store(stored, &draft);
+        self.describe(&before, &draft);
+    }
+
+    /// Takes a stored route from its provider, unless that is also its next one.
+    pub(super) fn leave(
+        &mut self,
+        state: &State,
+        catalog: &Catalog,
+        route: Option<&Route>,
+        next: Option<ProviderId>,
+    ) {
+        if let Some(route) = route.filter(|route| Some(route.provider) != next)
+            && let Some(provider) = state.providers.get(&route.provider)
+        {
+            let draft = Draft::in_state(state, catalog, provider);
+            self.change_route(state, provider, draft, &route.name, None);
+        }
+    }
+
+    fn store(&mut self, stored: &Provider, draft: &Draft<'_>) {
+        if draft.stores_servers() {
+            let servers = draft.changed_servers(&stored.servers);
+            self.edits.extend(draft.command(servers));
+            self.based_on.push((stored.id, stored.touched));
+        }
+    }
+
+    /// Records the pairs of key and host that differ, and warns about what stops working.
+    pub(super) fn describe(&mut self, before: &Draft<'_>, after: &Draft<'_>) -> Vec<PairChange> {
+        let provider = after.provider();
+        let old = before.destinations();
+        let new = after.destinations();
+
+        for route in after.routes() {
+            if let Some(conflict) = new.conflict_of(&route.name)
+                && old.conflict_of(&route.name).is_none()
+            {
+                let warning = format!("route {} stops working: {conflict}", route.name);
+                self.warnings.push(warning);
+            }
+        }
+
+        let pairs = new.changes_since(&old);
+        for pair in &pairs {
+            let key = &pair.key;
+            let is_unrouted = old.for_key(key).model_apis.is_empty();
+            let is_cut_off = !old.withholds(key) && new.withholds(key) && pair.added.is_empty();
+            if is_unrouted && is_cut_off && before.routes() != after.routes() {
+                self.warnings.push(format!(
+                    "{key} may belong to this gateway too, so the vendor no longer gets it; if it \
+                     is the vendor's, give provider {} the setting {}=URL with the vendor's address",
+                    provider.name,
+                    server_setting(key)
+                ));
+            }
+
+            let texts = |bindings: &[Binding]| bindings.iter().map(Binding::to_string).collect();
+            self.destinations.push(v1::DestinationChange {
+                workspace: provider.workspace.to_string(),
+                provider: provider.name.to_string(),
+                credential_key: key.to_string(),
+                added: texts(&pair.added),
+                removed: texts(&pair.removed),
+            });
+        }
+        pairs
+    }
+}
+
+/// The command that adds `settings` to a provider, unless there are none.
+pub(super) fn settings_command(
+    provider: &Provider,
+    settings: BTreeMap<String, String>,
+) -> Option<Command> {
+    let update = UpdateProvider {
+        id: provider.id,
+        expected_version: None,
+        config: settings
+            .into_iter()
+            .map(|(name, value)| (name, Some(value)))
+            .collect(),
+        credentials: BTreeMap::new(),
+        expires_at: BTreeMap::new(),
+    };
+    (!update.config.is_empty()).then_some(Command::UpdateProvider(update))
+}
 
 impl Call {
     /// Whoever chooses a destination can receive live tokens there, and therefore needs the
@@ -40,64 +156,47 @@ impl Call {
 }
 
 impl Operations {
-    /// Prepares for replacing the route `name` with `new`, or for deleting it. If that route is all
-    /// that shows where a credential belongs, a setting takes its place.
-    pub(super) async fn keep_keys_at_their_servers(
+    /// Commits `command` together with its `moves`. Returns whether the command changed anything.
+    pub(super) async fn commit_with(
         &self,
         permit: &Permit,
-        workspace: &Workspace,
-        name: &Name,
-        new: Option<&Route>,
-    ) -> Result<(), Error> {
-        let state = self.state();
-        let old = state.routes.get(&(workspace.clone(), name.clone()));
-        let mut ids = Vec::from_iter(
-            new.into_iter()
-                .chain(old.map(|old| &**old))
-                .map(|route| route.provider),
-        );
-        ids.dedup();
-
-        for provider in ids.iter().filter_map(|id| state.providers.get(id)) {
-            let settings = ProviderDestinations::in_state(&state, self.catalog(), provider)
-                .settings_to_keep(name, new, state.has(Feature::CredentialServers));
-            if settings.is_empty() {
-                continue;
+        moves: &Moves,
+        command: Command,
+    ) -> Result<Written<bool>, Error> {
+        let is_alone = moves.edits.is_empty() && moves.based_on.is_empty();
+        if is_alone || !self.state().has(Feature::Plans) {
+            for edit in &moves.edits {
+                self.propose(permit, edit.clone()).await?;
             }
-
-            let update = UpdateProvider {
-                id: provider.id,
-                expected_version: None,
-                config: settings
-                    .into_iter()
-                    .map(|(name, value)| (name, Some(value)))
-                    .collect(),
-                credentials: BTreeMap::new(),
-                expires_at: BTreeMap::new(),
-            };
-            self.propose(permit, Command::UpdateProvider(update))
-                .await?;
+            return self.propose(permit, command).await;
         }
-        Ok(())
+
+        let plan = ApplyPlan {
+            edits: moves.edits.iter().cloned().chain([command]).collect(),
+            based_on: moves.based_on.clone(),
+            ..ApplyPlan::default()
+        };
+        self.propose(permit, Command::ApplyPlan(Box::new(plan)))
+            .await
     }
 
-    /// The destinations that existing providers gain if `new` becomes the profile of its id in
-    /// `scope`.
+    /// The effects on existing providers if `profiles` replace those of their ids in `scope`.
     ///
     /// # Errors
-    /// If the caller may not add them.
-    pub(super) fn destinations_added_by(
+    /// If the caller may not add the destinations.
+    pub(super) fn moves_by_profiles(
         &self,
         call: &Call,
         scope: &Scope,
-        new: &Profile,
-    ) -> Result<Vec<Binding>, Error> {
+        profiles: &[Profile],
+    ) -> Result<Moves, Error> {
         let state = self.state();
-        let mut all = Vec::new();
-        for provider in state
-            .named_providers()
-            .filter(|p| p.kind.as_str() == new.id.as_str())
-        {
+        let mut moves = Moves::default();
+        for provider in state.named_providers() {
+            let mut profiles = profiles.iter();
+            let Some(new) = profiles.find(|new| new.id.as_str() == provider.kind.as_str()) else {
+                continue;
+            };
             let uses_it = match scope {
                 Scope::Platform => self
                     .profile_of(provider)
@@ -108,52 +207,29 @@ impl Operations {
                 continue;
             }
 
-            let before = ProviderDestinations::in_state(&state, self.catalog(), provider);
-            let added = before.with_profile(new).beyond(&[&before]);
-            if !added.is_empty() {
+            let before = Draft::in_state(&state, self.catalog(), provider);
+            let mut after = before.clone();
+            after.change_profile(new);
+            if after.differs_from(&provider.servers) {
+                moves.store(provider, &after);
+            }
+
+            let pairs = moves.describe(&before, &after);
+            if pairs.iter().any(|pair| !pair.added.is_empty())
+                || after
+                    .destinations()
+                    .has_new_base_url(&before.destinations())
+            {
                 call.require_new_destination(
                     &provider.workspace,
                     "a profile that adds a destination to a provider",
                 )?;
             }
-            all.extend(added);
         }
 
-        all.sort();
-        all.dedup();
-        Ok(all)
+        // The additions matter most.
+        moves.destinations.sort_by_key(|pair| pair.added.is_empty());
+        moves.destinations.truncate(LISTED_MAX);
+        Ok(moves)
     }
-}
-
-/// The error for a route that [needs a URL](ProviderDestinations::needs_url).
-pub(super) fn missing_url(
-    route: &Route,
-    provider: &Provider,
-    destinations: &ProviderDestinations<'_>,
-) -> Error {
-    let name = &route.name;
-    let Ok(upstream) = destinations.upstream(route) else {
-        let problem = format!(
-            "is missing, so route {name} would have no address; give its URL again (--url)"
-        );
-        return error::invalid_field("url", &problem);
-    };
-
-    let origin = Vec::from_iter(upstream.base_url.split('/').take(3)).join("/");
-    let mut problem = format!(
-        "is missing, so route {name} would send the key or the calls of another server to \
-         {origin}; give that server's URL (--url), or confirm this address with --url {origin}"
-    );
-    if destinations.can_suggest_vendor() {
-        let command = suggest!(
-            "provider update {} --config {}=true",
-            provider.name,
-            ALLOW_VENDOR_HOSTS
-        );
-        problem += &format!(
-            ", or allow the vendor with {}",
-            command.in_workspace(&provider.workspace)
-        );
-    }
-    error::invalid_field("url", &problem)
 }

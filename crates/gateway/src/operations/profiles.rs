@@ -11,7 +11,9 @@ use evermint_core::provider::Provider;
 use evermint_core::secret::Secret;
 use evermint_profiles::lint::refresh_specs;
 use evermint_profiles::{Finding, Severity, read_and_check};
+use evermint_proto::v1;
 
+use super::destinations::Moves;
 use super::plan::broken_routes;
 use super::{Operations, Written};
 use crate::auth::caller::Call;
@@ -44,8 +46,43 @@ pub(crate) struct ProfileFinding {
     pub(crate) finding: Finding,
 }
 
-/// The result of the write, unless the texts had errors, and all findings.
-type Imported<T> = (Option<Written<T>>, Vec<ProfileFinding>);
+/// The result of storing some texts.
+pub(crate) struct Imported<T> {
+    /// `None` if the texts had errors.
+    pub(crate) written: Option<Written<T>>,
+    pub(crate) findings: Vec<ProfileFinding>,
+    pub(crate) destinations: Vec<v1::DestinationChange>,
+}
+
+impl<T> Imported<T> {
+    fn refused(findings: Vec<ProfileFinding>) -> Self {
+        Self {
+            written: None,
+            findings,
+            destinations: Vec::new(),
+        }
+    }
+
+    fn stored(
+        written: Written<T>,
+        texts: &[ProfileText],
+        mut findings: Vec<ProfileFinding>,
+        moves: Moves,
+    ) -> Self {
+        for warning in moves.warnings.iter().take(EFFECTS_MAX) {
+            findings.push(ProfileFinding {
+                source: texts.first().map(|t| t.source.clone()).unwrap_or_default(),
+                profile: String::new(),
+                finding: Finding::new(Severity::Warning, "", warning),
+            });
+        }
+        Self {
+            written: Some(written),
+            findings,
+            destinations: moves.destinations,
+        }
+    }
+}
 
 impl Operations {
     /// Lists the profiles that a workspace can use, or with `platform` those of the platform. The
@@ -100,24 +137,22 @@ impl Operations {
         let permit = call.require(Role::Editor, &scope)?;
         let reviewed = self.review(call, &scope, texts, true);
         let Some(profiles) = reviewed.profiles else {
-            return Ok((None, reviewed.findings));
+            return Ok(Imported::refused(reviewed.findings));
         };
-        for profile in &profiles {
-            self.destinations_added_by(call, &scope, profile)?;
-        }
+        let moves = self.moves_by_profiles(call, &scope, &profiles)?;
 
         let ids: Vec<ProfileId> = profiles.iter().map(|p| p.id.clone()).collect();
         let command = Command::ImportProfiles(ImportProfiles {
             scope: scope.clone(),
             profiles,
         });
-        let written = self.propose(&permit, command).await?;
+        let written = self.commit_with(&permit, &moves, command).await?;
         let written = written.map(|_, state| {
             let imported = ids.into_iter().map(|id| (scope.clone(), id));
             let imported = imported.filter_map(|key| state.profiles.get(&key).cloned());
             imported.map(CatalogEntry::Custom).collect()
         });
-        Ok((Some(written), reviewed.findings))
+        Ok(Imported::stored(written, texts, reviewed.findings, moves))
     }
 
     /// Replaces one profile.
@@ -131,12 +166,12 @@ impl Operations {
         let permit = call.require(Role::Editor, &scope)?;
         let reviewed = self.review(call, &scope, texts, false);
         let Some(profiles) = reviewed.profiles else {
-            return Ok((None, reviewed.findings));
+            return Ok(Imported::refused(reviewed.findings));
         };
         let Ok([profile]) = <[Profile; 1]>::try_from(profiles) else {
             return Err(error::invalid_field("text", "must hold one document"));
         };
-        self.destinations_added_by(call, &scope, &profile)?;
+        let moves = self.moves_by_profiles(call, &scope, std::slice::from_ref(&profile))?;
 
         let key = (scope.clone(), profile.id.clone());
         let command = Command::UpdateProfile(UpdateProfile {
@@ -144,10 +179,10 @@ impl Operations {
             profile,
             expected_version,
         });
-        let written = self.propose(&permit, command).await?;
+        let written = self.commit_with(&permit, &moves, command).await?;
         let written =
             written.map(|_, state| state.profiles.get(&key).cloned().map(CatalogEntry::Custom));
-        Ok((Some(written), reviewed.findings))
+        Ok(Imported::stored(written, texts, reviewed.findings, moves))
     }
 
     /// Deletes an imported profile. Returns whether it existed.

@@ -4,38 +4,24 @@
 use std::sync::Arc;
 
 use evermint_core::bundle::RouteInput;
-use evermint_core::command::{Command, DeleteRoute, Kind, Refusal, SetRoute};
-use evermint_core::destinations::{Choice, NoChoice, ProviderDestinations, server_setting};
-use evermint_core::id::{CredentialKey, Name, Position, Workspace};
-use evermint_core::profile::Auth;
+use evermint_core::command::{Command, DeleteRoute, Kind};
+use evermint_core::destinations::{Draft, ProviderDestinations};
+use evermint_core::id::{CredentialKey, Name, Workspace};
 use evermint_core::provider::{Provider, Route};
 use evermint_core::state::State;
-use evermint_core::suggest;
-use evermint_core::upstream::RouteUpstream;
 use evermint_proto::v1;
+use tokio::time::Instant;
 
-use super::destinations::missing_url;
+use super::commit::{MINT_WAIT, pause_before_retry};
+use super::destinations::Moves;
 use super::page::{List, PageRequest};
 use super::reads::readable::TokenName;
+use super::route_plan::{NewRoute, set_route_command};
 use super::{Operations, Written};
-use crate::auth::caller::Call;
+use crate::auth::caller::{Call, Permit};
 use crate::auth::roles::Role;
-use crate::bundle::{build, encode};
+use crate::bundle::build;
 use crate::error::{self, Error};
-use crate::validate::{RequestValidator, entry};
-
-/// A route to set.
-pub(crate) struct NewRoute {
-    pub(crate) name: Name,
-    pub(crate) provider: Name,
-    /// `None` leaves the choice to [`ProviderDestinations::choose_credential`].
-    pub(crate) credential: Option<CredentialKey>,
-    pub(crate) model: String,
-    /// Time limit of one call; 0 leaves it to the sandbox.
-    pub(crate) timeout_secs: u64,
-    pub(crate) limit_models: bool,
-    pub(crate) upstream: RouteUpstream,
-}
 
 /// A route that was set.
 pub(crate) struct StoredRoute {
@@ -45,6 +31,14 @@ pub(crate) struct StoredRoute {
     pub(crate) problem: Option<String>,
     pub(crate) replaced: Option<Arc<Route>>,
     pub(crate) warnings: Vec<String>,
+    pub(crate) is_doubtful: bool,
+    pub(crate) destinations: Vec<v1::DestinationChange>,
+}
+
+/// The result of deleting a route.
+pub(crate) struct DeletedRoute {
+    pub(crate) existed: bool,
+    pub(crate) destinations: Vec<v1::DestinationChange>,
 }
 
 impl Operations {
@@ -54,141 +48,74 @@ impl Operations {
         workspace: Workspace,
         new: NewRoute,
     ) -> Result<Written<StoredRoute>, Error> {
-        let permit = call.require(Role::Editor, &workspace)?;
+        let permit = new.authorize(call, &workspace)?;
 
-        // The checks below must not miss a route to a gateway that another replica has just stored.
-        self.replica.read(true).await?;
-        let provider = self.find_source(&workspace, &new.provider).await?;
-        if new.upstream.url.is_some() {
-            call.require_new_destination(&workspace, "a route with its own url")?;
+        // The checks must not miss a route to a gateway that another replica has just stored. The
+        // caller of a declaration has caught up already.
+        if !new.is_declared {
+            self.replica.read(true).await?;
+        }
+        self.until_committed(|| self.try_set_route(&permit, &workspace, &new))
+            .await
+    }
+
+    async fn try_set_route(
+        &self,
+        permit: &Permit,
+        workspace: &Workspace,
+        new: &NewRoute,
+    ) -> Result<Written<StoredRoute>, Error> {
+        let id = self.find_source(workspace, &new.provider).await?.id;
+        let state = self.state();
+        let missing = || error::not_found(Kind::Provider, &new.provider);
+        let provider = state.providers.get(&id).ok_or_else(missing)?;
+        let key = (workspace.clone(), new.name.clone());
+        let replaced = state.routes.get(&key).cloned();
+
+        let draft = Draft::in_state(&state, self.catalog(), provider);
+        let planned = new.plan(&draft, &self.ports.http_networks)?;
+        let mut moves = Moves::default();
+        let mut position = state.meta.position;
+        if let Some(route) = planned.route {
+            moves.leave(&state, self.catalog(), replaced.as_deref(), Some(id));
+            moves.change_route(&state, provider, draft, &new.name, Some(route.clone()));
+            position = self
+                .commit_with(permit, &moves, set_route_command(route))
+                .await?
+                .position;
         }
 
         let state = self.state();
-        let key = (workspace.clone(), new.name.clone());
-        let replaced = state.routes.get(&key).cloned();
-        let mut route = Route {
-            workspace: workspace.clone(),
-            name: new.name,
-            provider: provider.id,
-            credential: new.credential,
-            is_pinned: false,
-            model: new.model,
-            timeout_secs: new.timeout_secs,
-            limit_models: new.limit_models,
-            upstream: new.upstream,
-            version: 0,
-            touched: Position::default(),
-            set: String::new(),
-        };
-
-        let destinations = ProviderDestinations::in_state(&state, self.catalog(), &provider);
-        let mut problem = None;
-        let mut warnings = Vec::new();
-        if route.credential.is_none() {
-            match destinations.choose_credential(&route) {
-                Ok(Choice::Kept(key)) if replaced.iter().any(|old| old.is_pinned) => {
-                    route.credential = Some(key)
-                }
-                Ok(Choice::Kept(key) | Choice::Evident(key)) => {
-                    route.credential = stored_key(&route, &provider, key)
-                }
-                Ok(Choice::Guessed(key)) => {
-                    warnings.push(format!(
-                        "route {} sends {key}; if another credential of provider {} belongs to its \
-                         server, set the route again with --credential-key",
-                        route.name, provider.name
-                    ));
-                    route.credential = stored_key(&route, &provider, key);
-                }
-                Err(NoChoice::Empty) => {}
-                Err(NoChoice::Unusable(error)) => problem = Some(error.to_string()),
-                Err(NoChoice::OtherServer(key)) => {
-                    return Err(missing_credential(&route, &provider, &key));
-                }
-            }
-        }
-
-        let resolved = destinations.upstream(&route);
-        if self.profile_of(&provider).is_some()
-            && let Err(error) = &resolved
-        {
-            problem = Some(error.to_string());
-        }
-        let upstream = resolved.unwrap_or_default();
-        self.check_upstream(&route.upstream, &provider, &upstream.auth)?;
-        if route
-            .credential
-            .as_ref()
-            .is_some_and(|key| !provider.credentials.contains(key))
-        {
-            return Err(Refusal::NotFound(Kind::Credential).into());
-        }
-        if destinations.needs_url(&route) {
-            return Err(missing_url(&route, &provider, &destinations));
-        }
-
-        for key in destinations.withheld_by(&route.name, Some(&route)) {
-            if destinations.for_key(key).model_apis.is_empty() {
-                warnings.push(format!("{key} may belong to this gateway too, so the vendor no longer gets it; if it is the \
-                     vendor's, give provider {} the setting {}=URL with the vendor's address", provider.name, server_setting(key)));
-            }
-        }
-        self.keep_keys_at_their_servers(&permit, &workspace, &route.name, Some(&route))
-            .await?;
-        let written = self.propose(&permit, set_route_command(route)).await?;
-        Ok(written.map(|_, state| StoredRoute {
+        let result = StoredRoute {
             route: state.routes.get(&key).cloned(),
-            problem,
+            problem: planned.problem,
             replaced,
-            warnings,
-        }))
+            warnings: [planned.warnings, moves.warnings].concat(),
+            is_doubtful: planned.is_doubtful,
+            destinations: moves.destinations,
+        };
+        Ok(Written {
+            result,
+            position,
+            state,
+        })
     }
 
-    /// Checks what depends on the provider and on the replica's settings. `auth` is the place of
-    /// the route's token.
-    fn check_upstream(
-        &self,
-        upstream: &RouteUpstream,
-        provider: &Provider,
-        auth: &Auth,
-    ) -> Result<(), Error> {
-        let mut fields = RequestValidator::default();
-        if let Some(url) = &upstream.url
-            && let Err(problem) = url.check_plain_http(&self.ports.http_networks)
-        {
-            fields.problem("url", problem);
-        }
-
-        let token_header = match encode::auth(auth).place {
-            Some(v1::auth::Place::Header(header)) => Some(header.name),
-            Some(v1::auth::Place::Basic(_)) => Some("authorization".to_owned()),
-            _ => None,
-        };
-        for (name, value) in &upstream.headers {
-            if token_header.as_ref() == Some(name) {
-                fields.problem(
-                    entry("headers", name),
-                    "already carries the route's token; choose that with --credential-key",
-                );
-            } else if value
-                .credential
-                .iter()
-                .any(|key| !provider.credentials.contains(key))
-            {
-                // The unknown key is not repeated: it may be the secret itself.
-                let known = Vec::from_iter(provider.credentials.iter().map(CredentialKey::as_str))
-                    .join(", ");
-                let problem = format!(
-                    "names a credential that provider {} does not have (it has: {known}); add it \
-                     with {}",
-                    provider.name,
-                    suggest!("provider update {} --credential KEY=@FILE", provider.name)
-                        .in_workspace(&provider.workspace)
-                );
-                fields.problem(entry("headers", name), problem);
+    /// Plans and commits again while other changes of the provider come between.
+    async fn until_committed<T, F>(&self, attempt: impl Fn() -> F) -> Result<T, Error>
+    where
+        F: Future<Output = Result<T, Error>>,
+    {
+        let until = Instant::now() + MINT_WAIT;
+        let mut conflicts = 0;
+        loop {
+            match attempt().await {
+                Ok(done) => return Ok(done),
+                Err(error) => pause_before_retry(error, conflicts, until).await?,
             }
+            conflicts += 1;
+            self.replica.read(true).await?;
         }
-        fields.finish(|| Some(()))
     }
 
     pub(crate) async fn route(
@@ -290,55 +217,35 @@ impl Operations {
         Ok(List { items, next, state })
     }
 
-    /// Deletes a route. Returns whether it existed.
     pub(crate) async fn delete_route(
         &self,
         call: &Call,
         workspace: Workspace,
         name: Name,
-    ) -> Result<Written<bool>, Error> {
+    ) -> Result<Written<DeletedRoute>, Error> {
         let permit = call.require(Role::Editor, &workspace)?;
         self.replica.read(true).await?;
-        self.keep_keys_at_their_servers(&permit, &workspace, &name, None)
-            .await?;
-
-        let command = Command::DeleteRoute(DeleteRoute { workspace, name });
-        self.propose(&permit, command).await
+        let key = (workspace, name);
+        self.until_committed(|| self.try_delete_route(&permit, &key))
+            .await
     }
-}
 
-pub(super) fn set_route_command(route: Route) -> Command {
-    Command::SetRoute(SetRoute {
-        workspace: route.workspace,
-        name: route.name,
-        provider: route.provider,
-        credential: route.credential,
-        model: route.model,
-        timeout_secs: route.timeout_secs,
-        limit_models: route.limit_models,
-        upstream: route.upstream,
-    })
-}
+    async fn try_delete_route(
+        &self,
+        permit: &Permit,
+        key: &(Workspace, Name),
+    ) -> Result<Written<DeletedRoute>, Error> {
+        let state = self.state();
+        let mut moves = Moves::default();
+        let stored = state.routes.get(key).map(|route| &**route);
+        moves.leave(&state, self.catalog(), stored, None);
 
-/// How a credential that the operator has not named is stored. `None` stands for the provider's
-/// first one, and lets the route follow when that is exchanged for another.
-fn stored_key(route: &Route, provider: &Provider, key: CredentialKey) -> Option<CredentialKey> {
-    let is_implied =
-        route.upstream == RouteUpstream::default() && provider.credentials.first() == Some(&key);
-    (!is_implied).then_some(key)
-}
-
-fn missing_credential(route: &Route, provider: &Provider, key: &CredentialKey) -> Error {
-    let keys = Vec::from_iter(provider.credentials.iter().map(CredentialKey::as_str)).join(", ");
-    let or_url = if route.upstream.url.is_none() {
-        ", or give that server's URL (--url)"
-    } else {
-        ""
-    };
-    let problem = format!(
-        "is missing, and {key} belongs to another server than route {} would call; choose one of \
-         {keys} with --credential-key{or_url}",
-        route.name
-    );
-    error::invalid_field("credential_key", &problem)
+        let (workspace, name) = key.clone();
+        let command = Command::DeleteRoute(DeleteRoute { workspace, name });
+        let written = self.commit_with(permit, &moves, command).await?;
+        Ok(written.map(|existed, _| DeletedRoute {
+            existed,
+            destinations: moves.destinations,
+        }))
+    }
 }

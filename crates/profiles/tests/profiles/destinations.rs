@@ -167,6 +167,7 @@ fn endpoints(credential: &str, entered: &str) -> Vec<Binding> {
         kind: id.parse().unwrap(),
         config,
         credentials: vec![key.clone()],
+        servers: Default::default(),
         version: 1,
         created_at: CalendarMs(0),
         touched: Position(0),

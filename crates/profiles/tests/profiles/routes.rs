@@ -261,6 +261,7 @@ fn calls_carry_a_credential_that_goes_into_a_request() {
         kind: ProviderType::new("aws-bedrock").unwrap(),
         config: BTreeMap::new(),
         credentials: credentials.iter().map(|key| (*key).clone()).collect(),
+        servers: Default::default(),
         version: 1,
         created_at: CalendarMs(0),
         touched: Position(0),

@@ -239,6 +239,7 @@ impl Tx<'_> {
             kind: connector.kind.clone(),
             config: BTreeMap::new(),
             credentials: connector.credentials.clone(),
+            servers: Default::default(),
             version: 1,
             created_at: self.date(),
             touched: self.stamp.position,

@@ -94,8 +94,17 @@ impl Tx<'_> {
             }
             _ => (self.stamp.at, Reason::First),
         };
-        let refresh = self.new_refresh(command, credential.refresh.as_ref(), due);
+        let mut refresh = self.new_refresh(command, credential.refresh.as_ref(), due);
         let epoch = refresh.epoch;
+
+        // The next value of the same source still belongs to the server that waits for it.
+        if self.state.has(Feature::StoredServers)
+            && let Some(waiting) = credential.untested_edits()
+            && let Some(old) = &credential.refresh
+            && old.config.has_source_of(config)
+        {
+            refresh.change_at(self.stamp.position).waiting = Some(Box::new(waiting.clone()));
+        }
         credential.refresh = Some(refresh);
 
         // The credential and its additional outputs each need a variable name that nothing else

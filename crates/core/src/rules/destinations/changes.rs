@@ -1,79 +1,90 @@
 //! Compares the destinations before and after a change, so that an omission adds none.
 
-use std::collections::BTreeMap;
-
 use super::choice::Ownership;
-use super::{
-    ALLOW_VENDOR_HOSTS, Destinations, ProviderDestinations, server_setting, without_covered,
-};
-use crate::id::{CredentialKey, Name};
-use crate::profile::Profile;
+use super::{ProviderDestinations, has_host, server_setting, without_covered};
+use crate::id::CredentialKey;
 use crate::profile::binding::Binding;
 use crate::profile::servers::ServerFacts;
-use crate::provider::{Provider, Route};
+use crate::provider::Route;
 
-impl<'a> ProviderDestinations<'a> {
-    /// The destinations with another profile.
-    #[must_use]
-    pub fn with_profile(&self, profile: &'a Profile) -> Self {
-        let routes = self.routes.iter().map(|routed| routed.route);
-        Self::new(
-            self.catalog,
-            Some(profile),
-            self.provider,
-            self.refreshes.clone(),
-            routes,
-        )
+/// The destinations that one credential gains and loses.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PairChange {
+    /// The credential.
+    pub key: CredentialKey,
+    /// Hosts that can get it only after the change, and further paths at its other hosts.
+    pub added: Vec<Binding>,
+    /// Hosts that can get it only before the change.
+    pub removed: Vec<Binding>,
+}
+
+impl ProviderDestinations<'_> {
+    /// The pairs of key and host that differ from `before`, for the credentials that both have.
+    pub fn changes_since(&self, before: &ProviderDestinations<'_>) -> Vec<PairChange> {
+        let mut changes = Vec::new();
+        for key in &self.provider.credentials {
+            if !before.provider.credentials.contains(key) {
+                continue;
+            }
+            let old = before.reach_of(key);
+            let new = self.reach_of(key);
+
+            let in_use = self.for_key(key).all();
+            let mut added = new.clone();
+            added.retain(|binding| {
+                if in_use.contains(binding) {
+                    !old.iter().any(|known| known.covers(binding))
+                } else {
+                    !has_host(&old, binding)
+                }
+            });
+            let mut removed = old;
+            removed.retain(|binding| !has_host(&new, binding));
+
+            if !added.is_empty() || !removed.is_empty() {
+                changes.push(PairChange {
+                    key: key.clone(),
+                    added,
+                    removed,
+                });
+            }
+        }
+        changes
     }
 
-    fn with_routes<'b>(
-        &'b self,
-        provider: &'b Provider,
-        routes: Vec<&'b Route>,
-    ) -> ProviderDestinations<'b> {
-        ProviderDestinations::new(
-            self.catalog,
-            self.profile,
-            provider,
-            self.refreshes.clone(),
-            routes,
-        )
+    /// The destinations of a credential, and the hosts of its server that still lack a route.
+    fn reach_of(&self, key: &CredentialKey) -> Vec<Binding> {
+        let all = self.for_key(key).all();
+        let mut unused = Vec::from_iter(self.server_of(key).hosts.iter().map(Binding::from));
+        unused.retain(|host| !has_host(&all, host));
+        without_covered(all.into_iter().chain(unused))
     }
 
-    /// The credentials that the vendor gets, although it did not get them `before`.
-    pub fn released_since(&self, before: &Self) -> Vec<&CredentialKey> {
-        let keys = self.provider.credentials.iter();
-        keys.filter(|key| before.withholds(key) && !self.withholds(key))
-            .collect()
+    /// Whether the base URL has an address that it did not have `before`. A route without a URL
+    /// can then name that address for any credential.
+    pub fn has_new_base_url(&self, before: &ProviderDestinations<'_>) -> bool {
+        let is_known = |address: &Binding| {
+            let mut old = before.base_url.iter().flat_map(|api| &api.addresses);
+            old.any(|old| old.covers(address))
+                || before.provider.credentials.iter().all(|key| {
+                    let reach = before.reach_of(key);
+                    reach.iter().any(|old| old.covers(address))
+                })
+        };
+        self.base_url
+            .iter()
+            .any(|api| !api.addresses.iter().all(is_known))
     }
 
-    pub(super) fn withholds(&self, key: &CredentialKey) -> bool {
+    /// Whether the credential belongs to another server than the vendor.
+    pub fn withholds(&self, key: &CredentialKey) -> bool {
         !self.for_key(key).withheld.is_empty()
     }
 
-    /// The destinations that some credential has here, but in none of `others`.
-    pub fn beyond(&self, others: &[&Self]) -> Vec<Binding> {
-        let mut added = Vec::new();
-        for key in &self.provider.credentials {
-            let known = Vec::from_iter(others.iter().flat_map(|other| other.reachable_by(key)));
-            let own = self.reachable_by(key).into_iter();
-            added.extend(own.filter(|new| !known.iter().any(|old| old.covers(new))));
-        }
-        without_covered(added)
-    }
-
-    /// The destinations of a credential, with those that a new route without a URL would give it.
-    fn reachable_by(&self, key: &CredentialKey) -> Vec<Binding> {
-        let mut all = self.for_key(key).all();
-        if let Some(api) = &self.base_url {
-            all.extend_from_slice(&api.addresses);
-        }
-        all
-    }
-
     /// Whether a route that has no URL would, for that reason, take a credential or a gateway's calls
-    /// to another server, or lose its address.
-    pub fn needs_url(&self, new: &Route) -> bool {
+    /// to another server, or lose its address. `is_guess` says that its credential is a
+    /// [doubtful](super::Choice::Doubtful) choice, of which the operator gets a warning instead.
+    pub fn needs_url(&self, new: &Route, is_guess: bool) -> bool {
         if new.upstream.url.is_some() {
             return false;
         }
@@ -83,7 +94,26 @@ impl<'a> ProviderDestinations<'a> {
             return old.is_some_and(|old| old.route.upstream.url.is_some());
         };
 
+        // Editing a withheld route does not say that the credential has moved.
+        if old.is_some_and(|old| {
+            old.conflict.is_some() && old.route.upstream.url.is_none() && old.keys == routed.keys
+        }) {
+            return true;
+        }
+
+        // The operator has named another server for the credential.
+        let is_named_otherwise = |key: &CredentialKey| {
+            let stored = self.provider.servers.get(key);
+            self.provider.config.contains_key(&server_setting(key))
+                && stored
+                    .is_some_and(|server| !api.addresses.iter().all(|at| self.includes(server, at)))
+        };
+        if api.is_gateway && !is_guess && routed.keys.iter().any(is_named_otherwise) {
+            return true;
+        }
+
         if let Some(token) = routed.keys.first()
+            && !is_guess
             && self.ownership(token, new) == Ownership::Elsewhere
             && self.tokens_for(new).len() > 1
         {
@@ -104,7 +134,7 @@ impl<'a> ProviderDestinations<'a> {
                 .any(|key| self.withholds(key) && !is_for_resource(key))
     }
 
-    /// Whether [`ALLOW_VENDOR_HOSTS`] is a safe remedy. It is not if it would also release other
+    /// Whether [`ALLOW_VENDOR_HOSTS`](super::ALLOW_VENDOR_HOSTS) is a safe remedy. It is not if it would also release other
     /// credentials, or open the hosts of other customers.
     pub fn can_suggest_vendor(&self) -> bool {
         self.provider.credentials.len() == 1 && self.rules.is_empty()
@@ -123,108 +153,5 @@ impl<'a> ProviderDestinations<'a> {
             facts.select(self.rules)
         });
         server.is_some_and(|server| server.has_own_hosts())
-    }
-
-    /// The credentials that would have no destination left if the route `name` were replaced by `new`,
-    /// or deleted, although the vendor gets them now.
-    pub fn withheld_by(&self, name: &Name, new: Option<&Route>) -> Vec<&'a CredentialKey> {
-        let others = self
-            .routes
-            .iter()
-            .map(|routed| routed.route)
-            .filter(|route| route.name != *name);
-        let mut routes = Vec::from_iter(others);
-        routes.extend(new);
-        let after = self.with_routes(self.provider, routes);
-        self.provider
-            .credentials
-            .iter()
-            .filter(|key| {
-                !self.withholds(key) && after.withholds(key) && after.for_key(key).all().is_empty()
-            })
-            .collect()
-    }
-
-    /// The settings that keep each credential at its server when the route `name` is replaced by
-    /// `new`, or deleted. `reads_servers` says whether all replicas know the setting `server.KEY`.
-    pub fn settings_to_keep(
-        &self,
-        name: &Name,
-        new: Option<&Route>,
-        reads_servers: bool,
-    ) -> BTreeMap<String, String> {
-        let new = new.filter(|new| new.provider == self.provider.id);
-        let still_sent = new
-            .map(|new| self.routed(new, new.token(self.provider)).keys)
-            .unwrap_or_default();
-        let old = self.route(name);
-        let was_sent = |key: &CredentialKey| old.is_some_and(|old| old.keys.contains(key));
-        let mut unsent = Vec::from_iter(&self.provider.credentials);
-        unsent.retain(|key| !still_sent.contains(key));
-
-        // The settings of a provider speak for its only credential, but not for each of several.
-        let mut settings = BTreeMap::new();
-        if let Some(old) = old
-            && let Some(url) = &old.route.upstream.url
-            && self.provider.credentials.len() > 1
-        {
-            for key in unsent
-                .iter()
-                .filter(|key| was_sent(key) && !self.only_signs(key))
-            {
-                let named = self.provider.config.get(&server_setting(key));
-                if !named.is_some_and(|named| named.starts_with(&format!("{}/", url.origin))) {
-                    settings.insert(server_setting(key), url.origin.clone());
-                }
-            }
-        }
-
-        // Without its route, the vendor's key would follow the provider's routes to a gateway.
-        if let Some(address) = old
-            .and_then(|old| old.api.as_ref())
-            .filter(|api| !api.is_gateway && self.base_url.is_none())
-            .and_then(|api| api.addresses.first())
-        {
-            for key in self
-                .withheld_by(name, new)
-                .into_iter()
-                .filter(|key| was_sent(key) && self.declaration(key).is_some())
-            {
-                settings
-                    .entry(server_setting(key))
-                    .or_insert_with(|| format!("https://{}", address.host));
-            }
-        }
-        let mut provider = self.provider.clone();
-        if reads_servers {
-            provider.config.extend(settings.clone());
-        }
-
-        // The other routes do not count, because another call may be deleting them right now.
-        let after = self.with_routes(&provider, Vec::from_iter(new));
-        unsent.retain(|key| was_sent(key) || self.own_apis(key).is_empty());
-        if self.allows_vendor.is_none()
-            && unsent
-                .iter()
-                .any(|key| after.for_key(key).is_exposed_since(&self.for_key(key)))
-        {
-            settings.insert(ALLOW_VENDOR_HOSTS.to_owned(), false.to_string());
-        }
-
-        settings.retain(|name, value| self.provider.config.get(name) != Some(value));
-        settings
-    }
-}
-
-impl Destinations {
-    /// Whether the vendor, or each of its customers, gets a credential that it did not get `before`.
-    fn is_exposed_since(&self, before: &Self) -> bool {
-        let has_wildcard = |all: &Self| {
-            all.endpoints
-                .iter()
-                .any(|endpoint| endpoint.host.contains('*'))
-        };
-        (self.withheld.is_empty() && !before.withheld.is_empty())
-            || (has_wildcard(self) && !has_wildcard(before))
     }
 }

@@ -14,6 +14,13 @@ pub enum Choice {
     Evident(CredentialKey),
     /// It is the provider's default, but another one could be meant as well.
     Guessed(CredentialKey),
+    /// The operator should choose, because the evidence is against each candidate.
+    Doubtful {
+        /// The provider's default, which is used if nobody can be asked.
+        default: CredentialKey,
+        /// The credential that the route has or would get, and that belongs to another server.
+        foreign: CredentialKey,
+    },
 }
 
 /// Why no credential was chosen for a route.
@@ -23,8 +30,6 @@ pub enum NoChoice {
     Empty,
     /// Calls cannot use any of them.
     Unusable(NoUpstream),
-    /// This one would be used, but it belongs to another server, and the provider has others.
-    OtherServer(CredentialKey),
 }
 
 /// How the server of a credential relates to that of a route.
@@ -39,18 +44,22 @@ impl<'a> ProviderDestinations<'a> {
     /// Chooses the credential for `new`, which replaces any route of its name.
     ///
     /// # Errors
-    /// If none fits, or the operator has to choose.
+    /// If none fits.
     pub fn choose_credential(&self, new: &Route) -> Result<Choice, NoChoice> {
         let default = self.default_credential(new)?;
         if let Some(key) = self.kept_credential(new) {
             return Ok(Choice::Kept(key.clone()));
         }
 
+        let doubtful = |foreign: &CredentialKey| Choice::Doubtful {
+            default: default.clone(),
+            foreign: foreign.clone(),
+        };
         if let Some(current) = self.current_credential(new)
             && *current != default
             && self.leaves_resource(current, new)
         {
-            return Err(NoChoice::OtherServer(current.clone()));
+            return Ok(doubtful(current));
         }
 
         let mut others = self.tokens_for(new);
@@ -73,11 +82,11 @@ impl<'a> ProviderDestinations<'a> {
             None if ownership == Ownership::Elsewhere
                 && !self.may_have_several_servers(&default) =>
             {
-                Err(NoChoice::OtherServer(default))
+                Ok(doubtful(&default))
             }
             // An edit must not exchange the route's credential on a guess.
             None => match self.current_credential(new) {
-                Some(current) if *current != default => Err(NoChoice::OtherServer(current.clone())),
+                Some(current) if *current != default => Ok(doubtful(current)),
                 Some(_) | None => Ok(Choice::Guessed(default)),
             },
         }

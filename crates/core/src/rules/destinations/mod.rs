@@ -1,22 +1,29 @@
 //! Computes where agents may send the values of a credential.
 //!
-//! A credential belongs to the servers of its routes, or else to its provider's server. If such a
-//! server is among the profile's endpoints, the credential is valid at those endpoints that the
-//! profile's [`servers`](crate::profile::servers) leave it. Any other server is a *gateway*, whose
-//! key must not reach the vendor that it imitates.
-//!
+//! Each credential has a stored [server](KeyServer), and this file reads it: the profile, the
+//! settings and the routes offer addresses, and only those of that server get the credential.
 //! Bundles, routes, permission checks and the views of a provider all take their destinations from
-//! this module.
+//! here.
+//!
+//! A [`Draft`] decides the servers when a change is planned, with the rules in `inference`.
+//! `docs/internals/destinations.md` describes the design.
 
 mod changes;
 mod choice;
+mod draft;
+mod inference;
+mod portable;
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
+pub use self::changes::PairChange;
 pub use self::choice::{Choice, NoChoice};
+pub use self::draft::{Draft, Supplied};
 use crate::credential::{Credential, RefreshConfig};
 use crate::environment::base_url;
 use crate::id::{CredentialKey, Name, ProfileId};
+use crate::key_server::{KeyServer, ServerHost};
 use crate::network::is_loopback;
 use crate::profile::binding::Binding;
 use crate::profile::catalog::Catalog;
@@ -31,8 +38,7 @@ use crate::upstream::{RouteUpstream, UpstreamUrl};
 /// or none to a credential whose server is unknown (`false`).
 pub const ALLOW_VENDOR_HOSTS: &str = "allow_vendor_hosts";
 
-/// The setting `server.KEY` has the URL of the server to which the credential `KEY` belongs while no
-/// route uses it.
+/// The setting `server.KEY` names the server of the credential `KEY` by its URL.
 pub const SERVER_PREFIX: &str = "server.";
 
 /// Where the values of one credential may go.
@@ -42,7 +48,7 @@ pub struct Destinations {
     pub endpoints: Vec<Binding>,
     /// The addresses to which its routes send it.
     pub model_apis: Vec<Binding>,
-    /// The vendor's endpoints, if they do not get it.
+    /// The vendor's endpoints, if none of them gets it.
     pub withheld: Vec<Binding>,
 }
 
@@ -97,17 +103,17 @@ struct RoutedApi<'a> {
     route: &'a Route,
     /// The credentials that the route sends: first its token, then those in its headers.
     keys: Vec<CredentialKey>,
-    /// `None` if the route has no address.
+    /// `None` if the route has no address, or is in conflict.
     api: Option<ModelApi>,
+    /// Set if its address is not the stored server of one of these credentials.
+    conflict: Option<NoUpstream>,
 }
 
 impl<'a> ProviderDestinations<'a> {
     /// Computes the destinations from the provider's profile, refreshes and routes in `state`.
     /// `provider` may have other settings than the stored ones.
     pub fn in_state(state: &'a State, catalog: &'a Catalog, provider: &'a Provider) -> Self {
-        let id = ProfileId::new(provider.kind.as_str()).ok();
-        let custom = id.and_then(|id| state.custom_profile(&provider.workspace, &id));
-        let profile = catalog.profile_for(&provider.kind, custom.map(|custom| &**custom));
+        let profile = profile_in(state, catalog, provider);
         let refreshes = refreshes_of(
             state
                 .credentials_of(provider)
@@ -152,8 +158,9 @@ impl<'a> ProviderDestinations<'a> {
                 .unwrap_or_default(),
             provider,
             refreshes,
-            base_endpoint: profile
-                .and_then(|profile| base_endpoint(profile, own_url.as_ref()?, &endpoints)),
+            base_endpoint: own_url
+                .as_ref()
+                .and_then(|url| added_endpoint(profile, url, &endpoints)),
             endpoints,
             base_url: own_url.map(|url| ModelApi::at(&[&url], true, &vendor)),
             vendor,
@@ -166,7 +173,7 @@ impl<'a> ProviderDestinations<'a> {
             .into_iter()
             .filter(|route| route.provider == provider.id);
         all.routes = routes
-            .map(|route| all.routed(route, route.token(provider)))
+            .map(|route| all.checked(all.routed(route, route.token(provider))))
             .collect();
         all
     }
@@ -200,7 +207,35 @@ impl<'a> ProviderDestinations<'a> {
                 .as_ref()
                 .map(|url| ModelApi::at(&[&url.to_string()], true, &self.vendor)),
         };
-        RoutedApi { route, keys, api }
+        RoutedApi {
+            route,
+            keys,
+            api,
+            conflict: None,
+        }
+    }
+
+    /// Takes the address from a route that disagrees with a stored server.
+    fn checked<'r>(&self, mut routed: RoutedApi<'r>) -> RoutedApi<'r> {
+        let Some(api) = &routed.api else {
+            return routed;
+        };
+        routed.conflict = routed.keys.iter().find_map(|key| {
+            let server = self.provider.servers.get(key)?;
+            let is_at_vendor = !api.is_gateway && (server.is_vendor || self.allows_vendor());
+            let foreign = api
+                .addresses
+                .iter()
+                .find(|address| !is_at_vendor && !self.includes(server, address))?;
+            Some(NoUpstream::OtherServer {
+                key: key.clone(),
+                host: foreign.host.clone(),
+            })
+        });
+        if routed.conflict.is_some() {
+            routed.api = None;
+        }
+        routed
     }
 
     /// Where and how a route of this provider sends its calls.
@@ -208,6 +243,23 @@ impl<'a> ProviderDestinations<'a> {
     /// # Errors
     /// If it has no address, or one at which its credential is not valid.
     pub fn upstream(&self, route: &Route) -> Result<Upstream, NoUpstream> {
+        match self.conflict_of(&route.name) {
+            Some(conflict) => Err(conflict.clone()),
+            None => self.planned_upstream(route),
+        }
+    }
+
+    /// Why the route `name` is withheld from its credential, if it is.
+    pub fn conflict_of(&self, name: &Name) -> Option<&NoUpstream> {
+        self.route(name)?.conflict.as_ref()
+    }
+
+    /// Where and how a route would send its calls once it is set, which names that server for its
+    /// credentials.
+    ///
+    /// # Errors
+    /// If it has no address, or one in another cloud than its credential.
+    pub fn planned_upstream(&self, route: &Route) -> Result<Upstream, NoUpstream> {
         self.resolve(&route.upstream, &route.model, route.token(self.provider))
     }
 
@@ -259,31 +311,24 @@ impl<'a> ProviderDestinations<'a> {
     /// The destinations of the credential `key`. A narrowed token has those of its parent.
     pub fn for_key(&self, key: &CredentialKey) -> Destinations {
         let key = &key.base();
-        let mut endpoints = Vec::new();
-        let mut withheld = Vec::new();
-        match self.addresses_at_vendor(key) {
-            _ if self.allows_vendor() => endpoints.clone_from(&self.endpoints),
-            Some(addresses) if addresses.is_empty() => endpoints = self.valid_endpoints(key, None),
-            Some(addresses) => {
-                for address in &addresses {
-                    endpoints.extend(self.valid_endpoints(key, Some(address)));
-                }
-            }
-            None => {
-                endpoints = self.valid_endpoints(key, None);
-                endpoints.retain(|endpoint| {
-                    self.endpoints.contains(endpoint) && !self.vendor.contains(endpoint)
-                });
-                withheld.clone_from(&self.vendor);
-            }
-        }
-        endpoints.sort();
-        endpoints.dedup();
+        let server = self.server_of(key);
+        let mut endpoints = self.endpoints_of(&server);
 
-        if let Some(endpoint) = &self.base_endpoint
-            && self.is_for_base_url(key, endpoint)
-        {
-            endpoints.push(endpoint.clone());
+        let vendor = match self.named_server(key) {
+            Some(_) => &self.endpoints,
+            None => &self.vendor,
+        };
+        let mut withheld = Vec::new();
+        if !server.is_vendor && !endpoints.iter().any(|own| has_host(vendor, own)) {
+            withheld.clone_from(vendor);
+        }
+
+        let base = self.base_endpoint.iter();
+        let base = base.filter(|endpoint| self.is_for_base_url(key, endpoint));
+        for endpoint in base.cloned().chain(self.named_endpoint(key)) {
+            if self.includes(&server, &endpoint) {
+                endpoints.push(endpoint);
+            }
         }
 
         let apis = self.routes_with(key).flat_map(|route| &route.api);
@@ -294,62 +339,87 @@ impl<'a> ProviderDestinations<'a> {
         }
     }
 
-    /// The vendor's addresses to which a credential belongs. The list is empty if the settings alone
-    /// have to tell, and `None` means that the credential is not the vendor's.
-    fn addresses_at_vendor(&self, key: &CredentialKey) -> Option<Vec<Binding>> {
-        let own = self.own_apis(key);
-        if let Some(addresses) = at_vendor(&own) {
-            return Some(addresses);
+    /// The stored server of a credential. For one that has none, the server that would be stored.
+    fn server_of(&self, key: &CredentialKey) -> Cow<'a, KeyServer> {
+        match self.provider.servers.get(key) {
+            Some(stored) => Cow::Borrowed(stored),
+            None => Cow::Owned(self.infer_server(key)),
+        }
+    }
+
+    /// The profile's endpoints that get the credentials of `server`, in order.
+    fn endpoints_of(&self, server: &KeyServer) -> Vec<Binding> {
+        if self.allows_vendor() {
+            return self.endpoints.clone();
+        }
+        let mut valid = Vec::new();
+        if server.is_vendor {
+            valid = self.common_endpoints();
         }
 
-        // A gateway may pass on the vendor's own credential, which then stays valid at the base URL.
-        let is_vendors = self.declaration(key).is_some() || self.refreshes.contains_key(key);
-        if self.base_url.is_some() && (own.is_empty() || is_vendors) {
-            return at_vendor(&self.base_url);
+        let hosts = Vec::from_iter(server.hosts.iter().map(Binding::from));
+        for endpoint in &self.endpoints {
+            if has_host(&hosts, endpoint) {
+                valid.push(endpoint.clone());
+                continue;
+            }
+
+            // A wildcard gives way to the server's own hosts.
+            for own in hosts.iter().filter(|own| endpoint.has_host_of(own)) {
+                valid.push(Binding {
+                    host: own.host.clone(),
+                    ..endpoint.clone()
+                });
+            }
         }
-        if !own.is_empty() {
+        valid.sort();
+        valid.dedup();
+        valid
+    }
+
+    /// The endpoints that "the vendor" stands for: those of a credential about which the profile's
+    /// rules know nothing.
+    fn common_endpoints(&self) -> Vec<Binding> {
+        let server = self.profile.and_then(|profile| {
+            let facts = ServerFacts {
+                profile,
+                settings: &BTreeMap::new(),
+                is_api_key: false,
+                refresh: None,
+                url: None,
+            };
+            facts.select(self.rules)
+        });
+        match server {
+            Some(server) => server.narrow(&self.endpoints),
+            None => self.endpoints.clone(),
+        }
+    }
+
+    /// Whether the host of `address` belongs to `server`.
+    fn includes(&self, server: &KeyServer, address: &Binding) -> bool {
+        let mut hosts = server.hosts.iter().map(Binding::from);
+        hosts.any(|host| host.has_host_of(address))
+            || (server.is_vendor && has_host(&self.common_endpoints(), address))
+    }
+
+    /// The URL in the setting `server.KEY`, for a type without models.
+    fn named_server(&self, key: &CredentialKey) -> Option<&'a String> {
+        if self.has_models() {
             return None;
         }
-
-        // Only the provider's settings and its other routes are left as evidence.
-        let others = Vec::from_iter(self.routes.iter().flat_map(|route| &route.api));
-        let followed = match self.allows_vendor {
-            Some(false) => None,
-            _ if others.is_empty() => Some(Vec::new()),
-            _ => at_vendor(others),
-        };
-        if !self.has_own_hosts(key, None) {
-            followed
-        } else if followed.is_some() {
-            Some(Vec::new())
-        } else if is_vendors {
-            at_vendor(&self.provider_api(key))
-        } else {
-            None
-        }
+        self.provider.config.get(&server_setting(key))
     }
 
-    /// The servers that were named for a credential itself: by its routes, or else by its setting.
-    fn own_apis(&self, key: &CredentialKey) -> Vec<ModelApi> {
-        let mut apis = Vec::from_iter(self.routes_with(key).filter_map(|route| route.api.clone()));
-        if apis.is_empty()
-            && let Some(url) = self.provider.config.get(&server_setting(key))
-        {
-            apis.push(ModelApi::at(&[url], true, &self.vendor));
-        }
-        apis
+    /// The endpoint that such a setting adds, since no route leads to the server.
+    fn named_endpoint(&self, key: &CredentialKey) -> Option<Binding> {
+        let url = self.named_server(key).filter(|_| !self.only_signs(key))?;
+        added_endpoint(self.profile, url, &self.endpoints)
     }
 
-    /// Where a route without a URL would send a credential.
-    fn provider_api(&self, key: &CredentialKey) -> Option<ModelApi> {
-        let upstream = self
-            .resolve(&RouteUpstream::default(), "", Some(key))
-            .ok()?;
-        Some(ModelApi::at(
-            &[&upstream.base_url],
-            self.base_url.is_some(),
-            &self.vendor,
-        ))
+    fn has_models(&self) -> bool {
+        self.profile
+            .is_some_and(|profile| !profile.inference.is_empty())
     }
 
     /// Whether a credential is one that the server at the base URL expects. It is not if it only
@@ -374,12 +444,6 @@ impl<'a> ProviderDestinations<'a> {
             Some(server) => server.narrow(&self.endpoints),
             None => self.endpoints.clone(),
         }
-    }
-
-    /// Whether a credential belongs to the customer's own hosts at the vendor.
-    fn has_own_hosts(&self, key: &CredentialKey, url: Option<&Binding>) -> bool {
-        self.server(key, url)
-            .is_some_and(|server| server.has_own_hosts())
     }
 
     fn server(&self, key: &CredentialKey, url: Option<&Binding>) -> Option<Server<'a>> {
@@ -464,6 +528,27 @@ impl ModelApi {
     }
 }
 
+impl From<&ServerHost> for Binding {
+    fn from(ServerHost { host, port }: &ServerHost) -> Self {
+        Self {
+            host: host.clone(),
+            port: *port,
+            path: String::new(),
+            body_rewrite: false,
+            refused_statuses: Vec::new(),
+        }
+    }
+}
+
+impl From<&Binding> for ServerHost {
+    fn from(binding: &Binding) -> Self {
+        Self {
+            host: binding.host.clone(),
+            port: binding.port,
+        }
+    }
+}
+
 impl State {
     /// The routes that use a provider, by name.
     pub fn routes_of<'s>(
@@ -484,6 +569,16 @@ pub fn server_setting(key: &CredentialKey) -> String {
     format!("{SERVER_PREFIX}{key}")
 }
 
+fn profile_in<'a>(
+    state: &'a State,
+    catalog: &'a Catalog,
+    provider: &Provider,
+) -> Option<&'a Profile> {
+    let id = ProfileId::new(provider.kind.as_str()).ok();
+    let custom = id.and_then(|id| state.custom_profile(&provider.workspace, &id));
+    catalog.profile_for(&provider.kind, custom.map(|custom| &**custom))
+}
+
 pub(crate) fn refreshes_of<'a>(credentials: impl Iterator<Item = &'a Credential>) -> Refreshes<'a> {
     credentials
         .filter_map(|credential| {
@@ -495,19 +590,12 @@ pub(crate) fn refreshes_of<'a>(credentials: impl Iterator<Item = &'a Credential>
         .collect()
 }
 
-/// The addresses of those `apis` that are not gateways. `None` if there are none.
-fn at_vendor<'m>(apis: impl IntoIterator<Item = &'m ModelApi>) -> Option<Vec<Binding>> {
-    let apis = apis.into_iter().filter(|api| !api.is_gateway);
-    let addresses = Vec::from_iter(apis.flat_map(|api| api.addresses.clone()));
-    (!addresses.is_empty()).then_some(addresses)
-}
-
 fn has_host(bindings: &[Binding], address: &Binding) -> bool {
     bindings.iter().any(|binding| binding.has_host_of(address))
 }
 
-/// The endpoint that the base URL `url` adds to the profile's `endpoints`, if any.
-fn base_endpoint(profile: &Profile, url: &str, endpoints: &[Binding]) -> Option<Binding> {
+/// The endpoint that a URL in the settings adds to the profile's `endpoints`, if any.
+fn added_endpoint(profile: Option<&Profile>, url: &str, endpoints: &[Binding]) -> Option<Binding> {
     // Only routes check the network of a plain HTTP address. An endpoint on loopback would open a
     // local server's whole port to isolated programs.
     let address = Binding::below(url)?;
@@ -517,8 +605,8 @@ fn base_endpoint(profile: &Profile, url: &str, endpoints: &[Binding]) -> Option<
 
     // A profile's limits on paths and requests would not apply to the new endpoint.
     let has_limits = profile
-        .endpoints
         .iter()
+        .flat_map(|profile| &profile.endpoints)
         .any(|e| !e.path.is_empty() || !e.policy.is_empty());
     let is_known = endpoints
         .iter()

@@ -1,7 +1,7 @@
 //! The gRPC service `evermint.v1.Inference`, which manages routes. A route tells agents which
 //! provider and model serve a sandbox's calls to a host such as `inference.local`.
 
-use evermint_core::id::Name;
+use evermint_core::id::{Name, Workspace};
 use evermint_core::provider::limit;
 use evermint_core::upstream::{HEADERS_MAX, HeaderValue, RouteUpstream, header_name};
 use evermint_proto::v1;
@@ -9,8 +9,9 @@ use evermint_proto::v1::inference_server::Inference;
 use tonic::{Request, Response, Status};
 
 use super::{Services, encode, named, split_request};
+use crate::error::Error;
 use crate::operations::page::PageRequest;
-use crate::operations::routes::NewRoute;
+use crate::operations::route_plan::NewRoute;
 use crate::validate::{RequestValidator, entry};
 
 /// The route of requests that name none.
@@ -25,26 +26,7 @@ impl Inference for Services {
         request: Request<v1::SetRouteRequest>,
     ) -> Result<Response<v1::SetRouteResponse>, Status> {
         let (call, request) = split_request(request)?;
-        let mut fields = RequestValidator::default();
-        let workspace = fields.workspace(&request.workspace);
-        let name = fields.parse("name", route_name(&request.name));
-        let provider = fields.parse("provider", &request.provider);
-        let credential = fields.optional("credential_key", &request.credential_key);
-        fields.text("model", &request.model, limit::MODEL);
-        fields.at_most("timeout_secs", request.timeout_secs, TIMEOUT_MAX_SECS);
-        let upstream = upstream(&mut fields, &request);
-        let (workspace, new) = fields.finish(|| {
-            let new = NewRoute {
-                name: name?,
-                provider: provider?,
-                credential: credential?,
-                model: request.model,
-                timeout_secs: request.timeout_secs,
-                limit_models: request.limit_models,
-                upstream,
-            };
-            Some((workspace?, new))
-        })?;
+        let (workspace, new) = new_route(request)?;
 
         let written = self.operations.set_route(&call, workspace, new).await?;
         let route = written.result.route.as_ref();
@@ -55,6 +37,8 @@ impl Inference for Services {
             problem: written.result.problem.clone().unwrap_or_default(),
             replaced: replaced.map(|route| encode::route(&written.state, route)),
             warnings: written.result.warnings.clone(),
+            destinations: written.result.destinations.clone(),
+            credential_is_doubtful: written.result.is_doubtful,
         }))
     }
 
@@ -110,14 +94,41 @@ impl Inference for Services {
         let (workspace, name) = named(&request.workspace, "name", route_name(&request.name))?;
         let written = self.operations.delete_route(&call, workspace, name).await?;
         Ok(Response::new(v1::DeleteRouteResponse {
-            deleted: written.result,
+            deleted: written.result.existed,
+            destinations: written.result.destinations,
             position: written.position.0,
         }))
     }
 }
 
+/// Decodes a request to set a route.
+pub(super) fn new_route(request: v1::SetRouteRequest) -> Result<(Workspace, NewRoute), Error> {
+    let mut fields = RequestValidator::default();
+    let workspace = fields.workspace(&request.workspace);
+    let name = fields.parse("name", route_name(&request.name));
+    let provider = fields.parse("provider", &request.provider);
+    let credential = fields.optional("credential_key", &request.credential_key);
+    fields.text("model", &request.model, limit::MODEL);
+    fields.at_most("timeout_secs", request.timeout_secs, TIMEOUT_MAX_SECS);
+    let upstream = upstream(&mut fields, &request);
+    fields.finish(|| {
+        let new = NewRoute {
+            name: name?,
+            provider: provider?,
+            credential: credential?,
+            model: request.model,
+            timeout_secs: request.timeout_secs,
+            limit_models: request.limit_models,
+            upstream,
+            refuses_doubt: request.refuse_doubtful_credential,
+            is_declared: false,
+        };
+        Some((workspace?, new))
+    })
+}
+
 /// An empty name means the default route.
-fn route_name(text: &str) -> &str {
+pub(super) fn route_name(text: &str) -> &str {
     if text.is_empty() { DEFAULT_ROUTE } else { text }
 }
 

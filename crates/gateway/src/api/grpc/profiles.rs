@@ -13,7 +13,7 @@ use tonic::{Request, Response, Status};
 
 use super::{Services, split_request};
 use crate::error::Error;
-use crate::operations::profiles::{ProfileFinding, ProfileText};
+use crate::operations::profiles::{Imported, ProfileFinding, ProfileText};
 use crate::validate::RequestValidator;
 
 /// Maximum total length of the profiles in one request, in bytes. An import is a single log entry.
@@ -74,7 +74,11 @@ impl Profiles for Services {
         let (call, request) = split_request(request)?;
         let scope = scope(&request.workspace, request.platform)?;
         let texts = texts(request.texts)?;
-        let (written, findings) = self
+        let Imported {
+            written,
+            findings,
+            destinations,
+        } = self
             .operations
             .import_profiles(&call, scope, &texts)
             .await?;
@@ -85,6 +89,7 @@ impl Profiles for Services {
             findings: findings.into_iter().map(encode_finding).collect(),
             profiles: profiles.map(encode).collect(),
             position: written.map_or(0, |written| written.position.0),
+            destinations,
         }))
     }
 
@@ -96,7 +101,11 @@ impl Profiles for Services {
         let scope = scope(&request.workspace, request.platform)?;
         let texts = texts(request.text.into_iter().collect())?;
         let version = request.expected_version;
-        let (written, findings) = self
+        let Imported {
+            written,
+            findings,
+            destinations,
+        } = self
             .operations
             .update_profile(&call, scope, &texts, version)
             .await?;
@@ -106,6 +115,7 @@ impl Profiles for Services {
             findings: findings.into_iter().map(encode_finding).collect(),
             profile: written.as_ref().and_then(|w| w.result.as_ref()).map(encode),
             position: written.map_or(0, |written| written.position.0),
+            destinations,
         }))
     }
 

@@ -133,6 +133,7 @@ impl Providers for Services {
             position: written.position.0,
             refreshes,
             warnings: written.result.changes.warnings,
+            destinations: written.result.changes.destinations,
         }))
     }
 
@@ -231,8 +232,15 @@ fn provider_update(
     let credentials = values(fields, request.credentials);
     fields.keys("delete_credentials", &request.delete_credentials);
     let new_name = fields.optional("new_name", &request.new_name).flatten();
+    let refresh = request.refresh.map(|r| refresh_request(fields, r));
 
     let change = Change {
+        mode: if refresh.is_some() {
+            Mode::Configure
+        } else {
+            Mode::Update
+        },
+        refreshes: Vec::from_iter(refresh),
         former_name: name.clone(),
         labels: fields.label_changes(request.labels, request.delete_labels),
         expected_version: request.expected_version,

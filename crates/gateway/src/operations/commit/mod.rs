@@ -25,7 +25,7 @@ use crate::error::{self, Error};
 use crate::reason::Reason;
 
 /// Maximum wait of one call for mints, within the deadline of the command line.
-const MINT_WAIT: Duration = Duration::from_secs(25);
+pub(super) const MINT_WAIT: Duration = Duration::from_secs(25);
 
 /// Longest pause after a first conflict with another writer. It doubles up to [`RETRY_EVERY`].
 const CONFLICT_BACKOFF: Duration = Duration::from_millis(4);
@@ -129,6 +129,13 @@ impl Operations {
         let mut conflicts = 0;
         let mut testers = 1;
         loop {
+            // A dry run goes on, so that it can report the problem of each route.
+            if let Some((name, error)) = planned.refused_routes.first()
+                && !self.is_copy()
+            {
+                return Err(refused_with_route(name.as_str(), error));
+            }
+
             let position = match self.commit(&permit, planned.command.clone()).await {
                 Ok(position) => position,
                 Err(error) => {
@@ -213,7 +220,11 @@ impl Operations {
 
 /// Waits before a refused change is planned again. Returns the error if another attempt cannot
 /// help.
-async fn pause_before_retry(error: Error, conflicts: u32, until: Instant) -> Result<(), Error> {
+pub(super) async fn pause_before_retry(
+    error: Error,
+    conflicts: u32,
+    until: Instant,
+) -> Result<(), Error> {
     let pause = match error.reason {
         _ if Instant::now() >= until => return Err(error),
         Reason::TicketOutstanding | Reason::Stale => RETRY_EVERY,
@@ -229,6 +240,12 @@ async fn pause_before_retry(error: Error, conflicts: u32, until: Instant) -> Res
 
     tokio::time::sleep(pause).await;
     Ok(())
+}
+
+/// The error for a provider that is not changed, because one of its routes cannot be set.
+pub(crate) fn refused_with_route(name: &str, error: &Error) -> Error {
+    let message = format!("was not changed, because route {name} was refused: {error}");
+    error::new(error.reason, message)
 }
 
 /// The error for a change whose test has failed.

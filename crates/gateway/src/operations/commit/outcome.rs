@@ -32,7 +32,7 @@ impl Operations {
     ) -> TestOutcome {
         let waits = match verification.wait {
             Wait::Always => true,
-            Wait::ForEdits => !planned.command.edits.is_empty(),
+            Wait::ForEdits => planned.command.deferrable().next().is_some(),
             Wait::Never => false,
         };
         let until = if waits {
@@ -103,6 +103,12 @@ fn has_amendment(credential: &Credential, asked: Position) -> bool {
 fn trial_outcome(credential: &Credential, asked: Position) -> Option<TestOutcome> {
     if credential.pending_change().is_some() && credential.amendments().is_empty() {
         return None;
+    }
+
+    // These edits wait for the next mint that succeeds, however many fail before it.
+    if credential.untested_edits().is_some() {
+        let has_failed = credential.refresh.iter().any(|r| r.failures > 0);
+        return (has_failed && credential.ticket().is_none()).then_some(TestOutcome::Pending);
     }
 
     let rejected = credential

@@ -11,6 +11,7 @@ use evermint_core::time::CalendarMs;
 use uuid::Uuid;
 
 use crate::operations::login::deferred::DeferredLogin;
+use crate::operations::route_plan::NewRoute;
 use crate::validate::RequestValidator;
 
 /// Names the provider or connector of a change.
@@ -72,6 +73,8 @@ pub(crate) struct Change {
     pub(crate) expires_at: BTreeMap<CredentialKey, Option<CalendarMs>>,
     /// The first one gets the material in `config` and `credentials`.
     pub(crate) refreshes: Vec<RefreshRequest>,
+    /// The routes that are committed with the provider, in the order in which they are planned.
+    pub(crate) routes: Vec<NewRoute>,
     /// Set if it is a connector.
     pub(crate) connector: Option<ConnectorChange>,
     /// Accepts private keys, client secrets and refresh tokens as static credentials.

@@ -2,7 +2,9 @@
 //! the credentials that routes use.
 
 use evermint_core::command::Command;
-use evermint_core::destinations::{ALLOW_VENDOR_HOSTS, ProviderDestinations, listed};
+use evermint_core::destinations::{
+    ALLOW_VENDOR_HOSTS, Draft, ProviderDestinations, Supplied, listed,
+};
 use evermint_core::id::CredentialKey;
 use evermint_core::profile::binding::Binding;
 use evermint_core::provider::{Provider, Route};
@@ -12,16 +14,24 @@ use evermint_core::upstream::RouteUpstream;
 use super::Planner;
 use super::stages::Steps;
 use crate::error::{self, Error};
-use crate::operations::routes::set_route_command;
+use crate::operations::route_plan::set_route_command;
 use crate::reason::Reason;
 use crate::validate::entry;
+
+/// What the stored credentials gain with other settings.
+#[derive(Default)]
+pub(super) struct Added {
+    pub(super) destinations: Vec<Binding>,
+    /// Whether there is a new base URL, to which a route without a URL can send them.
+    pub(super) has_base_url: bool,
+}
 
 impl Planner<'_> {
     /// The destinations that the stored credentials gain with the settings of `new`.
     ///
     /// # Errors
     /// If they gain one only because a setting is omitted or empty.
-    pub(super) fn added_destinations(&self, new: &Provider) -> Result<Vec<Binding>, Error> {
+    pub(super) fn added_by_settings(&self, new: &Provider) -> Result<Added, Error> {
         let allows_vendor = self.change.config.get(ALLOW_VENDOR_HOSTS);
         if allows_vendor.is_some_and(|value| value.parse::<bool>().is_err()) {
             return Err(error::invalid_field(
@@ -30,18 +40,32 @@ impl Planner<'_> {
             ));
         }
         let Some(stored) = self.stored.filter(|stored| stored.config != new.config) else {
-            return Ok(Vec::new());
+            return Ok(Added::default());
         };
         if new.credentials.is_empty() {
-            return Ok(Vec::new());
+            return Ok(Added::default());
         }
 
-        let destinations =
-            |provider| ProviderDestinations::in_state(self.state, &self.ports.catalog, provider);
-        let before = destinations(stored);
-        let after = destinations(new);
-        let added = after.beyond(&[&before]);
-        if added.is_empty() {
+        let draft = Draft::in_state(self.state, &self.ports.catalog, stored);
+        let with_settings_of = |provider: &Provider| {
+            let mut changed = draft.clone();
+            changed.change_provider(
+                &provider.config,
+                stored.credentials.clone(),
+                draft.refreshes().clone(),
+                &Supplied::default(),
+            );
+            changed
+        };
+        let changed = with_settings_of(new);
+        let before = draft.destinations();
+        let after = changed.destinations();
+        let pairs = after.changes_since(&before);
+        let added = Added {
+            destinations: distinct(pairs.iter().flat_map(|pair| &pair.added)),
+            has_base_url: after.has_new_base_url(&before),
+        };
+        if added.destinations.is_empty() {
             return Ok(added);
         }
 
@@ -56,10 +80,16 @@ impl Planner<'_> {
                 .map(|name| ((*name).clone(), stored.config[*name].clone()))
                 .collect(),
         );
-        let unasked = after.beyond(&[&before, &destinations(&restored)]);
+        let by_omission = after.changes_since(&with_settings_of(&restored).destinations());
+        let unasked = distinct(by_omission.iter().flat_map(|omitted| {
+            let own = pairs.iter().filter(|pair| pair.key == omitted.key);
+            own.flat_map(|pair| &pair.added)
+                .filter(|binding| omitted.added.contains(binding))
+        }));
         if !unasked.is_empty() {
-            let remedy = if after.released_since(&before).is_empty() || !after.can_suggest_vendor()
-            {
+            let mut keys = stored.credentials.iter();
+            let is_released = keys.any(|key| before.withholds(key) && !after.withholds(key));
+            let remedy = if !is_released || !after.can_suggest_vendor() {
                 "give the value, or remove the setting with --remove-config".to_owned()
             } else {
                 format!(
@@ -131,8 +161,12 @@ impl Planner<'_> {
                     provider.credentials.as_slice(),
                     remaining,
                 ) {
-                    // `apply` moves the route itself if the only credential is exchanged.
+                    // `apply` moves the route itself if one step exchanges the only credential. A
+                    // refresh creates its credential only after the old one is gone.
                     successor = Some(only);
+                    if steps.refreshes.iter().any(|new| new.id.key == *only) {
+                        commands.push(set_route_command(route.clone()));
+                    }
                 } else if !may_wait && !is_named_by_operator(route) {
                     successor =
                         ProviderDestinations::in_state(self.state, &self.ports.catalog, provider)
@@ -175,6 +209,13 @@ impl Planner<'_> {
             suggest!("inference get {}", name).in_workspace(&route.workspace)
         ))
     }
+}
+
+fn distinct<'b>(bindings: impl Iterator<Item = &'b Binding>) -> Vec<Binding> {
+    let mut all = Vec::from_iter(bindings.cloned());
+    all.sort();
+    all.dedup();
+    all
 }
 
 /// Whether a route has its own credential, URL or headers, instead of those of its provider.

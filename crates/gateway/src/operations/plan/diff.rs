@@ -12,11 +12,12 @@ use super::widening::widens;
 /// Stands for the value of a secret.
 const SECRET: &str = "(secret)";
 
-/// The fields that differ, and the warnings.
+/// The fields and destinations that differ, and the warnings.
 #[derive(Default)]
 pub(crate) struct Changes {
     pub(crate) fields: Vec<v1::ResourceChange>,
     pub(crate) warnings: Vec<String>,
+    pub(crate) destinations: Vec<v1::DestinationChange>,
 }
 
 impl Changes {

@@ -384,7 +384,9 @@ impl Planner<'_> {
             .value
             .iter()
             .any(|value| has_edits || (value.position.0 > old.epoch.0 && is_accepted(old)));
-        mints && is_at_stake && !self.change.skip_check
+
+        // While edits wait for the first value of the stored refresh, that is no fallback.
+        mints && is_at_stake && !self.change.skip_check && credential.untested_edits().is_none()
     }
 
     /// Adds what differs from the stored refresh. Returns the names of the secrets among it.

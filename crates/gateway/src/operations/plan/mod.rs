@@ -22,6 +22,7 @@ mod material;
 pub(crate) mod misnamed;
 mod normalize;
 pub(crate) mod refresh;
+mod servers;
 mod settings;
 mod stages;
 #[cfg(test)]
@@ -37,7 +38,7 @@ use evermint_core::command::{
 };
 use evermint_core::credential::Credential;
 use evermint_core::destinations::listed;
-use evermint_core::id::Position;
+use evermint_core::id::{Name, Position};
 use evermint_core::labels::LABELS_MAX;
 use evermint_core::profile::Profile;
 use evermint_core::profile::binding::Binding;
@@ -84,6 +85,8 @@ pub(crate) struct Planned {
     pub(crate) role: Role,
     /// Whether it lets agents send a stored credential to a further place.
     pub(crate) adds_destination: bool,
+    /// The routes of the change that cannot be set, and that the command leaves out.
+    pub(crate) refused_routes: Vec<(Name, Error)>,
     /// The refreshes that the request is about, also those that stay as they are.
     pub(crate) refreshes: Vec<PlannedRefresh>,
     /// How a user logs in for the first of them.
@@ -166,6 +169,7 @@ pub(crate) fn plan(
             kind,
             config: BTreeMap::new(),
             credentials: Vec::new(),
+            servers: Default::default(),
             version: 1,
             created_at: CalendarMs(0),
             touched: state.meta.position,
@@ -242,10 +246,10 @@ impl<'a> Planner<'a> {
         let (merged, values) = self.merge(provider, &removals)?;
         let similar_names =
             self.check_static_names(&merged.provider, &merged.refreshes, &values)?;
-        let added_destinations = self.added_destinations(&merged.provider)?;
+        let added = self.added_by_settings(&merged.provider)?;
 
         let requested = self.add_login_values(self.select_tenant(merged))?;
-        let role = self.role(&requested);
+        let mut role = self.role(&requested);
         let mut draft = self.draft(requested)?;
         draft.warnings.extend(similar_names);
 
@@ -254,7 +258,7 @@ impl<'a> Planner<'a> {
         let changes = if is_preview {
             Changes::default()
         } else {
-            self.review(&draft, &added_destinations)?
+            self.review(&draft, &added.destinations)?
         };
         let Draft {
             provider,
@@ -262,7 +266,7 @@ impl<'a> Planner<'a> {
             login,
             ..
         } = draft;
-        let steps = match self.stored {
+        let mut steps = match self.stored {
             _ if is_preview => Steps::new(refreshes, changes),
             None => self.create(&provider, Steps::new(refreshes, changes), values)?,
             Some(stored) if stored.is_connector() => {
@@ -276,6 +280,13 @@ impl<'a> Planner<'a> {
                 &removals,
             )?,
         };
+
+        // The settings that a login finds are not the caller's choice.
+        let servers = self.plan_servers(&provider, &login, &mut steps)?;
+        let moves_key = servers.adds_destination && self.intent.login.is_none();
+        if moves_key {
+            role = role.max(Role::Editor);
+        }
 
         // A command that rests on the stored object is refused if that has changed meanwhile.
         let is_independent = !is_preview && self.is_independent(&provider, &steps);
@@ -292,7 +303,8 @@ impl<'a> Planner<'a> {
             is_new: self.stored.is_none(),
             is_independent,
             role,
-            adds_destination: !added_destinations.is_empty(),
+            adds_destination: moves_key || added.has_base_url || !added.destinations.is_empty(),
+            refused_routes: servers.refused_routes,
             refreshes: steps.refreshes,
             login,
             command,
@@ -345,7 +357,7 @@ impl<'a> Planner<'a> {
     /// Makes the checks that need the complete object. Returns the warnings, and for a declaration
     /// the changed settings and labels.
     fn review(&self, draft: &Draft, added_destinations: &[Binding]) -> Result<Changes, Error> {
-        let unknown_settings = self.check_unknown_settings(&draft.provider)?;
+        let unknown_settings = self.check_unknown_settings(&draft.provider, &draft.refreshes)?;
         self.check_host_selection(draft)?;
         self.check_narrowings(draft)?;
 
@@ -363,8 +375,8 @@ impl<'a> Planner<'a> {
         }
 
         let mut changes = Changes {
-            fields: Vec::new(),
             warnings,
+            ..Changes::default()
         };
         if let Some(stored) = self.stored
             && self.intent.unchanged == Unchanged::Skipped
@@ -466,11 +478,24 @@ impl<'a> Planner<'a> {
         // The mint of a hosted login stores the settings that it finds.
         let finds_settings =
             self.change.is_hosted && self.stored.is_some() && !requested.lookups.wanted.is_empty();
-        if redirects || self.changes_identity(&requested.refreshes) || finds_settings {
+        let refreshes = &requested.refreshes;
+        let chooses_source = self.changes_identity(refreshes) || self.chooses_command(refreshes);
+        if redirects || chooses_source || finds_settings {
             Role::Editor
         } else {
             Role::Maintainer
         }
+    }
+
+    /// Whether the change lets a command supply a credential that it does not supply yet. Its author
+    /// would get a secret that they do not have, and pair it with a server.
+    fn chooses_command(&self, refreshes: &[PlannedRefresh]) -> bool {
+        refreshes.iter().any(|new| {
+            let stored = self.state.credentials.get(&new.id);
+            let old = stored.and_then(|credential| credential.refresh.as_ref()?.config.command());
+            let command = new.plan.config.command();
+            command.is_some() && command != old
+        })
     }
 
     fn warnings(&self, provider: &Provider) -> Vec<String> {

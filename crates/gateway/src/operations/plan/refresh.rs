@@ -453,9 +453,11 @@ impl Planner<'_> {
         let new = &plan.config;
         let policy = &self.ports.policy;
         let revocation = &new.revoke_url;
+        // The material of a GitHub App only selects an installation below the API in `token_url`.
+        let has_fixed_api = old.strategy == Strategy::GitHubAppInstallation;
         (old.strategy, &old.token_url) != (new.strategy, &new.token_url)
             || !(revocation.is_empty() || *revocation == old.revoke_url || new.fixed_urls.contains(revocation))
-            || policy.endpoints(old, stored) != policy.endpoints(new, &plan.secrets)
+            || (!has_fixed_api && policy.endpoints(old, stored) != policy.endpoints(new, &plan.secrets))
             // The material of this strategy names the command that gets the secrets.
             || (old.strategy == Strategy::Exec && old.material != new.material)
     }

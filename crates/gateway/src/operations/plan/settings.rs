@@ -11,13 +11,18 @@ use evermint_core::upstream::UpstreamUrl;
 use evermint_core::version::Feature;
 
 use super::Planner;
+use super::refresh::PlannedRefresh;
 use crate::error::{self, Error};
 use crate::validate::entry;
 
 impl Planner<'_> {
     /// Refuses a new address that no call would use, and returns warnings of other new settings
     /// that the profile does not know: programs can read those from their route.
-    pub(super) fn check_unknown_settings(&self, provider: &Provider) -> Result<Vec<String>, Error> {
+    pub(super) fn check_unknown_settings(
+        &self,
+        provider: &Provider,
+        refreshes: &[PlannedRefresh],
+    ) -> Result<Vec<String>, Error> {
         let Some(profile) = self.profile else {
             return Ok(Vec::new());
         };
@@ -26,7 +31,7 @@ impl Planner<'_> {
         let mut warnings = Vec::new();
         let addresses = Vec::from_iter(profile.inference.iter().flat_map(|api| &api.base_url_from));
         for (name, value) in &self.change.config {
-            if self.is_server_setting(provider, name) {
+            if self.is_server_setting(provider, refreshes, name) {
                 value
                     .parse::<UpstreamUrl>()
                     .map_err(|problem| error::invalid_field(&entry("config", name), problem))?;
@@ -74,13 +79,19 @@ impl Planner<'_> {
     }
 
     /// Whether a setting names the server of a credential that the provider has or gets.
-    fn is_server_setting(&self, provider: &Provider, name: &str) -> bool {
+    fn is_server_setting(
+        &self,
+        provider: &Provider,
+        refreshes: &[PlannedRefresh],
+        name: &str,
+    ) -> bool {
         name.strip_prefix(SERVER_PREFIX).is_some_and(|key| {
             provider
                 .credentials
                 .iter()
                 .any(|stored| stored.as_str() == key)
                 || self.change.credentials.contains_key(key)
+                || refreshes.iter().any(|new| new.id.key.as_str() == key)
         })
     }
 

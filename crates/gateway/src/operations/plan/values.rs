@@ -276,6 +276,9 @@ impl Planner<'_> {
             .iter()
             .filter(|key| !removed.contains(key));
         let mut remaining = Vec::from_iter(kept.chain(values.keys()).cloned());
+        if remaining.is_empty() {
+            remaining.extend(steps.refreshes.iter().map(|new| new.id.key.clone()));
+        }
         remaining.sort();
         remaining.dedup();
         let moved_routes = self.move_routes(provider, &removed, &remaining, &mut steps)?;

@@ -1,7 +1,8 @@
 //! Applies the declaration of a profile for `evermint apply`, and describes how it differs from the
 //! stored one.
 
-use evermint_core::destinations::listed;
+use std::collections::BTreeSet;
+
 use evermint_core::field::FieldError;
 use evermint_core::profile::{Profile, Scope};
 use evermint_profiles::Severity;
@@ -11,6 +12,7 @@ use serde_json::{Map, Value};
 use super::Stored;
 use super::sets::Set;
 use crate::auth::caller::Call;
+use crate::auth::roles::Role;
 use crate::error::{self, Error};
 use crate::operations::Operations;
 use crate::operations::plan::diff::Changes;
@@ -42,28 +44,57 @@ impl Operations {
             return Err(error::invalid_field("yaml", "must hold one document"));
         };
 
-        let added = self.destinations_added_by(call, &scope, profile)?;
-        if !added.is_empty() {
-            changes.add("new_destinations", "", &listed(&added));
+        let state = self.state();
+        let stored = state.profiles.get(&(scope.clone(), profile.id.clone()));
+        let is_changed = stored.is_none_or(|stored| stored.profile != *profile);
+
+        // The export of a workspace has copies of the platform's profiles, which its editors can
+        // neither change nor move to their set.
+        if scope == Scope::Platform && stored.is_some() {
+            match (call.require(Role::Editor, &scope), is_changed) {
+                (Err(_), false) => return Ok((false, changes)),
+                (Err(denied), true) => {
+                    let message = format!(
+                        "differs from the profile that all workspaces use; remove it from the \
+                         file, or export it again, because {denied}"
+                    );
+                    return Err(error::new(denied.reason, message));
+                }
+                (Ok(_), true) => changes.warnings.push(
+                    "replaces the profile that all workspaces use; if the file is an older \
+                     export, that reverts the changes since"
+                        .to_owned(),
+                ),
+                (Ok(_), false) => {}
+            }
         }
 
-        let state = self.state();
-        let Some(stored) = state.profiles.get(&(scope.clone(), profile.id.clone())) else {
-            let (written, findings) = self.import_profiles(call, scope, &texts).await?;
-            return written
-                .map(|_| (true, changes))
-                .ok_or_else(|| invalid(findings));
+        if is_changed {
+            let moves = self.moves_by_profiles(call, &scope, &profiles)?;
+            let added = moves.destinations.iter().flat_map(|pair| &pair.added);
+            let added = Vec::from_iter(BTreeSet::from_iter(added.map(String::as_str)));
+            if !added.is_empty() {
+                changes.add("new_destinations", "", &added.join(", "));
+            }
+            changes.warnings.extend(moves.warnings);
+            changes.destinations = moves.destinations;
+        }
+
+        let Some(stored) = stored else {
+            let imported = self.import_profiles(call, scope, &texts).await?;
+            imported.written.ok_or_else(|| invalid(imported.findings))?;
+            return Ok((true, changes));
         };
         let adoption = set.claim(Stored::Profile(stored), &mut changes)?;
-        if stored.profile != *profile {
+        if is_changed {
             changes.compare("", &fields(&stored.profile), &fields(profile));
             if changes.fields.is_empty() {
                 changes.add("text", "(one order)", "(another order)");
             }
-            let (written, findings) = self
+            let updated = self
                 .update_profile(call, scope.clone(), &texts, None)
                 .await?;
-            written.ok_or_else(|| invalid(findings))?;
+            updated.written.ok_or_else(|| invalid(updated.findings))?;
         }
         if let Some(adoption) = adoption {
             self.adopt(call, &scope, adoption).await?;

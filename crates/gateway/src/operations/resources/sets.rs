@@ -129,6 +129,7 @@ impl SetRecorder {
                     .map(|edit| self.mark(edit))
                     .chain(assigned)
                     .collect();
+                plan.routes = plan.routes.into_iter().map(|set| self.mark(set)).collect();
                 Command::ApplyPlan(plan)
             }
             command if CreateForSet::takes(&command) => {

@@ -75,6 +75,7 @@ impl Refreshes for Services {
             known_refresh_token: written.result.is_token_known(),
             unchanged_material: written.result.is_material_unchanged(),
             warnings: written.result.changes.warnings,
+            destinations: written.result.changes.destinations,
         }))
     }
 

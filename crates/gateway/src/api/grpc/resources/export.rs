@@ -294,6 +294,7 @@ pub(super) fn route(state: &State, route: &Route) -> v1::SetRouteRequest {
         url: route.url,
         protocol: route.protocol,
         headers: route.headers,
+        refuse_doubtful_credential: false,
     }
 }
 

@@ -3,6 +3,7 @@
 
 mod export;
 mod objects;
+mod routes;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,6 +19,7 @@ use evermint_proto::{Method, v1};
 use futures::{FutureExt as _, StreamExt as _, stream};
 use tonic::{Code, Request, Response, Status};
 
+use self::routes::DeclaredRoutes;
 use super::connectors::settings::new_connector;
 use super::providers::new_provider;
 use super::refreshes::refresh_request;
@@ -73,7 +75,9 @@ impl Resources for Services {
         } else {
             Probe::ForSettings
         };
+        let routes = DeclaredRoutes::new(&request.resources, operations.replica.latest());
         let run = Run {
+            routes: &routes,
             services: &Self { operations },
             call: &call,
             workspace: &workspace,
@@ -134,22 +138,8 @@ fn stage_of(resource: &v1::Resource) -> usize {
         0
     } else if resource.provider.is_some() || resource.connector.is_some() {
         1
-    } else if resource
-        .route
-        .as_ref()
-        .is_some_and(|route| route.url.is_empty())
-    {
-        // After a route to a gateway, a route without a URL would be refused.
-        2
-    } else if resource
-        .route
-        .as_ref()
-        .is_some_and(|route| route.credential_key.is_empty())
-    {
-        // The routes that name their credential show which one belongs to this URL.
-        4
     } else {
-        3
+        resource.route.as_ref().map_or(3, routes::stage_of)
     }
 }
 
@@ -159,16 +149,17 @@ fn allow<M: Method>(call: &Call) -> Result<(), Error> {
     policy::check(method, &call.caller)
 }
 
-fn result(is_new: bool, Changes { fields, warnings }: Changes) -> v1::ResourceResult {
-    let action = match (is_new, fields.is_empty()) {
+fn result(is_new: bool, changes: Changes) -> v1::ResourceResult {
+    let action = match (is_new, changes.fields.is_empty()) {
         (true, _) => Action::Create,
         (false, true) => Action::Unchanged,
         (false, false) => Action::Update,
     };
     v1::ResourceResult {
         action: action.into(),
-        changes: fields,
-        warnings,
+        changes: changes.fields,
+        warnings: changes.warnings,
+        destinations: changes.destinations,
         ..Default::default()
     }
 }
@@ -211,6 +202,7 @@ struct Run<'a> {
     call: &'a Call,
     workspace: &'a Workspace,
     set: &'a Set,
+    routes: &'a DeclaredRoutes,
     verification: Verification,
 }
 
@@ -230,10 +222,7 @@ impl Run<'_> {
         let objects = [
             profile.map(|text| self.profile(self.scope(), text).boxed()),
             platform_profile.map(|text| self.profile(Scope::Platform, text).boxed()),
-            provider.map(|given| {
-                self.provider(declared_provider(workspace.clone(), given))
-                    .boxed()
-            }),
+            provider.map(|given| self.provider_with_routes(given).boxed()),
             connector.map(|given| {
                 self.provider(new_connector(v1::CreateConnectorRequest {
                     workspace,
@@ -241,7 +230,7 @@ impl Run<'_> {
                 }))
                 .boxed()
             }),
-            route.map(|given| objects::apply(self, given).boxed()),
+            route.map(|given| self.route(given).boxed()),
             sandbox.map(|given| objects::apply(self, given).boxed()),
             client.map(|given| objects::apply(self, given).boxed()),
             webhook.map(|given| objects::apply(self, given).boxed()),
@@ -275,6 +264,22 @@ impl Run<'_> {
         Ok(result(is_new, changes))
     }
 
+    /// Applies a provider. Unless that succeeds, its routes stay as they are.
+    async fn provider_with_routes(
+        self,
+        given: v1::DeclaredProvider,
+    ) -> Result<v1::ResourceResult, Status> {
+        let name = given.name.clone();
+        let decoded = declared_provider(self.workspace.to_string(), given);
+        let result = self.provider(decoded).await;
+        let result = result.unwrap_or_else(|status| failed(&status));
+
+        if !result.problems.is_empty() && !self.services.operations.is_copy() {
+            self.routes.stop(&name, &result);
+        }
+        Ok(result)
+    }
+
     /// Applies a provider or a connector.
     async fn provider(
         self,
@@ -282,7 +287,7 @@ impl Run<'_> {
     ) -> Result<v1::ResourceResult, Status> {
         let operations = &self.services.operations;
         let (subject, change) = decoded?;
-        let change = change.into_declaration();
+        let mut change = change.into_declaration();
 
         let mut changes = Changes::default();
         let adoption = {
@@ -293,14 +298,26 @@ impl Run<'_> {
                 .map(|stored| self.set.claim(Stored::Provider(stored), &mut changes))
                 .transpose()?
         };
+        change.routes = self.routes_of(&subject, &change)?;
+        let joined = Vec::from_iter(change.routes.iter().map(|route| route.name.clone()));
         let planned = operations
             .change(self.call, &subject, change, self.verification)
             .await?
             .result;
+        self.routes.record(&joined, &planned);
 
         // Later objects may rely on a provider's new settings, so its caller has to try again.
         if planned.is_pending && planned.provider.is_plain() {
-            let status = error::new(Reason::OutcomeUnknown, PENDING).into();
+            let state = operations.replica.latest();
+            let moved = planned.command.moved.as_ref();
+            let refresh = moved.and_then(|id| state.credentials.get(id)?.refresh.as_ref());
+            let message = match refresh.filter(|refresh| refresh.failures > 0) {
+                Some(refresh) => {
+                    format!("{PENDING}; its last mint failed: {}", refresh.health.cause)
+                }
+                None => PENDING.to_owned(),
+            };
+            let status = error::new(Reason::OutcomeUnknown, message).into();
             return Ok(v1::ResourceResult {
                 pending: true,
                 ..failed(&status)
@@ -313,7 +330,12 @@ impl Run<'_> {
         if !planned.is_new {
             changes.fields.extend(planned.changes.fields);
         }
+        // The routes must not be sent without their provider while its change is pending.
+        if !planned.is_new && changes.fields.is_empty() && !planned.command.routes.is_empty() {
+            changes.add("pending_change", "(pending)", "");
+        }
         changes.warnings.extend(planned.changes.warnings);
+        changes.destinations = planned.changes.destinations;
         let single_use = planned
             .refreshes
             .iter()

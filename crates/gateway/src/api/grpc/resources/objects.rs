@@ -1,4 +1,4 @@
-//! Makes routes, sandboxes, clients and webhooks match their declarations, by the methods that
+//! Makes sandboxes, clients and webhooks match their declarations, by the methods that
 //! change them one at a time.
 //!
 //! Each declaration is written to a copy of the state. That shows its stored form, in which it is
@@ -14,7 +14,6 @@ use evermint_core::profile::catalog::Catalog;
 use evermint_core::state::State;
 use evermint_proto::v1;
 use evermint_proto::v1::clients_server::Clients as _;
-use evermint_proto::v1::inference_server::Inference as _;
 use evermint_proto::v1::sandboxes_server::Sandboxes as _;
 use evermint_proto::v1::webhooks_server::Webhooks as _;
 use serde_json::{Value, json};
@@ -30,9 +29,7 @@ use crate::operations::webhooks::WebhookChanges;
 use crate::reason::Reason;
 use crate::validate::RequestValidator;
 
-const DEFAULT_ROUTE: &str = "inference.local";
-
-/// A declaration of a route, a sandbox, a client or a webhook.
+/// A declaration of a sandbox, a client or a webhook.
 #[tonic::async_trait]
 pub(super) trait Declared: Clone + Send + Sync {
     fn name(&self) -> &str;
@@ -146,45 +143,6 @@ fn non_empty(text: &str) -> Option<&str> {
 fn cannot_change(field: &str, kind: &str) -> Status {
     let problem = format!("cannot be changed; delete the {kind} first, or use another name");
     error::invalid_field(field, &problem).into()
-}
-
-#[tonic::async_trait]
-impl Declared for v1::SetRouteRequest {
-    fn name(&self) -> &str {
-        if self.name.is_empty() {
-            DEFAULT_ROUTE
-        } else {
-            &self.name
-        }
-    }
-
-    fn stored<'s>(
-        state: &'s State,
-        _: &Catalog,
-        workspace: &Workspace,
-        name: &Name,
-    ) -> Option<(Stored<'s>, Self)> {
-        let route = state.routes.get(&(workspace.clone(), name.clone()))?;
-        Some((Stored::Route(route), export::route(state, route)))
-    }
-
-    fn fields(&self) -> Value {
-        json!(self)
-    }
-
-    fn grants(&self) -> Value {
-        json!({ "url": non_empty(&self.url) })
-    }
-
-    async fn write(
-        mut self,
-        _: Option<&Self>,
-        run: &Run<'_>,
-    ) -> Result<Option<(String, String)>, Status> {
-        self.workspace = run.workspace.to_string();
-        run.services.set_route(run.request(self)?).await?;
-        Ok(None)
-    }
 }
 
 #[tonic::async_trait]

@@ -1,0 +1,356 @@
+//! Decides the servers of a provider's credentials while a change is planned.
+//!
+//! One rule covers every kind of change: a credential keeps those hosts of its server that the
+//! inference still gives it, and gains only what the change names for it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::inference::with_hosts;
+use super::{ProviderDestinations, Refreshes, has_host, profile_in, refreshes_of, server_setting};
+use crate::command::{Command, SetServers};
+use crate::id::{CredentialKey, Name};
+use crate::key_server::{KeyServer, KeyServers, ServerChanges};
+use crate::profile::Profile;
+use crate::profile::binding::Binding;
+use crate::profile::catalog::Catalog;
+use crate::provider::{Provider, Route};
+use crate::state::State;
+use crate::version::Feature;
+
+/// A provider with its routes, as they will be after the steps that were planned so far.
+#[derive(Clone)]
+pub struct Draft<'a> {
+    catalog: &'a Catalog,
+    profile: Option<&'a Profile>,
+    provider: Provider,
+    refreshes: Refreshes<'a>,
+    routes: Vec<Route>,
+    /// Without this, the provider has no stored servers, and each reader infers them.
+    stores_servers: bool,
+}
+
+/// What a change of a provider says about single credentials.
+#[derive(Default)]
+pub struct Supplied {
+    /// They get another value, or another source of values.
+    pub values: BTreeSet<CredentialKey>,
+    /// The operator has given their setting `server.KEY`, even if it is stored already.
+    pub servers: BTreeSet<CredentialKey>,
+}
+
+impl<'a> Draft<'a> {
+    /// Starts from `provider` with its profile, refreshes and routes in `state`. A credential from
+    /// before feature level 9 gets the server that is inferred from these.
+    pub fn in_state(state: &'a State, catalog: &'a Catalog, provider: &Provider) -> Self {
+        let credentials = state.credentials_of(provider).map(|stored| &**stored);
+        let mut draft = Self {
+            catalog,
+            profile: profile_in(state, catalog, provider),
+            provider: provider.clone(),
+            refreshes: refreshes_of(credentials),
+            routes: state.routes_of(provider).cloned().collect(),
+            // The hosts of a connector can differ between its users, and come with their logins.
+            stores_servers: state.has(Feature::StoredServers) && provider.is_plain(),
+        };
+
+        if draft.stores_servers {
+            let view = draft.destinations();
+            let keys = provider.credentials.iter();
+            let servers = keys.map(|key| (key.clone(), view.server_of(key).into_owned()));
+            draft.provider.servers = servers.collect();
+        }
+        draft
+    }
+
+    /// The provider so far.
+    pub fn provider(&self) -> &Provider {
+        &self.provider
+    }
+
+    /// Its routes so far.
+    pub fn routes(&self) -> &[Route] {
+        &self.routes
+    }
+
+    /// How its credentials are minted.
+    pub fn refreshes(&self) -> &Refreshes<'a> {
+        &self.refreshes
+    }
+
+    /// Whether a profile describes its type.
+    pub fn has_profile(&self) -> bool {
+        self.profile.is_some()
+    }
+
+    /// Whether the provider gets stored servers.
+    pub fn stores_servers(&self) -> bool {
+        self.stores_servers
+    }
+
+    /// What bundles would contain.
+    pub fn destinations(&self) -> ProviderDestinations<'_> {
+        ProviderDestinations::new(
+            self.catalog,
+            self.profile,
+            &self.provider,
+            self.refreshes.clone(),
+            &self.routes,
+        )
+    }
+
+    /// The servers that differ from the `stored` ones.
+    pub fn changed_servers(&self, stored: &KeyServers) -> ServerChanges {
+        let mut changes = ServerChanges::new();
+        for key in &self.provider.credentials {
+            let server = self.provider.servers.get(key);
+            if server != stored.get(key) {
+                changes.insert(key.clone(), server.cloned());
+            }
+        }
+        changes
+    }
+
+    /// Whether readers would find other servers unless the `stored` ones are changed.
+    pub fn differs_from(&self, stored: &KeyServers) -> bool {
+        let mut unchanged = self.clone();
+        unchanged.provider.servers = stored.clone();
+        let view = unchanged.destinations();
+        self.provider.credentials.iter().any(|key| {
+            let decided = self.provider.servers.get(key);
+            decided.is_some_and(|server| *server != *view.server_of(key))
+        })
+    }
+
+    /// The command that stores `servers`, unless there are none.
+    pub fn command(&self, servers: ServerChanges) -> Option<Command> {
+        let provider = self.provider.id;
+        (!servers.is_empty()).then_some(Command::SetServers(SetServers { provider, servers }))
+    }
+
+    /// Gives the provider other settings, credentials and refreshes.
+    pub fn change_provider(
+        &mut self,
+        config: &BTreeMap<String, String>,
+        credentials: Vec<CredentialKey>,
+        refreshes: Refreshes<'a>,
+        supplied: &Supplied,
+    ) {
+        let before = self.clone();
+        self.provider.config.clone_from(config);
+        self.provider.credentials = credentials;
+        self.refreshes = refreshes;
+
+        // As in `apply`, a route keeps its credential unless the only one is exchanged.
+        let old_keys = &before.provider.credentials;
+        let is_exchange = old_keys.len() == 1 && self.provider.credentials.len() == 1;
+        if !is_exchange && old_keys.first() != self.provider.credentials.first() {
+            for route in &mut self.routes {
+                if route.credential.is_none() {
+                    route.credential = old_keys.first().cloned();
+                    route.is_pinned = route.credential.is_some();
+                }
+            }
+        }
+
+        let mut ignored = before.withheld_routes();
+        if self.moves_only_key(&before, supplied) {
+            let own = self.routes.iter().filter(|r| r.upstream.url.is_some());
+            ignored.extend(own.map(|route| route.name.clone()));
+        }
+        let old_evidence = before.evidence(|route| !ignored.contains(&route.name));
+        let old_view = old_evidence.destinations();
+        self.decide(&ignored, |view, key, old| {
+            let setting = server_setting(key);
+            let url = config.get(&setting);
+            if let Some(url) = url
+                && before.provider.config.get(&setting) != Some(url)
+            {
+                let keeps_routes = old.is_some() && !supplied.values.contains(key);
+                return view.server_by_setting(key, url, keeps_routes);
+            }
+
+            let inferred = view.infer_server(key);
+            let Some(old) = old else {
+                return inferred;
+            };
+            let mut server = view.intersection(old, &inferred);
+            if *config != before.provider.config || supplied.values.contains(key) {
+                server.extend(difference(&inferred, &old_view.infer_server(key)));
+            }
+            if let Some(url) = url.filter(|_| supplied.servers.contains(key)) {
+                server.extend(view.server_at_url(key, url));
+            }
+            server
+        });
+    }
+
+    /// Whether the provider's only credential gets a new value, and the settings name a new host for
+    /// it. The URLs of its routes are then those of the old value.
+    fn moves_only_key(&self, before: &Self, supplied: &Supplied) -> bool {
+        let [key] = self.provider.credentials.as_slice() else {
+            return false;
+        };
+        if !supplied.values.contains(key) || self.provider.config == before.provider.config {
+            return false;
+        }
+
+        let by_settings = |draft: &Self| draft.evidence(|_| false).destinations().infer_server(key);
+        let gained = difference(&by_settings(self), &by_settings(before));
+        !gained.hosts.is_empty()
+    }
+
+    /// Replaces the route `name` with `new`, which names its address for the credentials that it
+    /// sends. Without `new`, the route is deleted or goes to another provider.
+    ///
+    /// Returns the settings that the provider gets with it.
+    pub fn change_route(
+        &mut self,
+        name: &Name,
+        new: Option<Route>,
+        state: &State,
+    ) -> BTreeMap<String, String> {
+        let mut withheld = self.withheld_routes();
+        let settings = self
+            .evidence(|route| !withheld.contains(&route.name))
+            .destinations()
+            .settings_to_keep(name, new.as_ref(), state.has(Feature::CredentialServers));
+        self.provider.config.extend(settings.clone());
+
+        self.routes.retain(|route| route.name != *name);
+        self.routes.extend(new);
+        withheld.remove(name);
+        self.decide(&withheld, |view, key, old| {
+            let mut server = view.narrowed(key, old);
+            let named = view.route(name).filter(|routed| routed.keys.contains(key));
+            if let Some(api) = named.and_then(|routed| routed.api.as_ref()) {
+                server.extend(view.server_at_api(key, api));
+            }
+            server
+        });
+        settings
+    }
+
+    /// Takes `key` from the servers that only other routes than the `declared` ones name for it.
+    /// Does nothing unless one of those sends it.
+    pub fn limit_to_routes(&mut self, key: &CredentialKey, declared: &BTreeSet<Name>) {
+        let mut ignored = self.withheld_routes();
+        let view = self.destinations();
+        let (own, others): (Vec<_>, Vec<_>) = view
+            .routes_with(key)
+            .map(|routed| routed.route.name.clone())
+            .partition(|name| declared.contains(name));
+        if own.is_empty() {
+            return;
+        }
+
+        ignored.extend(others);
+        self.decide(&ignored, |view, other, old| match old {
+            Some(old) if other != key => old.clone(),
+            Some(_) | None => view.narrowed(other, old),
+        });
+    }
+
+    /// Replaces the profile. It defines the hosts of the vendor and of the provider's own server,
+    /// but cannot make the key of another server the vendor's.
+    pub fn change_profile(&mut self, profile: &'a Profile) {
+        let before = self.clone();
+        let old_view = before.destinations();
+        self.profile = Some(profile);
+
+        self.decide(&before.withheld_routes(), |view, key, old| {
+            let inferred = view.infer_server(key);
+            let Some(old) = old.filter(|old| inferred.is_vendor && !old.is_vendor) else {
+                return inferred;
+            };
+
+            // A key that had all endpoints of the profile, and still has them, also gets new ones.
+            let had = old_view.endpoints_of(old);
+            let has_grown = !had.is_empty()
+                && old_view
+                    .endpoints
+                    .iter()
+                    .all(|endpoint| had.contains(endpoint) && has_host(&view.endpoints, endpoint));
+            if has_grown { inferred } else { old.clone() }
+        });
+    }
+
+    /// The routes that disagree with a stored server. They are no evidence for any other one.
+    pub fn withheld_routes(&self) -> BTreeSet<Name> {
+        let view = self.destinations();
+        let withheld = view.routes.iter().filter(|r| r.conflict.is_some());
+        withheld.map(|routed| routed.route.name.clone()).collect()
+    }
+
+    /// A copy without stored servers, and with only some routes.
+    fn evidence(&self, counts: impl Fn(&Route) -> bool) -> Self {
+        let mut copy = self.clone();
+        copy.provider.servers = KeyServers::default();
+        copy.routes.retain(counts);
+        copy
+    }
+
+    /// Gives each credential the server that `rule` makes of its old one, and of the inference
+    /// without the `ignored` routes.
+    fn decide(
+        &mut self,
+        ignored: &BTreeSet<Name>,
+        rule: impl Fn(&ProviderDestinations<'_>, &CredentialKey, Option<&KeyServer>) -> KeyServer,
+    ) {
+        if !self.stores_servers {
+            return;
+        }
+        let evidence = self.evidence(|route| !ignored.contains(&route.name));
+        let view = evidence.destinations();
+
+        let old = &self.provider.servers;
+        let keys = self.provider.credentials.iter();
+        self.provider.servers = keys
+            .map(|key| (key.clone(), rule(&view, key, old.get(key))))
+            .collect();
+    }
+}
+
+impl ProviderDestinations<'_> {
+    /// The server for a new setting `server.KEY`. It replaces the old one, except that with
+    /// `keeps_routes` the URLs of the key's own routes still count.
+    fn server_by_setting(&self, key: &CredentialKey, url: &str, keeps_routes: bool) -> KeyServer {
+        let mut server = self.server_at_url(key, url);
+        for routed in self.routes_with(key) {
+            if keeps_routes
+                && routed.route.upstream.url.is_some()
+                && let Some(api) = &routed.api
+            {
+                server.extend(self.server_at_api(key, api));
+            }
+        }
+        server
+    }
+
+    /// What remains of the server `old` if nothing is named for its credential.
+    fn narrowed(&self, key: &CredentialKey, old: Option<&KeyServer>) -> KeyServer {
+        let inferred = self.infer_server(key);
+        match old {
+            Some(old) => self.intersection(old, &inferred),
+            None => inferred,
+        }
+    }
+
+    fn intersection(&self, a: &KeyServer, b: &KeyServer) -> KeyServer {
+        let mut hosts = Vec::from_iter(a.hosts.iter().chain(&b.hosts).map(Binding::from));
+        hosts.retain(|host| self.includes(a, host) && self.includes(b, host));
+        KeyServer {
+            is_vendor: a.is_vendor && b.is_vendor,
+            ..with_hosts(&hosts)
+        }
+    }
+}
+
+/// What `new` has, and `old` lacks.
+fn difference(new: &KeyServer, old: &KeyServer) -> KeyServer {
+    let mut hosts = new.hosts.clone();
+    hosts.retain(|host| !old.hosts.contains(host));
+    KeyServer {
+        is_vendor: new.is_vendor && !old.is_vendor,
+        hosts,
+    }
+}

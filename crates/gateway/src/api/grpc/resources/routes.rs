@@ -1,0 +1,215 @@
+//! Makes routes match their declarations.
+//!
+//! The routes of a provider that changes are committed with that provider, because either half alone
+//! could pair a key with the server of another one. Their own stage then only reports them.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use evermint_core::id::Name;
+use evermint_core::provider::Route;
+use evermint_core::state::State;
+use evermint_core::version::Feature;
+use evermint_proto::v1;
+use serde_json::{Value, json};
+use tonic::Status;
+
+use super::{Run, allow, export, failed, result};
+use crate::api::grpc::inference::{new_route, route_name};
+use crate::error::Error;
+use crate::operations::commit::refused_with_route;
+use crate::operations::plan::Planned;
+use crate::operations::plan::change::{Change, Subject};
+use crate::operations::plan::diff::Changes;
+use crate::operations::resources::Stored;
+use crate::operations::route_plan::NewRoute;
+
+/// The routes in one request.
+pub(super) struct DeclaredRoutes {
+    /// By the name of their provider, in the order of their stages.
+    by_provider: BTreeMap<String, Vec<v1::SetRouteRequest>>,
+    /// The state before the request.
+    before: Arc<State>,
+    /// What the stage of their provider has done with them, by name.
+    fates: Mutex<BTreeMap<String, Fate>>,
+}
+
+#[derive(Clone)]
+enum Fate {
+    Committed,
+    Stopped(Box<v1::ResourceResult>),
+}
+
+impl DeclaredRoutes {
+    pub(super) fn new(resources: &[v1::Resource], before: Arc<State>) -> Self {
+        let mut routes = Vec::from_iter(resources.iter().filter_map(|r| r.route.as_ref()));
+        routes.sort_by_key(|route| stage_of(route));
+
+        let mut by_provider: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for route in routes {
+            let own = by_provider.entry(route.provider.clone()).or_default();
+            own.push(route.clone());
+        }
+        Self {
+            by_provider,
+            before,
+            fates: Mutex::default(),
+        }
+    }
+
+    fn of(&self, provider: &str) -> &[v1::SetRouteRequest] {
+        self.by_provider.get(provider).map_or(&[], Vec::as_slice)
+    }
+
+    fn decide(&self, route: &str, fate: Fate) {
+        let mut fates = self.fates.lock().unwrap_or_else(PoisonError::into_inner);
+        fates.insert(route_name(route).to_owned(), fate);
+    }
+
+    fn fate(&self, route: &str) -> Option<Fate> {
+        let fates = self.fates.lock().unwrap_or_else(PoisonError::into_inner);
+        fates.get(route_name(route)).cloned()
+    }
+
+    /// Records the outcome of the routes that were committed with their provider.
+    pub(super) fn record(&self, joined: &[Name], planned: &Planned) {
+        for name in joined {
+            self.decide(name.as_str(), Fate::Committed);
+        }
+        for (name, error) in &planned.refused_routes {
+            let result = failed(&error.clone().into());
+            self.decide(name.as_str(), Fate::Stopped(Box::new(result)));
+        }
+    }
+
+    /// Keeps the routes of a provider from being written, because its own `result` is no success.
+    pub(super) fn stop(&self, provider: &str, result: &v1::ResourceResult) {
+        let stopped = v1::ResourceResult {
+            action: result.action,
+            pending: result.pending,
+            problems: vec![v1::ResourceProblem {
+                field: String::new(),
+                message: format!("waits for the change of provider {provider}"),
+            }],
+            ..Default::default()
+        };
+        for route in self.of(provider) {
+            self.decide(&route.name, Fate::Stopped(Box::new(stopped.clone())));
+        }
+    }
+}
+
+/// The stage in which a route is written, after that of the providers.
+pub(super) fn stage_of(route: &v1::SetRouteRequest) -> usize {
+    if route.url.is_empty() {
+        // After a route to a gateway, a route without a URL would be refused.
+        2
+    } else if route.credential_key.is_empty() {
+        // The routes that name their credential show which one belongs to this URL.
+        4
+    } else {
+        3
+    }
+}
+
+impl Run<'_> {
+    /// The routes that have to be committed together with `change`.
+    pub(super) fn routes_of(
+        self,
+        subject: &Subject,
+        change: &Change,
+    ) -> Result<Vec<NewRoute>, Error> {
+        let operations = &self.services.operations;
+        let state = operations.replica.latest();
+        let declared = self.routes.of(subject.name.as_str());
+        if declared.is_empty() || change.connector.is_some() || !state.has(Feature::StoredServers) {
+            return Ok(Vec::new());
+        }
+
+        let alone = operations.plan(self.call, subject, change)?;
+        let mut credentials = state.credentials_of(&alone.provider);
+        let is_waiting = credentials.any(|credential| credential.waiting().is_some());
+        if !alone.is_new && alone.changes.fields.is_empty() && !is_waiting {
+            return Ok(Vec::new());
+        }
+
+        // In a dry run, the route's own stage reports its problem.
+        let mut routes = Vec::new();
+        for route in declared {
+            match self.admit(route.clone()) {
+                Ok(new) => routes.push(new),
+                Err(_) if operations.is_copy() => {}
+                Err(error) => return Err(refused_with_route(route_name(&route.name), &error)),
+            }
+        }
+        Ok(routes)
+    }
+
+    /// Decodes a route, and checks that this run may write it.
+    fn admit(self, mut declared: v1::SetRouteRequest) -> Result<NewRoute, Error> {
+        allow::<v1::SetRouteRequest>(self.call)?;
+        declared.workspace = self.workspace.to_string();
+        let (_, mut new) = new_route(declared)?;
+        new.is_declared = true;
+        new.authorize(self.call, self.workspace)?;
+
+        if let Some(stored) = self.stored_route(&self.routes.before, &new.name) {
+            self.set
+                .claim(Stored::Route(stored), &mut Changes::default())?;
+        }
+        Ok(new)
+    }
+
+    /// Applies a route, unless the stage of its provider has, and describes what has changed.
+    pub(super) async fn route(
+        self,
+        declared: v1::SetRouteRequest,
+    ) -> Result<v1::ResourceResult, Status> {
+        let operations = &self.services.operations;
+        let fate = self.routes.fate(&declared.name);
+        let new = self.admit(declared)?;
+        let name = new.name.clone();
+
+        let mut changes = Changes::default();
+        match fate {
+            Some(Fate::Stopped(result)) => return Ok(*result),
+            Some(Fate::Committed) => {}
+            None => {
+                let written = operations.set_route(self.call, self.workspace.clone(), new);
+                let stored = written.await?.result;
+                changes.warnings = stored.warnings;
+                changes.destinations = stored.destinations;
+            }
+        }
+
+        // A provider that was renamed meanwhile is no change of its routes.
+        let state = operations.replica.latest();
+        let old = self.stored_route(&self.routes.before, &name);
+        if let Some(written) = self.stored_route(&state, &name) {
+            let new = export::route(&state, written);
+            match old {
+                Some(old) => {
+                    let mut old_fields = export::route(&state, old);
+                    if written.is_pinned && old.credential.is_none() {
+                        old_fields.credential_key.clone_from(&new.credential_key);
+                    }
+                    changes.compare("", &json!(old_fields), &json!(new));
+                }
+                None if new.url.is_empty() => {}
+                None => changes.compare("", &Value::Null, &json!({ "url": new.url })),
+            }
+        }
+
+        if let Some(old) = old
+            && let Some(adoption) = self.set.claim(Stored::Route(old), &mut changes)?
+        {
+            operations.adopt(self.call, &self.scope(), adoption).await?;
+        }
+        Ok(result(old.is_none(), changes))
+    }
+
+    fn stored_route<'s>(self, state: &'s State, name: &Name) -> Option<&'s Route> {
+        let key = (self.workspace.clone(), name.clone());
+        state.routes.get(&key).map(|route| &**route)
+    }
+}
