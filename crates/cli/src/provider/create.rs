@@ -18,6 +18,7 @@ use crate::provider::calls::{self, register, statics};
 use crate::provider::discover::GoogleArgs;
 use crate::provider::existing::{Existing, Search};
 use crate::provider::key_command::{self, KeyCommandArgs};
+use crate::provider::restrictions::Restrictions;
 use crate::refresh;
 
 pub(super) const EXAMPLES: &str = "\
@@ -155,7 +156,7 @@ pub(super) async fn create(args: ProviderCreateArgs, client: &ClientContext) -> 
     let given = reader.secret(&args.credential)?;
     let config = reader.plain(&args.config)?;
     let found = if args.key_command.is_given() {
-        from_command(&args, &given, client).await?
+        from_command(&args, &given, &config, client).await?
     } else {
         find_on_this_machine(&args, &config, client).await?
     };
@@ -203,6 +204,7 @@ pub(super) async fn create(args: ProviderCreateArgs, client: &ClientContext) -> 
 async fn from_command(
     args: &ProviderCreateArgs,
     given: &BTreeMap<String, String>,
+    settings: &BTreeMap<String, String>,
     client: &ClientContext,
 ) -> Result<Existing> {
     let mut options = args.mint.refresh().unwrap_or_default();
@@ -216,8 +218,11 @@ async fn from_command(
         let profile = calls::profile(&args.r#type, client).await?;
         key = key_command::usual_key(&profile, &Vec::from_iter(given.keys()))?;
     }
+    let command = &args.key_command;
+    let server = command.server_setting(&args.r#type, settings, true, client);
     Ok(Existing {
-        refresh: Some(args.key_command.refresh(key, None, client).await?),
+        config: server.await?.into_iter().collect(),
+        refresh: Some(command.refresh(key, None, client).await?),
         ..Existing::default()
     })
 }
@@ -239,6 +244,7 @@ async fn find_on_this_machine(
             is_new: true,
             command: None,
             needs_keys: !args.credential.is_empty() || !args.credential_expires_at.is_empty(),
+            restrictions: Restrictions::in_settings(&profile, settings),
         };
         return search.run(client).await;
     }

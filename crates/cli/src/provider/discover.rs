@@ -211,6 +211,27 @@ pub(super) fn aws_profile(machine: &dyn SearchedHost) -> String {
     name.unwrap_or_else(|| "default".to_owned())
 }
 
+/// Whether `aws` would assume a role for the profile `name`, instead of using its keys directly.
+pub(super) fn aws_profile_has_role(machine: &dyn SearchedHost, name: &str) -> Result<bool> {
+    for (env_var, path) in [
+        ("AWS_SHARED_CREDENTIALS_FILE", "~/.aws/credentials"),
+        ("AWS_CONFIG_FILE", "~/.aws/config"),
+    ] {
+        let path = machine.variable(env_var).map(PathBuf::from).or_else(|| {
+            let home = machine.variable("HOME")?;
+            Some(Path::new(&home).join(path.trim_start_matches("~/")))
+        });
+        let Some(path) = path else { continue };
+
+        let text = machine.file(&path)?.unwrap_or_default();
+        let mut sections = [name.to_owned(), format!("profile {name}")].into_iter();
+        if sections.any(|section| ini_section(&text, &section).contains_key("role_arn")) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 impl Discovered {
     /// Whether no credential was found. Settings do not count.
     pub fn is_empty(&self) -> bool {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::Result;
+use evermint_core::destinations::SERVER_PREFIX;
 use evermint_core::profile::Profile;
 use evermint_core::strategy::Strategy;
 use evermint_minter::CloudTool;
@@ -13,8 +14,11 @@ use serde_json::Value;
 
 use super::cloud_login::{CloudLogin, LoginSource, ToolSettings};
 use super::discover::{self, Discovered, DiscoveredGrant, LocalHost, SearchedHost as _};
+use super::own_server::{self, OwnServer};
+use super::restrictions::Restrictions;
 use crate::common::context::ClientContext;
 use crate::common::hints::hint;
+use crate::common::prompt::is_interactive;
 
 const GIVE_VALUES: &str = "give the values with --credential KEY=@FILE, KEY=- or KEY=env:NAME";
 
@@ -54,6 +58,7 @@ pub(super) struct Search<'a> {
     pub(super) command: Option<&'a str>,
     /// Whether it needs the keys in AWS's credentials file themselves, as for assuming a role.
     pub(super) needs_keys: bool,
+    pub(super) restrictions: Restrictions,
 }
 
 impl Search<'_> {
@@ -65,6 +70,16 @@ impl Search<'_> {
             if self.settings.keys().any(|name| key.is_called(name)) {
                 found.config.remove(&key.name);
             }
+        }
+
+        let server =
+            own_server::take_enterprise_token(&LocalHost, self.profile, self.settings, &mut found)
+                .or_else(|| own_server::of_variables(&LocalHost, self.profile, &found));
+        if let Some(server) = server {
+            let setting = setting_for(server, self.profile, self.settings, self.is_new)?;
+            found.config.extend(setting);
+        } else if !self.is_new {
+            self.check_stored_server(&found)?;
         }
 
         let source = LoginSource::for_profile(
@@ -88,7 +103,7 @@ impl Search<'_> {
                             refresh: Some(login.allow(&replica, &client.workspace)?),
                         }
                     }
-                    None => self.copy(&found),
+                    None => self.copy(&found)?,
                 };
 
                 if let Some(settings) = tool_settings(source.tool, login.as_ref(), &found).await {
@@ -96,7 +111,7 @@ impl Search<'_> {
                 }
                 Ok(existing)
             }
-            _ if !found.is_empty() => Ok(self.copy(&found)),
+            _ if !found.is_empty() => self.copy(&found),
             (Some(source), None) => Err(advised(
                 format!(
                     "{}; only the personal replica of `evermint up` can use the login of {} on this machine",
@@ -128,6 +143,7 @@ impl Search<'_> {
         found: &Discovered,
     ) -> Result<Option<CloudLogin>> {
         if found.is_empty() {
+            self.check_login(source)?;
             if !source.takes(&self.options) {
                 return Err(usage(format!(
                     "the options for minting would have no effect with the login of {}",
@@ -145,6 +161,10 @@ impl Search<'_> {
 
         let needs_keys =
             self.needs_keys || self.settings.keys().any(|name| source.is_material(name));
+        // A copy can apply the restrictions that the tool would drop.
+        if self.check_login(source).is_err() {
+            return Ok(None);
+        }
         let is_user_file =
             google_login_file(found).is_some_and(|file| file["type"] == "authorized_user");
         let login = match source.tool {
@@ -166,6 +186,35 @@ impl Search<'_> {
         }
     }
 
+    /// A key without a variable for its server may be the vendor's. But a script may also have named
+    /// the provider's server only once, so only a person is stopped.
+    fn check_stored_server(&self, found: &Discovered) -> Result<()> {
+        let Some((setting, variable)) = own_server::unconfirmed(self.profile, self.settings, found)
+        else {
+            return Ok(());
+        };
+        let problem = format!(
+            "the provider sends its key to the server in {setting}, but ${variable} is not set, so \
+             the key in the environment may be the vendor's"
+        );
+        if is_interactive() {
+            return Err(advised(
+                problem,
+                format!("set {variable} to the key's server"),
+            ));
+        }
+        note(&format!("warning: {problem}"));
+        Ok(())
+    }
+
+    /// Refuses the login of a tool if it would lift a restriction.
+    fn check_login(&self, source: &LoginSource<'_>) -> Result<()> {
+        let login = format!("the login of {}", source.program());
+        let keeps_scopes = source.tool == CloudTool::Az;
+        self.restrictions
+            .check(&login, Strategy::Exec, keeps_scopes)
+    }
+
     fn report_login(&self, login: &CloudLogin, found: &Discovered) {
         for origin in found.config_origins.iter().chain([&login.description()]) {
             note(&format!("found {origin}"));
@@ -176,7 +225,11 @@ impl Search<'_> {
         ));
     }
 
-    fn copy(&self, found: &Discovered) -> Existing {
+    fn copy(&self, found: &Discovered) -> Result<Existing> {
+        if let Some((_, grant)) = &found.refresh {
+            self.restrictions
+                .check(&grant.origin, grant.strategy, false)?;
+        }
         for origin in found.origins.iter().chain(&found.config_origins) {
             note(&format!("found {origin}"));
         }
@@ -185,6 +238,15 @@ impl Search<'_> {
             !found.has_variables && found.values.contains_key("AWS_ACCESS_KEY_ID");
         let profile = is_from_aws_file.then(|| discover::aws_profile(&LocalHost));
         if let Some(profile) = &profile {
+            if !self.restrictions.has_role() && discover::aws_profile_has_role(&LocalHost, profile)?
+            {
+                return Err(advised(
+                    format!(
+                        "the profile {profile} of aws assumes a role, and a copy of its keys would not"
+                    ),
+                    "give that role with --config AWS_ROLE_ARN=ARN",
+                ));
+            }
             note(&format!("these are the keys of the profile {profile}"));
         }
         if found.values.contains_key("AWS_SESSION_TOKEN") {
@@ -200,11 +262,11 @@ impl Search<'_> {
         if let Some((_, grant)) = &found.refresh {
             credentials.extend(grant.secret.clone());
         }
-        Existing {
+        Ok(Existing {
             credentials,
             config: found.config.clone(),
             refresh: None,
-        }
+        })
     }
 
     /// Returns the tool's settings that the provider gets, and prints where its calls will go.
@@ -219,6 +281,42 @@ impl Search<'_> {
         used.extend(added.clone());
         settings.report(self.profile, &used);
         added
+    }
+}
+
+/// The setting with which a provider gets the `server` of a key that was found. The settings on the
+/// command line of a new provider take precedence, but stored ones belong to the previous key.
+pub(super) fn setting_for(
+    server: OwnServer,
+    profile: &Profile,
+    settings: &BTreeMap<String, String>,
+    is_new: bool,
+) -> Result<Option<(String, String)>> {
+    let OwnServer {
+        setting, origin, ..
+    } = &server;
+    match server.rival(profile, settings) {
+        Some((_, value)) if *value == server.value => Ok(None),
+        Some((name, _)) if is_new => {
+            note(&format!(
+                "the key goes to the server in {name}, although {origin} names one too"
+            ));
+            Ok(None)
+        }
+        // That setting would go on to decide.
+        Some((name, url)) if name != setting && name.starts_with(SERVER_PREFIX) => {
+            if own_server::host_of(url) == own_server::host_of(&server.value) {
+                return Ok(None);
+            }
+            Err(advised(
+                format!("{origin} names another server for the key than the setting {name}"),
+                "give the key and its server with --credential and --config",
+            ))
+        }
+        Some(_) | None => {
+            note(&format!("found {setting} from {origin}"));
+            Ok(Some((server.setting, server.value)))
+        }
     }
 }
 

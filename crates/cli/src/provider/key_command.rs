@@ -15,7 +15,10 @@ use evermint_process::stdio::note;
 use evermint_proto::v1;
 
 use super::cloud_login::command::{INHERITED, TIMEOUT, find_program, recorded_variables};
+use super::discover::LocalHost;
+use super::existing::setting_for;
 use super::saved_command::{self, KEY_PREFIX};
+use super::{calls, own_server};
 use crate::common::context::ClientContext;
 
 /// The variables that tell secret managers where to look. None holds a secret.
@@ -68,6 +71,30 @@ impl KeyCommandArgs {
     /// Whether [`refresh`](Self::refresh) runs the command.
     pub(super) fn is_tried(&self) -> bool {
         self.from_command.is_some()
+    }
+
+    /// The setting for the server of the key, if the command's tool has one and the provider's
+    /// `settings` do not name it.
+    pub(super) async fn server_setting(
+        &self,
+        kind: &str,
+        settings: &BTreeMap<String, String>,
+        is_new: bool,
+        client: &ClientContext,
+    ) -> Result<Option<(String, String)>> {
+        let words = self.from_command.as_deref().and_then(shlex::split);
+        let Some(words) = words.filter(|words| own_server::is_gh_token(words)) else {
+            return Ok(None);
+        };
+        // A type needs no profile for a key from a command.
+        let Some(profile) = calls::find_profile(kind, client).await? else {
+            return Ok(None);
+        };
+
+        match own_server::of_gh(&LocalHost, &profile, &words, &self.variables()?) {
+            Some(server) => setting_for(server, &profile, settings, is_new),
+            None => Ok(None),
+        }
     }
 
     /// The refresh of the credential `key`. It keeps those options of `stored` that are not given.

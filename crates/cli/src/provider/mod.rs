@@ -10,6 +10,8 @@ mod existing;
 mod key_command;
 pub mod login;
 pub mod minted;
+mod own_server;
+mod restrictions;
 pub(crate) mod saved_command;
 mod update;
 pub mod view;

@@ -1,29 +1,36 @@
 //! `evermint provider update` and `rename`: change an existing provider.
 
+use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use anyhow::Result;
 use clap::Args;
+use evermint_core::destinations::SERVER_PREFIX;
 use evermint_core::identity::IDENTITY;
 use evermint_core::strategy::Strategy;
+use evermint_core::version::LEVEL_9;
 use evermint_process::exit::usage;
 use evermint_proto::v1;
 use tonic::Code;
 
 use crate::common::context::ClientContext;
+use crate::common::hints::note_destinations;
 use crate::common::labels;
 use crate::common::queries;
+use crate::common::release::require_level;
 use crate::common::value::{KeyValue, ValueReader, end, unique};
 use crate::provider::calls::{self, change, statics};
+use crate::provider::cloud_login::saved_scope;
 use crate::provider::consent::ConsentArgs;
 use crate::provider::discover::GoogleArgs;
 use crate::provider::existing::{Existing, Search};
 use crate::provider::key_command::KeyCommandArgs;
 use crate::provider::minted::show_minted;
+use crate::provider::restrictions::Restrictions;
 use crate::refresh::mint_outcome::WAIT;
 
 #[derive(Args, Debug)]
-#[command(mut_group("key_command", |group| group.conflicts_with_all(OTHER_CHANGES)))]
+#[command(mut_group("key_command", |group| group.conflicts_with_all(OTHER_SOURCES)))]
 pub struct ProviderUpdateArgs {
     /// Name within the workspace.
     name: String,
@@ -68,7 +75,7 @@ pub struct ProviderUpdateArgs {
     google: GoogleArgs,
     /// Replace the credentials with what this machine has now, as `provider create` would. This
     /// also switches to the current account of gcloud, az or aws.
-    #[arg(long, conflicts_with_all = OTHER_CHANGES)]
+    #[arg(long, conflicts_with_all = OTHER_SOURCES, conflicts_with_all = OTHER_CHANGES)]
     from_existing: bool,
 
     #[command(flatten)]
@@ -80,27 +87,24 @@ pub struct ProviderUpdateArgs {
 }
 
 /// The options that cannot be part of the same change as `--from-existing` or a command.
+const OTHER_SOURCES: [&str; 4] = ["credential", "credential_expires_at", "google", "identity"];
+
+/// The further options that `--from-existing` excludes.
 #[rustfmt::skip]
-const OTHER_CHANGES: [&str; 10] = [
-    "config", "credential", "credential_expires_at", "delete_config", "delete_credential", "delete_label", "google",
-    "identity", "if_version", "label",
-];
+const OTHER_CHANGES: [&str; 6] = ["config", "delete_config", "delete_credential", "delete_label", "if_version", "label"];
 
 pub(super) async fn update(args: ProviderUpdateArgs, client: &ClientContext) -> Result<ExitCode> {
-    if args.key_command.is_given() {
-        let refresh = from_command(&args, client).await?;
-        return switch_to_command(args.name, refresh, client).await;
-    }
-
-    let found = find_on_this_machine(&args, client).await?;
-    if let Some(refresh) = found.refresh {
-        return switch_to_command(args.name, refresh, client).await;
-    }
-
     let mut reader = ValueReader::default();
+    let mut config = reader.plain(&args.config)?;
+    let found = if args.key_command.is_given() {
+        from_command(&args, &config, client).await?
+    } else {
+        find_on_this_machine(&args, client).await?
+    };
+    config.extend(found.config);
+
     let mut values = found.credentials;
     values.extend(reader.secret(&args.credential)?);
-    let mut config = reader.plain(&args.config)?;
     if let Some(identity) = args.identity {
         client.require_option("--identity").await?;
         config.insert(IDENTITY.to_owned(), identity);
@@ -131,18 +135,34 @@ pub(super) async fn update(args: ProviderUpdateArgs, client: &ClientContext) -> 
         + request.labels.len()
         + request.delete_labels.len()
         + request.expires_at_ms.len();
-    if changes == 0 {
-        return Err(usage("nothing to change: give --config, --credential, …"));
+    match found.refresh {
+        Some(refresh) if changes == 0 && request.expected_version.is_none() => {
+            switch_to_command(request.name, refresh, client).await
+        }
+        Some(refresh) => {
+            require_level(
+                client,
+                LEVEL_9,
+                "0.1.8",
+                "a command together with other changes",
+            )
+            .await?;
+            ask_for_grant(&request.name, &refresh, client).await?;
+            let refresh = Some(refresh);
+            change(v1::UpdateProviderRequest { refresh, ..request }, client).await
+        }
+        None if changes == 0 => Err(usage("nothing to change: give --config, --credential, …")),
+        None => change(request, client).await,
     }
-
-    change(request, client).await
 }
 
-/// The refresh for `--from-command`, `--command` and their options.
+/// The refresh for `--from-command`, `--command` and their options. `given` are the settings on the
+/// command line.
 async fn from_command(
     args: &ProviderUpdateArgs,
+    given: &BTreeMap<String, String>,
     client: &ClientContext,
-) -> Result<v1::ConfigureRefreshRequest> {
+) -> Result<Existing> {
     let provider = queries::provider(&args.name, true, client)
         .await?
         .provider
@@ -157,7 +177,19 @@ async fn from_command(
     };
     let refreshes = refreshes(&args.name, client).await?;
     let stored = refreshes.iter().find(|status| status.credential_key == key);
-    args.key_command.refresh(key, stored, client).await
+
+    let command = &args.key_command;
+    let (settings, is_given) = if given.is_empty() {
+        (&provider.config, false)
+    } else {
+        (given, true)
+    };
+    let server = command.server_setting(&provider.r#type, settings, is_given, client);
+    Ok(Existing {
+        config: server.await?.into_iter().collect(),
+        refresh: Some(command.refresh(key, stored, client).await?),
+        ..Existing::default()
+    })
 }
 
 /// Reads the credentials that a `--from-…` option asks for.
@@ -184,16 +216,48 @@ async fn find_on_this_machine(
             .iter()
             .find_map(|status| status.public_material.get("command"));
 
+        // az can ask for the same API as before.
+        let restrictions = Restrictions::in_refreshes(&profile, &provider.config, &refreshes);
+        let mut options = v1::ConfigureRefreshRequest::default();
+        let mut specs = profile.credentials.iter().flat_map(|c| &c.refresh);
+        if specs.any(|spec| spec.is_of_entra()) {
+            let replica = client.gateways.personal_replica();
+            let saved = replica.zip(command);
+            let scope = saved.and_then(|(replica, name)| saved_scope(&replica, name));
+            options.scopes = scope.map_or(restrictions.scopes.clone(), |scope| vec![scope]);
+        }
+
         let search = Search {
             name: &args.name,
             profile: &profile,
             settings: &provider.config,
-            options: v1::ConfigureRefreshRequest::default(),
+            options,
+            restrictions,
             is_new: false,
             command: command.map(String::as_str),
             needs_keys: assumes_role || has_copy,
         };
-        return search.run(client).await;
+        let mut found = search.run(client).await?;
+
+        // With a tool's login, the provider keeps its project and its region.
+        if found.refresh.is_some() {
+            found.config.clear();
+        }
+
+        // A base URL alone does not say which of several keys it is for.
+        let mut settings = found.config.iter();
+        let url = settings.find(|(name, _)| profile.is_base_url(name));
+        if let Some(url) = url.map(|(_, url)| url.clone())
+            && provider.credentials.len() > 1
+        {
+            let stored = provider.credentials.iter().map(|c| &c.key);
+            for key in stored.filter(|key| found.credentials.contains_key(*key)) {
+                found
+                    .config
+                    .insert(format!("{SERVER_PREFIX}{key}"), url.clone());
+            }
+        }
+        return Ok(found);
     }
     Ok(args
         .google
@@ -219,9 +283,7 @@ async fn switch_to_command(
     refresh: v1::ConfigureRefreshRequest,
     client: &ClientContext,
 ) -> Result<ExitCode> {
-    ConsentArgs { yes: false }
-        .ask_for(std::slice::from_ref(&name), &refresh.credential_key, client)
-        .await?;
+    ask_for_grant(&name, &refresh, client).await?;
 
     let request = v1::ConfigureRefreshRequest {
         workspace: client.workspace.clone(),
@@ -229,6 +291,7 @@ async fn switch_to_command(
         ..refresh
     };
     let answer = client.gateways.write(request).await?;
+    note_destinations(&answer.destinations);
 
     let written = v1::GetProviderResponse {
         position: answer.position,
@@ -243,6 +306,17 @@ async fn switch_to_command(
         client,
     )
     .await
+}
+
+/// Asks before a command replaces a grant.
+async fn ask_for_grant(
+    name: &str,
+    refresh: &v1::ConfigureRefreshRequest,
+    client: &ClientContext,
+) -> Result<()> {
+    ConsentArgs { yes: false }
+        .ask_for(&[name.to_owned()], &refresh.credential_key, client)
+        .await
 }
 
 pub(super) async fn rename(

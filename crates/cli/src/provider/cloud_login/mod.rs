@@ -88,6 +88,14 @@ impl CloudLogin {
     }
 }
 
+/// The scope for which the saved command `name` asks az.
+pub(super) fn saved_scope(replica: &ReplicaDirectory, name: &str) -> Option<String> {
+    let text = std::fs::read(replica.commands_dir().join(format!("{name}.json"))).ok()?;
+    let line: CommandLine = serde_json::from_slice(&text).ok()?;
+    let mut words = line.command.iter().skip_while(|word| *word != "--resource");
+    words.nth(1).map(|resource| format!("{resource}/.default"))
+}
+
 /// Whose login a command uses, for messages.
 fn identity(line: &CommandLine) -> Option<String> {
     let profile = line.aws_profile().map(|name| format!("the profile {name}"));

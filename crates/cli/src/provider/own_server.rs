@@ -1,0 +1,293 @@
+//! Finds the server of a key in the place from which the key comes, as the vendor's own tools do.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use evermint_core::destinations::SERVER_PREFIX;
+use evermint_core::profile::Profile;
+use evermint_core::profile::binding::Binding;
+
+use super::discover::{Discovered, SearchedHost};
+
+/// How a vendor's tools learn where to send a key from the environment.
+struct Convention {
+    /// The variables of the key.
+    keys: &'static [&'static str],
+    /// The variables of its server. The first that is set counts.
+    servers: &'static [&'static str],
+    form: Form,
+}
+
+/// How a provider stores the server.
+#[derive(Clone, Copy)]
+enum Form {
+    /// As the base URL of its model API.
+    BaseUrl,
+    /// As a host in this setting, unless it is the vendor's.
+    Host(&'static str, &'static str),
+    /// As `server.KEY`, unless it is in the vendor's domain.
+    ServerOfKey(&'static str),
+}
+
+const GITHUB_KEYS: &[&str] = &["GITHUB_TOKEN", "GH_TOKEN"];
+const GITHUB_HOST: &str = "GITHUB_HOST";
+const GITHUB: &str = "github.com";
+
+/// Second names are those of LangChain and LiteLLM, or of the vendor's CI jobs.
+#[rustfmt::skip]
+const CONVENTIONS: &[Convention] = &[
+    Convention { keys: &["OPENAI_API_KEY"], servers: &["OPENAI_BASE_URL", "OPENAI_API_BASE"], form: Form::BaseUrl },
+    Convention {
+        keys: &["ANTHROPIC_API_KEY", "ANTHROPIC_AUTH_TOKEN"],
+        servers: &["ANTHROPIC_BASE_URL", "ANTHROPIC_API_URL", "ANTHROPIC_API_BASE"],
+        form: Form::BaseUrl,
+    },
+    Convention {
+        keys: &["AZURE_OPENAI_API_KEY", "AZURE_OPENAI_AD_TOKEN"],
+        servers: &["AZURE_OPENAI_ENDPOINT", "AZURE_API_BASE"],
+        form: Form::BaseUrl,
+    },
+    Convention { keys: &["GEMINI_API_KEY", "GOOGLE_API_KEY"], servers: &["GOOGLE_GEMINI_BASE_URL", "GEMINI_API_BASE"], form: Form::BaseUrl },
+    Convention { keys: &["NVIDIA_API_KEY"], servers: &["NVIDIA_BASE_URL"], form: Form::BaseUrl },
+    Convention { keys: &["OPENROUTER_API_KEY"], servers: &["OPENROUTER_BASE_URL", "OPENROUTER_API_BASE"], form: Form::BaseUrl },
+    Convention { keys: &["DEEPINFRA_API_KEY", "DEEPINFRA_TOKEN"], servers: &["DEEPINFRA_BASE_URL", "DEEPINFRA_API_BASE"], form: Form::BaseUrl },
+    Convention { keys: &["WATSONX_TOKEN", "WATSONX_APIKEY", "WATSONX_API_KEY"], servers: &["WATSONX_URL"], form: Form::BaseUrl },
+    Convention {
+        keys: &["AWS_BEARER_TOKEN_BEDROCK"],
+        servers: &["AWS_ENDPOINT_URL_BEDROCK_RUNTIME", "ANTHROPIC_BEDROCK_BASE_URL"],
+        form: Form::BaseUrl,
+    },
+    Convention { keys: &["HF_TOKEN", "HUGGING_FACE_HUB_TOKEN"], servers: &["HF_ENDPOINT"], form: Form::ServerOfKey("huggingface.co") },
+    Convention { keys: &["SENTRY_AUTH_TOKEN"], servers: &["SENTRY_URL"], form: Form::ServerOfKey("sentry.io") },
+    Convention {
+        keys: &["GITLAB_TOKEN", "GITLAB_ACCESS_TOKEN"],
+        servers: &["GITLAB_HOST", "GITLAB_URI", "GL_HOST", "CI_SERVER_URL"],
+        form: Form::Host("GITLAB_HOST", "gitlab.com"),
+    },
+    Convention { keys: GITHUB_KEYS, servers: &["GITHUB_SERVER_URL", GITHUB_HOST], form: Form::Host(GITHUB_HOST, GITHUB) },
+];
+
+/// A setting that names the server of a key that was found.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct OwnServer {
+    key: String,
+    pub(super) setting: String,
+    pub(super) value: String,
+    /// Where it was found, for messages.
+    pub(super) origin: String,
+}
+
+impl OwnServer {
+    fn new(key: &str, setting: &str, value: &str, variable: &str) -> Self {
+        Self {
+            key: key.to_owned(),
+            setting: setting.to_owned(),
+            value: value.to_owned(),
+            origin: format!("${variable}"),
+        }
+    }
+
+    /// Whether one of `settings` names a server in the place of this one.
+    pub(super) fn rival<'s>(
+        &self,
+        profile: &Profile,
+        settings: &'s BTreeMap<String, String>,
+    ) -> Option<(&'s String, &'s String)> {
+        settings.iter().find(|(name, _)| {
+            let mut keys = profile.config.iter();
+            **name == self.setting
+                || name.strip_prefix(SERVER_PREFIX) == Some(&self.key)
+                || keys.any(|key| {
+                    key.is_called(name) && (key.name == self.setting || key.is_called("resource"))
+                })
+        })
+    }
+}
+
+/// The server of the keys that were `found` in the environment. `None` means the vendor.
+pub(super) fn of_variables(
+    machine: &dyn SearchedHost,
+    profile: &Profile,
+    found: &Discovered,
+) -> Option<OwnServer> {
+    if !found.has_variables {
+        return None;
+    }
+    let by_convention = CONVENTIONS.iter().find_map(|convention| {
+        let key = convention
+            .keys
+            .iter()
+            .find(|key| found.values.contains_key(**key))?;
+        let mut servers = convention.servers.iter();
+        let (variable, url) = servers.find_map(|name| Some((name, machine.variable(name)?)))?;
+        stored_form(profile, convention.form, key, url.trim(), variable)
+    });
+
+    // gh uses these variables for GHE.com too, but has others for an Enterprise Server.
+    let has_github_key = GITHUB_KEYS
+        .iter()
+        .any(|key| found.values.contains_key(*key));
+    by_convention.or_else(|| {
+        let host = machine.variable("GH_HOST").filter(|_| has_github_key)?;
+        github_server(profile, &host, "GH_HOST").filter(|server| server.value.ends_with(".ghe.com"))
+    })
+}
+
+/// The setting that sends a key from the environment to another server than the vendor, and the
+/// variable with which the vendor's tools would.
+pub(super) fn unconfirmed<'s>(
+    profile: &Profile,
+    settings: &'s BTreeMap<String, String>,
+    found: &Discovered,
+) -> Option<(&'s String, &'static str)> {
+    let is_found = |key: &&str| found.has_variables && found.values.contains_key(*key);
+    let convention = CONVENTIONS.iter().find(|c| c.keys.iter().any(is_found))?;
+    let is_vendors = |url: &str| {
+        let address = Binding::of_url(url.trim());
+        let vendor = profile.bindings(&BTreeMap::new());
+        address.is_some_and(|address| vendor.iter().any(|endpoint| endpoint.covers(&address)))
+    };
+
+    let (name, _) = settings
+        .iter()
+        .find(|(name, url)| profile.is_base_url(name) && !is_vendors(url))?;
+    Some((name, convention.servers[0]))
+}
+
+fn stored_form(
+    profile: &Profile,
+    form: Form,
+    key: &str,
+    url: &str,
+    variable: &str,
+) -> Option<OwnServer> {
+    let host = host_of(url);
+    let is_in = |domain: &str| host == domain || host.ends_with(&format!(".{domain}"));
+    let has_setting = |name: &str| profile.config.iter().any(|key| key.name == name);
+    let of_key = || {
+        let url = if url.contains("://") {
+            url.to_owned()
+        } else {
+            format!("https://{url}")
+        };
+        OwnServer::new(key, &format!("{SERVER_PREFIX}{key}"), &url, variable)
+    };
+
+    match form {
+        Form::BaseUrl => {
+            let mut settings = profile.inference.iter().flat_map(|api| &api.base_url_from);
+            let own = settings
+                .next()
+                .map(|name| OwnServer::new(key, name, url, variable));
+            Some(own.unwrap_or_else(of_key))
+        }
+        Form::Host(_, vendor) | Form::ServerOfKey(vendor) if is_in(vendor) => None,
+        Form::Host(name, _) if has_setting(name) && !host.contains(':') => {
+            Some(OwnServer::new(key, name, &host, variable))
+        }
+        Form::Host(..) | Form::ServerOfKey(_) => Some(of_key()),
+    }
+}
+
+fn github_server(profile: &Profile, host: &str, variable: &str) -> Option<OwnServer> {
+    let form = Form::Host(GITHUB_HOST, GITHUB);
+    stored_form(profile, form, GITHUB_KEYS[0], host, variable)
+}
+
+/// Takes the token that gh would use for an Enterprise Server, if the `settings` name one, or if
+/// `GH_HOST` does and there is no token for github.com. Returns the server in the second case.
+pub(super) fn take_enterprise_token(
+    machine: &dyn SearchedHost,
+    profile: &Profile,
+    settings: &BTreeMap<String, String>,
+    found: &mut Discovered,
+) -> Option<OwnServer> {
+    let host_key = profile.config.iter().find(|key| key.name == GITHUB_HOST)?;
+    let mut variables = ["GH_ENTERPRISE_TOKEN", "GITHUB_ENTERPRISE_TOKEN"].into_iter();
+    let (variable, token) = variables.find_map(|name| Some((name, machine.variable(name)?)))?;
+    if profile.discovery.credentials.is_empty() {
+        return None;
+    }
+
+    let given = host_key.value(settings).map(str::to_owned);
+    let host = given
+        .clone()
+        .or_else(|| machine.variable("GH_HOST").filter(|_| found.is_empty()))?;
+    let server = github_server(profile, &host, "GH_HOST")?;
+    if server.value.ends_with(".ghe.com") {
+        return None;
+    }
+
+    let key = found
+        .values
+        .keys()
+        .next()
+        .map_or(GITHUB_KEYS[0], String::as_str)
+        .to_owned();
+    found.origins = vec![format!("{key} from ${variable}")];
+    found.values.insert(key, token);
+    found.has_variables = true;
+    given.is_none().then_some(server)
+}
+
+/// Whether a command is `gh auth token`.
+pub(super) fn is_gh_token(words: &[String]) -> bool {
+    matches!(words, [program, first, second, ..]
+        if Path::new(program).ends_with("gh") && first == "auth" && second == "token")
+}
+
+/// The server of the token that such a command prints with these `variables`.
+pub(super) fn of_gh(
+    machine: &dyn SearchedHost,
+    profile: &Profile,
+    words: &[String],
+    variables: &BTreeMap<String, String>,
+) -> Option<OwnServer> {
+    if !profile.config.iter().any(|key| key.name == GITHUB_HOST) {
+        return None;
+    }
+
+    let mut options = words.iter().flat_map(|option| option.splitn(2, '='));
+    let named = options
+        .position(|option| matches!(option, "--hostname" | "-h"))
+        .and_then(|_| options.next());
+    let host = named
+        .map(str::to_owned)
+        .or_else(|| variables.get("GH_HOST").cloned())
+        .or_else(|| only_login_of_gh(machine, variables))?;
+    Some(OwnServer {
+        origin: "gh".to_owned(),
+        ..github_server(profile, &host, "")?
+    })
+}
+
+/// The host to which gh is logged in, if there is exactly one. That is its default.
+fn only_login_of_gh(
+    machine: &dyn SearchedHost,
+    variables: &BTreeMap<String, String>,
+) -> Option<String> {
+    let below = |name, path| Some(Path::new(&machine.variable(name)?).join(path));
+    let directory = variables
+        .get("GH_CONFIG_DIR")
+        .map(PathBuf::from)
+        .or_else(|| below("XDG_CONFIG_HOME", "gh"))
+        .or_else(|| below("HOME", ".config/gh"))?;
+
+    let text = machine.file(&directory.join("hosts.yml")).ok()??;
+    let unindented = text
+        .lines()
+        .filter(|line| line.starts_with(char::is_alphanumeric));
+    let hosts = Vec::from_iter(unindented.filter_map(|line| line.trim_end().strip_suffix(':')));
+    match hosts.as_slice() {
+        [only] => Some((*only).to_owned()),
+        _ => None,
+    }
+}
+
+/// The host of a URL or of a bare host, in lower case and with its port.
+pub(super) fn host_of(url: &str) -> String {
+    let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
+    let authority = rest.split('/').next().unwrap_or_default();
+    let host = authority.rsplit('@').next().unwrap_or_default();
+    host.trim_end_matches(":443").to_ascii_lowercase()
+}
