@@ -15,12 +15,14 @@
 //!
 //! Every command contains the ticket, so it may be repeated, delayed or reordered.
 //!
-//! The handlers also have three special cases, which the modules in `refresh/` implement:
+//! Commit, fail, expire and abandon each classify their ticket once, as a `TicketStatus`, and then
+//! handle every status in one `match`. The modules in `refresh/` implement the special cases:
 //! - A *trial* is a mint that tests a newly supplied grant before that replaces the working one
 //!   (`change`).
 //! - An *amendment* is a change of the OAuth client that a mint has to test first (`amendment`).
-//! - A ticket is *lent* if the mint uses this credential's refresh token to get a narrowed token
-//!   for a derived credential (`derived`).
+//! - A mint *for a child* uses this credential's refresh token to get a narrowed token for a
+//!   derived credential (`derived`).
+//! - A *late response* arrives after its mint in doubt has been retried (`superseded`).
 //!
 //! The *epoch* of a refresh changes when the refresh is replaced, and the result of a ticket from
 //! an older epoch is *voided*, that is, discarded.
@@ -43,6 +45,7 @@ use crate::id::{CredentialId, TicketId};
 use crate::legacy_causes;
 use crate::mint::{Failure, FailureClass, FailureKind, SealedMint};
 use crate::settings::Settings;
+use crate::tickets::TicketStatus;
 use crate::time::{CalendarMs, UnixMs, millis};
 use crate::version::Feature;
 use crate::{material_expiry, refresh};
@@ -194,8 +197,7 @@ impl Tx<'_> {
         Ok(())
     }
 
-    /// Stores the token and any new material of a successful mint, and schedules the next mint. If
-    /// the mint tested a new grant, a changed client or a login, this also completes that change.
+    /// Handles the response of a successful mint.
     pub(super) fn commit_mint(&mut self, command: &CommitMint) -> Outcome {
         let CommitMint {
             credential: ref id,
@@ -203,46 +205,55 @@ impl Tx<'_> {
             ref mint,
         } = *command;
 
-        // A revocation may be waiting for these tokens, even if the credential was deleted during
-        // the mint.
-        let is_awaited = self.revoke_late(id, ticket, Some(mint));
-        if is_awaited && !self.state.credentials.contains_key(id) {
+        // A revocation may be waiting for these tokens, whatever has become of the credential.
+        let is_revoked = self.revoke_late(id, ticket, Some(mint));
+        if is_revoked && !self.state.credentials.contains_key(id) {
             return Err(Refusal::Voided);
         }
-        self.judge_success(id, ticket, mint);
 
-        let mut credential = self.credential(id)?;
-        if let Some(late) = credential.superseded_ticket(ticket).cloned() {
-            return self.commit_late(credential, &late, mint);
+        let credential = self.credential(id)?;
+        match credential.ticket_status(ticket) {
+            TicketStatus::Unknown => Err(Refusal::TicketNotCurrent),
+            TicketStatus::Settled(end) => original_outcome(end),
+            TicketStatus::Superseded { ticket, .. } => self.commit_late(credential, &ticket, mint),
+            TicketStatus::Voided(ticket) => self.refuse_voided(credential, &ticket),
+            TicketStatus::ForChild(ticket) => self.commit_for_child(credential, &ticket, mint),
+            TicketStatus::Trial(ticket) => {
+                let mut credential = self.update_amendment_test(&credential, &ticket, mint)?;
+                self.adopt_trial(&mut credential);
+                self.commit_token(credential, &ticket, mint)
+            }
+            TicketStatus::Regular(ticket) => {
+                let credential = self.update_amendment_test(&credential, &ticket, mint)?;
+                self.commit_token(credential, &ticket, mint)
+            }
         }
-        if let Some(answer) = settled_before(&credential, ticket) {
-            return answer;
-        }
+    }
 
-        if credential.is_trial_ticket(ticket) {
-            self.adopt_trial(&mut credential);
-        }
+    /// Stores the token and any new material, and schedules the next mint. If the mint tested a new
+    /// grant, a changed client or a login, this also completes that change.
+    fn commit_token(
+        &mut self,
+        mut credential: Credential,
+        ticket: &Ticket,
+        mint: &SealedMint,
+    ) -> Outcome {
+        let id = &credential.id.clone();
+        let mut refresh = credential.refresh.take().ok_or(Refusal::NoRefresh)?;
 
-        let (ticket, Some(mut refresh)) = self.claim_result(&mut credential, ticket)? else {
-            return Err(Refusal::Voided);
-        };
-        if ticket.derived.is_some() {
-            return self.commit_lent(credential, refresh, &ticket, mint);
-        }
-
-        let declared = refresh.config.outputs.values().chain([&id.key]);
-        if !mint.outputs.keys().eq(declared.collect::<BTreeSet<_>>()) {
+        let declared: BTreeSet<_> = refresh.config.outputs.values().chain([&id.key]).collect();
+        if !mint.outputs.keys().eq(declared) {
             return Err(Refusal::WrongOutputs);
         }
 
         let is_login = refresh.is_logging_in();
         refresh.material.extend(mint.new_material.clone());
-        self.after_commit(&mut refresh, &ticket, mint);
+        self.after_commit(&mut refresh, ticket, mint);
 
         if refresh.config.is_key_command() {
-            self.store_key(&mut credential, &mut refresh, &ticket, mint);
+            self.store_key(&mut credential, &mut refresh, ticket, mint);
         } else {
-            self.store_token(&mut credential, &mut refresh, &ticket, mint);
+            self.store_token(&mut credential, &mut refresh, ticket, mint);
         }
         let generation = credential.generation;
         settle(&mut credential, ticket.id, TicketEnd::Committed(generation));
@@ -250,12 +261,12 @@ impl Tx<'_> {
         refresh.learn_granted(mint.granted.as_deref());
         self.finish_login(&credential, &mut refresh, mint);
         self.schedule_keep_alive(&credential, &mut refresh, ticket.granted_at);
-        self.record_success(&mut refresh, &ticket, mint);
+        self.record_success(&mut refresh, ticket, mint);
 
         credential.refresh = Some(refresh);
         let connector_of_login = is_login.then(|| credential.client_holder());
         self.put_credential(credential);
-        self.audit_mint(id, &ticket, MintEnd::Committed(generation));
+        self.audit_mint(id, ticket, MintEnd::Committed(generation));
 
         // Continue what was waiting for this mint: edits that depend on a tested change, and the
         // test of an amendment.
@@ -342,8 +353,7 @@ impl Tx<'_> {
         self.check_shrinking(refresh, Ok(mint));
     }
 
-    /// Schedules the retry of a failed mint, or puts the mint in doubt if it may have used up a
-    /// refresh token.
+    /// Handles the report of a failed mint.
     pub(super) fn fail_mint(&mut self, command: &FailMint) -> Outcome {
         let FailMint {
             credential: ref id,
@@ -352,51 +362,71 @@ impl Tx<'_> {
         } = *command;
 
         self.revoke_late(id, ticket, None);
+        let credential = self.credential(id)?;
 
-        // A refusal during the test of an amendment does not count against the credential if other
-        // material may still work.
-        if let Some(due) = self.judge_failure(id, ticket, failure) {
-            return self.excuse_failure(id, failure, due);
+        let is_response_lost = failure.class == FailureClass::Unclear;
+        let is_in_doubt = matches!(credential.phase, Phase::InDoubt(_));
+        let consumes_material = credential
+            .refresh
+            .as_ref()
+            .is_some_and(|refresh| refresh.config.strategy.consumes_material());
+
+        match credential.ticket_status(ticket) {
+            TicketStatus::Unknown | TicketStatus::Superseded { .. } => {
+                Err(Refusal::TicketNotCurrent)
+            }
+            TicketStatus::Settled(end) => original_outcome(end).map(|_| Done::Settled),
+            TicketStatus::Trial(ticket) => {
+                let end = match self.evaluate_refusal(&credential, &ticket, failure) {
+                    Some(_) => TrialEnd::ClientRefused(failure),
+                    None => TrialEnd::Failed(failure),
+                };
+                self.end_trial_mint(self.credential(id)?, &end)
+            }
+
+            // The ticket expired before its owner reported the lost response. The doubt stays, but
+            // now it is known that the owner's journal cannot end it.
+            TicketStatus::Voided(_) | TicketStatus::ForChild(_) | TicketStatus::Regular(_)
+                if is_response_lost && is_in_doubt =>
+            {
+                if self.state.has(Feature::DoubtProspects) {
+                    self.give_up_journal(credential, Some(failure));
+                }
+                Ok(Done::Settled)
+            }
+            TicketStatus::Voided(ticket) => self.refuse_voided(credential, &ticket),
+
+            // The issuer may have replaced the refresh token, so an ordinary retry could revoke the
+            // grant.
+            TicketStatus::ForChild(ticket) | TicketStatus::Regular(ticket)
+                if is_response_lost && consumes_material =>
+            {
+                self.enter_doubt(credential, ticket, Some(failure))
+            }
+            TicketStatus::ForChild(ticket) => self.fail_for_child(credential, &ticket, failure),
+
+            // A refusal during the test of an amendment does not count against the credential if
+            // other material may still work.
+            TicketStatus::Regular(ticket) => {
+                match self.evaluate_refusal(&credential, &ticket, failure) {
+                    Some(due) => self.retry_with_other_material(id, &ticket, failure, due),
+                    None => self.count_failure(id, &ticket, failure),
+                }
+            }
         }
+    }
 
+    /// Closes the ticket of a failed mint, and schedules the retry.
+    fn count_failure(&mut self, id: &CredentialId, ticket: &Ticket, failure: &Failure) -> Outcome {
         let mut credential = self.credential(id)?;
-        if let Some(answer) = settled_before(&credential, ticket) {
-            return answer.map(|_| Done::Settled);
-        }
+        let mut refresh = credential.refresh.take().ok_or(Refusal::NoRefresh)?;
 
-        if credential.is_trial_ticket(ticket) {
-            return self.end_trial_mint(credential, &TrialEnd::Failed(failure));
-        }
-
-        // The ticket may have expired before its owner reported the lost response.
-        let answer_lost = failure.class == FailureClass::Unclear;
-        if answer_lost && matches!(credential.phase, Phase::InDoubt(_)) {
-            if !is_open_ticket(&credential, ticket) {
-                return Err(Refusal::TicketNotCurrent);
-            }
-            if self.state.has(Feature::DoubtProspects) {
-                self.give_up_journal(credential, Some(failure));
-            }
-            return Ok(Done::Settled);
-        }
-
-        let (ticket, Some(mut refresh)) = self.claim_result(&mut credential, ticket)? else {
-            return Err(Refusal::Voided);
-        };
-        if answer_lost && refresh.config.strategy.consumes_material() {
-            self.enter_doubt(credential, refresh, ticket, Some(failure));
-            return Ok(Done::Settled);
-        }
-        if ticket.derived.is_some() {
-            return self.fail_lent(credential, refresh, &ticket, failure);
-        }
-
-        forget_loss(&mut refresh, &ticket);
+        forget_loss(&mut refresh, ticket);
         let mut is_repeated = false;
 
         // Earlier releases tested a changed client in place. If this failure undoes such a change,
         // it is not counted.
-        let is_rolled_back = self.undo_amendment(&mut refresh, &ticket, failure);
+        let is_rolled_back = self.undo_amendment(&mut refresh, ticket, failure);
         if !is_rolled_back {
             refresh.failures = refresh.failures.saturating_add(1);
             is_repeated = repeats(&refresh, failure);
@@ -412,7 +442,7 @@ impl Tx<'_> {
         credential.refresh = Some(refresh);
         self.put_credential(credential);
         if !is_repeated {
-            self.audit_mint(id, &ticket, MintEnd::Failed(failure.cause.clone()));
+            self.audit_mint(id, ticket, MintEnd::Failed(failure.cause.clone()));
         }
         Ok(Done::Settled)
     }
@@ -441,27 +471,38 @@ impl Tx<'_> {
             credential: ref id,
             ticket,
         } = *command;
-        let mut credential = self.credential(id)?;
-        if settled_before(&credential, ticket).is_some() {
-            return Ok(Done::Settled);
-        }
-        match &credential.phase {
-            Phase::InDoubt(doubt) if doubt.ticket.id == ticket => return Ok(Done::Settled),
-            Phase::Idle | Phase::InDoubt(_) => return Err(Refusal::TicketNotCurrent),
-            Phase::Ticketed(_) => {}
-        }
 
-        if credential.is_trial_ticket(ticket) {
-            return self.end_trial_mint(credential, &TrialEnd::Expired);
-        }
+        let credential = self.credential(id)?;
+        let is_in_doubt = matches!(credential.phase, Phase::InDoubt(_));
 
-        if let (ticket, Some(refresh)) = self.claim_result(&mut credential, ticket)? {
-            self.enter_doubt(credential, refresh, ticket, None);
+        match credential.ticket_status(ticket) {
+            TicketStatus::Unknown | TicketStatus::Superseded { is_last: false, .. } => {
+                Err(Refusal::TicketNotCurrent)
+            }
+
+            // The owner's result or an earlier expiry came first.
+            TicketStatus::Settled(_) | TicketStatus::Superseded { is_last: true, .. } => {
+                Ok(Done::Settled)
+            }
+            TicketStatus::Voided(_) | TicketStatus::ForChild(_) | TicketStatus::Regular(_)
+                if is_in_doubt =>
+            {
+                Ok(Done::Settled)
+            }
+
+            // Nothing depends on the outcome, so there is nothing to doubt.
+            TicketStatus::Voided(ticket) => {
+                self.close_voided(credential, &ticket);
+                Ok(Done::Settled)
+            }
+            TicketStatus::Trial(_) => self.end_trial_mint(credential, &TrialEnd::Expired),
+            TicketStatus::ForChild(ticket) | TicketStatus::Regular(ticket) => {
+                self.enter_doubt(credential, ticket, None)
+            }
         }
-        Ok(Done::Settled)
     }
 
-    /// Closes a ticket under which no request was sent.
+    /// Handles the report that no request was sent under a ticket.
     pub(super) fn abandon_ticket(&mut self, command: &AbandonTicket) -> Outcome {
         let AbandonTicket {
             credential: ref id,
@@ -469,20 +510,28 @@ impl Tx<'_> {
         } = *command;
 
         self.revoke_late(id, ticket, None);
-        let mut credential = self.credential(id)?;
-        if let Some(answer) = settled_before(&credential, ticket) {
-            return answer.map(|_| Done::Settled);
+        let credential = self.credential(id)?;
+
+        match credential.ticket_status(ticket) {
+            TicketStatus::Unknown | TicketStatus::Superseded { .. } => {
+                Err(Refusal::TicketNotCurrent)
+            }
+            TicketStatus::Settled(end) => original_outcome(end).map(|_| Done::Settled),
+            TicketStatus::Voided(ticket) => self.refuse_voided(credential, &ticket),
+            TicketStatus::Trial(_) => self.end_trial_mint(credential, &TrialEnd::Abandoned),
+            TicketStatus::ForChild(ticket) | TicketStatus::Regular(ticket) => {
+                self.close_unused(credential, &ticket)
+            }
         }
+    }
 
-        if credential.is_trial_ticket(ticket) {
-            return self.end_trial_mint(credential, &TrialEnd::Abandoned);
-        }
+    /// Closes a ticket whose material is unused.
+    fn close_unused(&mut self, mut credential: Credential, ticket: &Ticket) -> Outcome {
+        let refresh = credential.refresh.as_mut().ok_or(Refusal::NoRefresh)?;
+        forget_loss(refresh, ticket);
 
-        let (ticket, Some(mut refresh)) = self.claim_result(&mut credential, ticket)? else {
-            return Err(Refusal::Voided);
-        };
-
-        forget_loss(&mut refresh, &ticket);
+        // A doubt has postponed the retry, and that is no longer necessary. An earlier refusal keeps
+        // its status and its pause.
         let is_refused = refresh.health.is_final || refresh.refused_since().is_some();
         if matches!(credential.phase, Phase::InDoubt(_)) && !is_refused {
             refresh.due_at = self.stamp.at;
@@ -490,35 +539,26 @@ impl Tx<'_> {
             refresh.health = self.health(Verdict::Retrying, cause.to_owned(), String::new());
         }
 
+        let id = credential.id.clone();
         settle(&mut credential, ticket.id, TicketEnd::Abandoned);
-
-        credential.refresh = Some(refresh);
         self.put_credential(credential);
-        self.audit_mint(id, &ticket, MintEnd::Abandoned);
+        self.audit_mint(&id, ticket, MintEnd::Abandoned);
         Ok(Done::Settled)
     }
 
-    /// Returns the ticket of a result, and the refresh if its configuration is unchanged. Otherwise
-    /// settles the ticket as voided and returns no refresh.
-    fn claim_result(
-        &mut self,
-        credential: &mut Credential,
-        id: TicketId,
-    ) -> Result<(Ticket, Option<Refresh>), Refusal> {
-        let ticket = credential.open_ticket().filter(|ticket| ticket.id == id);
-        let ticket = ticket.cloned().ok_or(Refusal::TicketNotCurrent)?;
+    /// Discards the result of a voided ticket. The ticket is closed although the command is
+    /// refused, because the next mint has to wait for that.
+    fn refuse_voided(&mut self, credential: Credential, ticket: &Ticket) -> Outcome {
+        self.close_voided(credential, ticket);
+        self.keep_changes();
+        Err(Refusal::Voided)
+    }
 
-        match credential.refresh.take() {
-            Some(refresh) if refresh.epoch == ticket.epoch => Ok((ticket, Some(refresh))),
-            other => {
-                credential.refresh = other;
-                settle(credential, ticket.id, TicketEnd::Voided);
-                self.put_credential(credential.clone());
-                self.audit_mint(&credential.id.clone(), &ticket, MintEnd::Voided);
-                self.keep_changes();
-                Ok((ticket, None))
-            }
-        }
+    fn close_voided(&mut self, mut credential: Credential, ticket: &Ticket) {
+        let id = credential.id.clone();
+        settle(&mut credential, ticket.id, TicketEnd::Voided);
+        self.put_credential(credential);
+        self.audit_mint(&id, ticket, MintEnd::Voided);
     }
 
     /// The time of the retry after a failure. It respects `Retry-After`, and a minimum pause after
@@ -703,21 +743,20 @@ fn repeats(refresh: &Refresh, failure: &Failure) -> bool {
         && refresh.health.cause == failure.cause
 }
 
-/// Closes a ticket, and records its outcome for [`settled_before`].
-fn settle(credential: &mut Credential, ticket: TicketId, end: TicketEnd) {
+/// Closes a ticket, and records its end for [`original_outcome`].
+pub(super) fn settle(credential: &mut Credential, ticket: TicketId, end: TicketEnd) {
     credential.phase = Phase::Idle;
     credential.settled = Some(Settled { ticket, end });
 }
 
-/// The answer for a ticket that is already settled: the same as the first time.
-fn settled_before(credential: &Credential, ticket: TicketId) -> Option<Outcome> {
-    let settled = credential.settled.as_ref().filter(|s| s.ticket == ticket)?;
-    Some(match settled.end {
+/// The outcome of the command that settled a ticket, which a duplicate gets again.
+fn original_outcome(end: TicketEnd) -> Outcome {
+    match end {
         TicketEnd::Committed(generation) => Ok(Done::Committed(generation)),
         TicketEnd::Failed | TicketEnd::Abandoned => Ok(Done::Settled),
         TicketEnd::Voided => Err(Refusal::Voided),
         TicketEnd::Superseded => Err(Refusal::TicketNotCurrent),
-    })
+    }
 }
 
 /// The time until the new token or any of the material expires. If the refresh token expires before
@@ -730,12 +769,8 @@ fn shortest_lifetime_ms(refresh: &Refresh, sent_at: CalendarMs, token_lifetime_m
         .fold(token_lifetime_ms, u64::min)
 }
 
-fn is_open_ticket(credential: &Credential, ticket: TicketId) -> bool {
-    credential.open_ticket().is_some_and(|t| t.id == ticket)
-}
-
 /// Removes the record of a lost mint that has ended after all.
-fn forget_loss(refresh: &mut Refresh, ticket: &Ticket) {
+pub(super) fn forget_loss(refresh: &mut Refresh, ticket: &Ticket) {
     refresh.lost.take_if(|lost| lost.ticket == ticket.id);
 }
 

@@ -10,19 +10,19 @@
 //! whether it uses the amendment. The tester's tickets alternate between the amendment and the
 //! stored material, and comparing the results shows which of the two is at fault.
 //!
-//! `apply/mint.rs` calls `assign_amendment` when it grants a ticket, `judge_success` and
-//! `continue_test` when it commits a mint, and `judge_failure` when a mint fails. Functions that
-//! return `Option<()>` do so only to use `?`; `None` is not an error.
+//! The mint's handlers call `assign_amendment` when they grant a ticket, `update_amendment_test`
+//! and `continue_test` when they commit a mint, and `evaluate_refusal` when a mint fails. Functions
+//! that return `Option<()>` do so only to use `?`; `None` is not an error.
 
 use crate::amendment::{Amendment, Pending, Turn};
 use crate::apply::Tx;
-use crate::apply::refresh::change::TrialEnd;
+use crate::apply::mint::settle;
 use crate::apply::refresh::make_due;
 use crate::audit::MintEnd;
 use crate::change::TRIES_MAX;
 use crate::command::{AmendRefresh, Done, Outcome, Refusal};
-use crate::credential::{Credential, Phase, Reason, Refresh, Settled, Ticket, TicketEnd};
-use crate::id::{CredentialId, TicketId};
+use crate::credential::{Credential, Phase, Reason, Refresh, Ticket, TicketEnd};
+use crate::id::CredentialId;
 use crate::mint::{Failure, FailureClass, FailureKind, SealedMint};
 use crate::shared_grant::GrantToken;
 use crate::spent::REFRESH_TOKEN;
@@ -99,19 +99,29 @@ impl Tx<'_> {
         Some(())
     }
 
-    /// Evaluates a successful mint that is about to be committed. If it used the amendment, that is
-    /// accepted. If it used the stored material after the amendment had failed, the amendment is
-    /// rejected, or gets a *miss* if its failure was no clear refusal.
-    pub(crate) fn judge_success(
+    /// Evaluates a successful mint that is about to be committed. Returns the credential as it is
+    /// stored afterwards, because an accepted amendment changes it.
+    pub(crate) fn update_amendment_test(
         &mut self,
-        id: &CredentialId,
-        ticket: TicketId,
+        credential: &Credential,
+        ticket: &Ticket,
+        mint: &SealedMint,
+    ) -> Result<Credential, Refusal> {
+        self.evaluate_success(credential, ticket, mint);
+        self.credential(&credential.id)
+    }
+
+    /// If the mint used the amendment, that is accepted. If it used the stored material after the
+    /// amendment had failed, the amendment is rejected, or gets a *miss* if its failure was no
+    /// clear refusal.
+    fn evaluate_success(
+        &mut self,
+        credential: &Credential,
+        ticket: &Ticket,
         mint: &SealedMint,
     ) -> Option<()> {
-        let credential = self.state.credentials.get(id)?;
         let holder = credential.client_holder();
         let pending = self.state.pending_of(&holder)?;
-        let ticket = own_ticket(credential, ticket)?;
 
         // A connection without a refresh token returns the access token of its login, and sends
         // nothing to the issuer. It cannot test anything, so remove it from the testers.
@@ -119,7 +129,9 @@ impl Tx<'_> {
         let is_login = credential.refresh_of(ticket.epoch)?.is_logging_in();
         if credential.is_connection() && !is_login && matches!(token, Some(GrantToken::Access(_))) {
             return self.update_pending(&holder, |pending| {
-                pending.testers.retain(|tester| *tester != id.provider)
+                pending
+                    .testers
+                    .retain(|tester| *tester != credential.id.provider)
             });
         }
 
@@ -145,22 +157,19 @@ impl Tx<'_> {
     /// Evaluates a refused mint for the test of an amendment.
     ///
     /// Returns the time and the reason of the next mint if other material may still work. The
-    /// caller then passes them to `excuse_failure`. Returns `None` if the failure is to be handled
+    /// failure then does not count against the credential. Returns `None` if it is to be handled
     /// like any other.
-    pub(crate) fn judge_failure(
+    pub(crate) fn evaluate_refusal(
         &mut self,
-        id: &CredentialId,
-        ticket: TicketId,
+        credential: &Credential,
+        ticket: &Ticket,
         failure: &Failure,
     ) -> Option<(UnixMs, Reason)> {
-        let credential = self.state.credentials.get(id)?.clone();
-        if !failure.class.is_refusal()
-            || credential.ticket().is_none()
-            || !self.shares_client(&credential)
-        {
+        let is_running = credential.ticket().is_some();
+        if !failure.class.is_refusal() || !is_running || !self.shares_client(credential) {
             return None;
         }
-        let ticket = own_ticket(&credential, ticket)?;
+
         let holder = credential.client_holder();
         let client = self.state.credentials.get(&holder)?.refresh.as_ref()?;
         let again = Some((self.stamp.at, Reason::Rotate));
@@ -209,15 +218,15 @@ impl Tx<'_> {
             self.update_pending(&holder, |pending| pending.is_needed = true);
             return again;
         }
-        if !self.is_tester(&credential) {
+        if !self.is_tester(credential) {
             return None;
         }
 
         // The refusal may be due to this user's grant. Try the other material, and dismiss the
         // tester once both have been refused.
         match pending.refusal {
-            _ if used_amendment && pending.is_needed => self.dismiss_tester(&credential, failure),
-            Some(refusal) if !used_amendment => self.dismiss_tester(&credential, &refusal),
+            _ if used_amendment && pending.is_needed => self.dismiss_tester(credential, failure),
+            Some(refusal) if !used_amendment => self.dismiss_tester(credential, &refusal),
             _ => {
                 self.update_pending(&holder, |pending| {
                     pending.refusal = used_amendment.then(|| failure.clone())
@@ -229,33 +238,24 @@ impl Tx<'_> {
     }
 
     /// Settles a refused ticket without changing the credential's status.
-    pub(crate) fn excuse_failure(
+    pub(crate) fn retry_with_other_material(
         &mut self,
         id: &CredentialId,
+        ticket: &Ticket,
         failure: &Failure,
         due: (UnixMs, Reason),
     ) -> Outcome {
         let mut credential = self.credential(id)?;
-        if credential.is_on_trial() {
-            return self.end_trial_mint(credential, &TrialEnd::Excused(failure));
-        }
-
-        let ticket = credential
-            .ticket()
-            .cloned()
-            .ok_or(Refusal::TicketNotCurrent)?;
         let refresh = credential.refresh.as_mut().ok_or(Refusal::NoRefresh)?;
+
+        // A rotation that was requested during this mint stays due.
         if refresh.due_reason != Reason::Rotate {
             (refresh.due_at, refresh.due_reason) = due;
         }
 
-        credential.phase = Phase::Idle;
-        credential.settled = Some(Settled {
-            ticket: ticket.id,
-            end: TicketEnd::Failed,
-        });
+        settle(&mut credential, ticket.id, TicketEnd::Failed);
         self.put_credential(credential);
-        self.audit_mint(id, &ticket, MintEnd::Failed(failure.cause.clone()));
+        self.audit_mint(id, ticket, MintEnd::Failed(failure.cause.clone()));
         Ok(Done::Settled)
     }
 
@@ -370,12 +370,4 @@ impl Tx<'_> {
         self.put_credential(credential);
         Some(())
     }
-}
-
-/// The credential's open ticket, if it has this id, is still valid, and was not lent to a derived
-/// credential.
-fn own_ticket(credential: &Credential, id: TicketId) -> Option<&Ticket> {
-    credential.open_ticket().filter(|ticket| {
-        ticket.id == id && ticket.derived.is_none() && credential.refresh_of(ticket.epoch).is_some()
-    })
 }

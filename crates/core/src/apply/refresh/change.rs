@@ -51,7 +51,7 @@ pub(crate) enum TrialEnd<'a> {
     /// The mint failed. A temporary failure is retried a few times.
     Failed(&'a Failure),
     /// The issuer refused the connector's client, and another version of it may work.
-    Excused(&'a Failure),
+    ClientRefused(&'a Failure),
     /// The ticket expired without a result.
     Expired,
     /// No request was sent.
@@ -356,7 +356,7 @@ impl Tx<'_> {
         // With a `cause`, the trial is rejected. Without one, it is tried again.
         let (settled, audited, cause) = match *end {
             TrialEnd::Abandoned => (TicketEnd::Abandoned, MintEnd::Abandoned, None),
-            TrialEnd::Excused(failure) => (
+            TrialEnd::ClientRefused(failure) => (
                 TicketEnd::Failed,
                 MintEnd::Failed(failure.cause.clone()),
                 None,

@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::{drop_doubt, make_due};
+use crate::apply::mint::{forget_loss, settle};
 use crate::apply::provider::check_count;
 use crate::apply::{Tx, connector};
 use crate::attachment::{
@@ -22,7 +23,7 @@ use crate::attachment::{
 use crate::audit::MintEnd;
 use crate::command::{CommitMint, ConfigureRefresh, Done, FailMint, Kind, Outcome, Refusal};
 use crate::credential::{
-    Credential, Phase, Reason, Refresh, RefreshConfig, Settled, Ticket, TicketEnd, Verdict,
+    Credential, Phase, Reason, Refresh, RefreshConfig, Ticket, TicketEnd, Verdict,
 };
 use crate::derived;
 use crate::id::{CredentialId, CredentialKey, Generation, ProviderId};
@@ -353,13 +354,13 @@ impl Tx<'_> {
     /// Commits a mint that ran for a child under its parent's ticket. The parent stores the new
     /// material even if the child is gone or its token is rejected, because the old refresh token
     /// may be spent.
-    pub(crate) fn commit_lent(
+    pub(crate) fn commit_for_child(
         &mut self,
-        parent: Credential,
-        mut refresh: Refresh,
+        mut parent: Credential,
         ticket: &Ticket,
         mint: &SealedMint,
     ) -> Outcome {
+        let mut refresh = parent.refresh.take().ok_or(Refusal::NoRefresh)?;
         refresh.material.extend(mint.new_material.clone());
         self.after_commit(&mut refresh, ticket, mint);
         self.suspect_shrinking(&mut refresh, &ticket.subject(&parent.id), mint);
@@ -398,13 +399,13 @@ impl Tx<'_> {
 
     /// Records the failure of a mint under a lent ticket against the child. The parent's material
     /// was not used up.
-    pub(crate) fn fail_lent(
+    pub(crate) fn fail_for_child(
         &mut self,
-        parent: Credential,
-        mut refresh: Refresh,
+        mut parent: Credential,
         ticket: &Ticket,
         failure: &Failure,
     ) -> Outcome {
+        let mut refresh = parent.refresh.take().ok_or(Refusal::NoRefresh)?;
         let mut failure = failure.clone();
         let child = self.state.credentials.get(&ticket.subject(&parent.id));
         let has_failed = child.is_some_and(|c| c.refresh.iter().any(|r| r.failures > 0));
@@ -439,7 +440,7 @@ impl Tx<'_> {
         ticket: &Ticket,
         end: fn(Generation) -> TicketEnd,
     ) {
-        refresh.lost.take_if(|lost| lost.ticket == ticket.id);
+        forget_loss(&mut refresh, ticket);
         if matches!(parent.phase, Phase::InDoubt(_)) && !refresh.health.is_final {
             refresh.due_at = self.stamp.at;
             let cause = "the outcome of a mint in doubt has arrived".to_owned();
@@ -448,11 +449,7 @@ impl Tx<'_> {
 
         let child = self.state.credentials.get(&ticket.subject(&parent.id));
         let generation = child.map_or(parent.generation, |child| child.generation.next());
-        parent.phase = Phase::Idle;
-        parent.settled = Some(Settled {
-            ticket: ticket.id,
-            end: end(generation),
-        });
+        settle(&mut parent, ticket.id, end(generation));
         parent.refresh = Some(refresh);
         self.put_credential(parent);
     }

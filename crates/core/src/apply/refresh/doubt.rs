@@ -14,6 +14,7 @@ use std::time::Duration;
 use crate::apply::Tx;
 use crate::apply::mint::named;
 use crate::audit::MintEnd;
+use crate::command::{Done, Outcome, Refusal};
 use crate::credential::{Credential, Doubt, Phase, Prospect, Reason, Refresh, Ticket, Verdict};
 use crate::derived;
 use crate::doubt::{self, GraceWindow, served};
@@ -33,10 +34,10 @@ impl Tx<'_> {
     pub(crate) fn enter_doubt(
         &mut self,
         mut credential: Credential,
-        mut refresh: Refresh,
         ticket: Ticket,
         failure: Option<&Failure>,
-    ) {
+    ) -> Outcome {
+        let mut refresh = credential.refresh.take().ok_or(Refusal::NoRefresh)?;
         let consumes = refresh.config.strategy.consumes_material();
         let is_member = self.state.replicas.contains_key(&ticket.owner);
 
@@ -96,6 +97,7 @@ impl Tx<'_> {
         credential.refresh = Some(refresh);
         self.put_credential(credential);
         self.audit_mint(&id, &ticket, MintEnd::InDoubt);
+        Ok(Done::Settled)
     }
 
     /// The prospect of a doubt whose response no journal has. It respects the issuer's
