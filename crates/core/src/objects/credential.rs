@@ -13,7 +13,7 @@
 //! - `InDoubt`: the ticket expired or the response was lost, so the issuer may or may not have
 //!   replaced the refresh token.
 //!
-//! This module has the stored types and read-only queries. `apply/mint.rs` changes the phase, and
+//! This module has the stored types and read-only queries. `apply/mint` changes the phase, and
 //! `docs/internals/mint-protocol.md` describes the protocol.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -2,7 +2,7 @@
 //!
 //! After a failure, a credential has two retry times. `due_at` applies if nobody needs the token.
 //! `earliest_retry` is the limit to which a *reader*, a sandbox or client that asks for the token,
-//! can bring the retry forward. `apply/mint.rs` calls `start_backoff` to set them.
+//! can bring the retry forward. `apply/mint` calls `start_backoff` to set them.
 //!
 //! Even a refusal is retried, with growing pauses, if the material is safe to send again: an issuer
 //! may refuse a key only for a while.
