@@ -2,15 +2,18 @@
 
 #![allow(clippy::unwrap_used, missing_docs, reason = "tests")]
 
-use evermint_core::apply::{Restart, Restarted, restart};
+use evermint_core::apply::{Restart, Restarted, is_restarted, restart};
+use evermint_core::bundle;
 use evermint_core::cluster_ca::JoinTokenId;
 use evermint_core::command::{
-    AddClusterCa, AssignShards, Command, CreateJoinToken, Done, Refusal, RotateCredential,
+    AddClusterCa, AssignShards, Command, CreateJoinToken, CreateSandbox, Done, Refusal,
+    RotateCredential,
 };
 use evermint_core::credential::Verdict;
 use evermint_core::id::*;
 use evermint_core::invariant;
 use evermint_core::strategy::{ReplayPolicy, Strategy};
+use evermint_core::time::UnixMs;
 
 use crate::support::*;
 
@@ -127,6 +130,82 @@ fn each_restore_of_a_state_numbers_its_audit_records_beyond_the_previous_one() {
             w.state = backup.clone();
             begin_again(&mut w, None);
             assert!((used + 1_000_000_000..1 << 53).contains(&newest(&w)));
+        }
+    }
+}
+
+const SANDBOX: SandboxId = SandboxId(1);
+
+/// A cluster with a sandbox, on a day in 2027.
+fn with_sandbox() -> World {
+    let mut w = saved(Strategy::OAuth2ClientCredentials, ReplayPolicy::Safe);
+    w.now = UnixMs(1_800_000_000_000);
+    w.done(Command::CreateSandbox(CreateSandbox {
+        providers: vec![ProviderId(1)],
+        ..CreateSandbox::new(SANDBOX, Name::new("task").unwrap())
+    }));
+    w
+}
+
+fn restore_at(w: &mut World, now: UnixMs) {
+    w.now = now;
+    let how = Restart {
+        installation: InstallationId(9),
+        peer_address: "127.0.0.1:9".to_owned(),
+        api_address: "http://127.0.0.1:8".to_owned(),
+        survivor: None,
+    };
+    let date = w.date();
+    restart(&mut w.state, &how, date);
+}
+
+#[test]
+fn a_restored_bundle_is_newer_than_all_earlier_ones_in_any_order_of_restores() {
+    // Each step restores one of the backups so far, writes for a second, and adds a backup.
+    for order in 0..2 * 3 * 4 * 5 {
+        let mut w = with_sandbox();
+        let mut backups = vec![w.state.clone()];
+        w.configure(Strategy::OAuth2ClientCredentials, ReplayPolicy::Safe);
+        backups.push(w.state.clone());
+
+        let mut choices = order;
+        while backups.len() <= 5 {
+            let (seen, later) = (w.state.meta.position, UnixMs(w.now.0 + 1_000));
+            w.state = backups[choices % backups.len()].clone();
+            choices /= backups.len();
+            restore_at(&mut w, later);
+
+            let generation = bundle::inputs(&w.state, SANDBOX).unwrap().generation;
+            assert!(generation > seen, "order {order}, step {}", backups.len());
+            w.state.meta.position.0 += 50_000;
+            backups.push(w.state.clone());
+        }
+    }
+}
+
+#[test]
+fn a_restore_starts_beyond_the_restores_of_release_0_1_7() {
+    let mut w = with_sandbox();
+    let now = w.now;
+    restore_at(&mut w, now);
+
+    // That release adds 2^40 with each restore.
+    assert!(w.state.meta.position.0 > 100 << 40);
+}
+
+#[test]
+fn a_restore_with_a_wrong_clock_moves_forward_and_keeps_retries_recognizable() {
+    let year_ms = 365 * 86_400_000;
+    for wrong in [0, 30 * year_ms, 500 * year_ms] {
+        let mut w = with_sandbox();
+        for now in [w.now, UnixMs(wrong), UnixMs(wrong), w.now] {
+            let saved = w.state.meta.position;
+            restore_at(&mut w, now);
+
+            let position = w.state.meta.position;
+            assert!(is_restarted(&w.state));
+            assert!(position.0 > saved.0 + 1_000_000_000, "{wrong}");
+            assert_eq!(RequestId::after(position, 1).made_after(), Some(position));
         }
     }
 }

@@ -1,8 +1,10 @@
 //! Creates a new cluster from a saved state: from a backup, or from one remaining data directory.
 //!
-//! The old cluster may have continued after the state was saved. So the log positions that it may
-//! have used since are skipped. And a credential with a single-use refresh token is stopped until
-//! an operator allows it to continue, because that token may be spent.
+//! The old cluster may have continued after the state was saved, and other clusters may have been
+//! restored since. Running clients refuse a state that is behind what they have seen, so the new
+//! cluster skips all log positions that those may have used. And a credential with a single-use
+//! refresh token is stopped until an operator allows it to continue, because that token may be
+//! spent.
 
 use std::sync::Arc;
 
@@ -15,13 +17,24 @@ use crate::id::{CredentialId, InstallationId, Position, ReplicaId};
 use crate::identity::Identity;
 use crate::legacy_causes::RESTORED;
 use crate::mint::FailureKind;
+use crate::provider::Sandbox;
 use crate::state::{Replica, State};
 use crate::time::{CalendarMs, Stamp};
 
-/// The number of log positions that a new cluster skips. Sandboxes refuse tokens from a lower
-/// position than one that they have seen, so the new cluster must start beyond any position of the
-/// old one.
-const SKIPPED: u64 = 1 << 40;
+/// The lowest position of a restarted cluster. A cluster that started empty never reaches it.
+const RESTARTED_FROM: u64 = 1 << 40;
+
+/// The log positions that are reserved for each millisecond. No cluster applies 64,000 commands per
+/// second on average.
+const POSITIONS_PER_MS: u64 = 64;
+
+/// The highest position that a date can give, about the year 2100. It leaves room for the new
+/// cluster's commands within the 48 bits that a [`RequestId`](crate::id::RequestId) has for a
+/// position.
+const BY_DATE_MAX: u64 = 15 << 44;
+
+/// The positions that are skipped if the date is unusable: those of about 18 hours.
+const SKIPPED_WITHOUT_DATE: u64 = 1 << 32;
 
 /// The only replica of the new cluster.
 #[derive(Clone, Debug)]
@@ -55,16 +68,15 @@ pub fn is_restarted(state: &State) -> bool {
     is_after_restart(state.meta.position)
 }
 
-/// Whether a position is one of a restarted cluster. A cluster that started empty never reaches the
-/// positions that [`restart`] skips to.
+/// Whether a position is one of a restarted cluster.
 pub fn is_after_restart(position: Position) -> bool {
-    position.0 >= SKIPPED
+    position.0 >= RESTARTED_FROM
 }
 
 /// Converts `state` to that of a new cluster with one replica.
 pub fn restart(state: &mut State, restart: &Restart, now: CalendarMs) -> Restarted {
     let stamp = Stamp {
-        position: Position(state.meta.position.0 + SKIPPED),
+        position: first_position(state.meta.position, now),
         at: state.meta.clock.max(state.time_at(now)),
     };
     let saved_at = state.meta.clock;
@@ -86,12 +98,39 @@ pub fn restart(state: &mut State, restart: &Restart, now: CalendarMs) -> Restart
         .filter_map(|credential| tx.restart_credential(credential, restart.survivor))
         .collect();
 
+    // Clients may have seen newer bundles than the saved ones, and would refuse these as outdated.
+    for sandbox in tx.state.sandboxes.clone().values() {
+        tx.put_sandbox(Sandbox {
+            touched: stamp.position,
+            ..Sandbox::clone(sandbox)
+        });
+    }
+
     tx.audit_restart(replica, now);
     Restarted {
         replica,
         stopped,
         issuer: state.issuer.as_ref().map(|issuer| issuer.url.clone()),
         keyless: state.using(Identity::Cluster).count(),
+    }
+}
+
+/// The position at which a cluster continues a state that was saved at position `saved`.
+///
+/// A saved state knows nothing of later restores. Only the date orders them, whichever backups they
+/// use, so the position is calculated from that.
+fn first_position(saved: Position, now: CalendarMs) -> Position {
+    let by_date = now
+        .0
+        .saturating_mul(POSITIONS_PER_MS)
+        .saturating_add(RESTARTED_FROM)
+        .min(BY_DATE_MAX);
+
+    if by_date > saved.0 {
+        Position(by_date)
+    } else {
+        // The clock is behind, or was ahead at an earlier restore.
+        Position(saved.0 + SKIPPED_WITHOUT_DATE)
     }
 }
 
