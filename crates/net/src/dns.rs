@@ -4,9 +4,10 @@
 //! than many callers wait. So all callers of a name share one lookup, which continues when they give
 //! up. Its result is kept for a minute, and renewed in the background whenever it is used.
 //!
-//! The result of a fast lookup is never kept, so a healthy resolver decides every connection.
+//! The result of a fast lookup is not kept, so a healthy resolver decides every connection. The
+//! exception is a name that was passed to [`remember`].
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
 use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
@@ -90,6 +91,18 @@ pub async fn lookup_authority(authority: &str, limit: Duration) -> io::Result<Ve
     Ok(lookup(host, port.parse().map_err(|_| invalid())?, limit).await?)
 }
 
+/// Keeps the result of the last successful lookup of `host` from now on, without a time limit.
+/// [`lookup`] returns it whenever the resolver fails or is slow.
+///
+/// The address may meanwhile belong to another machine, so this is only for servers that the
+/// caller authenticates.
+pub fn remember(host: &str) {
+    let mut names = names();
+    if names.remembered.len() < NAMES_MAX {
+        names.remembered.insert(host.to_owned());
+    }
+}
+
 /// The error for a caller that has timed out, if it was still waiting for the addresses of `host`.
 pub fn unanswered(host: &str) -> Option<LookupError> {
     let names = names();
@@ -103,8 +116,10 @@ pub fn unanswered(host: &str) -> Option<LookupError> {
 #[derive(Default)]
 struct Names {
     running: HashMap<String, Running>,
-    /// The successful results of slow lookups.
+    /// The successful results of slow lookups, and of those for `remembered` names.
     kept: HashMap<String, Outcome>,
+    /// The names that were passed to [`remember`].
+    remembered: HashSet<String>,
 }
 
 #[derive(Clone)]
@@ -147,17 +162,22 @@ async fn shared_lookup(
             duration.as_secs()
         ));
     }
-    match outcome {
-        Some(outcome) => outcome.addresses,
-        None => Err(format!("no name server responded within {limit:.0?}")),
-    }
+    let Some(outcome) = outcome else {
+        return Err(format!("no name server responded within {limit:.0?}"));
+    };
+
+    // After a failed lookup, only a remembered name still has a result.
+    outcome.addresses.or_else(|cause| match names().kept(host) {
+        Some(last) => last.addresses.clone(),
+        None => Err(cause),
+    })
 }
 
 impl Names {
     fn kept(&self, host: &str) -> Option<&Outcome> {
         self.kept
             .get(host)
-            .filter(|kept| kept.ended.elapsed() < KEPT_FOR)
+            .filter(|kept| kept.is_recent() || self.remembered.contains(host))
     }
 
     fn join_or_start(
@@ -195,15 +215,29 @@ impl Names {
 
     fn finish(&mut self, host: String, outcome: &Outcome) {
         self.running.remove(&host);
+        if self.remembered.contains(&host) {
+            if outcome.addresses.is_ok() {
+                self.kept.insert(host, outcome.clone());
+            }
+            return;
+        }
+
         self.kept.remove(&host);
         if outcome.addresses.is_err() || outcome.duration < SLOW_MIN {
             return;
         }
 
-        self.kept.retain(|_, kept| kept.ended.elapsed() < KEPT_FOR);
+        self.kept
+            .retain(|host, kept| kept.is_recent() || self.remembered.contains(host));
         if self.kept.len() < NAMES_MAX {
             self.kept.insert(host, outcome.clone());
         }
+    }
+}
+
+impl Outcome {
+    fn is_recent(&self) -> bool {
+        self.ended.elapsed() < KEPT_FOR
     }
 }
 
@@ -267,6 +301,35 @@ mod tests {
             names.finish("host".to_owned(), &next);
             assert!(names.kept("host").is_none());
         }
+    }
+
+    /// Looks `host` up, and waits until the lookup has ended.
+    async fn complete_lookup(
+        host: &str,
+        result: io::Result<Vec<SocketAddr>>,
+    ) -> Result<Vec<SocketAddr>, String> {
+        let found = shared_lookup(host, TIMEOUT, |_| result).await;
+        while names().running.contains_key(host) {
+            tokio::task::yield_now().await;
+        }
+        found
+    }
+
+    #[tokio::test]
+    async fn a_remembered_name_keeps_its_newest_addresses_while_the_resolver_is_down() {
+        let host = "peer.test";
+        let moved = vec!["192.0.2.2:0".parse().unwrap()];
+        remember(host);
+        for found in [addresses(), moved.clone()] {
+            complete_lookup(host, Ok(found)).await.unwrap();
+        }
+
+        let failure = Err(io::Error::other("the name servers are down"));
+        assert_eq!(complete_lookup(host, failure).await, Ok(moved.clone()));
+
+        let (_never, response) = mpsc::channel();
+        let hangs = move |_: &str| response.recv().map_err(io::Error::other);
+        assert_eq!(shared_lookup(host, TIMEOUT, hangs).await, Ok(moved));
     }
 
     #[tokio::test]

@@ -39,18 +39,24 @@ impl Listener {
     }
 }
 
-/// Waits for the DNS lookups of these peers, at most for `limit`. If the resolver is slow, the
-/// connections of the next minute then need not wait for it.
+/// Waits for the DNS lookups of these peers, at most for `limit`. The results are remembered, so
+/// that later connections, such as those of an election, need no working resolver.
 pub(crate) async fn look_up(addresses: Vec<String>, limit: Duration) {
-    if simulator().is_none() {
-        // A connection to the address reports the error.
-        join_all(
-            addresses
-                .iter()
-                .map(|address| dns::lookup_authority(address, limit)),
-        )
-        .await;
+    if simulator().is_some() {
+        return;
     }
+
+    for (host, _port) in addresses.iter().filter_map(|a| a.rsplit_once(':')) {
+        dns::remember(host);
+    }
+
+    // A connection to the address reports the error.
+    join_all(
+        addresses
+            .iter()
+            .map(|address| dns::lookup_authority(address, limit)),
+    )
+    .await;
 }
 
 /// Returns a channel that connects to `address` when it is used. A simulation has no TLS.
