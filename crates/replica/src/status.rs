@@ -54,6 +54,8 @@ pub struct Status {
     pub disk_bytes: u64,
     /// Why it has stopped, if it has.
     pub stopped: Option<String>,
+    /// Whether the leader has reported that it is no longer a member.
+    pub is_removed: bool,
 }
 
 /// The Raft role of a replica.
@@ -177,6 +179,7 @@ pub(crate) fn collect(local: &Local, disk_bytes: u64) -> Status {
             Ok(()) if local.fatal.get().is_some() => local.fatal.get().cloned(),
             Ok(()) => removed.then(|| Error::Removed.to_string()),
         },
+        is_removed: removed,
     }
 }
 

@@ -221,6 +221,7 @@ async fn a_removed_replica_votes_no_more_and_says_so() {
     cluster[0].1.remove_replica(None, id).await.unwrap();
     all_members(cluster.iter().map(|(_, node)| node)).await;
     until("it knows", || async { removed.status().await.stopped }).await;
+    assert!(removed.status().await.is_removed);
     let again = cluster[0].1.remove_replica(None, id).await;
     assert!(matches!(again, Err(Error::Refused(Refusal::NotFound(_)))));
     write(&cluster[1].1, 1).await;

@@ -1,5 +1,6 @@
 //! Publishes the status of the Raft group, and decides when a replica whose Raft has stopped exits.
 
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow};
@@ -12,6 +13,7 @@ use tokio::sync::watch::Sender;
 use tokio::time::sleep;
 
 use super::port::raft_status;
+use super::remedy;
 
 /// How old the published status may be.
 const STATUS_EVERY: Duration = Duration::from_millis(100);
@@ -24,6 +26,7 @@ pub(super) async fn watch(
     node: Node,
     published: Sender<RaftStatus>,
     max_staleness: Duration,
+    data_dir: PathBuf,
 ) -> Result<()> {
     loop {
         sleep(STATUS_EVERY).await;
@@ -39,6 +42,9 @@ pub(super) async fn watch(
             );
             serve_without_raft(&node, &published, max_staleness).await;
             return Err(anyhow!("{error}; before that, {panic}"));
+        }
+        if status.is_removed {
+            return Err(remedy::removed(&data_dir));
         }
         if let Some(why) = status.stopped {
             return Err(anyhow!(why));

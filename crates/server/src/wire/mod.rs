@@ -114,8 +114,14 @@ impl RunningReplica {
         let (tell, raft) = watch::channel(raft_status(node.status().await));
         let watched = node.clone();
         let max_staleness = settings.max_staleness.get();
+        let data_dir = settings.data_dir.clone();
         let consensus = evermint_runtime::supervise("consensus", move || {
-            consensus::watch(watched.clone(), tell.clone(), max_staleness)
+            consensus::watch(
+                watched.clone(),
+                tell.clone(),
+                max_staleness,
+                data_dir.clone(),
+            )
         });
         parts.until_stop_or_error("consensus", consensus);
         let services = Services {

@@ -2,6 +2,7 @@
 //! one returns unexpectedly, the whole replica stops.
 
 use anyhow::{Context as _, Result, anyhow};
+use evermint_process::exit::advice;
 use futures::FutureExt as _;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::task::JoinSet;
@@ -94,6 +95,8 @@ impl Parts {
     pub(super) async fn failed(&mut self) -> anyhow::Error {
         match self.tasks.join_next().await {
             Some(Ok((part, Ok(_)))) => anyhow!("{part} stopped unexpectedly"),
+            // An error with a remedy is complete, and the name of the part would only distract.
+            Some(Ok((_, Err(error)))) if advice(&error).is_some() => error,
             Some(Ok((part, Err(error)))) => error.context(format!("{part} failed")),
             Some(Err(panic)) => anyhow!("a part of the replica failed: {panic}"),
             None => anyhow!("the replica has stopped"),

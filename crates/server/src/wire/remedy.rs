@@ -1,5 +1,7 @@
-//! Turns the errors of a starting replica into messages that tell the operator what to do, with the
-//! names of flags and settings.
+//! Turns the errors that keep a replica from running into messages that tell the operator what to
+//! do, with the names of flags and settings.
+
+use std::path::Path;
 
 use evermint_core::suggest;
 use evermint_process::exit::{advised, usage};
@@ -14,7 +16,7 @@ pub(crate) fn explain(error: evermint_replica::Error, settings: &Settings) -> an
         Error::InUse(_) => {
             format!("stop the replica that uses {dir}, or give this one a --data-dir of its own")
         }
-        Error::Removed => format!("move {dir} away: the replica then joins as a new one"),
+        Error::Removed => return removed(&settings.data_dir),
         Error::WrongKek { lacking, .. } => format!(
             "give this replica KEK {}: copy the key of another replica, or while it is being replaced give that one as --kek-former-file, --kek-former-command or EVERMINT_KEK_FORMER",
             lacking.join(" and ")
@@ -49,6 +51,19 @@ pub(crate) fn explain(error: evermint_replica::Error, settings: &Settings) -> an
         }
     };
     advised(error.to_string(), advice)
+}
+
+/// The error of a replica that is no longer a member. Its data must not be deleted, because the
+/// journal may hold the only copy of a refresh token.
+pub(super) fn removed(data_dir: &Path) -> anyhow::Error {
+    advised(
+        evermint_replica::Error::Removed.to_string(),
+        format!(
+            "to add this machine again, move {} away, and start the replica with an empty data \
+             directory; it then joins as a new replica",
+            data_dir.display()
+        ),
+    )
 }
 
 /// The error for an empty data directory and no peers. The usual cause is a start from another
