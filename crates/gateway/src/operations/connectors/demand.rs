@@ -151,7 +151,11 @@ impl Operations {
         let lacking = connections.filter(|c| c.value.iter().all(|value| value.is_expired(now)));
         let lacking: Vec<_> = lacking.cloned().collect();
         drop(state);
-        futures::future::join_all(lacking.iter().map(|c| self.await_token(c))).await;
+
+        let waits = lacking.iter().map(|connection| {
+            tokio::time::timeout(bundle_wait(connection, now), self.await_token(connection))
+        });
+        futures::future::join_all(waits).await;
     }
 
     /// Waits until a credential has minted since it was `old`, as long as the next attempt is
@@ -213,6 +217,20 @@ impl Operations {
             }
         }
     }
+}
+
+/// How much longer a bundle waits for the mint of one of its connections.
+///
+/// The time counts from the start of the mint, not of the read. Agents give up on a read sooner and
+/// try again, so a mint that hangs would otherwise withhold all their other tokens.
+fn bundle_wait(connection: &Credential, now: UnixMs) -> Duration {
+    let began = match (connection.ticket(), &connection.refresh) {
+        (Some(ticket), _) => ticket.granted_at,
+        // An earlier reader has requested the mint, and it is still queued.
+        (None, Some(refresh)) if !connection.is_keep_alive() => refresh.due_at.min(now),
+        (None, _) => now,
+    };
+    (began + MINT_WAIT).since(now)
 }
 
 /// Whether a reader that has found `old` without a token keeps waiting, now that the credential is

@@ -391,3 +391,41 @@ async fn a_replica_that_stops_answers_the_reads_that_wait_for_a_mint() {
     };
     assert_eq!(tokio::join!(w.token("ann"), slow_mint).0, "live-late");
 }
+
+#[tokio::test]
+async fn a_bundle_does_not_wait_for_a_mint_that_earlier_readers_have_waited_for() {
+    let mut w = World::start().await;
+    w.issuer = Issuer::of_logins(&w.harness);
+    done(w.import(&["ann"]).await);
+    w.sandbox("task", "ann").await;
+    let cluster = &w.harness.cluster;
+    let ann = || Arc::clone(cluster.state().connection_credentials().next().unwrap());
+    let read = || w.admin(Method::GET, "/v1/sandboxes/task/bundle", Value::Null);
+
+    // The first reader gives up once the mint is queued, as an agent does.
+    let mut changes = cluster.changes();
+    let queued = async {
+        while ann().is_keep_alive() {
+            changes.next().await;
+        }
+    };
+    tokio::select! {
+        _ = read() => panic!("the first reader did not wait for the mint"),
+        () = queued => {}
+    }
+
+    // A reader that waited would now get this token.
+    w.pass(Duration::from_secs(11));
+    let late_mint = async {
+        tokio::time::sleep(Duration::from_secs(8)).await;
+        cluster.mint(&ann().id, "live-late", HOUR);
+        std::future::pending().await
+    };
+    let response = tokio::select! {
+        biased;
+        response = read() => response,
+        never = late_mint => never,
+    };
+    let credential = &done(response)["bundle"]["credentials"][0];
+    assert!(credential["unavailable"].is_object(), "{credential}");
+}
