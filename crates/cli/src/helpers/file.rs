@@ -1,5 +1,6 @@
 //! `evermint credential file`: keeps a file up to date with the live token.
 
+use std::cmp::Ordering;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -36,9 +37,9 @@ the file stays as it is. SIGTERM and SIGINT stop the command and leave the file 
 const WAIT_MAX: Duration = Duration::from_secs(25);
 /// Shortest time between two requests that give no newer token.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// How long an older token is ignored after a newer one. A replica without contact to the others
-/// serves old tokens for `max_staleness`, 5 minutes by default. After that, an older generation
-/// means that the credential was deleted and registered again.
+/// How long an older token is ignored after a newer one, if it may come from a replica without
+/// contact to the others. Such a replica serves old tokens for `max_staleness`, 5 minutes by
+/// default.
 const IGNORE_OLDER: Duration = Duration::from_secs(600);
 /// Time for the cluster to name its key-encryption keys.
 const KEY_STATUS_TIMEOUT: Duration = Duration::from_secs(3);
@@ -117,6 +118,10 @@ impl FileArgs {
 
     /// Writes the current token, and then each newer one that long polling finds.
     async fn follow(&self, reader: &TokenReader, client: &ClientArgs) -> Result<()> {
+        if !self.once {
+            reader.remember_addresses().await;
+        }
+
         let last = reader.read().await?;
         if matches!(self.format, FileFormat::Env) {
             env::warn_of_misreading_programs(&last);
@@ -172,14 +177,14 @@ impl FileArgs {
             }
 
             match answer {
-                Ok(Some(token)) if is_newer(&token, &last, confirmed.elapsed()) => {
+                Ok(Some(token)) if replaces(&token, &last, confirmed.elapsed()) => {
                     if self.write_token(&token, output)? {
                         changed.notify_one();
                     }
                     (last, confirmed) = (token, Instant::now());
                     continue;
                 }
-                Ok(Some(token)) if token.generation < last.generation => reader.advance(),
+                Ok(Some(token)) if compare_age(&token, &last).is_lt() => reader.advance(),
                 Ok(_) => confirmed = Instant::now(),
                 Err(_) => {}
             }
@@ -303,9 +308,24 @@ impl FileArgs {
 }
 
 /// Whether `token` replaces `last`, which a replica confirmed this long ago.
-fn is_newer(token: &FetchedToken, last: &FetchedToken, confirmed: Duration) -> bool {
-    token.generation > last.generation
-        || (token.generation < last.generation && confirmed > IGNORE_OLDER)
+fn replaces(token: &FetchedToken, last: &FetchedToken, confirmed: Duration) -> bool {
+    match compare_age(token, last) {
+        Ordering::Greater => true,
+        Ordering::Equal => false,
+        // A replica with a leader has an earlier position only if the cluster was restored.
+        Ordering::Less => {
+            (token.is_confirmed && token.position().is_some()) || confirmed > IGNORE_OLDER
+        }
+    }
+}
+
+/// Orders two tokens from older to newer. Generations are used again after a restore, and when a
+/// provider is created anew, so they count only if the positions are unknown.
+fn compare_age(a: &FetchedToken, b: &FetchedToken) -> Ordering {
+    match (a.position(), b.position()) {
+        (Some(a), Some(b)) => a.cmp(&b),
+        _ => a.generation.cmp(&b.generation),
+    }
 }
 
 /// How long a replica may wait for a change: at most half of the token's remaining lifetime.

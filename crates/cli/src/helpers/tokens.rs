@@ -70,6 +70,8 @@ pub struct FetchedToken {
     pub generation: u64,
     /// The `ETag` of the response, with which the next request waits for a different token.
     tag: Option<HeaderValue>,
+    /// Whether the replica that sent it was in contact with a leader.
+    pub is_confirmed: bool,
 }
 
 /// The JSON form of a token.
@@ -121,7 +123,18 @@ impl FetchedToken {
         self.values.get(name)?.expose_str()
     }
 
-    fn new(answer: TokenJson, tag: Option<HeaderValue>) -> Result<Self, jiff::Error> {
+    /// The log position of its commit, from the tag `"GENERATION.POSITION"`. `None` if a proxy has
+    /// removed the tag.
+    pub fn position(&self) -> Option<u64> {
+        let tag = self.tag.as_ref()?.to_str().ok()?;
+        tag.trim_end_matches('"').split_once('.')?.1.parse().ok()
+    }
+
+    fn new(
+        answer: TokenJson,
+        tag: Option<HeaderValue>,
+        contact: Contact,
+    ) -> Result<Self, jiff::Error> {
         let expires_at = answer.expires_at.map(|at| at.parse()).transpose()?;
         let mut values: BTreeMap<_, _> = answer
             .values
@@ -135,6 +148,7 @@ impl FetchedToken {
             expires_at,
             generation: answer.generation,
             tag,
+            is_confirmed: contact == Contact::Current,
         })
     }
 }
@@ -344,6 +358,16 @@ impl TokenReader {
         Self { deadline, ..self }
     }
 
+    /// Starts to look up all replicas, and keeps their addresses for outages of the resolver. Each
+    /// request opens a new connection, so it would fail without them.
+    pub async fn remember_addresses(&self) {
+        for host in self.urls.all().iter().filter_map(Url::host_str) {
+            evermint_net::dns::remember(host);
+            // The lookup continues in the background, and a request reports its error.
+            drop(evermint_net::dns::lookup(host, 0, Duration::ZERO).await);
+        }
+    }
+
     /// The number of replicas.
     pub fn replicas(&self) -> usize {
         self.urls.all().len()
@@ -455,6 +479,7 @@ impl TokenReader {
         }
 
         let tag = response.headers().get(ETAG).cloned();
+        let contact = Contact::from_headers(response.headers());
         let body = Secret::new(read_body(response).await.map_err(network_failure)?);
         if !status.is_success() {
             let (reason, problem) = parse_refusal(status, body.expose());
@@ -473,7 +498,7 @@ impl TokenReader {
             );
             failure(None, problem)
         })?;
-        let token = FetchedToken::new(answer, tag);
+        let token = FetchedToken::new(answer, tag, contact);
         token
             .map(Some)
             .map_err(|error| failure(None, error.to_string()))
