@@ -2,23 +2,25 @@
 //!
 //! [`MintContext`] lasts as long as the process. [`Setup`] adds one refresh configuration, which is
 //! enough for validation. [`Attempt`] adds a deadline, without which nothing can be sent.
+//!
+//! The parts of `MintContext` do not import this module. Code that needs an `Attempt` builds on it.
 
 use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 
 use evermint_core::credential::RefreshConfig;
 use evermint_core::id::Workspace;
-use evermint_core::mint::MintDeadline;
+use evermint_core::mint::{Failure, MintDeadline};
 use evermint_core::secret::Secret;
 
 use crate::Error;
 use crate::config::Config;
 use crate::host::allowed_commands::AllowedCommands;
-use crate::host::token_file::TokenFiles;
+use crate::host::token_file::{PathRefused, TokenFiles};
 use crate::http::transport::Transport;
-use crate::identity::cluster::ClusterKeys;
-use crate::identity::host::HostIdentity;
-use crate::material::{Material, StrategySchema};
+use crate::identity::cluster_keys::ClusterKeys;
+use crate::identity::host::shared::HostIdentity;
+use crate::material::{FieldError, Material, StrategySchema};
 use crate::oauth::skew::Skews;
 
 /// The dependencies that all mints share. Create one per process, because it holds the rate limits
@@ -79,6 +81,19 @@ impl<'a> Setup<'a> {
             deadline,
         }
     }
+
+    /// Checks the path in the material `file`, if it exists.
+    pub(crate) fn check_path(&self, file: &'static str) -> Option<FieldError> {
+        let problem = self.check_token_file(self.material.get(file)?);
+        problem
+            .err()
+            .map(|problem| FieldError::new(file, problem.to_string()))
+    }
+
+    /// Checks the path of a token file.
+    pub(crate) fn check_token_file(&self, path: &str) -> Result<(), PathRefused> {
+        self.context.token_files.check(path, self.workspace)
+    }
 }
 
 /// One mint, login or revocation: a [`Setup`] with the deadline for its requests.
@@ -90,6 +105,18 @@ pub struct Attempt<'a> {
     /// The signature of the cluster's assertion, if one was sent. A response that contains it is
     /// refused.
     pub(crate) signature: OnceLock<Secret>,
+}
+
+impl Attempt<'_> {
+    /// See [`TokenFiles::read`].
+    pub(crate) async fn read_token_file(
+        &self,
+        field: &'static str,
+        path: &str,
+    ) -> Result<Secret, Failure> {
+        let files = &self.context.token_files;
+        files.read(&*self.deadline, field, path).await
+    }
 }
 
 impl<'a> Deref for Attempt<'a> {

@@ -14,10 +14,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 use url::Url;
 
-pub use crate::material_error::MaterialError;
-
-/// Maximum length of one item of material in bytes.
-pub const MATERIAL_MAX: usize = 64 * 1024;
+pub use crate::material_error::{MATERIAL_MAX, MaterialError};
 
 /// The material that a strategy accepts, and its other fixed properties.
 #[derive(Clone, Copy, Debug)]

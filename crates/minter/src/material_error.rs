@@ -3,7 +3,8 @@
 use evermint_core::profile::google_file::GoogleFileType;
 use evermint_files::Problem;
 
-use crate::material::MATERIAL_MAX;
+/// Maximum length of one item of material in bytes.
+pub const MATERIAL_MAX: usize = 64 * 1024;
 
 /// What is wrong with an item of material.
 ///

@@ -26,9 +26,9 @@ use crate::http::transport::NoAnswer;
 use crate::limits::issuer_limiter::IssuerLimiter;
 use crate::material::{FieldError, Material, MaterialError};
 use crate::narrow;
+use crate::oauth::dialect;
 use crate::oauth::exchange::Proof;
-use crate::oauth::{client, revocation};
-use crate::strategy::refresher;
+use crate::strategy::{refresher, revocation};
 use crate::{Error, login, material, strategy};
 
 /// Maximum number of scopes of one refresh.
@@ -274,7 +274,7 @@ impl Prober for HttpMinter {
             .refresh(&setup.attempt_until(order.deadline))
             .await;
         match (context.transport.explanation(), result) {
-            (Some(text), _) => Ok(text + &client::describe_response(&order.config.material)),
+            (Some(text), _) => Ok(text + &dialect::describe_response(&order.config.material)),
             (None, Err(failure)) => Err(failure),
             (None, Ok(_)) => Err(unsent(format!("{strategy} needs no request"))),
         }

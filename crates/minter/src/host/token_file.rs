@@ -9,10 +9,9 @@ use evermint_core::mint::{Failure, FailureClass, MintDeadline};
 use evermint_core::secret::Secret;
 use evermint_runtime::external_file;
 
-use crate::context::{Attempt, Setup};
 use crate::host::allowed_workspaces::TokenDirectory;
 use crate::http::deadline::within_deadline;
-use crate::material::{FieldError, bad_material};
+use crate::material::bad_material;
 
 /// Reads token files.
 #[derive(Clone, Debug, Default)]
@@ -126,33 +125,6 @@ impl TokenFiles {
             }
             Err(error) => Err(unreadable(describe_io_error(&error))),
         }
-    }
-}
-
-impl Attempt<'_> {
-    /// See [`TokenFiles::read`].
-    pub(crate) async fn read_token_file(
-        &self,
-        field: &'static str,
-        path: &str,
-    ) -> Result<Secret, Failure> {
-        let files = &self.context.token_files;
-        files.read(&*self.deadline, field, path).await
-    }
-}
-
-impl Setup<'_> {
-    /// Checks the path in the material `file`, if it exists.
-    pub(crate) fn check_path(&self, file: &'static str) -> Option<FieldError> {
-        let problem = self.check_token_file(self.material.get(file)?);
-        problem
-            .err()
-            .map(|problem| FieldError::new(file, problem.to_string()))
-    }
-
-    /// Checks the path of a token file.
-    pub(crate) fn check_token_file(&self, path: &str) -> Result<(), PathRefused> {
-        self.context.token_files.check(path, self.workspace)
     }
 }
 

@@ -8,51 +8,16 @@ use aws_lc_rs::signature::{RSA_PKCS1_SHA256, RsaKeyPair};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use evermint_core::cluster_issuer::ASSERTION_LIFETIME;
-use evermint_core::id::Workspace;
 use evermint_core::identity::{AUDIENCE, IDENTITY, default_audience};
 use evermint_core::mint::{Failure, Minted};
 use evermint_core::secret::Secret;
 use evermint_core::strategy::Strategy;
 use serde_json::json;
 
-use super::unsent;
+use super::unsent::unsent;
 use crate::context::Attempt;
 use crate::material::bad_material;
 use crate::oauth::assertion::AssertionClaims;
-
-/// The key with which the cluster signs now.
-#[derive(Debug)]
-pub struct ClusterKey {
-    /// The claim `iss`.
-    pub issuer: String,
-    /// The `kid`.
-    pub id: String,
-    /// An RSA key in PKCS #8.
-    pub private: Secret,
-}
-
-/// Why the cluster cannot sign for a workspace. The text is shown as the remedy of the failed mint.
-#[derive(Debug, thiserror::Error)]
-pub enum ClusterKeyError {
-    /// The cluster has no identity, or the workspace may not use it.
-    #[error("{0}")]
-    NotAllowed(Box<dyn std::error::Error + Send + Sync>),
-    /// The cluster has no current signing key.
-    #[error("the issuer has no key")]
-    NoKey,
-    /// This replica cannot decrypt the key.
-    #[error("check this replica's KEK: {0}")]
-    Undecryptable(Box<dyn std::error::Error + Send + Sync>),
-}
-
-/// Reads the cluster's key from the replicated state.
-pub trait ClusterKeys: Send + Sync + std::fmt::Debug {
-    /// The key for the assertions of a workspace.
-    ///
-    /// # Errors
-    /// If the workspace may not use the cluster's identity or the key cannot be opened.
-    fn current(&self, workspace: &Workspace) -> Result<ClusterKey, ClusterKeyError>;
-}
 
 impl Attempt<'_> {
     /// An assertion for the subject of the refresh, to be sent to `url`. `target` decides its

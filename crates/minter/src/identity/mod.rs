@@ -2,9 +2,11 @@
 //! replica's [`host`], or an assertion that the [`cluster`] signs. This file has the material and
 //! the checks that all strategies share.
 
-pub(crate) mod cluster;
+mod cluster;
+pub(crate) mod cluster_keys;
 pub(crate) mod host;
 mod replica;
+mod unsent;
 
 use evermint_core::identity::{AUDIENCE, IDENTITY, Identity, REPLACED};
 use evermint_core::mint::FailureKind;
@@ -159,15 +161,5 @@ pub(crate) fn with_trust_remedy(setup: &Setup<'_>, mut failure: Failure) -> Fail
         class: UnknownRefusal,
         remedy: bounded(remedy),
         ..failure
-    }
-}
-
-fn unsent(cause: String, remedy: &str) -> Failure {
-    Failure {
-        class: FailureClass::Unsent,
-        cause: bounded(cause),
-        remedy: bounded(remedy.to_owned()),
-        kind: Default::default(),
-        retry_after_ms: None,
     }
 }

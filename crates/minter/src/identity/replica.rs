@@ -6,8 +6,9 @@ use evermint_core::credential::RefreshConfig;
 use evermint_core::mint::Failure;
 use evermint_core::secret::Secret;
 
-use super::cluster::ClusterKeys;
-use super::host::{FETCH_TIMEOUT, HostRequest};
+use super::cluster_keys::ClusterKeys;
+use super::host::FETCH_TIMEOUT;
+use super::host::request::HostRequest;
 use crate::http::web::FixedDeadline;
 use crate::minter::HttpMinter;
 use crate::strategy::refresher;

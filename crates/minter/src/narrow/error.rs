@@ -1,4 +1,4 @@
-//! The reasons for refusing a narrowing.
+//! The reasons for refusing a narrowing, or the token that an issuer has returned for it.
 
 use evermint_core::strategy::Strategy;
 use evermint_core::suggestion::inert;
@@ -99,4 +99,14 @@ pub(super) enum PolicyError {
         element: &'static str,
         example: &'static str,
     },
+}
+
+/// The cause for an answer with more than was asked for. `what` comes from the issuer.
+pub(super) fn excess_cause(what: &str) -> String {
+    const SHOWN_MAX: usize = 120;
+    let what = what.chars().filter(|c| !c.is_control()).take(SHOWN_MAX);
+    format!(
+        "the issuer granted more than was asked for: {}",
+        String::from_iter(what)
+    )
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-use super::error::NarrowingError;
+use super::error::{NarrowingError, excess_cause};
 use crate::material::{Material, MaterialError, ensure, json, list};
 
 const NAMES: &str = "repositories";
@@ -124,7 +124,7 @@ pub(crate) fn excess(asked: &Material<'_>, answer: &Value) -> Option<String> {
         if let Some(more) =
             first_excess_permission(&has.collect(), &limit).filter(|_| !limit.is_empty())
         {
-            return Some(super::excess_cause(&more));
+            return Some(excess_cause(&more));
         }
     }
 
@@ -132,7 +132,7 @@ pub(crate) fn excess(asked: &Material<'_>, answer: &Value) -> Option<String> {
         return None;
     }
     if answer["repository_selection"] == "all" {
-        return Some(super::excess_cause("all repositories"));
+        return Some(excess_cause("all repositories"));
     }
 
     let [names, ids] = LISTS.map(|list| entries(asked.get(list).unwrap_or("")));
@@ -145,5 +145,5 @@ pub(crate) fn excess(asked: &Material<'_>, answer: &Value) -> Option<String> {
     let mut repositories = answer[NAMES].as_array().into_iter().flatten();
     let more =
         repositories.find(|r| !names.contains(&name(r)) && !ids.contains(&r["id"].to_string()));
-    more.map(|more| super::excess_cause(&format!("repository {}", name(more))))
+    more.map(|more| excess_cause(&format!("repository {}", name(more))))
 }

@@ -137,13 +137,3 @@ pub(crate) fn apply(config: &mut RefreshConfig, secrets: &mut Secrets) -> Result
 pub(crate) fn excess(config: &RefreshConfig, minted: &Minted) -> Option<String> {
     oauth::excess(config, config.narrowing.as_deref()?, minted)
 }
-
-/// The cause for an answer with more than was asked for. `what` comes from the issuer.
-fn excess_cause(what: &str) -> String {
-    const SHOWN_MAX: usize = 120;
-    let what = what.chars().filter(|c| !c.is_control()).take(SHOWN_MAX);
-    format!(
-        "the issuer granted more than was asked for: {}",
-        String::from_iter(what)
-    )
-}

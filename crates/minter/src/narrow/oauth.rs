@@ -9,7 +9,7 @@ use evermint_core::mint::Minted;
 use serde_json::Value;
 use url::Url;
 
-use super::error::NarrowingError;
+use super::error::{NarrowingError, excess_cause};
 use super::google;
 use crate::login::account;
 use crate::material::{Material, ensure, ensure_rule, line};
@@ -142,7 +142,7 @@ pub(super) fn excess(
             .chain(claimed.flat_map(split))
             .find(|s| !is_asked(s))
         {
-            return Some(super::excess_cause(&format!("scope {more}")));
+            return Some(excess_cause(&format!("scope {more}")));
         }
     }
 
@@ -152,7 +152,7 @@ pub(super) fn excess(
     let asked = TARGETS.map(|key| config.material.get(key).map(|t| t.trim_end_matches('/')));
     let more = texts(&claims["aud"])
         .find(|aud| !asked.contains(&Some(aud.trim_end_matches('/'))) && !is_userinfo(aud));
-    more.map(|more| super::excess_cause(&format!("audience {more}")))
+    more.map(|more| excess_cause(&format!("audience {more}")))
 }
 
 /// Whether an audience is the UserInfo endpoint of OpenID Connect, which Auth0 adds with the scope

@@ -6,6 +6,7 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde_json::json;
 
+use super::error::excess_cause;
 use super::*;
 
 const GITHUB: Strategy = Strategy::GitHubAppInstallation;

@@ -3,36 +3,31 @@
 //! signed here or read from a file
 //! ([RFC 7523 §2.2](https://www.rfc-editor.org/rfc/rfc7523#section-2.2)), or none.
 
-use std::collections::BTreeMap;
 use std::str::FromStr;
 use std::time::Duration;
 
 use evermint_core::client_secrets::{IN_USE, NEXT, SECRET};
 use evermint_core::identity::Identity;
-use evermint_core::mint::{Failure, FailureClass};
+use evermint_core::mint::Failure;
 use evermint_core::profile::known_issuer::takes_resource;
-use evermint_core::refresh::RETRY_AFTER_MAX_MS;
 use evermint_core::secret::Secret;
 use evermint_core::strategy::Strategy;
-use evermint_core::time::millis;
 use http::{HeaderMap, HeaderName, HeaderValue};
-use serde_json::Value;
 use url::form_urlencoded::byte_serialize;
 
 use super::entra;
 use crate::context::{Attempt, Setup};
 use crate::failure::redact::Redactor;
 use crate::http::form::{EncodedForm, basic};
-use crate::http::transport::IssuerResponse;
-use crate::material::{
-    FieldError, Material, MaterialError, MaterialField, MaterialFormat, bad_material, ensure,
-    ensure_kind, ensure_rule,
-};
+use crate::material::{FieldError, Material, MaterialField, MaterialFormat, bad_material};
 use crate::oauth::assertion::{ALGORITHMS, AssertionClaims, AssertionSigner, parse_certificates};
+use crate::oauth::dialect::{
+    EXPIRY_FIELD, GRANT_TYPE, HEADER, PARAMETER, REFRESH_TOKEN_FIELD, REQUEST_FORMAT,
+    SCOPE_SEPARATOR, TOKEN_FIELD,
+};
 use crate::oauth::exchange::{
     AUTHORIZATION_CODE, DEVICE_CODE, ExchangeRequest, Proof, RequestAuth,
 };
-use crate::oauth::lifetime;
 
 const POST: &str = "client_secret_post";
 const BASIC: &str = "client_secret_basic";
@@ -103,129 +98,6 @@ pub(crate) const TARGET: &[MaterialField] = &[
     ),
     MaterialField::public("resource", "the resource of the token (RFC 8707)"),
 ];
-
-const GRANT_TYPE: &str = "grant_type";
-const REQUEST_FORMAT: &str = "request_format";
-const SCOPE_SEPARATOR: &str = "scope_separator";
-const TOKEN_FIELD: &str = "token_field";
-const REFRESH_TOKEN_FIELD: &str = "refresh_token_field";
-const EXPIRY_FIELD: &str = "expiry_field";
-const RETRY_HEADER: &str = "retry_header";
-const PARAMETER: &str = "param.";
-const HEADER: &str = "header.";
-const ERROR: &str = "error.";
-
-/// The possible meanings of an error code of an issuer.
-const MEANINGS: [(&str, FailureClass); 3] = [
-    ("grant", FailureClass::GrantRefused),
-    ("client", FailureClass::ConfigRefused),
-    ("later", FailureClass::Throttled),
-];
-
-/// The material that describes how an issuer deviates from the standard. Profiles set them as
-/// defaults of their material.
-pub(crate) const DIALECT: &[MaterialField] = &[
-    MaterialField::public(
-        GRANT_TYPE,
-        "the issuer's own grant type, such as Zoom's account_credentials",
-    ),
-    MaterialField::public(REQUEST_FORMAT, "the encoding of the request; default: form")
-        .format(MaterialFormat::OneOf(&["form", "json"])),
-    MaterialField::public(
-        SCOPE_SEPARATOR,
-        "the text between two scopes of a token request; default: a space",
-    ),
-    MaterialField::public(
-        TOKEN_FIELD,
-        "the field of the response with the token, such as id_token or \
-         authed_user.access_token; default: access_token",
-    )
-    .checked(check_path),
-    MaterialField::public(
-        REFRESH_TOKEN_FIELD,
-        "the field of the response with a new refresh token; default: refresh_token",
-    )
-    .checked(check_path),
-    MaterialField::public(
-        EXPIRY_FIELD,
-        "the field of the response with the lifetime or the expiry of the token; default: \
-         expires_in and similar names",
-    )
-    .checked(check_path),
-    MaterialField::public(
-        RETRY_HEADER,
-        "the header that says how long to wait after too many requests; default: retry-after, \
-         or the reset of a rate limit",
-    )
-    .checked(|name| ensure_kind(HeaderName::from_str(name).is_ok(), "the name of a header")),
-    MaterialField::public(
-        "param.*",
-        "an additional parameter of the request: param.account_id=…",
-    ),
-    MaterialField::public(
-        "header.*",
-        "an additional header of the request: header.notion-version=…",
-    )
-    .checked(|text| {
-        ensure(
-            HeaderValue::from_bytes(text.as_bytes()).is_ok(),
-            MaterialError::InvalidHeaderValue,
-        )
-    }),
-    MaterialField::public(
-        "error.*",
-        "the meaning of the issuer's own error code: the grant has expired or was revoked, \
-         the client or the request is wrong, or try later: error.token_revoked=grant",
-    )
-    .format(MaterialFormat::OneOf(&[
-        MEANINGS[0].0,
-        MEANINGS[1].0,
-        MEANINGS[2].0,
-    ])),
-];
-
-/// The meaning of an error code, if the material contains it.
-pub(crate) fn meaning(material: &Material<'_>, code: &str) -> Option<FailureClass> {
-    let mut known = material.with_prefix(ERROR);
-    let (_, meaning) = known.find(|(name, _)| !code.is_empty() && *name == code)?;
-    MEANINGS
-        .into_iter()
-        .find_map(|(name, class)| (name == meaning).then_some(class))
-}
-
-/// Checks a name or a path such as `data.access_token`.
-fn check_path(path: &str) -> Result<(), MaterialError> {
-    let has_empty_name = path.split('.').any(str::is_empty);
-    ensure_rule(
-        !has_empty_name,
-        "the name of a field, or names separated by dots",
-    )
-}
-
-/// The time to wait after too many requests, if the material names the header with it.
-pub(crate) fn requested_delay(material: &Material<'_>, answer: &IssuerResponse) -> Option<u64> {
-    let value = answer.headers.get(material.get(RETRY_HEADER)?)?;
-    let now = answer.now();
-    let requested_delay = lifetime::from_field(&Value::from(value.to_str().ok()?), now)?;
-    Some(millis(requested_delay).min(RETRY_AFTER_MAX_MS))
-}
-
-/// The settings for responses, for operators.
-pub(crate) fn describe_response(public: &BTreeMap<String, String>) -> String {
-    let is_about_response = |name: &str| {
-        [TOKEN_FIELD, REFRESH_TOKEN_FIELD, EXPIRY_FIELD, RETRY_HEADER].contains(&name)
-            || name.starts_with(ERROR)
-    };
-    let settings = public.iter().filter(|(name, _)| is_about_response(name));
-    let lines: String = settings
-        .map(|(name, value)| format!("\n  {name} = {value}"))
-        .collect();
-    if lines.is_empty() {
-        lines
-    } else {
-        format!("\nresponse:{lines}")
-    }
-}
 
 /// Checks the combination of the fields for client authentication, and the names of headers.
 pub(crate) fn check(setup: &Setup<'_>) -> Vec<FieldError> {
@@ -393,13 +265,6 @@ pub(crate) fn secrets<'a>(material: &Material<'a>) -> (Option<&'a Secret>, Optio
         Some(name) if name == NEXT.as_bytes() && pair.1.is_some() => (pair.1, pair.0),
         _ => pair,
     }
-}
-
-/// New material that remembers the accepted secret, after the issuer accepted the second one.
-pub(crate) fn in_use(material: &Material<'_>) -> (String, Secret) {
-    let was_next = material.secret(IN_USE).map(Secret::expose) == Some(NEXT.as_bytes());
-    let name = if was_next { SECRET } else { NEXT };
-    (IN_USE.to_owned(), Secret::from(name))
 }
 
 /// Adds the client's id and authentication to the request.

@@ -4,7 +4,7 @@
 use evermint_core::identity::{Identity, default_audience};
 
 use crate::context::Setup;
-use crate::identity::host::HostRequest;
+use crate::identity::host::request::HostRequest;
 use crate::material::{FieldError, MaterialField, MaterialFormat, ensure_kind};
 
 const TENANT: &str = "tenant_id";

@@ -1,5 +1,6 @@
 //! Sends a token request and reads the response, for all OAuth 2.0 strategies.
 
+use evermint_core::client_secrets::{IN_USE, NEXT, SECRET};
 use evermint_core::mint::{Failure, FailureClass};
 use evermint_core::secret::Secret;
 use http::header::AUTHORIZATION;
@@ -11,9 +12,10 @@ pub(crate) use crate::failure::classify::Proof;
 use crate::failure::redact::Redactor;
 use crate::http::form::EncodedForm;
 use crate::http::transport::{IssuerRequest, IssuerResponse};
+use crate::material::Material;
 use crate::oauth::response::{ACCESS_TOKEN, FieldPaths, Tokens, UnusableResponse};
 use crate::oauth::skew::Skew;
-use crate::oauth::{client, response};
+use crate::oauth::{dialect, response};
 
 /// The grant type of [RFC 8693 §2.1](https://www.rfc-editor.org/rfc/rfc8693#section-2.1).
 pub(crate) const TOKEN_EXCHANGE: &str = "urn:ietf:params:oauth:grant-type:token-exchange";
@@ -122,10 +124,10 @@ pub(crate) async fn read_tokens(
                 _ => None,
             };
 
-            let meaning = client::meaning(&attempt.material, &classifier.code(answer));
+            let meaning = dialect::meaning(&attempt.material, &classifier.code(answer));
             let mut failure = classifier.response_with_meaning(answer, why, meaning);
             if failure.class == FailureClass::Throttled {
-                let requested_delay = client::requested_delay(&attempt.material, answer);
+                let requested_delay = dialect::requested_delay(&attempt.material, answer);
                 failure.retry_after_ms = requested_delay.or(failure.retry_after_ms);
             }
             if let Some(place) = kept {
@@ -141,10 +143,19 @@ pub(crate) async fn read_tokens(
         *scope = request.redactor.clean(scope);
     }
     if secret_used == ClientSecret::Other {
-        let in_use = client::in_use(&attempt.material);
-        tokens.minted.new_material.extend([in_use]);
+        tokens
+            .minted
+            .new_material
+            .extend([in_use(&attempt.material)]);
     }
     Ok(tokens)
+}
+
+/// New material that remembers the accepted secret, after the issuer accepted the second one.
+fn in_use(material: &Material<'_>) -> (String, Secret) {
+    let was_next = material.secret(IN_USE).map(Secret::expose) == Some(NEXT.as_bytes());
+    let name = if was_next { SECRET } else { NEXT };
+    (IN_USE.to_owned(), Secret::from(name))
 }
 
 /// Sends a request and returns the response, and the client secret that it was sent with. The other

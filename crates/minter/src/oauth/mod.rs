@@ -2,6 +2,7 @@
 
 pub(crate) mod assertion;
 pub(crate) mod client;
+pub(crate) mod dialect;
 pub(crate) mod entra;
 pub(crate) mod exchange;
 pub(crate) mod lifetime;

@@ -11,7 +11,7 @@ use crate::context::{Attempt, Setup};
 use crate::failure::redact::Redactor;
 use crate::http::form::EncodedForm;
 use crate::identity;
-use crate::identity::host::HostRequest;
+use crate::identity::host::request::HostRequest;
 use crate::material::{FieldError, MaterialField, StrategySchema};
 use crate::oauth::exchange::{ExchangeRequest, exchange};
 use crate::strategy::interface::CredentialRefresher;

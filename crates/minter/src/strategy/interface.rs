@@ -7,7 +7,7 @@ use evermint_core::secret::Secret;
 
 use crate::context::{Attempt, Setup};
 use crate::http::form::EncodedForm;
-use crate::identity::host::HostRequest;
+use crate::identity::host::request::HostRequest;
 use crate::material::{FieldError, StrategySchema};
 use crate::oauth::revocation::RevocationOutcome;
 use crate::oauth::{client, entra, revocation};

@@ -17,6 +17,7 @@ pub(crate) mod google;
 mod ibm_iam_apikey;
 pub(crate) mod interface;
 pub(crate) mod oauth2;
+pub(crate) mod revocation;
 
 pub use aws::assume_role::AwsStsAssumeRole;
 pub use aws::web_identity::AwsStsWebIdentity;

@@ -9,14 +9,14 @@ mod aws;
 mod github;
 mod meaning;
 
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use evermint_core::mint::FailureKind;
 use evermint_core::mint::{Failure, FailureClass};
 use evermint_core::refresh::RETRY_AFTER_MAX_MS;
 use evermint_core::strategy::Strategy;
 use evermint_core::time::millis;
-use http::header::{CONTENT_TYPE, LOCATION, RETRY_AFTER};
+use http::header::{CONTENT_TYPE, LOCATION};
 use http::{HeaderMap, HeaderName};
 use serde::Deserialize;
 use serde_json::Value;
@@ -27,8 +27,6 @@ use crate::failure::redact::{Redactor, bounded};
 use crate::failure::remedy::{IssuerError, remedy};
 use crate::http::transport::{IssuerResponse, NoAnswer};
 use crate::material::StrategySchema;
-use crate::oauth::lifetime;
-use crate::oauth::lifetime::http_date;
 use crate::oauth::response::{UnusableResponse, skip_to_object, snake_case_name};
 use crate::oauth::skew::Skew;
 
@@ -151,7 +149,7 @@ impl ErrorClassifier<'_> {
         };
         Failure {
             kind: failure_kind(&body.error),
-            ..self.failure(class, &cause, &hint, requested_delay(answer))
+            ..self.failure(class, &cause, &hint, answer.requested_delay())
         }
     }
 
@@ -485,36 +483,6 @@ fn redirect_target(headers: &HeaderMap) -> String {
         Err(_) if location.is_empty() => "nowhere".to_owned(),
         Err(_) => location.split(['?', '#']).next().unwrap_or("").to_owned(),
     }
-}
-
-/// Parses `Retry-After`, in seconds or as a date
-/// ([RFC 9110 §10.2.3](https://www.rfc-editor.org/rfc/rfc9110#section-10.2.3)).
-pub(crate) fn requested_delay(answer: &IssuerResponse) -> Option<Duration> {
-    let text = header(&answer.headers, RETRY_AFTER).trim();
-    if let Ok(seconds) = text.parse::<f64>() {
-        let seconds = seconds.clamp(0.0, RETRY_AFTER_MAX_MS as f64 / 1_000.0);
-        return Duration::try_from_secs_f64(seconds).ok();
-    }
-    // The date refers to the issuer's clock.
-    let now = answer.now();
-    match http_date(text) {
-        Some(until) => Some(until.duration_since(now).unwrap_or(Duration::ZERO)),
-        None => rate_limit_reset(answer, now),
-    }
-}
-
-/// The time until the issuer's rate limit is reset, if it is used up. GitHub and others send these
-/// headers without `Retry-After`.
-fn rate_limit_reset(answer: &IssuerResponse, now: SystemTime) -> Option<Duration> {
-    let headers = ["x-ratelimit", "x-rate-limit", "ratelimit"];
-    let text = |prefix: &str, end: &str| {
-        let value = answer.headers.get(format!("{prefix}-{end}"))?;
-        value.to_str().ok().map(str::trim)
-    };
-    let spent = headers
-        .into_iter()
-        .find(|h| text(h, "remaining") == Some("0"))?;
-    lifetime::from_field(&Value::from(text(spent, "reset")?), now)
 }
 
 fn header(headers: &HeaderMap, name: HeaderName) -> &str {

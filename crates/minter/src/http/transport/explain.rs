@@ -5,7 +5,7 @@ use std::fmt::Write;
 use http::header::{ACCEPT, CONTENT_TYPE};
 use serde_json::Value;
 
-use super::IssuerRequest;
+use super::request::IssuerRequest;
 
 /// Fields whose values are never secret. All others are hidden.
 const SHOWN: [&str; 21] = [

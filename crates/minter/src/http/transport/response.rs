@@ -1,12 +1,14 @@
 //! Reads an issuer's response up to a size limit, and decompresses it.
 
 use std::io::Read;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
+use evermint_core::refresh::RETRY_AFTER_MAX_MS;
 use flate2::read::{GzDecoder, ZlibDecoder};
-use http::header::{CONTENT_ENCODING, DATE};
+use http::header::{CONTENT_ENCODING, DATE, RETRY_AFTER};
 use http::{HeaderMap, HeaderValue, StatusCode};
 use serde::de::IgnoredAny;
+use serde_json::Value;
 use zeroize::Zeroizing;
 
 use crate::http::form::append;
@@ -28,9 +30,35 @@ pub struct IssuerResponse {
 }
 
 impl IssuerResponse {
-    /// How long the server has asked to wait before the next request.
-    pub fn requested_delay(&self) -> Option<std::time::Duration> {
-        crate::failure::classify::requested_delay(self)
+    /// How long the server has asked to wait before the next request: `Retry-After` in seconds or
+    /// as a date ([RFC 9110 §10.2.3](https://www.rfc-editor.org/rfc/rfc9110#section-10.2.3)), or
+    /// else the reset of a rate limit.
+    pub fn requested_delay(&self) -> Option<Duration> {
+        let text = self.header(RETRY_AFTER.as_str()).unwrap_or("");
+        if let Ok(seconds) = text.parse::<f64>() {
+            let seconds = seconds.clamp(0.0, RETRY_AFTER_MAX_MS as f64 / 1_000.0);
+            return Duration::try_from_secs_f64(seconds).ok();
+        }
+
+        // The date refers to the issuer's clock.
+        match lifetime::http_date(text) {
+            Some(until) => Some(until.duration_since(self.now()).unwrap_or(Duration::ZERO)),
+            None => self.rate_limit_reset(),
+        }
+    }
+
+    /// The time until the issuer's rate limit is reset, if it is used up. GitHub and others send
+    /// these headers without `Retry-After`.
+    fn rate_limit_reset(&self) -> Option<Duration> {
+        let prefix = ["x-ratelimit", "x-rate-limit", "ratelimit"]
+            .into_iter()
+            .find(|prefix| self.header(&format!("{prefix}-remaining")) == Some("0"))?;
+        let reset = self.header(&format!("{prefix}-reset"))?;
+        lifetime::from_field(&Value::from(reset), self.now())
+    }
+
+    fn header(&self, name: &str) -> Option<&str> {
+        self.headers.get(name)?.to_str().ok().map(str::trim)
     }
 
     /// The time of the response on the issuer's clock, or else on this replica's.

@@ -11,8 +11,9 @@ use serde_json::Value;
 use url::Url;
 
 use super::service::{
-    HostToken, LINK_LOCAL, MetadataRequest, failed, json, read_file, secret_field, text, time_until,
+    LINK_LOCAL, MetadataRequest, failed, json, read_file, secret_field, text, time_until,
 };
+use super::token::HostToken;
 use super::variables::HostVariables;
 use crate::context::Attempt;
 use crate::failure::redact::Redactor;

@@ -5,7 +5,8 @@
 
 use evermint_core::mint::{Failure, Minted};
 
-use super::service::{HostToken, LINK_LOCAL, MetadataRequest, access_token, failed, read_file};
+use super::service::{LINK_LOCAL, MetadataRequest, access_token, failed, read_file};
+use super::token::HostToken;
 use super::variables::HostVariables;
 use crate::context::Attempt;
 use crate::failure::redact::Redactor;

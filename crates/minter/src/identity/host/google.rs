@@ -2,7 +2,8 @@
 
 use evermint_core::mint::Failure;
 
-use super::service::{HostToken, MetadataRequest, access_token, json, text};
+use super::service::{MetadataRequest, access_token, json, text};
+use super::token::HostToken;
 use super::variables::HostVariables;
 
 pub(super) const REMEDY: &str = "give each replica a service account: attach one to its machine, or turn on Workload Identity for its GKE node pool";

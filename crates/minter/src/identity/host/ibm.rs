@@ -7,9 +7,8 @@ use evermint_core::mint::{Failure, Minted};
 use http::Method;
 use serde_json::json;
 
-use super::service::{
-    HostToken, LINK_LOCAL, MetadataRequest, access_token, failed, read_file, text,
-};
+use super::service::{LINK_LOCAL, MetadataRequest, access_token, failed, read_file, text};
+use super::token::HostToken;
 use super::variables::HostVariables;
 use crate::context::Attempt;
 use crate::failure::redact::Redactor;

@@ -7,26 +7,24 @@ mod aws;
 mod azure;
 mod google;
 mod ibm;
+pub(crate) mod request;
 mod service;
+pub(crate) mod shared;
+mod token;
 pub(crate) mod variables;
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use derive_more::Display;
-use evermint_core::credential::RefreshConfig;
-use evermint_core::mint::FailureKind;
-use evermint_core::mint::{Failure, FailureClass, Minted};
+use evermint_core::mint::{Failure, FailureClass, FailureKind, Minted};
 use tokio::time::{Instant, timeout};
 
-use self::service::{HostToken, failed};
-pub use self::variables::HostVariables;
-use super::unsent;
-use crate::config::Config;
+use self::request::HostRequest;
+use self::service::failed;
+use self::shared::SharedAnswer;
+use self::token::HostToken;
+use super::unsent::unsent;
 use crate::context::Attempt;
 use crate::failure::redact::bounded;
-use crate::host::allowed_workspaces::AllowedWorkspace;
 use crate::http::deadline::within_deadline;
 
 /// Longest time for all requests that one token needs.
@@ -36,33 +34,6 @@ const SHARE_MAX: Duration = Duration::from_secs(5);
 /// The time for which mints share a failure.
 const SHARE_FAILURE: Duration = Duration::from_secs(1);
 
-/// What a mint needs of the host.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Display)]
-pub enum HostRequest {
-    /// An access token of the service account, with these scopes.
-    #[display("Google Cloud")]
-    Google(Vec<String>),
-    /// A session of the role.
-    #[display("AWS")]
-    Aws,
-    /// A token of a managed identity.
-    #[display("Azure ({}, {resource})", client_id.as_deref().unwrap_or("default identity"))]
-    Azure {
-        /// The audience of the token.
-        resource: String,
-        /// Selects a user-assigned identity.
-        client_id: Option<String>,
-    },
-    /// A token of a trusted profile.
-    #[display("IBM Cloud ({})", profile.as_ref().map_or("default profile", |(_, value)| value))]
-    Ibm {
-        /// `id` or `name`, and its value.
-        profile: Option<(&'static str, String)>,
-        /// The endpoint of IAM, which the rules for token endpoints have allowed.
-        token_url: String,
-    },
-}
-
 impl HostRequest {
     fn remedy(&self) -> &'static str {
         match self {
@@ -71,66 +42,6 @@ impl HostRequest {
             Self::Azure { .. } => azure::REMEDY,
             Self::Ibm { .. } => ibm::REMEDY,
         }
-    }
-}
-
-/// The cached result of a request. Mints that need the same token share it until it expires.
-#[derive(Debug)]
-struct SharedAnswer {
-    asked_at: Instant,
-    until: Instant,
-    result: Result<HostToken, Failure>,
-}
-
-type Slot = Arc<tokio::sync::Mutex<Option<SharedAnswer>>>;
-
-/// Who may use the host's identity, and the answers that mints share.
-#[derive(Debug)]
-pub(crate) struct HostIdentity {
-    workspaces: Vec<AllowedWorkspace>,
-    variables: HostVariables,
-    answers: Mutex<BTreeMap<HostRequest, Slot>>,
-}
-
-impl HostIdentity {
-    pub(crate) fn new(config: &Config) -> Self {
-        Self {
-            workspaces: config.host_identity.clone(),
-            variables: config.host_variables.clone(),
-            answers: Mutex::default(),
-        }
-    }
-
-    /// Checks that this replica's settings name the workspace of a refresh.
-    pub(crate) fn allows(&self, config: &RefreshConfig) -> Result<(), Failure> {
-        let workspace = config.subject.as_ref().map(|subject| &subject.workspace);
-        if workspace.is_some()
-            && self
-                .workspaces
-                .iter()
-                .any(|allowed| allowed.allows(workspace))
-        {
-            return Ok(());
-        }
-        let name = workspace.map_or("", |workspace| workspace.as_str());
-        let remedy = format!("start all replicas with --issuers-host-identity {name}");
-        let cause = format!("no identity of the host is allowed for workspace {name}");
-        Err(Failure {
-            kind: FailureKind::HostIdentity,
-            ..unsent(cause, &remedy)
-        })
-    }
-
-    /// The cache entry for a request. Also drops the entries that have expired and that no mint is
-    /// using.
-    fn slot(&self, request: &HostRequest) -> Slot {
-        let mut answers = self.answers.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_fresh = |answer: &SharedAnswer| Instant::now() < answer.until;
-        answers.retain(|_, slot| {
-            Arc::strong_count(slot) > 1
-                || slot.try_lock().is_ok_and(|kept| kept.iter().any(is_fresh))
-        });
-        Arc::clone(answers.entry(request.clone()).or_default())
     }
 }
 

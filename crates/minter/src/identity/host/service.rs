@@ -13,6 +13,7 @@ use url::Url;
 
 use crate::failure::redact::Redactor;
 use crate::http::transport::ANSWER_MAX;
+use crate::identity::unsent::unsent;
 use crate::oauth::{client, lifetime, response};
 
 /// The metadata service of machines at AWS, Azure and IBM Cloud.
@@ -22,29 +23,6 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The pauses before the second and the third try. After them, the mint is retried.
 const RETRY_PAUSES: [Duration; 2] = [Duration::from_millis(250), Duration::from_millis(750)];
-
-/// A token of the host.
-#[derive(Clone, Debug)]
-pub(super) struct HostToken {
-    pub(super) minted: Minted,
-    /// Whose token it is; empty if the host does not say.
-    pub(super) principal: String,
-    /// The host's region at AWS.
-    pub(super) region: Option<String>,
-}
-
-impl HostToken {
-    /// A JWT whose `claim` names its principal.
-    pub(super) fn from_jwt(minted: Minted, claim: &str) -> Self {
-        let claims: Value = jsonwebtoken::dangerous::insecure_decode_claims(minted.token.expose())
-            .unwrap_or_default();
-        Self {
-            minted,
-            principal: claims[claim].as_str().unwrap_or_default().to_owned(),
-            region: None,
-        }
-    }
-}
 
 /// A request to a metadata service.
 #[derive(Default)]
@@ -157,7 +135,7 @@ impl MetadataRequest<'_> {
 
 /// A failure that is retried. Nothing has been sent to an issuer.
 pub(super) fn failed(cause: impl Into<String>) -> Failure {
-    crate::identity::unsent(cause.into(), "")
+    unsent(cause.into(), "")
 }
 
 pub(super) fn text(body: &Secret) -> &str {

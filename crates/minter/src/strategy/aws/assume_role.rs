@@ -19,7 +19,7 @@ use crate::context::{Attempt, Setup};
 use crate::failure::redact::Redactor;
 use crate::http::transport::IssuerRequest;
 use crate::identity;
-use crate::identity::host::HostRequest;
+use crate::identity::host::request::HostRequest;
 use crate::material::{
     FieldError, Material, MaterialField, StrategySchema, bad_material, ensure_rule,
 };

@@ -28,7 +28,7 @@ use crate::failure::redact::Redactor;
 use crate::http::form::{EncodedForm, basic};
 use crate::http::transport::{IssuerRequest, IssuerResponse};
 use crate::identity;
-use crate::identity::host::HostRequest;
+use crate::identity::host::request::HostRequest;
 use crate::material::{
     FieldError, Material, MaterialError, MaterialField, MaterialFormat, StrategySchema,
     bad_material, ensure_kind, line,

@@ -7,8 +7,9 @@ use evermint_core::strategy::Strategy;
 
 use crate::context::{Attempt, Setup};
 use crate::identity;
-use crate::identity::host::HostRequest;
+use crate::identity::host::request::HostRequest;
 use crate::material::{FieldError, StrategySchema};
+use crate::oauth::dialect::DIALECT;
 use crate::oauth::exchange::exchange;
 use crate::oauth::{client, entra};
 use crate::strategy::interface::CredentialRefresher;
@@ -29,7 +30,7 @@ const SCHEMA: StrategySchema = StrategySchema {
         identity::BOTH,
         &[entra::MANAGED_IDENTITY],
         client::TARGET,
-        client::DIALECT,
+        DIALECT,
     ],
 };
 

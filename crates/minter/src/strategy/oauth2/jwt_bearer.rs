@@ -18,6 +18,7 @@ use crate::material::{
     FieldError, MaterialError, MaterialField, MaterialFormat, StrategySchema, bad_material, object,
 };
 use crate::oauth::assertion::{ALGORITHMS, AssertionClaims, AssertionSigner};
+use crate::oauth::dialect::DIALECT;
 use crate::oauth::exchange::{JWT_BEARER, Proof, exchange};
 use crate::oauth::{client, entra};
 use crate::strategy::interface::CredentialRefresher;
@@ -91,7 +92,7 @@ const SCHEMA: StrategySchema = StrategySchema {
         client::AUTHENTICATION,
         entra::FIELDS,
         client::TARGET,
-        client::DIALECT,
+        DIALECT,
     ],
 };
 

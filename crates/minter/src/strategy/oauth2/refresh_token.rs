@@ -16,6 +16,7 @@ use crate::context::{Attempt, Setup};
 use crate::login::account;
 use crate::login::code;
 use crate::material::{FieldError, MaterialField, StrategySchema};
+use crate::oauth::dialect::DIALECT;
 use crate::oauth::exchange::{ExchangeRequest, exchange, read_tokens, send_as_client};
 use crate::oauth::sole_token;
 use crate::oauth::{client, entra};
@@ -51,7 +52,7 @@ const SCHEMA: StrategySchema = StrategySchema {
         client::AUTHENTICATION,
         entra::FIELDS,
         client::TARGET,
-        client::DIALECT,
+        DIALECT,
     ],
 };
 

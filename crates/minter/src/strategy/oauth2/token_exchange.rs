@@ -11,6 +11,7 @@ use crate::identity;
 use crate::material::{
     FieldError, MaterialError, MaterialField, MaterialFormat, StrategySchema, ensure_kind,
 };
+use crate::oauth::dialect::DIALECT;
 use crate::oauth::exchange::{Proof, TOKEN_EXCHANGE, exchange};
 use crate::oauth::{client, entra};
 use crate::strategy::interface::CredentialRefresher;
@@ -83,7 +84,7 @@ const SCHEMA: StrategySchema = StrategySchema {
         client::AUTHENTICATION,
         entra::FIELDS,
         client::TARGET,
-        client::DIALECT,
+        DIALECT,
     ],
 };
 
