@@ -25,6 +25,7 @@ use evermint_core::secret::Secret;
 use evermint_core::strategy::Strategy;
 
 use self::error::NarrowingError;
+use crate::identity::serves_host_token;
 use crate::material::{FieldError, Material};
 
 pub(crate) use github::excess as github_excess;
@@ -66,27 +67,65 @@ fn canonical(
     narrowing: &Narrowing,
 ) -> Result<BTreeMap<String, String>, FieldError> {
     let material = Material::new(&parent.material, secrets);
-    let strategy = narrowing.strategy;
-    let value = |key: &str, text: &str| match key {
-        SESSION_NAME if is_aws(strategy) => Ok(text.to_owned()),
-        _ if !narrowing_keys(strategy).contains(&key) => Err(NarrowingError::UnknownKey(strategy)),
-        _ if key != ACCESS_BOUNDARY && crate::identity::serves_host_token(&material) => {
-            Err(NarrowingError::HostToken)
-        }
-        _ if is_aws(strategy) => aws::value(&material, key, text),
-        _ if strategy == Strategy::GitHubAppInstallation => github::value(&material, key, text),
-        ACCESS_BOUNDARY if narrowing.values.len() > 1 => Err(NarrowingError::BoundaryWithOtherKeys),
-        ACCESS_BOUNDARY => google::boundary(text),
-        SCOPE => oauth::scope(&parent.scopes, &material, text),
-        _ => oauth::target(&material, key, text),
-    };
+    let mut values = BTreeMap::new();
+    for (key, text) in &narrowing.values {
+        // The session name only labels the session, so it neither adds nor removes access.
+        let value = if key == SESSION_NAME && is_aws(narrowing.strategy) {
+            text.clone()
+        } else {
+            check_key(narrowing, &material, key)
+                .and_then(|()| canonical_value(parent, &material, narrowing.strategy, key, text))
+                .map_err(|problem| FieldError::new(key, problem.to_string()))?
+        };
+        values.insert(key.clone(), value);
+    }
+    Ok(values)
+}
 
-    let values = narrowing.values.iter().map(|(key, text)| {
-        let value =
-            value(key, text).map_err(|problem| FieldError::new(key, problem.to_string()))?;
-        Ok((key.clone(), value))
-    });
-    values.collect()
+/// Checks that the issuer would restrict the token by `key`. Otherwise, the sandbox would get a
+/// token that looks narrowed, but has all of the parent's access.
+fn check_key(
+    narrowing: &Narrowing,
+    material: &Material<'_>,
+    key: &str,
+) -> Result<(), NarrowingError> {
+    // The values become material of the request, so any other key could replace one such as the
+    // role or the client.
+    if !narrowing_keys(narrowing.strategy).contains(&key) {
+        return Err(NarrowingError::UnknownKey(narrowing.strategy));
+    }
+
+    if key == ACCESS_BOUNDARY {
+        // A boundary is a request of its own, which `apply` makes without any other value. It
+        // works with every token, including the host's.
+        if narrowing.values.len() > 1 {
+            return Err(NarrowingError::BoundaryWithOtherKeys);
+        }
+    } else if serves_host_token(material) {
+        // A metadata service returns the host's token whatever it is asked for.
+        return Err(NarrowingError::HostToken);
+    }
+    Ok(())
+}
+
+/// Checks that the value of a [usable key](check_key) asks for no more than the parent does, and
+/// normalizes it.
+fn canonical_value(
+    parent: &RefreshConfig,
+    material: &Material<'_>,
+    strategy: Strategy,
+    key: &str,
+    text: &str,
+) -> Result<String, NarrowingError> {
+    match (strategy, key) {
+        (Strategy::AwsStsAssumeRole | Strategy::AwsStsWebIdentity, _) => {
+            aws::value(material, key, text)
+        }
+        (Strategy::GitHubAppInstallation, _) => github::value(material, key, text),
+        (_, ACCESS_BOUNDARY) => google::boundary(text),
+        (_, SCOPE) => oauth::scope(&parent.scopes, material, text),
+        _ => oauth::target(material, key, text),
+    }
 }
 
 /// Rewrites the parent's scopes and material in `config` to those of its narrowing, if it has one.
@@ -124,9 +163,10 @@ pub(crate) fn apply(config: &mut RefreshConfig, secrets: &mut Secrets) -> Result
     }
 
     for (key, value) in values {
-        match key.as_str() {
-            SCOPE => config.scopes = config.requested_scopes(),
-            _ => drop(config.material.insert(key, value)),
+        if key == SCOPE {
+            config.scopes = config.requested_scopes();
+        } else {
+            config.material.insert(key, value);
         }
     }
     Ok(())

@@ -12,6 +12,7 @@ use evermint_core::strategy::Strategy;
 use serde::Deserialize;
 use zeroize::Zeroizing;
 
+use super::endpoint::Endpoint;
 use crate::context::{Attempt, Setup};
 use crate::failure::redact::Redactor;
 use crate::http::form::{EncodedForm, basic};
@@ -120,14 +121,19 @@ fn workforce_file(setup: &Setup<'_>) -> Option<UserFile> {
         .filter(|file| file.kind == WORKFORCE_USER)
 }
 
-fn endpoint(setup: &Setup<'_>) -> (&'static str, String) {
+fn token_endpoint(setup: &Setup<'_>) -> Endpoint {
     const STS: &str = "https://sts.googleapis.com/v1/oauthtoken";
     if let Some(file) = workforce_file(setup) {
-        let other = file.token_url.filter(|url| url != STS);
-        return other.map_or_else(|| ("token_url", STS.to_owned()), |url| (FILE, url));
+        return Endpoint::from_file(FILE, file.token_url, &[STS]);
     }
     let file = || UserFile::parse(setup.material.get(FILE)?).ok()?.token_uri;
-    google::endpoint(setup, FILE, file(), google::TOKEN_URLS)
+    Endpoint::for_tokens(setup, FILE, file(), google::TOKEN_URLS)
+}
+
+/// The token endpoint, and that of an impersonated service account.
+fn all_endpoints(setup: &Setup<'_>) -> impl Iterator<Item = Endpoint> {
+    let impersonation = google::impersonation(setup, FILE).map(|account| account.endpoint(FILE));
+    std::iter::once(token_endpoint(setup)).chain(impersonation)
 }
 
 #[async_trait]
@@ -137,16 +143,13 @@ impl CredentialRefresher for GoogleAuthorizedUser {
     }
 
     fn endpoints(&self, setup: &Setup<'_>) -> Vec<(&'static str, String)> {
-        let mut endpoints = vec![endpoint(setup)];
-        endpoints.extend(google::impersonation(setup, FILE).map(|i| i.endpoint(FILE)));
-        endpoints
+        all_endpoints(setup).map(Endpoint::into_labelled).collect()
     }
 
     fn check(&self, setup: &Setup<'_>) -> Vec<FieldError> {
         let fields = [ID, SECRET, REFRESH_TOKEN];
         let mut errors = setup.material.check_either(FILE, &fields, &fields);
-        let mut endpoints = self.endpoints(setup).into_iter();
-        errors.extend(endpoints.find_map(|e| google::check_endpoint(setup, &e)));
+        errors.extend(all_endpoints(setup).find_map(|endpoint| endpoint.check(setup).err()));
         errors
     }
 
@@ -189,7 +192,7 @@ impl CredentialRefresher for GoogleAuthorizedUser {
             form.add("scope", attempt.config.scopes.join(" "));
         }
 
-        let url = google::allowed_endpoint(attempt, endpoint(attempt))?;
+        let url = token_endpoint(attempt).into_checked_url(attempt)?;
         let redactor = Redactor::new([&user.client_secret, &user.refresh_token]);
         let mut request = ExchangeRequest::new(url, form, redactor);
         request.client.authorization = authorization;

@@ -23,6 +23,7 @@ use url::form_urlencoded::byte_serialize;
 use zeroize::Zeroizing;
 
 use super::Impersonation;
+use super::endpoint::Endpoint;
 use crate::context::{Attempt, Setup};
 use crate::failure::redact::Redactor;
 use crate::http::form::{EncodedForm, basic};
@@ -241,12 +242,26 @@ impl ExternalAccount {
         Ok(account)
     }
 
-    fn endpoint(&self, setup: &Setup<'_>) -> (&'static str, String) {
+    fn token_endpoint(&self, setup: &Setup<'_>) -> Endpoint {
         let universe = self.universe_domain.as_deref();
         let foreign = universe.filter(|u| google::is_foreign(Some(u)));
         let own = foreign.map(|universe| format!("https://sts.{universe}/v1/token"));
         let uploaded = self.token_url.clone().or(own);
-        google::endpoint(setup, FILE, uploaded, google::STS_URLS)
+        Endpoint::for_tokens(setup, FILE, uploaded, google::STS_URLS)
+    }
+
+    /// The endpoints that a mint calls.
+    fn all_endpoints(&self, setup: &Setup<'_>) -> Vec<Endpoint> {
+        let mut endpoints = Vec::new();
+
+        // A host at Google has a token of Google already, which needs no exchange.
+        if !matches!(self.host_request(setup), Some(HostRequest::Google(_))) {
+            endpoints.push(self.token_endpoint(setup));
+        }
+        if let Some(account) = self.impersonation() {
+            endpoints.push(account.endpoint(FILE));
+        }
+        endpoints
     }
 
     /// The service account to impersonate.
@@ -415,7 +430,7 @@ impl ExternalAccount {
         }
         if attempt.uses(Identity::Cluster) {
             return Ok((
-                attempt.cluster_assertion(&self.endpoint(attempt).1, &self.audience)?,
+                attempt.cluster_assertion(&self.token_endpoint(attempt).url, &self.audience)?,
                 Proof::Timestamped,
             ));
         }
@@ -476,7 +491,7 @@ impl ExternalAccount {
             form.add("options", json!({"userProject": project}).to_string());
         }
 
-        let url = google::allowed_endpoint(attempt, self.endpoint(attempt))?;
+        let url = self.token_endpoint(attempt).into_checked_url(attempt)?;
         let mut request = ExchangeRequest::new(url, form, redactor);
         request.client.authorization = client;
         request.proof = proof;
@@ -494,10 +509,8 @@ impl CredentialRefresher for GoogleExternalAccount {
         let Ok(account) = ExternalAccount::from_material(&setup.material) else {
             return Vec::new();
         };
-        let federates = !matches!(account.host_request(setup), Some(HostRequest::Google(_)));
-        let mut endpoints = Vec::from_iter(federates.then(|| account.endpoint(setup)));
-        endpoints.extend(account.impersonation().map(|i| i.endpoint(FILE)));
-        endpoints
+        let endpoints = account.all_endpoints(setup).into_iter();
+        endpoints.map(Endpoint::into_labelled).collect()
     }
 
     fn check(&self, setup: &Setup<'_>) -> Vec<FieldError> {
@@ -510,8 +523,9 @@ impl CredentialRefresher for GoogleExternalAccount {
         let mut errors = material.check_either(FILE, needed, &[AUDIENCE, TOKEN_TYPE]);
 
         if let Ok(account) = ExternalAccount::from_material(material) {
-            let endpoints = self.endpoints(setup).into_iter();
-            errors.extend(endpoints.filter_map(|e| google::check_endpoint(setup, &e)));
+            for endpoint in account.all_endpoints(setup) {
+                errors.extend(endpoint.check(setup).err());
+            }
 
             if setup.config.identity().is_some() {
                 errors.extend(account.check_identity(setup));

@@ -1,6 +1,7 @@
 //! Common parts of Google's credential files.
 
 pub(crate) mod authorized_user;
+mod endpoint;
 pub(crate) mod external_account;
 pub(crate) mod service_account_jwt;
 
@@ -15,11 +16,12 @@ use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use zeroize::Zeroizing;
 
+use self::endpoint::{Endpoint, Source};
 use crate::context::{Attempt, Setup};
 use crate::failure::redact::Redactor;
 use crate::http::transport::{IssuerRequest, IssuerResponse};
 use crate::material;
-use crate::material::{FieldError, MaterialError, bad_material, ensure};
+use crate::material::{MaterialError, ensure};
 use crate::oauth::exchange::Proof;
 use crate::oauth::response::UnusableResponse;
 use crate::oauth::{lifetime, response};
@@ -58,48 +60,6 @@ pub(crate) fn check_kind(kind: &str, expected: GoogleFileType) -> Result<(), Mat
     )
 }
 
-/// The token endpoint and the field that determines it: the configured one, or the one in an
-/// uploaded file, or the first of `own`, Google's names for it.
-pub(crate) fn endpoint(
-    setup: &Setup<'_>,
-    field: &'static str,
-    uploaded: Option<String>,
-    own: &[&str],
-) -> (&'static str, String) {
-    if !setup.config.token_url.is_empty() {
-        return ("token_url", setup.config.token_url.clone());
-    }
-    match uploaded {
-        Some(url) if !own.contains(&url.as_str()) => (field, url),
-        _ => ("token_url", own[0].to_owned()),
-    }
-}
-
-/// Rejects an endpoint that only an uploaded file names.
-pub(crate) fn check_endpoint(
-    setup: &Setup<'_>,
-    (field, url): &(&'static str, String),
-) -> Option<FieldError> {
-    let is_uploaded = *field != "token_url" && !setup.context.transport.rules.is_listed(url);
-    let problem = "contains a token endpoint that does not belong to Google; set token_url, or add it to issuers.allow_endpoints";
-    is_uploaded.then(|| FieldError::new(*field, problem))
-}
-
-/// Checks the endpoint again before a mint uses it.
-///
-/// # Errors
-/// [`FailureClass::ConfigRefused`](evermint_core::mint::FailureClass::ConfigRefused) if it is not
-/// allowed.
-pub(crate) fn allowed_endpoint(
-    setup: &Setup<'_>,
-    endpoint: (&'static str, String),
-) -> Result<String, Failure> {
-    match check_endpoint(setup, &endpoint) {
-        Some(error) => Err(bad_material(&error.field, &error.problem)),
-        None => Ok(endpoint.1),
-    }
-}
-
 /// The service account for which a token is exchanged.
 pub(crate) struct Impersonation {
     /// The endpoint `generateAccessToken` of the service account.
@@ -114,16 +74,22 @@ pub(crate) struct Impersonation {
 pub(crate) const DEFAULT_LIFETIME_SECS: u32 = 3_600;
 
 impl Impersonation {
-    /// The endpoint and the field that determines it. Google's own endpoint need not be in the list
-    /// of allowed ones.
-    pub(crate) fn endpoint(&self, file: &'static str) -> (&'static str, String) {
+    /// The endpoint, if the credential file is in the material `file`.
+    fn endpoint(&self, file: &'static str) -> Endpoint {
         let is_googles = self
             .url
             .strip_prefix("https://iamcredentials.googleapis.com/v1/projects/-/serviceAccounts/")
             .and_then(|rest| rest.strip_suffix(":generateAccessToken"))
             .is_some_and(|email| !email.contains('/'));
-        let field = if is_googles { "token_url" } else { file };
-        (field, self.url.clone())
+
+        Endpoint {
+            url: self.url.clone(),
+            source: if is_googles {
+                Source::Google
+            } else {
+                Source::UploadedFile { field: file }
+            },
+        }
     }
 
     /// Exchanges a token with the scope [`CLOUD_PLATFORM`] for one of the service account. The
@@ -163,9 +129,10 @@ pub(crate) fn checked_impersonation(
     file: &'static str,
     account: Option<Impersonation>,
 ) -> Result<Option<Impersonation>, Failure> {
-    let check =
-        |account: Impersonation| allowed_endpoint(setup, account.endpoint(file)).map(|_| account);
-    account.map(check).transpose()
+    if let Some(account) = &account {
+        account.endpoint(file).into_checked_url(setup)?;
+    }
+    Ok(account)
 }
 
 /// A file of the type `impersonated_service_account`, as `gcloud auth application-default login

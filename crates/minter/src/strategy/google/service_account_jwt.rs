@@ -14,6 +14,7 @@ use serde::Deserialize;
 use url::Url;
 use zeroize::Zeroizing;
 
+use super::endpoint::Endpoint;
 use crate::context::{Attempt, Setup};
 use crate::failure::redact::Redactor;
 use crate::http::form::EncodedForm;
@@ -148,11 +149,17 @@ fn audience(token_url: &str) -> &str {
     }
 }
 
-/// The token endpoint and the field that determines it.
-fn endpoint(setup: &Setup<'_>) -> (&'static str, String) {
+fn token_endpoint(setup: &Setup<'_>) -> Endpoint {
     let file = setup.material.get(KEY_FILE);
     let uploaded = file.and_then(|text| KeyFile::parse(text).ok()?.token_uri);
-    google::endpoint(setup, KEY_FILE, uploaded, google::TOKEN_URLS)
+    Endpoint::for_tokens(setup, KEY_FILE, uploaded, google::TOKEN_URLS)
+}
+
+/// The token endpoint, and that of an impersonated service account.
+fn all_endpoints(setup: &Setup<'_>) -> impl Iterator<Item = Endpoint> {
+    let impersonation =
+        google::impersonation(setup, KEY_FILE).map(|account| account.endpoint(KEY_FILE));
+    std::iter::once(token_endpoint(setup)).chain(impersonation)
 }
 
 /// An assertion that is itself the token
@@ -183,9 +190,7 @@ impl CredentialRefresher for GoogleServiceAccountJwt {
     }
 
     fn endpoints(&self, setup: &Setup<'_>) -> Vec<(&'static str, String)> {
-        let mut endpoints = vec![endpoint(setup)];
-        endpoints.extend(google::impersonation(setup, KEY_FILE).map(|i| i.endpoint(KEY_FILE)));
-        endpoints
+        all_endpoints(setup).map(Endpoint::into_labelled).collect()
     }
 
     fn check(&self, setup: &Setup<'_>) -> Vec<FieldError> {
@@ -195,8 +200,7 @@ impl CredentialRefresher for GoogleServiceAccountJwt {
             &[EMAIL, PRIVATE_KEY],
             &[EMAIL, PRIVATE_KEY, KEY_ID],
         );
-        let mut endpoints = self.endpoints(setup).into_iter();
-        errors.extend(endpoints.find_map(|e| google::check_endpoint(setup, &e)));
+        errors.extend(all_endpoints(setup).find_map(|endpoint| endpoint.check(setup).err()));
 
         let scopes = &setup.config.scopes;
         let problem = match (scopes.is_empty(), material.has(TARGET_AUDIENCE)) {
@@ -217,7 +221,7 @@ impl CredentialRefresher for GoogleServiceAccountJwt {
 
         let impersonated = google::impersonation(attempt, KEY_FILE);
         let impersonated = google::checked_impersonation(attempt, KEY_FILE, impersonated)?;
-        let url = google::allowed_endpoint(attempt, endpoint(attempt))?;
+        let url = token_endpoint(attempt).into_checked_url(attempt)?;
 
         let target_audience = material.get(TARGET_AUDIENCE);
         let claims = AssertionClaims {
