@@ -17,15 +17,10 @@ use evermint_core::state::State;
 use evermint_core::time::{MonoMs, UnixMs};
 
 use crate::ticket_timers::TicketTimers;
+pub use crate::ticket_timers::{EXPIRIES_MAX, PROPOSAL_RETRY};
 
 /// Maximum number of shards that one command moves.
 pub const MOVES_MAX: usize = 256;
-
-/// Maximum number of tickets that expire in one tick.
-pub const EXPIRIES_MAX: usize = 256;
-
-/// Time after which a proposal without effect is repeated.
-pub const PROPOSAL_RETRY: Duration = Duration::from_secs(1);
 
 /// The leader's tasks on one replica. While another replica leads, it only keeps the timers of
 /// tickets.

@@ -23,6 +23,7 @@
 pub mod clock;
 pub mod deadline;
 pub mod denied_calls;
+mod identity;
 pub mod journal;
 pub mod leader;
 pub mod leases;

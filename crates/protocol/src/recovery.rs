@@ -14,8 +14,8 @@ use evermint_core::id::{CredentialId, Position, TicketId};
 use evermint_core::mint::{Failure, FailureClass, SealedMint};
 use evermint_core::state::State;
 
+use crate::identity::Identity;
 use crate::journal::{JournalEntry, Progress};
-use crate::owner::{Identity, awaited};
 
 /// The result of comparing state and journal.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -219,4 +219,13 @@ pub fn is_settled(
         superseded,
     ];
     position >= entry.granted && open.into_iter().flatten().all(|t| t.id != entry.ticket)
+}
+
+/// Tickets of a credential whose results are needed by open revocations.
+pub(crate) fn awaited<'a>(
+    state: &'a State,
+    id: &'a CredentialId,
+) -> impl Iterator<Item = TicketId> + 'a {
+    let open = state.revocations_of(id).filter_map(|r| r.work());
+    open.filter_map(|work| work.awaits)
 }

@@ -14,7 +14,11 @@ use evermint_core::state::State;
 use evermint_core::tickets::CurrentTickets;
 use evermint_core::time::MonoMs;
 
-use crate::leader::{EXPIRIES_MAX, PROPOSAL_RETRY};
+/// Maximum number of tickets that expire in one tick.
+pub const EXPIRIES_MAX: usize = 256;
+
+/// Time after which a proposal without effect is repeated.
+pub const PROPOSAL_RETRY: Duration = Duration::from_secs(1);
 
 /// The timers of all current tickets.
 #[derive(Clone, Debug, Default)]

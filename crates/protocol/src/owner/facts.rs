@@ -1,9 +1,8 @@
 //! The input of the owner's state machine: what it needs to know from the replicated state, and the
 //! current time.
 //!
-//! The credential's actor builds new `Facts` for every step. A *flight* is one attempt to mint,
-//! from the request for a ticket on. A *borrower* is a derived (narrowed) credential that mints
-//! under its parent's tickets, because both use the same refresh token.
+//! The credential's actor builds new `Facts` for every step. A *borrower* is a derived (narrowed)
+//! credential that mints under its parent's tickets, because both use the same refresh token.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,11 +10,12 @@ use std::time::Duration;
 use evermint_core::credential::{Credential, Phase};
 use evermint_core::derived::{self, Derivation};
 use evermint_core::doubt::{self, GraceWindow};
-use evermint_core::id::{CredentialId, Position, ReplicaId, SessionId, ShardEpoch, TicketId};
+use evermint_core::id::{CredentialId, Position, ShardEpoch, TicketId};
 use evermint_core::state::State;
 use evermint_core::time::{Clocks, UnixMs};
 
-use super::flight::Flight;
+use crate::identity::Identity;
+use crate::recovery::awaited;
 
 /// Recovery grace period: how long a replica that returns with the quorum has to commit results
 /// from its journal before another replica retries a mint in doubt. Shorter if the doubt itself
@@ -26,15 +26,6 @@ pub const RECOVERY_GRACE: Duration = Duration::from_secs(10);
 /// token. Its machine may have been restored from a snapshot in which that token is outdated. The
 /// wait lets replicas that joined after the snapshot contact it and reveal that.
 pub const RESUME_WAIT: Duration = Duration::from_secs(5);
-
-/// A process of a replica.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Identity {
-    /// The replica, identified by its data directory.
-    pub replica: ReplicaId,
-    /// The process, identified by its start.
-    pub session: SessionId,
-}
 
 /// The time of a step on several clocks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -152,18 +143,6 @@ impl Facts {
         }
     }
 
-    /// Whether the configuration has changed since `flight` was requested.
-    pub(super) fn reconfigured(&self, flight: &Flight) -> bool {
-        let credential = self.credential.as_ref();
-        credential.is_none_or(|c| c.refresh_of(flight.epoch).is_none())
-    }
-
-    /// Whether a running mint can be aborted: its configuration has changed, and no revocation
-    /// needs its tokens.
-    pub(super) fn is_result_unwanted(&self, flight: &Flight) -> bool {
-        self.reconfigured(flight) && !self.revoked.contains(&flight.ticket)
-    }
-
     /// The derived credential that gets the next token, if it is due before the credential itself.
     pub fn next_borrower(&self) -> Option<&Arc<Credential>> {
         let (own, _) = self.credential.as_ref()?.due()?;
@@ -207,25 +186,9 @@ impl Facts {
         current.is_some_and(|t| t.id == ticket)
     }
 
-    /// How far this replica's cluster clock was ahead of the leader's stamp when `flight` began.
-    /// `None` if its ticket is not the current one.
-    pub(super) fn clock_lead(&self, flight: &Flight) -> Option<Duration> {
-        let current = self.credential.as_ref().and_then(|c| c.ticket())?;
-        (current.id == flight.ticket).then(|| flight.asked_at.since(current.granted_at))
-    }
-
     /// Whether the outcome of `ticket` is still open.
     pub(super) fn is_open(&self, ticket: TicketId) -> bool {
         let open = self.credential.as_deref().and_then(Credential::open_ticket);
         open.is_some_and(|t| t.id == ticket)
     }
-}
-
-/// Tickets of a credential whose results are needed by open revocations.
-pub(crate) fn awaited<'a>(
-    state: &'a State,
-    id: &'a CredentialId,
-) -> impl Iterator<Item = TicketId> + 'a {
-    let open = state.revocations_of(id).filter_map(|r| r.work());
-    open.filter_map(|work| work.awaits)
 }

@@ -74,6 +74,25 @@ impl Flight {
     pub(super) fn is_over(&self, now: Now, facts: &Facts) -> bool {
         self.deadline.passed(now.clocks)
             || facts.owned != Some(self.shard_epoch)
-            || facts.reconfigured(self)
+            || self.is_reconfigured(facts)
+    }
+
+    /// Whether the configuration has changed since the ticket was requested.
+    pub(super) fn is_reconfigured(&self, facts: &Facts) -> bool {
+        let credential = facts.credential.as_ref();
+        credential.is_none_or(|c| c.refresh_of(self.epoch).is_none())
+    }
+
+    /// Whether the running mint can be aborted: its configuration has changed, and no revocation
+    /// needs its tokens.
+    pub(super) fn is_result_unwanted(&self, facts: &Facts) -> bool {
+        self.is_reconfigured(facts) && !facts.revoked.contains(&self.ticket)
+    }
+
+    /// How far this replica's cluster clock was ahead of the leader's stamp when the attempt began.
+    /// `None` if its ticket is not the current one.
+    pub(super) fn clock_lead(&self, facts: &Facts) -> Option<Duration> {
+        let current = facts.credential.as_ref()?.ticket()?;
+        (current.id == self.ticket).then(|| self.asked_at.since(current.granted_at))
     }
 }

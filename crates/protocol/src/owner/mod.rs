@@ -67,10 +67,10 @@ use evermint_core::mint::{Failure, SealedMint};
 use evermint_core::port::ProposeError;
 use evermint_core::time::{MonoMs, millis};
 
-pub(crate) use self::facts::awaited;
-pub use self::facts::{Facts, Identity, Now, RECOVERY_GRACE, RESUME_WAIT};
+pub use self::facts::{Facts, Now, RECOVERY_GRACE, RESUME_WAIT};
 use self::flight::Flight;
 use crate::deadline::Deadline;
+pub use crate::identity::Identity;
 use crate::journal::{JournalEntry, Progress};
 use crate::recovery;
 
@@ -318,7 +318,7 @@ impl Owner {
         }
 
         if let Some(flight) = self.stage.flight()
-            && let Some(clock_lead) = facts.clock_lead(flight)
+            && let Some(clock_lead) = flight.clock_lead(facts)
         {
             self.clock_lead = clock_lead;
         }
@@ -388,7 +388,7 @@ impl Owner {
                     aborted: false,
                 },
                 Event::Changed | Event::Woken,
-            ) if facts.is_result_unwanted(&flight) => {
+            ) if flight.is_result_unwanted(facts) => {
                 out.push(Action::AbortMint);
                 OwnerStage::Minting {
                     flight,
@@ -589,7 +589,8 @@ impl Owner {
     fn ready(&self, flight: &Flight, now: Now, facts: &Facts) -> Option<Arc<Credential>> {
         // A state that has not caught up with the grant cannot show that the ticket was lost.
         let is_ticket_lost = self.is_caught_up(facts) && !facts.is_current(flight.ticket);
-        if is_ticket_lost || !flight.deadline.has_room(now.clocks) || facts.reconfigured(flight) {
+        if is_ticket_lost || !flight.deadline.has_room(now.clocks) || flight.is_reconfigured(facts)
+        {
             return None;
         }
 
