@@ -165,8 +165,10 @@ impl CredentialState {
 
         // An idle connection of a user gives up its actor to save memory. `placement` starts a new
         // one before the next mint.
-        let is_resting = |credential: &Arc<_>| resting::is_resting(credential, self.app.view.now());
-        let may_rest = facts.credential.as_ref().is_some_and(is_resting);
+        let may_rest = facts
+            .credential
+            .as_ref()
+            .is_some_and(|credential| resting::is_resting(credential, self.app.view.now()));
         if self.owner.is_done(&facts) || (may_rest && self.owner.is_at_rest(&facts)) {
             myself.stop(None);
         }
@@ -246,7 +248,11 @@ impl CredentialState {
         let points = failpoints(&command);
 
         if let (Some(span), Command::CommitMint(commit)) = (self.mint_span.take(), &command) {
-            span.in_scope(|| tracing::info!(target: "evermint_actors::mint", lifetime_ms = commit.mint.lifetime_ms, "minted"));
+            // The response is in the journal by now, so a log that blocks cannot lose it.
+            span.in_scope(|| {
+                let lifetime_ms = commit.mint.lifetime_ms;
+                tracing::info!(target: "evermint_actors::mint", lifetime_ms, "minted");
+            });
         }
 
         self.spawn(async move {

@@ -38,7 +38,7 @@ impl JournalGuard {
         (rest == digest.to_be_bytes()).then_some(SessionId(u128::from_be_bytes(*session)))
     }
 
-    /// Replaces the guard durably, so that the last session's journal is judged only once.
+    /// Replaces the guard durably, so that the last session's journal is checked only once.
     pub(crate) fn create(dir: &Path, session: SessionId, digest: u64) -> io::Result<Self> {
         // Overwriting in place also works on a full disk.
         let file = File::options()

@@ -68,14 +68,6 @@ pub(crate) fn with_due_mint<T>(
     derivation: Option<&Derivation>,
     inspect: impl FnOnce(DueMint<'_>) -> T,
 ) -> Option<T> {
-    let is_untried = |credential: &Credential| {
-        credential.value.is_none()
-            && credential
-                .refresh
-                .iter()
-                .all(|refresh| refresh.failures == 0)
-    };
-
     if let Some(derivation) = derivation {
         let (config, secrets) = input(app, credential, Some(derivation)).ok()?;
         return Some(inspect(DueMint {
@@ -89,12 +81,15 @@ pub(crate) fn with_due_mint<T>(
         }));
     }
 
-    // A new grant that is on trial has its own configuration and material.
     let is_keep_alive = app.is_keep_alive(credential);
     let is_attended = is_attended(credential);
-    let epoch = credential.next_mint().map(|(refresh, ..)| refresh.epoch);
-    let is_trial = epoch.is_some() && epoch == credential.trial().map(|t| t.refresh.epoch);
-    let credential = &epoch.map_or_else(|| Arc::clone(credential), |e| credential.in_epoch(e));
+    let is_trial = is_trial_next(credential);
+
+    // A new grant that is on trial has its own configuration and material.
+    let credential = &match credential.next_mint() {
+        Some((refresh, ..)) => credential.in_epoch(refresh.epoch),
+        None => Arc::clone(credential),
+    };
 
     let (config, secrets) = input(app, credential, None).ok()?;
     Some(inspect(DueMint {
@@ -108,17 +103,31 @@ pub(crate) fn with_due_mint<T>(
     }))
 }
 
+/// Whether the credential has neither a token nor a failed mint.
+fn is_untried(credential: &Credential) -> bool {
+    credential.value.is_none()
+        && credential
+            .refresh
+            .iter()
+            .all(|refresh| refresh.failures == 0)
+}
+
+/// Whether the next mint tests a new grant.
+fn is_trial_next(credential: &Credential) -> bool {
+    match (credential.next_mint(), credential.trial()) {
+        (Some((next, ..)), Some(trial)) => next.epoch == trial.refresh.epoch,
+        _ => false,
+    }
+}
+
 /// Whether somebody is waiting for the next mint, so that it need not wait for the circuit breaker:
 /// a person has just asked for it, by a login, new material or a rotation, or a reader needs the
 /// token while the issuer is unreachable.
 pub(crate) fn is_attended(credential: &Credential) -> bool {
     credential.next_mint().is_some_and(|(refresh, _, reason)| {
-        let is_trial = credential
-            .trial()
-            .is_some_and(|trial| trial.refresh.epoch == refresh.epoch);
         let is_new_login = refresh.is_logging_in() && refresh.failures == 0;
 
-        is_trial
+        is_trial_next(credential)
             || is_new_login
             || reason == Reason::Rotate
             || refresh.is_awaited_while_unreachable()
@@ -155,6 +164,7 @@ pub(crate) async fn run(
 ) -> Result<SealedMint, Failure> {
     let result = tokio::select! {
         result = mint_catching_panics(app, &task, admission) => result,
+        // The request may already have reached the issuer.
         Ok(()) = abort => Err(failure(
             FailureClass::Unclear,
             "the mint was aborted because the refresh was reconfigured".to_owned(),
@@ -184,6 +194,7 @@ async fn mint_catching_panics(
         .await
     {
         Ok(result) => result,
+        // The panic may have come after the request was sent.
         Err(_) => Err(failure(
             FailureClass::Unclear,
             "the strategy panicked; this is a bug in evermint".to_owned(),
@@ -211,6 +222,8 @@ async fn mint(
         .map_err(|failure| delay_retry_for_operator(app, task, failure))?;
     check(Point::AfterAnswer, key).map_err(|e| failure(FailureClass::Unclear, e.to_string()))?;
 
+    // The refresh token belongs to the credential with the ticket, and the access token to its
+    // `subject`, which may be a derived credential.
     let tokens = fingerprints(app, &task.credential, &minted);
     let (subject, minted) = match &task.derivation {
         Some(derivation) => (
@@ -335,6 +348,7 @@ fn grant_token(app: &AppState, credential: &Credential, minted: &Minted) -> Opti
     }
 
     let token = match minted.new_material.get(REFRESH_TOKEN) {
+        // A login's first token is new too, but that does not show that the issuer rotates.
         Some(first) if refresh.is_logging_in() => first.clone(),
         Some(_) => return None,
         None => refresh_token::from_material(&secrets(app, credential).ok()?)?,
@@ -491,20 +505,22 @@ fn direct_input(
     Ok((config.following(&shared), secrets))
 }
 
-/// The configuration and the material that `holder` stores, with the `amendment` if that is its
-/// own.
+/// The configuration and the material that `stored` has, with the `amendment` if that is its own.
 fn amended_input(
     app: &AppState,
-    holder: &Credential,
+    stored: &Credential,
     amendment: Option<Position>,
 ) -> Result<(RefreshConfig, BTreeMap<String, Secret>), Failure> {
-    let amended = amendment.and_then(|asked| holder.amended(asked));
-    let minting = amended.as_ref().unwrap_or(holder);
+    let amended = amendment.and_then(|asked| stored.amended(asked));
+    let minting = amended.as_ref().unwrap_or(stored);
     let refresh = minting.refresh.as_ref().ok_or_else(deleted)?;
 
     let mut material = secrets(app, minting)?;
+
+    // The test has to show that the new secret works, so the request must not fall back to an old
+    // one.
     if amended.is_some() {
-        client_secrets::remove_fallback(&mut material, &secrets(app, holder)?);
+        client_secrets::remove_fallback(&mut material, &secrets(app, stored)?);
     }
     Ok((refresh.config.as_ref().clone(), material))
 }

@@ -1,6 +1,6 @@
 //! Detects *impaired* replicas, which run and send heartbeats, but make no progress or too little.
 //!
-//! [`DiskWatch`] judges the local disk. [`may_own_shards`] and [`successor`] decide when an
+//! [`DiskWatch`] checks the local disk. [`may_own_shards`] and [`successor`] decide when an
 //! impaired replica gives up its shards and its leadership.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -86,7 +86,7 @@ pub fn may_own_shards(impairment: Option<Impairment>, any_is_healthy: bool) -> b
     impairment.is_none_or(|impairment| !impairment.is_failure() && !any_is_healthy)
 }
 
-/// Judges a disk by the times of test syncs.
+/// Detects a slow or hung disk from the durations of test syncs.
 #[derive(Clone, Debug, Default)]
 pub struct DiskWatch {
     /// The start of the running sync.
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_is_judged_by_seconds_not_by_one_slow_sync() {
+    fn a_disk_is_slow_after_seconds_and_not_after_one_slow_sync() {
         assert_eq!(verdict(&[1, 2_900, 1, 2_900]), None);
         assert_eq!(verdict(&[400, 400]), None);
         assert_eq!(verdict(&[400, 400, 400]), Some(DiskCrawls));

@@ -64,26 +64,37 @@ pub fn assumed_entry(
     me: Identity,
     is_complete: impl FnOnce(&Ticket) -> bool,
 ) -> Option<JournalEntry> {
-    if let Some(credential) = state.credentials.get(id)
-        && let Some(ticket) = credential.open_ticket()
-        && ticket.owner == me.replica
-        && ticket.session != me.session
-        && stored
-            .as_ref()
-            .is_none_or(|entry| entry.ticket != ticket.id)
-        && credential
-            .refresh_of(ticket.epoch)
-            .is_some_and(|r| r.config.strategy.consumes_material())
-        && !is_complete(ticket)
-    {
-        return Some(JournalEntry {
-            credential: id.clone(),
-            ticket: ticket.id,
-            granted: state.meta.position,
-            progress: Progress::Sending,
-        });
+    let Some(credential) = state.credentials.get(id) else {
+        return stored;
+    };
+    let Some(ticket) = credential.open_ticket() else {
+        return stored;
+    };
+
+    // This session knows what it has sent, and another replica's ticket has no entry here.
+    let is_from_earlier_session = ticket.owner == me.replica && ticket.session != me.session;
+    let has_entry = stored
+        .as_ref()
+        .is_some_and(|entry| entry.ticket == ticket.id);
+    if !is_from_earlier_session || has_entry {
+        return stored;
     }
-    stored
+
+    // Without an entry, the ticket is abandoned and the material is sent again. That is a risk only
+    // if a request could have used it up.
+    let consumes_material = credential
+        .refresh_of(ticket.epoch)
+        .is_some_and(|refresh| refresh.config.strategy.consumes_material());
+    if !consumes_material || is_complete(ticket) {
+        return stored;
+    }
+
+    Some(JournalEntry {
+        credential: id.clone(),
+        ticket: ticket.id,
+        granted: state.meta.position,
+        progress: Progress::Sending,
+    })
 }
 
 /// Compares one credential with its journal entry.
@@ -116,9 +127,10 @@ pub fn recover_one(
 
     // A revocation may need the result of the last mint although the refresh was deleted.
     if awaited(state, id).any(|ticket| ticket == entry.ticket) {
-        let is_known = open.is_some_and(|ticket| ticket.id == entry.ticket);
+        // The commit of an open ticket is proposed above, or by its owner.
+        let is_open = open.is_some_and(|ticket| ticket.id == entry.ticket);
         if let Progress::Response(mint) = &entry.progress
-            && !is_known
+            && !is_open
         {
             let commit = mint.clone().commit(id.clone(), entry.ticket);
             recovery.propose.push(commit);
@@ -147,6 +159,7 @@ pub(crate) fn ticket_outcome(
     match entry.filter(|entry| entry.ticket == ticket.id) {
         // The mint of a trial has replaced the entry.
         None if doubt.is_some_and(Doubt::is_lost) => None,
+        // The entry is written before the request, so nothing was sent.
         None => Some(Command::AbandonTicket(AbandonTicket {
             credential: credential.id.clone(),
             ticket: ticket.id,
@@ -167,6 +180,7 @@ pub(crate) fn ticket_outcome(
                     },
                 }))
             }
+            // The request may have been sent, so the ticket has to expire into a doubt.
             Progress::Sending => None,
             Progress::Response(mint) => Some(mint.clone().commit(credential.id.clone(), ticket.id)),
         },

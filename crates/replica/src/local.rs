@@ -451,7 +451,7 @@ impl Local {
         lock(&self.freshness).without_leader(self.clock.boot())
     }
 
-    /// Judges the contact with the leader. Both directions count: a replica that only receives
+    /// Classifies the contact with the leader. Both directions count: a replica that only receives
     /// cannot forward a write, and one that only sends does not learn of changes.
     pub(crate) fn leader_contact(&self) -> LeaderContact {
         let now = self.clock.boot();

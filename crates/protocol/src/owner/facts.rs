@@ -51,9 +51,8 @@ pub struct Facts {
     pub budget: Duration,
     /// The recovery grace period that must pass before a ticket is requested.
     pub recovery_grace: Duration,
-    /// After a lost mint: the part of the issuer's grace period in which it can be retried safely,
-    /// and the earliest time of a retry after that.
-    pub grace: Option<(GraceWindow, UnixMs)>,
+    /// Set after a lost mint at an issuer with a grace period.
+    pub grace: Option<GraceRetry>,
     /// Tickets whose results are needed for revocations, although the refresh was deleted.
     pub revoked: Vec<TicketId>,
     /// Whether the issuer's rate limit, concurrency limit and circuit breaker allow a request now.
@@ -67,6 +66,15 @@ pub struct Facts {
     pub parent: Option<Arc<Credential>>,
     /// The derived credential that is first in line for a ticket of this one.
     pub borrower: Option<Arc<Credential>>,
+}
+
+/// When a lost mint can be retried at an issuer with a grace period.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct GraceRetry {
+    /// The part of the grace period in which a retry is safe.
+    pub window: GraceWindow,
+    /// The earliest retry after that window, which may cost the grant.
+    pub last_resort: UnixMs,
 }
 
 impl Facts {
@@ -93,14 +101,18 @@ impl Facts {
             let mut last_resort = UnixMs(0);
             if let Phase::InDoubt(doubt) = &credential.phase {
                 last_resort = doubt::last_resort(state, credential, doubt);
+
+                // Waiting for a returning replica helps only if its journal may have the response.
                 if doubt.waits() && !doubt.is_lost() {
                     let wait = Duration::from_millis(settings.doubt_wait_ms);
                     recovery_grace = RECOVERY_GRACE.min(wait);
                 }
             }
 
-            grace =
-                GraceWindow::after_lost_mint(state, refresh).map(|window| (window, last_resort));
+            grace = GraceWindow::after_lost_mint(state, refresh).map(|window| GraceRetry {
+                window,
+                last_resort,
+            });
         }
 
         Self {
@@ -175,10 +187,13 @@ impl Facts {
 
         let (due, _) = self.next_borrower().unwrap_or(credential).due()?;
         let due = due.max(self.not_before);
-        Some(match self.grace {
-            Some((window, last_resort)) if now > window.last_start => due.max(last_resort),
-            Some(_) | None => due,
-        })
+
+        // The stored due time assumes a retry within the window. An owner that has missed it must
+        // not send the refresh token any sooner than at an issuer without a grace period.
+        match self.grace {
+            Some(grace) if now > grace.window.last_start => Some(due.max(grace.last_resort)),
+            Some(_) | None => Some(due),
+        }
     }
 
     pub(super) fn is_current(&self, ticket: TicketId) -> bool {

@@ -32,29 +32,38 @@ impl Flight {
         now: Now,
         clock_lead: Duration,
         facts: &Facts,
-        fresh: impl FnOnce() -> TicketId,
+        new_ticket_id: impl FnOnce() -> TicketId,
     ) -> Option<Self> {
         let credential = facts.credential.as_deref()?;
         let shard_epoch = facts.owned?;
-        let (refresh, _, reason) = credential.next_mint()?;
+        let (refresh, _, own_reason) = credential.next_mint()?;
 
         let borrower = facts.next_borrower();
-        let borrowed = borrower.and_then(|child| child.due());
-        let reason = borrowed.map_or(reason, |(_, reason)| reason);
+        let reason = match borrower.and_then(|child| child.due()) {
+            Some((_, reason)) => reason,
+            None => own_reason,
+        };
 
-        let due = facts.due_at(now.cluster)?;
-        let is_due = due + clock_lead <= now.cluster;
-        let awaits_recovery = now.contact_duration < facts.recovery_grace;
-        if !is_due || awaits_recovery {
+        // The leader's clock stamps the token. If the mint started before it is due on that clock
+        // too, the new token would be due again immediately.
+        if now.cluster < facts.due_at(now.cluster)? + clock_lead {
+            return None;
+        }
+
+        // A replica that has returned together with the quorum may be about to commit the response
+        // that this mint would otherwise retry.
+        if now.contact_duration < facts.recovery_grace {
             return None;
         }
 
         // A retry that starts within the issuer's grace period must also be sent within it.
-        let window = facts.grace.map(|(window, _)| window);
-        let window = window.filter(|window| now.cluster <= window.last_start);
+        let send_within = facts
+            .grace
+            .filter(|grace| now.cluster <= grace.window.last_start)
+            .map(|grace| grace.window.last_send.since(now.cluster));
 
         Some(Self {
-            ticket: fresh(),
+            ticket: new_ticket_id(),
             attempt: credential.attempt.next(),
             shard_epoch,
             epoch: refresh.epoch,
@@ -65,7 +74,7 @@ impl Flight {
             deadline: Deadline {
                 started: now.clocks,
                 budget: facts.budget,
-                send_within: window.map(|window| window.last_send.since(now.cluster)),
+                send_within,
             },
         })
     }

@@ -67,7 +67,7 @@ use evermint_core::mint::{Failure, SealedMint};
 use evermint_core::port::ProposeError;
 use evermint_core::time::{MonoMs, millis};
 
-pub use self::facts::{Facts, Now, RECOVERY_GRACE, RESUME_WAIT};
+pub use self::facts::{Facts, GraceRetry, Now, RECOVERY_GRACE, RESUME_WAIT};
 use self::flight::Flight;
 use crate::deadline::Deadline;
 pub use crate::identity::Identity;
@@ -282,13 +282,13 @@ impl Owner {
             )
     }
 
-    /// Processes an event. `fresh` creates a random ticket id and is called at most once.
+    /// Processes an event. `new_ticket_id` has to return a random id, and is called at most once.
     pub fn step(
         &mut self,
         event: Event,
         now: Now,
         facts: &Facts,
-        fresh: impl FnOnce() -> TicketId,
+        new_ticket_id: impl FnOnce() -> TicketId,
     ) -> Vec<Action> {
         let mut out = Vec::new();
         self.observe(&event, now.clocks.mono, facts);
@@ -296,7 +296,7 @@ impl Owner {
 
         self.stage = self.transition(event, now, facts, &mut out);
         if self.stage == OwnerStage::Waiting {
-            self.start_due(now, facts, fresh, &mut out);
+            self.start_due(now, facts, new_ticket_id, &mut out);
         }
 
         self.set_timer(now, facts, &mut out);
@@ -457,9 +457,11 @@ impl Owner {
         &mut self,
         now: Now,
         facts: &Facts,
-        fresh: impl FnOnce() -> TicketId,
+        new_ticket_id: impl FnOnce() -> TicketId,
         out: &mut Vec<Action>,
     ) {
+        // Outdated facts could show a ticket as open that this owner has settled, and a running
+        // write leaves it open what the journal contains.
         if !self.is_caught_up(facts) || self.writing_since.is_some() {
             return;
         }
@@ -475,9 +477,12 @@ impl Owner {
             return;
         }
 
+        // An earlier ticket comes first: a new mint would overwrite its entry in the journal.
         if let Some((ticket, end)) = self.unsettled(facts) {
             self.stage = self.settle(ticket, end, out);
-        } else if let Some(flight) = Flight::due(now, self.remaining_lead(facts), facts, fresh) {
+        } else if let Some(flight) =
+            Flight::due(now, self.remaining_lead(facts), facts, new_ticket_id)
+        {
             self.is_queued = !facts.is_admitted;
             if facts.is_admitted {
                 self.stage = self.request(Box::new(flight), out);
@@ -659,9 +664,9 @@ impl Owner {
             .saturating_mul(1 << self.failures.min(16))
             .min(longest);
         let spread = u32::try_from(ticket.0 % 1024).unwrap_or(0);
+        self.failures = self.failures.saturating_add(1);
 
         // The delay is between half of the backoff and all of it.
-        self.failures = self.failures.saturating_add(1);
         self.retry_at = now + full / 2 + full / 2 * spread / 1024;
     }
 
