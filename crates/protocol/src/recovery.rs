@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 
 use evermint_core::command::{AbandonTicket, Command, FailMint};
-use evermint_core::credential::{Credential, Doubt, Prospect, Ticket};
+use evermint_core::credential::{Credential, Doubt, ResponseStatus, Ticket};
 use evermint_core::id::{CredentialId, Position, TicketId};
 use evermint_core::mint::{Failure, FailureClass, SealedMint};
 use evermint_core::state::State;
@@ -167,7 +167,7 @@ pub(crate) fn ticket_outcome(
         Some(entry) => match &entry.progress {
             // The response was never stored. Reporting that keeps the cluster from waiting for this
             // journal.
-            Progress::Sending if doubt.is_some_and(|d| d.prospect == Prospect::Awaited) => {
+            Progress::Sending if doubt.is_some_and(|d| d.response == ResponseStatus::Awaited) => {
                 Some(Command::FailMint(FailMint {
                     credential: credential.id.clone(),
                     ticket: ticket.id,

@@ -37,10 +37,10 @@ enum NextReplica {
 impl Tx<'_> {
     /// Commits a mint, and notes which replica succeeded if the credential has been failing over.
     pub(super) fn commit_and_end_failover(&mut self, command: &CommitMint) -> Outcome {
-        let holder = self.ticket_holder(&command.credential, command.ticket);
+        let owner = self.owner_of_ticket(&command.credential, command.ticket);
         let done = self.commit_mint(command)?;
 
-        if let Some(replica) = holder
+        if let Some(replica) = owner
             && let Some(stored) = self.state.credentials.get(&command.credential)
             && stored.failover.is_some()
         {
@@ -52,10 +52,10 @@ impl Tx<'_> {
     }
 
     pub(super) fn fail_and_consider_failover(&mut self, command: &FailMint) -> Outcome {
-        let holder = self.ticket_holder(&command.credential, command.ticket);
+        let owner = self.owner_of_ticket(&command.credential, command.ticket);
         let done = self.fail_mint(command)?;
 
-        if let Some(replica) = holder
+        if let Some(replica) = owner
             && failover::is_possible(self.state, replica)
             && let Ok(credential) = self.credential(&command.credential)
             && self.may_be_local(&credential, command.failure.class)
@@ -103,7 +103,7 @@ impl Tx<'_> {
 
     /// The replica that was given `ticket`, the right to run one mint. `None` if that mint has
     /// already ended.
-    fn ticket_holder(&self, id: &CredentialId, ticket: TicketId) -> Option<ReplicaId> {
+    fn owner_of_ticket(&self, id: &CredentialId, ticket: TicketId) -> Option<ReplicaId> {
         let open = self.state.credentials.get(id)?.open_ticket()?;
         (open.id == ticket).then_some(open.owner)
     }

@@ -3,8 +3,7 @@
 //!
 //! A plan has two kinds of commands. Its `refreshes` change how a credential gets its tokens, and
 //! its `edits` change anything else. A change of the first kind may have to be tested by a mint.
-//! The edits then *wait* in that credential, the *holder*, and are applied when the mint is
-//! committed.
+//! The edits then *wait* in that credential, and are applied when the mint is committed.
 //!
 //! This module also maintains the index of [known refresh tokens](crate::spent). It holds their
 //! *fingerprints* (keyed hashes), so that a spent token is recognized when somebody submits it
@@ -62,20 +61,24 @@ impl Tx<'_> {
 
         // With a test, only the refresh commands run now. The edits are checked on a copy, and then
         // wait for the mint.
-        let done = if let Some(holder) = plan.moved.as_ref().or(tested) {
+        let done = if let Some(awaited) = plan.moved.as_ref().or(tested) {
             let done = self.run_steps(plan, &plan.refreshes)?;
             self.dry_run(|tx| tx.run_steps(plan, plan.deferrable()))?;
-            self.defer_edits(holder, plan)?;
+            self.defer_edits(awaited, plan)?;
             done
         } else {
             let done = self.run_steps(plan, plan.steps())?;
 
             // If earlier edits are waiting for a mint, append these edits to them. Otherwise, an
             // earlier edit could undo them when it is finally applied.
-            let own = provider.iter().flat_map(|p| self.state.credentials_of(p));
-            let holders = own.filter(|c| c.waiting().is_some()).map(|c| c.id.clone());
-            for holder in Vec::from_iter(holders) {
-                self.defer_edits(&holder, plan)?;
+            let with_edits: Vec<_> = provider
+                .iter()
+                .flat_map(|provider| self.state.credentials_of(provider))
+                .filter(|credential| credential.waiting().is_some())
+                .map(|credential| credential.id.clone())
+                .collect();
+            for awaited in with_edits {
+                self.defer_edits(&awaited, plan)?;
             }
             done
         };
@@ -118,11 +121,11 @@ impl Tx<'_> {
         })
     }
 
-    /// Stores the edits of a plan in `holder` until the change that it is testing has minted, or
+    /// Stores the edits of a plan in `awaited` until the change that it is testing has minted, or
     /// without a test until its next mint. Drops the waiting edits of a replaced change.
-    fn defer_edits(&mut self, holder: &CredentialId, plan: &ApplyPlan) -> Result<(), Refusal> {
+    fn defer_edits(&mut self, awaited: &CredentialId, plan: &ApplyPlan) -> Result<(), Refusal> {
         let edits = Vec::from_iter(plan.deferrable().cloned());
-        let mut credential = self.credential(holder)?;
+        let mut credential = self.credential(awaited)?;
         let pending = credential.pending_change();
         let refresh = credential.refresh.as_mut().ok_or(Refusal::NoRefresh)?;
         let changes = refresh.change_at(refresh.revision());
@@ -158,9 +161,9 @@ impl Tx<'_> {
         Ok(())
     }
 
-    /// Applies the edits that have waited for the mint that `holder` has just committed.
-    pub(super) fn apply_waiting(&mut self, holder: &CredentialId) -> Option<()> {
-        let known = self.state.credentials.get(holder)?;
+    /// Applies the edits that have waited for the mint that `awaited` has just committed.
+    pub(super) fn apply_waiting(&mut self, awaited: &CredentialId) -> Option<()> {
+        let known = self.state.credentials.get(awaited)?;
         let mut waiting = known.untested_edits()?.clone();
         if self.state.has(Feature::StoredServers) {
             let asked = waiting.asked;
@@ -208,7 +211,7 @@ impl Tx<'_> {
             if let Err(refusal) = outcome {
                 let cause =
                     format!("the issuer accepted it, but another change came between: {refusal}");
-                let mut credential = self.credential(holder).ok()?;
+                let mut credential = self.credential(awaited).ok()?;
                 self.reject(credential.refresh.as_mut()?, waiting.asked, cause);
                 self.put_credential(credential);
             }

@@ -84,19 +84,19 @@ pub struct Waiting {
 }
 
 impl Waiting {
-    /// The encrypted secrets in the edits that wait in `holder`, each with the place in the state
+    /// The encrypted secrets in the edits that wait in `awaited`, each with the place in the state
     /// that it will have once it is applied.
-    pub(crate) fn sealed(&self, holder: &CredentialId) -> Vec<(Place, &Sealed)> {
+    pub(crate) fn sealed(&self, awaited: &CredentialId) -> Vec<(Place, &Sealed)> {
         let mut all = Vec::new();
         for (_, edit) in &self.edits {
             if let Command::UpdateProvider(c) = edit {
                 all.extend(c.credentials.iter().filter_map(|(key, value)| {
-                    let (credential, output) = (holder.with_key(key.clone()), key.clone());
+                    let (credential, output) = (awaited.with_key(key.clone()), key.clone());
                     Some((Place::Value { credential, output }, &value.as_ref()?.sealed))
                 }));
             } else if let Command::UpdateConnector(c) = edit {
                 for (name, sealed) in c.template.iter().flat_map(|t| &t.material) {
-                    let (provider, key, name) = (c.id, holder.key.clone(), name.clone());
+                    let (provider, key, name) = (c.id, awaited.key.clone(), name.clone());
                     let credential = CredentialId { provider, key };
                     all.push((Place::Material { credential, name }, sealed));
                 }

@@ -24,7 +24,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::attachment::{NarrowedGrant, Narrowing};
 use crate::backoff::Backoff;
-use crate::change::Changes;
+use crate::change::RefreshChanges;
 use crate::connector::Usage;
 use crate::encoding;
 use crate::failover::Failover;
@@ -148,7 +148,7 @@ pub struct Refresh {
     pub spent: Option<Box<SpentTokens>>,
     /// Later changes of this refresh, including those that a mint has yet to test.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub changes: Option<Box<Changes>>,
+    pub changes: Option<Box<RefreshChanges>>,
     /// Set if the refresh is a connector's template or a user's connection.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub usage: Option<Box<Usage>>,
@@ -311,9 +311,9 @@ pub struct Ticket {
 }
 
 impl Ticket {
-    /// The credential that gets the token, if `holder` has the ticket.
-    pub fn subject(&self, holder: &CredentialId) -> CredentialId {
-        holder.with_key(self.derived.as_ref().unwrap_or(&holder.key).clone())
+    /// The credential that gets the token, if the ticket is stored in `credential`.
+    pub fn subject(&self, credential: &CredentialId) -> CredentialId {
+        credential.with_key(self.derived.as_ref().unwrap_or(&credential.key).clone())
     }
 }
 
@@ -329,7 +329,8 @@ pub struct Doubt {
     pub until: UnixMs,
     /// Whether the issuer's response may still be recovered from a journal.
     #[serde(default, skip_serializing_if = "encoding::is_default")]
-    pub prospect: Prospect,
+    #[serde(rename = "prospect")]
+    pub response: ResponseStatus,
     /// Whether a reader or an operator waits for the retry.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub is_wanted: bool,
@@ -338,7 +339,7 @@ pub struct Doubt {
 /// Whether the issuer's response to a mint in doubt may still be recovered from the journal of the
 /// replica that ran it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Prospect {
+pub enum ResponseStatus {
     /// Not recorded: the strategy does not consume its material, or the doubt began below feature
     /// level 3 or with a restore.
     #[default]
@@ -355,7 +356,7 @@ pub enum Prospect {
 impl Doubt {
     /// Whether it is certain that no journal has the issuer's response.
     pub fn is_lost(&self) -> bool {
-        matches!(self.prospect, Prospect::Lost { .. })
+        matches!(self.response, ResponseStatus::Lost { .. })
     }
 
     /// Whether the cluster waits for the replica, because trying the old material again could

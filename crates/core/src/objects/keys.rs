@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::change::{Changes, Trial};
+use crate::change::{RefreshChanges, Trial};
 use crate::cluster_ca::{CaStep, ClusterCa};
 use crate::credential::{Credential, Refresh, Value};
 use crate::id::{CredentialId, CredentialKey, SigningKeyId, WebhookId};
@@ -264,9 +264,9 @@ fn sealed_in_credential(credential: &Credential) -> impl Iterator<Item = (Place,
 
 fn sealed_in_changes<'a>(
     id: &'a CredentialId,
-    changes: &'a Changes,
+    changes: &'a RefreshChanges,
 ) -> impl Iterator<Item = (Place, &'a Sealed)> {
-    let Changes {
+    let RefreshChanges {
         test,
         legacy_undo,
         waiting,

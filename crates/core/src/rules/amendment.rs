@@ -6,9 +6,9 @@
 //! only a mint whose ticket names the amendment sends its secrets. This module has the stored types
 //! and their queries; `apply/refresh/amendment.rs` runs the test.
 //!
-//! The *holder* is the credential that stores the amendments, and the *tester* is the credential
-//! whose mints test them. For a plain provider, both are the same credential. For a connector, the
-//! holder is its template, and the tester is a user's connection.
+//! The *client source* is the credential that stores the amendments, and the *tester* is the
+//! credential whose mints test them. For a plain provider, both are the same credential. For a
+//! connector, they are its template and a user's connection.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -197,7 +197,7 @@ impl Credential {
 
     /// The credential that stores its OAuth client: the connector's template for a connection, and
     /// otherwise itself.
-    pub fn client_holder(&self) -> CredentialId {
+    pub fn client_source(&self) -> CredentialId {
         CredentialId {
             provider: self.connector().unwrap_or(self.id.provider),
             key: self.id.key.clone(),
@@ -206,21 +206,25 @@ impl Credential {
 }
 
 impl State {
-    /// The pending amendments that are stored in `holder`.
-    pub fn pending_of(&self, holder: &CredentialId) -> Option<&Pending> {
-        self.credentials.get(holder)?.refresh.as_ref()?.pending()
+    /// The pending amendments that are stored in `client_source`.
+    pub fn pending_of(&self, client_source: &CredentialId) -> Option<&Pending> {
+        self.credentials
+            .get(client_source)?
+            .refresh
+            .as_ref()?
+            .pending()
     }
 
-    /// The credential whose mints test the amendments in `holder`: the first listed tester that
-    /// still exists and, if it is a connection, has a grant that the issuer accepts.
-    pub fn tester_of(&self, holder: &CredentialId) -> Option<&Arc<Credential>> {
-        self.pending_of(holder)?
+    /// The credential whose mints test the amendments in `client_source`: the first listed tester
+    /// that still exists and, if it is a connection, has a grant that the issuer accepts.
+    pub fn tester_of(&self, client_source: &CredentialId) -> Option<&Arc<Credential>> {
+        self.pending_of(client_source)?
             .testers
             .iter()
             .find_map(|provider| {
                 let tester = self.credentials.get(&CredentialId {
                     provider: *provider,
-                    key: holder.key.clone(),
+                    key: client_source.key.clone(),
                 })?;
                 (!tester.is_connection() || tester.has_accepted_grant()).then_some(tester)
             })

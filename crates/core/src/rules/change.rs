@@ -1,7 +1,7 @@
 //! Changes of a refresh that could destroy its grant (guarantee G13). Nobody can read a refresh
 //! token back, so what works stays stored until its replacement has minted.
 //!
-//! A refresh is in one state of [`Test`], and only the methods of [`Changes`] move it to another:
+//! A refresh is in one state of [`Test`], and only the methods of [`RefreshChanges`] move it to another:
 //!
 //! | From | Event | Method | To |
 //! | --- | --- | --- | --- |
@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 use crate::amendment::{Amendment, Pending};
 use crate::command::Waiting;
 use crate::credential::{Credential, Doubt, Phase, Refresh, RefreshConfig, Verdict};
-use crate::id::{AuthorizationEpoch, Position, TicketId};
+use crate::id::{AuthorizationEpoch, Position};
 use crate::key_command::INTERVAL;
 pub use crate::legacy_causes::NO_LOGIN;
 use crate::mint::FailureKind;
@@ -77,7 +77,7 @@ impl ChangeState {
 /// test.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "StoredChanges", into = "StoredChanges")]
-pub struct Changes {
+pub struct RefreshChanges {
     /// The log position of the newest change.
     pub position: Position,
     /// The change that a mint has yet to test.
@@ -138,7 +138,7 @@ impl Test {
     }
 }
 
-impl Changes {
+impl RefreshChanges {
     /// Puts `refresh` on trial. Returns the earlier trial that it replaces, if there is one.
     pub(crate) fn start_trial(
         &mut self,
@@ -354,9 +354,9 @@ impl Refresh {
         self.health.is_final && self.health.kind() == FailureKind::Restored
     }
 
-    /// Records that the refresh changes at `position`, and returns its `Changes` for the caller to
+    /// Records that the refresh changes at `position`, and returns its `RefreshChanges` for the caller to
     /// update.
-    pub(crate) fn change_at(&mut self, position: Position) -> &mut Changes {
+    pub(crate) fn change_at(&mut self, position: Position) -> &mut RefreshChanges {
         let changes = self.changes.get_or_insert_default();
         changes.position = position;
         changes
@@ -405,7 +405,7 @@ impl Credential {
             .filter(|waiting| !self.is_testing(waiting.asked))
     }
 
-    pub(crate) fn changes_mut(&mut self) -> Option<&mut Changes> {
+    pub(crate) fn changes_mut(&mut self) -> Option<&mut RefreshChanges> {
         self.refresh.as_mut()?.changes.as_deref_mut()
     }
 
@@ -413,11 +413,6 @@ impl Credential {
     pub fn is_on_trial(&self) -> bool {
         let both = self.ticket().zip(self.trial());
         both.is_some_and(|(ticket, trial)| ticket.epoch == trial.refresh.epoch)
-    }
-
-    /// Whether `ticket` is running, and is that of a trial.
-    pub(crate) fn is_trial_ticket(&self, ticket: TicketId) -> bool {
-        self.is_on_trial() && self.ticket().is_some_and(|t| t.id == ticket)
     }
 
     /// The doubt of its refresh, also while a trial has the ticket.

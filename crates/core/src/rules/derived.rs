@@ -3,8 +3,8 @@
 //! A derived credential is a [`Credential`] of its parent's provider and shard, with a key such as
 //! `GITHUB_TOKEN~17`. The provider does not list it, and it has no material.
 //!
-//! If its mints send a refresh token, it has no tickets of its own either. The parent *lends* its
-//! ticket to such a *borrower*, so that only one mint at a time uses the refresh token.
+//! If its mints send a refresh token, it has no tickets of its own either. Such a *borrower* is minted
+//! under its parent's ticket, so that only one mint at a time uses the refresh token.
 
 use std::sync::Arc;
 
@@ -99,7 +99,7 @@ impl Credential {
     /// Whether its next ticket can be for a derived credential. After a lost response or a pending
     /// change, the parent mints for itself first, because that mint decides which material is
     /// valid.
-    pub fn can_lend_ticket(&self) -> bool {
+    pub fn can_mint_for_children(&self) -> bool {
         self.refresh.as_ref().is_some_and(|refresh| {
             self.phase == Phase::Idle
                 && refresh.config.strategy.has_long_lived_grant()
@@ -135,7 +135,7 @@ pub fn borrowers<'a>(
     children(state, parent).filter(|child| child.borrows_tickets() && !child.is_unused())
 }
 
-/// Whether a sandbox or a client has no token until `parent` lends a ticket.
+/// Whether a sandbox or a client has no token until `parent` mints one for it.
 pub fn has_waiting_borrower(state: &State, parent: &CredentialId, now: UnixMs) -> bool {
     borrowers(state, parent).any(|child| {
         child.value.iter().all(|value| value.is_expired(now))
@@ -153,7 +153,7 @@ pub fn parent<'a>(state: &'a State, id: &CredentialId) -> Option<&'a Arc<Credent
 
 /// The derived credential that is first in line for a ticket of `parent`.
 pub fn next_borrower(state: &State, parent: &Credential) -> Option<Arc<Credential>> {
-    if !parent.can_lend_ticket() {
+    if !parent.can_mint_for_children() {
         return None;
     }
     let due = borrowers(state, &parent.id).filter_map(|child| Some((child.due()?.0, child)));
@@ -161,7 +161,7 @@ pub fn next_borrower(state: &State, parent: &Credential) -> Option<Arc<Credentia
     first.map(|(_, child)| Arc::clone(child))
 }
 
-/// The parent of a borrower, if it cannot lend tickets because it is stopped, refused or in doubt.
+/// The parent of a borrower, if it cannot mint for it because it is stopped, refused or in doubt.
 pub fn blocking_parent<'a>(state: &'a State, child: &Credential) -> Option<&'a Arc<Credential>> {
     let parent = parent(state, &child.id).filter(|_| child.borrows_tickets())?;
     let refresh = parent.refresh.as_ref()?;

@@ -12,7 +12,7 @@
 
 use std::time::Duration;
 
-use crate::credential::{Credential, Doubt, Phase, Prospect, Refresh};
+use crate::credential::{Credential, Doubt, Phase, Refresh, ResponseStatus};
 use crate::derived;
 use crate::id::{CredentialId, ReplicaId};
 use crate::refresh::Served;
@@ -135,9 +135,9 @@ pub(crate) fn until(
 /// time to deliver the response from its journal. If that response is certainly lost and somebody
 /// is waiting for a token, the retry is not postponed.
 pub fn last_resort(state: &State, credential: &Credential, doubt: &Doubt) -> UnixMs {
-    let earliest = match doubt.prospect {
-        Prospect::Lost { not_before } => not_before.max(doubt.since),
-        Prospect::Unknown | Prospect::Awaited => {
+    let earliest = match doubt.response {
+        ResponseStatus::Lost { not_before } => not_before.max(doubt.since),
+        ResponseStatus::Unknown | ResponseStatus::Awaited => {
             doubt.since + Duration::from_millis(state.settings().doubt_wait_ms)
         }
     };
@@ -158,12 +158,12 @@ pub fn last_resort(state: &State, credential: &Credential, doubt: &Doubt) -> Uni
 /// The credential whose retry in doubt would be brought forward if somebody needed a new token of
 /// `id`: that one, or the parent whose tickets it borrows.
 pub fn deferred_retry<'a>(state: &'a State, id: &CredentialId) -> Option<&'a Credential> {
-    let mut holder = state.credentials.get(id)?;
-    if holder.borrows_tickets() {
-        holder = derived::parent(state, id)?;
+    let mut in_doubt = state.credentials.get(id)?;
+    if in_doubt.borrows_tickets() {
+        in_doubt = derived::parent(state, id)?;
     }
-    let is_deferred = matches!(&holder.phase, Phase::InDoubt(doubt) if !doubt.is_wanted);
-    (is_deferred && state.has(Feature::FairQueues)).then_some(holder)
+    let is_deferred = matches!(&in_doubt.phase, Phase::InDoubt(doubt) if !doubt.is_wanted);
+    (is_deferred && state.has(Feature::FairQueues)).then_some(in_doubt)
 }
 
 /// The number of running or in-doubt mints whose responses can reach the cluster only through
@@ -171,7 +171,7 @@ pub fn deferred_retry<'a>(state: &'a State, id: &CredentialId) -> Option<&'a Cre
 pub fn answers_owed(state: &State, replica: ReplicaId) -> usize {
     let is_owed = |credential: &Credential| {
         let awaited = credential.doubt();
-        let awaited = awaited.filter(|doubt| doubt.prospect == Prospect::Awaited);
+        let awaited = awaited.filter(|doubt| doubt.response == ResponseStatus::Awaited);
         let tickets = [credential.ticket(), awaited.map(|doubt| &doubt.ticket)];
         tickets.into_iter().flatten().any(|t| t.owner == replica)
     };

@@ -382,10 +382,11 @@ fn g1_a_family_has_one_ticket(
     was: &Credential,
     is: &Credential,
 ) -> Result<(), Violation> {
-    let lent = derived::parent(before, &is.id).and_then(|parent| parent.open_ticket());
-    let is_lent = lent.is_some_and(|ticket| ticket.derived.as_ref() == Some(&is.id.key));
+    let parent_ticket = derived::parent(before, &is.id).and_then(|parent| parent.open_ticket());
+    let is_for_child =
+        parent_ticket.is_some_and(|ticket| ticket.derived.as_ref() == Some(&is.id.key));
     let is_minted = is.generation > was.generation;
-    if is.borrows_tickets() && (is.phase != Phase::Idle || (is_minted && !is_lent)) {
+    if is.borrows_tickets() && (is.phase != Phase::Idle || (is_minted && !is_for_child)) {
         violated("G1 one ticket", format!("{}: not its parent's", is.id))
     } else {
         Ok(())

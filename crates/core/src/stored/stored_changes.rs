@@ -1,13 +1,13 @@
-//! The stored form of [`Changes`].
+//! The stored form of [`RefreshChanges`].
 //!
-//! In memory, `Changes` uses an enum for the state of its test. On disk, it keeps the flat fields
+//! In memory, `RefreshChanges` uses an enum for the state of its test. On disk, it keeps the flat fields
 //! of earlier releases, so that replicas of different releases write the same bytes. serde converts
 //! between the two.
 
 use serde::{Deserialize, Serialize};
 
 use crate::amendment::Pending;
-use crate::change::{Changes, Rejected, Test, TestResults, Trial};
+use crate::change::{RefreshChanges, Rejected, Test, TestResults, Trial};
 use crate::command::Waiting;
 use crate::credential::{Health, Reason, RefreshConfig};
 use crate::id::{Attempt, Position};
@@ -47,7 +47,7 @@ pub struct Undo {
     pub health: Health,
 }
 
-impl From<StoredChanges> for Changes {
+impl From<StoredChanges> for RefreshChanges {
     fn from(stored: StoredChanges) -> Self {
         let StoredChanges {
             position,
@@ -72,9 +72,9 @@ impl From<StoredChanges> for Changes {
     }
 }
 
-impl From<Changes> for StoredChanges {
-    fn from(changes: Changes) -> Self {
-        let Changes {
+impl From<RefreshChanges> for StoredChanges {
+    fn from(changes: RefreshChanges) -> Self {
+        let RefreshChanges {
             position,
             test,
             waiting,
@@ -144,7 +144,7 @@ mod tests {
                 ("amended", &[0x92, 3, 9]),
             ]);
 
-            let changes: Changes = decode(&stored).unwrap();
+            let changes: RefreshChanges = decode(&stored).unwrap();
             assert!(matches!(&changes.test, Test::Amendments(pending) if pending.turn == turn));
             assert_eq!(encode(&changes), stored);
         }

@@ -82,12 +82,12 @@ impl World {
     }
 
     /// The request for a ticket for `child`: of its parent, or of its own.
-    fn claim_for(&self, child: &CredentialId, ticket: u128, is_lent: bool) -> Command {
+    fn claim_for(&self, child: &CredentialId, ticket: u128, is_for_child: bool) -> Command {
         let Command::GrantTicket(mut claim) = self.claim(ticket) else {
             unreachable!()
         };
         let child = &self.state.credentials[child];
-        if is_lent {
+        if is_for_child {
             claim.derived = Some(child.id.key.clone());
         } else {
             claim.credential = child.id.clone();
@@ -236,10 +236,10 @@ fn only_a_token_without_a_long_lived_grant_is_revoked_with_its_last_user() {
     ] {
         let mut w = World::minted(strategy);
         let a = w.narrowed(1, "a");
-        let is_lent = strategy.has_long_lived_grant();
-        w.done(w.claim_for(&a, 2, is_lent));
+        let is_for_child = strategy.has_long_lived_grant();
+        w.done(w.claim_for(&a, 2, is_for_child));
         let mut commit = w.answer_for(&a, 2, "narrow");
-        if !is_lent {
+        if !is_for_child {
             commit.credential = a;
             commit.mint.new_material.clear();
         }

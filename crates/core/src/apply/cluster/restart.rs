@@ -12,7 +12,9 @@ use imbl::OrdMap;
 
 use crate::apply::Tx;
 use crate::connector::Usage;
-use crate::credential::{Credential, Doubt, Health, Phase, Prospect, Settled, TicketEnd, Verdict};
+use crate::credential::{
+    Credential, Doubt, Health, Phase, ResponseStatus, Settled, TicketEnd, Verdict,
+};
 use crate::id::{CredentialId, InstallationId, Position, ReplicaId};
 use crate::identity::Identity;
 use crate::legacy_causes::RESTORED;
@@ -187,7 +189,7 @@ impl Tx<'_> {
                     ticket,
                     since: at,
                     until: at,
-                    prospect: Prospect::Unknown,
+                    response: ResponseStatus::Unknown,
                     is_wanted: false,
                 }));
             } else {

@@ -1,8 +1,8 @@
 //! Changes the OAuth client of a connector.
 //!
 //! A mistyped client secret would cut off all of its users. So the change is normally queued as an
-//! *amendment* in the connector's *template*, the credential that stores the client (called
-//! `holder` here). The connections of a few users, the *testers*, then try it in their next mints.
+//! *amendment* in the connector's *template*, the credential that stores the client. The
+//! connections of a few users, the *testers*, then try it in their next mints.
 //! `apply/refresh/amendment.rs` evaluates those mints, and calls `apply_connector_amendment` when
 //! it accepts the amendment.
 
@@ -67,10 +67,10 @@ impl Tx<'_> {
             .change_at(self.stamp.position)
             .begin_amendments(pending);
 
-        let holder = template.id.clone();
+        let template_id = template.id.clone();
         let name = format!("{}/{}", connector.workspace, connector.name);
         self.put_credential(template);
-        self.audit_change("amend-refresh", &holder);
+        self.audit_change("amend-refresh", &template_id);
 
         // Connections that a restore has stopped cannot test anything, so they are resumed now
         // instead of after the test.
@@ -78,21 +78,23 @@ impl Tx<'_> {
             self.audit_change("resume-connector", &name);
             self.reschedule_connections(update, false);
         }
-        self.wake_tester(&holder);
-        self.replace_lost_testers(&holder);
+        self.wake_tester(&template_id);
+        self.replace_lost_testers(&template_id);
         Ok(Done::Version(connector.version))
     }
 
     /// Hands the test of a pending amendment to other users if all of its testers have left. The
     /// amendment would otherwise stay pending for as long as the stored client works.
-    pub(crate) fn replace_lost_testers(&mut self, holder: &CredentialId) {
-        if self.state.pending_of(holder).is_none() || self.state.tester_of(holder).is_some() {
+    pub(crate) fn replace_lost_testers(&mut self, template_id: &CredentialId) {
+        if self.state.pending_of(template_id).is_none()
+            || self.state.tester_of(template_id).is_some()
+        {
             return;
         }
 
         let testers: Vec<_> = self
             .state
-            .connections_of(holder.provider, "")
+            .connections_of(template_id.provider, "")
             .filter_map(|connection| self.state.sole_credential(connection))
             .filter(|credential| self.can_test(credential))
             .map(|credential| credential.id.provider)
@@ -102,11 +104,11 @@ impl Tx<'_> {
             return;
         }
 
-        self.update_pending(holder, |pending| {
+        self.update_pending(template_id, |pending| {
             pending.testers = testers;
             pending.restart();
         });
-        self.wake_tester(holder);
+        self.wake_tester(template_id);
     }
 
     /// Whether the next mint of a connection sends a refresh token to the issuer, with the
@@ -149,13 +151,13 @@ impl Tx<'_> {
     /// conflicts with a later change, it is recorded as rejected.
     pub(crate) fn apply_connector_amendment(
         &mut self,
-        holder: &CredentialId,
+        template_id: &CredentialId,
         amendment: &Amendment,
     ) -> Option<()> {
         // The amendments that are still queued were planned without this one. Merge it into them,
         // so that they do not revert it.
-        let stored = self.stored_as_amendment(holder)?;
-        self.update_pending(holder, |pending| {
+        let stored = self.stored_as_amendment(template_id)?;
+        self.update_pending(template_id, |pending| {
             for later in &mut pending.queue {
                 let mut merged = amendment.clone();
                 merged.merge(&stored, later);
@@ -164,12 +166,12 @@ impl Tx<'_> {
             }
         });
 
-        let mut refresh = self.credential(holder).ok()?.refresh?;
+        let mut refresh = self.credential(template_id).ok()?.refresh?;
         amendment.apply_to(&mut refresh);
         let (config, connector) = amendment.settings.clone()?;
         let update = UpdateConnector {
-            id: holder.provider,
-            expected_version: self.state.providers.get(&holder.provider)?.version,
+            id: template_id.provider,
+            expected_version: self.state.providers.get(&template_id.provider)?.version,
             config,
             connector,
             template: Some(NewRefresh {
@@ -182,7 +184,7 @@ impl Tx<'_> {
         // The audit trail names the operator who asked for the change.
         let outcome = self.run_deferred(amendment.by.as_ref(), |tx| tx.write_connector(&update));
         if let Err(refusal) = outcome {
-            let mut template = self.credential(holder).ok()?;
+            let mut template = self.credential(template_id).ok()?;
             let cause =
                 format!("the issuer accepted it, but it conflicts with a later change: {refusal}");
             self.reject(template.refresh.as_mut()?, amendment.asked, cause);
@@ -193,9 +195,9 @@ impl Tx<'_> {
 
     /// The connector's stored configuration in the form of an amendment, for use as one side of a
     /// three-way merge.
-    pub(super) fn stored_as_amendment(&self, holder: &CredentialId) -> Option<Amendment> {
-        let provider = self.state.providers.get(&holder.provider)?;
-        let refresh = self.state.credentials.get(holder)?.refresh.as_ref()?;
+    pub(super) fn stored_as_amendment(&self, template_id: &CredentialId) -> Option<Amendment> {
+        let provider = self.state.providers.get(&template_id.provider)?;
+        let refresh = self.state.credentials.get(template_id)?.refresh.as_ref()?;
         Some(Amendment {
             asked: refresh.revision(),
             by: None,

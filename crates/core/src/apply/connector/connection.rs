@@ -106,7 +106,7 @@ impl Tx<'_> {
         let connector = self.connector(command.connector)?;
         check_count("grants", command.grants.len(), BATCH_MAX)?;
         let template = self.template_config(&connector)?;
-        let holder = self.sole_credential(&connector)?.id;
+        let template_id = self.sole_credential(&connector)?.id;
 
         let mut users = BTreeSet::new();
         for grant in &command.grants {
@@ -150,7 +150,7 @@ impl Tx<'_> {
             let (workspace, name, count) = (&connector.workspace, &connector.name, users.len());
             let object = format_args!("{workspace}/{name} users={count}");
             self.audit_change("import-connections", object);
-            self.replace_lost_testers(&holder);
+            self.replace_lost_testers(&template_id);
         }
 
         let count = u32::try_from(users.len()).unwrap_or(u32::MAX);
@@ -170,10 +170,10 @@ impl Tx<'_> {
 
         let credential = self.sole_credential(&provider)?;
         let template = self.template_config(&self.connector(connection.connector)?)?;
-        let holder = credential.client_holder();
+        let template_id = credential.client_source();
         let was_tester = self
             .state
-            .tester_of(&holder)
+            .tester_of(&template_id)
             .is_some_and(|tester| tester.id == credential.id);
 
         self.revoke_connection(&credential, &template, command)?;
@@ -193,9 +193,9 @@ impl Tx<'_> {
         // This connection was testing a pending change of the connector, so another one has to take
         // over.
         if was_tester {
-            self.update_pending(&holder, Pending::restart);
-            self.wake_tester(&holder);
-            self.replace_lost_testers(&holder);
+            self.update_pending(&template_id, Pending::restart);
+            self.wake_tester(&template_id);
+            self.replace_lost_testers(&template_id);
         }
         changed(true)
     }

@@ -3,7 +3,7 @@
 
 use crate::apply::Tx;
 use crate::command::{Done, GrantTicket, Outcome, Refusal};
-use crate::credential::{Credential, Phase, Prospect, Reason, Settled, Ticket, TicketEnd};
+use crate::credential::{Credential, Phase, Reason, ResponseStatus, Settled, Ticket, TicketEnd};
 use crate::doubt;
 use crate::time::UnixMs;
 
@@ -69,7 +69,7 @@ impl Tx<'_> {
         }
 
         if let Some(key) = &command.derived {
-            self.lend_ticket(&credential, key)?;
+            self.admit_child(&credential, key)?;
         }
         if is_trial {
             prepare_trial(&mut credential, command)?;
@@ -166,7 +166,7 @@ fn prepare_trial(credential: &mut Credential, command: &GrantTicket) -> Result<(
     // entry per credential, so a trial on the same replica overwrites that response.
     if doubt.ticket.owner == command.owner && !doubt.is_lost() {
         let not_before = doubt.until;
-        doubt.prospect = Prospect::Lost { not_before };
+        doubt.response = ResponseStatus::Lost { not_before };
     }
 
     if let Some(trial) = refresh.trial_mut() {

@@ -47,7 +47,7 @@ impl Tx<'_> {
         self.record_success(&mut refresh, ticket, mint);
 
         credential.refresh = Some(refresh);
-        let connector_of_login = is_login.then(|| credential.client_holder());
+        let connector_of_login = is_login.then(|| credential.client_source());
         self.put_credential(credential);
         self.audit_mint(id, ticket, MintEnd::Committed(generation));
 
@@ -55,8 +55,8 @@ impl Tx<'_> {
         // test of an amendment.
         self.apply_waiting(id);
         self.continue_test(id);
-        if let Some(holder) = connector_of_login {
-            self.replace_lost_testers(&holder);
+        if let Some(template_id) = connector_of_login {
+            self.replace_lost_testers(&template_id);
         }
         Ok(Done::Committed(generation))
     }

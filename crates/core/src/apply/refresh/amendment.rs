@@ -4,9 +4,9 @@
 //! mistake in it must not stop a working credential, so it is stored beside the working
 //! configuration until a mint has succeeded with it.
 //!
-//! The *holder* is the credential that stores the amendment, and the *tester* is the credential
-//! whose mints try it. For a plain provider, they are the same. For a connector, the holder stores
-//! the OAuth client, and the tester is one user's connection. The ticket of each mint records
+//! The *client source* is the credential that stores the OAuth client and its amendments, and the
+//! *tester* is the credential whose mints try them. For a plain provider, they are the same. For a
+//! connector, they are its template and one user's connection. The ticket of each mint records
 //! whether it uses the amendment. The tester's tickets alternate between the amendment and the
 //! stored material, and comparing the results shows which of the two is at fault.
 //!
@@ -74,8 +74,8 @@ impl Tx<'_> {
     /// Decides whether the ticket that was just granted uses an amendment.
     pub(crate) fn assign_amendment(&mut self, id: &CredentialId) -> Option<()> {
         let credential = self.state.credentials.get(id)?;
-        let holder = credential.client_holder();
-        let pending = self.state.pending_of(&holder)?;
+        let client_source = credential.client_source();
+        let pending = self.state.pending_of(&client_source)?;
         if !self.shares_client(credential) {
             return None;
         }
@@ -88,7 +88,7 @@ impl Tx<'_> {
         let uses_amendment =
             pending.is_needed || (is_tester && matches!(pending.turn, Turn::Amendment { .. }));
         if is_tester {
-            self.update_pending(&holder, |pending| pending.turn = pending.turn.next());
+            self.update_pending(&client_source, |pending| pending.turn = pending.turn.next());
         }
 
         let mut credential = self.credential(id).ok()?;
@@ -120,15 +120,15 @@ impl Tx<'_> {
         ticket: &Ticket,
         mint: &SealedMint,
     ) -> Option<()> {
-        let holder = credential.client_holder();
-        let pending = self.state.pending_of(&holder)?;
+        let client_source = credential.client_source();
+        let pending = self.state.pending_of(&client_source)?;
 
         // A connection without a refresh token returns the access token of its login, and sends
         // nothing to the issuer. It cannot test anything, so remove it from the testers.
         let token = mint.granted.as_ref().and_then(|granted| granted.token);
         let is_login = credential.refresh_of(ticket.epoch)?.is_logging_in();
         if credential.is_connection() && !is_login && matches!(token, Some(GrantToken::Access(_))) {
-            return self.update_pending(&holder, |pending| {
+            return self.update_pending(&client_source, |pending| {
                 pending
                     .testers
                     .retain(|tester| *tester != credential.id.provider)
@@ -136,7 +136,7 @@ impl Tx<'_> {
         }
 
         if ticket.amendment == Some(pending.queue.first()?.asked) {
-            return self.accept_amendment(&holder);
+            return self.accept_amendment(&client_source);
         }
         if !self.is_tester(credential) || pending.turn == Turn::FIRST {
             return None;
@@ -145,12 +145,12 @@ impl Tx<'_> {
         // The stored material works for the same grant, so the amendment is to blame for its
         // failure.
         match pending.refusal.clone() {
-            Some(refusal) => self.reject_amendment(&holder, refusal.cause),
+            Some(refusal) => self.reject_amendment(&client_source, refusal.cause),
             None if pending.misses + 1 >= TRIES_MAX => {
                 let cause = "the issuer keeps failing with the new material, although the stored material works";
-                self.reject_amendment(&holder, cause.to_owned())
+                self.reject_amendment(&client_source, cause.to_owned())
             }
-            None => self.update_pending(&holder, |pending| pending.misses += 1),
+            None => self.update_pending(&client_source, |pending| pending.misses += 1),
         }
     }
 
@@ -170,8 +170,13 @@ impl Tx<'_> {
             return None;
         }
 
-        let holder = credential.client_holder();
-        let client = self.state.credentials.get(&holder)?.refresh.as_ref()?;
+        let client_source = credential.client_source();
+        let client = self
+            .state
+            .credentials
+            .get(&client_source)?
+            .refresh
+            .as_ref()?;
         let again = Some((self.stamp.at, Reason::Rotate));
 
         // Another user's mint may have decided the test while this request was in flight. The
@@ -200,7 +205,7 @@ impl Tx<'_> {
         let used_amendment = ticket.amendment.is_some();
 
         if blames_client && used_amendment {
-            self.reject_amendment(&holder, failure.cause.clone());
+            self.reject_amendment(&client_source, failure.cause.clone());
 
             // If this was the first ticket of the test, a healthy provider returns to its previous
             // schedule.
@@ -215,7 +220,7 @@ impl Tx<'_> {
         // The issuer refuses the stored client, so the amendment may be the only secret that still
         // works.
         if blames_client {
-            self.update_pending(&holder, |pending| pending.is_needed = true);
+            self.update_pending(&client_source, |pending| pending.is_needed = true);
             return again;
         }
         if !self.is_tester(credential) {
@@ -228,7 +233,7 @@ impl Tx<'_> {
             _ if used_amendment && pending.is_needed => self.dismiss_tester(credential, failure),
             Some(refusal) if !used_amendment => self.dismiss_tester(credential, &refusal),
             _ => {
-                self.update_pending(&holder, |pending| {
+                self.update_pending(&client_source, |pending| {
                     pending.refusal = used_amendment.then(|| failure.clone())
                 });
                 return again;
@@ -260,8 +265,8 @@ impl Tx<'_> {
     }
 
     /// Makes the tester due, unless a restore forbids sending its refresh token.
-    pub(crate) fn wake_tester(&mut self, holder: &CredentialId) -> Option<()> {
-        let mut tester = Credential::clone(self.state.tester_of(holder)?);
+    pub(crate) fn wake_tester(&mut self, client_source: &CredentialId) -> Option<()> {
+        let mut tester = Credential::clone(self.state.tester_of(client_source)?);
         let refresh = tester
             .refresh
             .as_mut()
@@ -274,11 +279,11 @@ impl Tx<'_> {
 
     /// Continues a test that a committed mint has left undecided.
     pub(crate) fn continue_test(&mut self, id: &CredentialId) -> Option<()> {
-        let holder = self.state.credentials.get(id)?.client_holder();
-        let tester = self.state.tester_of(&holder)?;
+        let client_source = self.state.credentials.get(id)?.client_source();
+        let tester = self.state.tester_of(&client_source)?;
         let is_resting = tester.phase == Phase::Idle && tester.refresh.as_ref()?.failures == 0;
         if is_resting {
-            self.wake_tester(&holder)
+            self.wake_tester(&client_source)
         } else {
             None
         }
@@ -286,10 +291,10 @@ impl Tx<'_> {
 
     pub(crate) fn update_pending(
         &mut self,
-        holder: &CredentialId,
+        client_source: &CredentialId,
         update: impl FnOnce(&mut Pending),
     ) -> Option<()> {
-        let mut credential = self.credential(holder).ok()?;
+        let mut credential = self.credential(client_source).ok()?;
         update(credential.refresh.as_mut()?.pending_mut()?);
         self.put_credential(credential);
         Some(())
@@ -298,11 +303,11 @@ impl Tx<'_> {
     /// Whether `credential` is the current tester. The mint of a trial does not count, because it
     /// tests a new grant.
     fn is_tester(&self, credential: &Credential) -> bool {
-        let tester = self.state.tester_of(&credential.client_holder());
+        let tester = self.state.tester_of(&credential.client_source());
         !credential.is_on_trial() && tester.is_some_and(|tester| tester.id == credential.id)
     }
 
-    /// Whether the credential mints with the OAuth client that its holder stores. False for a
+    /// Whether the credential mints with the OAuth client of its client source. False for a
     /// connection whose connector has registered another client since the user's login.
     fn shares_client(&self, credential: &Credential) -> bool {
         credential.is_on_trial() || !self.state.has_former_client(credential)
@@ -311,35 +316,35 @@ impl Tx<'_> {
     /// Passes the test on, because this user's grant works neither with the amendment nor without
     /// it. If no tester is left, decides the test.
     fn dismiss_tester(&mut self, tester: &Credential, refusal: &Failure) {
-        let holder = tester.client_holder();
-        self.update_pending(&holder, |pending| {
+        let client_source = tester.client_source();
+        self.update_pending(&client_source, |pending| {
             pending
                 .testers
                 .retain(|provider| *provider != tester.id.provider);
             pending.restart();
         });
-        if self.state.tester_of(&holder).is_some() {
-            self.wake_tester(&holder);
+        if self.state.tester_of(&client_source).is_some() {
+            self.wake_tester(&client_source);
             return;
         }
 
         let has_working_user = self
             .state
-            .connections_of(holder.provider, "")
+            .connections_of(client_source.provider, "")
             .filter_map(|connection| self.state.sole_credential(connection))
             .any(|other| other.id != tester.id && other.has_accepted_grant());
         if refusal.class == FailureClass::GrantRefused && !has_working_user {
             // The issuer refused only the grant, not the client, and no other user has a working
             // grant that a wrong client could cut off.
-            self.accept_amendment(&holder);
+            self.accept_amendment(&client_source);
         } else {
-            self.reject_amendment(&holder, refusal.cause.clone());
+            self.reject_amendment(&client_source, refusal.cause.clone());
         }
     }
 
     /// Removes the oldest amendment from the queue, and makes it the working configuration.
-    fn accept_amendment(&mut self, holder: &CredentialId) -> Option<()> {
-        let mut credential = self.credential(holder).ok()?;
+    fn accept_amendment(&mut self, client_source: &CredentialId) -> Option<()> {
+        let mut credential = self.credential(client_source).ok()?;
         let refresh = credential.refresh.as_mut()?;
         refresh.pending_mut()?.is_needed = false;
         let amendment = refresh.changes.as_mut()?.finish_amendment()?;
@@ -350,11 +355,11 @@ impl Tx<'_> {
         // Only the amendment of a connector has settings.
         if amendment.settings.is_some() {
             self.put_credential(credential);
-            return self.apply_connector_amendment(holder, &amendment);
+            return self.apply_connector_amendment(client_source, &amendment);
         }
         amendment.apply_to(refresh);
 
-        let was = self.credential(holder).ok()?;
+        let was = self.credential(client_source).ok()?;
         self.hold_token_of(&was, refresh);
         self.put_credential(credential);
         self.renew_derived(&was);
@@ -362,8 +367,8 @@ impl Tx<'_> {
     }
 
     /// Removes the oldest amendment from the queue, and records why it was rejected.
-    fn reject_amendment(&mut self, holder: &CredentialId, cause: String) -> Option<()> {
-        let mut credential = self.credential(holder).ok()?;
+    fn reject_amendment(&mut self, client_source: &CredentialId, cause: String) -> Option<()> {
+        let mut credential = self.credential(client_source).ok()?;
         let refresh = credential.refresh.as_mut()?;
         let asked = refresh.changes.as_mut()?.finish_amendment()?.asked;
         self.reject(refresh, asked, cause);

@@ -21,10 +21,10 @@ use super::make_due;
 use crate::apply::provider::check_count;
 use crate::apply::{Tx, changed};
 use crate::audit::MintEnd;
-use crate::change::{Changes, Rejected, TRIES_MAX, Trial};
+use crate::change::{RefreshChanges, Rejected, TRIES_MAX, Trial};
 use crate::command::{AmendRefresh, ConfigureRefresh, Done, Outcome, Refusal, ReplaceGrant};
 use crate::credential::{
-    Credential, Phase, Prospect, Reason, Refresh, Settled, Ticket, TicketEnd, Verdict,
+    Credential, Phase, Reason, Refresh, ResponseStatus, Settled, Ticket, TicketEnd, Verdict,
 };
 use crate::doubt::served;
 use crate::encoding::is_default;
@@ -92,7 +92,7 @@ impl Tx<'_> {
         }
 
         // A running or lost mint may have spent the stored refresh token that the new grant reuses.
-        let is_awaited = credential.doubt().map(|d| d.prospect) == Some(Prospect::Awaited);
+        let is_awaited = credential.doubt().map(|d| d.response) == Some(ResponseStatus::Awaited);
         let may_be_spent = is_stored_token && (credential.ticket().is_some() || is_awaited);
         if may_be_spent || credential.is_on_trial() {
             return Err(Refusal::TicketOutstanding);
@@ -293,10 +293,10 @@ impl Tx<'_> {
                 changes: old.changes.and_then(|changes| {
                     let position = trial.refresh.revision();
                     let waiting = Some(changes.waiting.filter(|w| w.asked == position)?);
-                    Some(Box::new(Changes {
+                    Some(Box::new(RefreshChanges {
                         position,
                         waiting,
-                        ..Changes::default()
+                        ..RefreshChanges::default()
                     }))
                 }),
                 ..trial.refresh

@@ -5,8 +5,8 @@
 //! minted with the secret material of its *parent*, the unrestricted credential.
 //! - A *family* is a parent together with its children.
 //! - A *borrower* is a child that is minted with the parent's refresh token. That token may be
-//!   single-use, so only one mint of the family may run at a time. The parent therefore *lends* its
-//!   ticket.
+//!   single-use, so only one mint of the family may run at a time. A borrower is therefore minted
+//!   under its parent's ticket.
 //! - A child that nobody uses is marked as unused. Its token is kept for the next sandbox with the
 //!   same narrowing.
 
@@ -98,7 +98,7 @@ impl Tx<'_> {
 
         // The new child needs a token now, so the parent must not postpone the retry of a lost
         // response any longer.
-        self.hasten_retry(&id);
+        self.bring_retry_forward(&id);
 
         if refresh.is_some_and(Refresh::shrinks) {
             self.stop_borrowers(&parent.id);
@@ -331,7 +331,7 @@ impl Tx<'_> {
 
     /// Checks that the child `key` may use the parent's next ticket, and moves it to the back of
     /// the queue of borrowers.
-    pub(crate) fn lend_ticket(
+    pub(crate) fn admit_child(
         &mut self,
         parent: &Credential,
         key: &CredentialKey,
@@ -340,7 +340,7 @@ impl Tx<'_> {
         if child.id.parent().as_ref() != Some(&parent.id) || !child.borrows_tickets() {
             return Err(Refusal::NotFound(Kind::Credential));
         }
-        if !parent.can_lend_ticket() || child.due().is_none() {
+        if !parent.can_mint_for_children() || child.due().is_none() {
             return Err(Refusal::Stopped);
         }
 
@@ -366,7 +366,7 @@ impl Tx<'_> {
         self.suspect_shrinking(&mut refresh, &ticket.subject(&parent.id), mint);
 
         let id = parent.id.clone();
-        self.return_ticket(parent, refresh, ticket, TicketEnd::Committed);
+        self.settle_parent(parent, refresh, ticket, TicketEnd::Committed);
         self.keep_changes();
 
         let Some(credential) =
@@ -397,8 +397,8 @@ impl Tx<'_> {
         })
     }
 
-    /// Records the failure of a mint under a lent ticket against the child. The parent's material
-    /// was not used up.
+    /// Records the failure of a mint under the parent's ticket against the child. The parent's
+    /// material was not used up.
     pub(crate) fn fail_for_child(
         &mut self,
         mut parent: Credential,
@@ -420,7 +420,7 @@ impl Tx<'_> {
         }
 
         let id = parent.id.clone();
-        self.return_ticket(parent, refresh, ticket, |_| TicketEnd::Failed);
+        self.settle_parent(parent, refresh, ticket, |_| TicketEnd::Failed);
         match self.pass_ticket_to_child(&id, ticket, None) {
             Some(credential) => self.fail_mint(&FailMint {
                 credential,
@@ -431,9 +431,9 @@ impl Tx<'_> {
         }
     }
 
-    /// Closes a lent ticket in the parent, and stores the parent. `end` builds the outcome from the
-    /// generation that the child's token would get.
-    fn return_ticket(
+    /// Closes the parent's ticket after a mint for a child, and stores the parent. `end` builds the
+    /// outcome from the generation that the child's token would get.
+    fn settle_parent(
         &mut self,
         mut parent: Credential,
         mut refresh: Refresh,
@@ -454,9 +454,8 @@ impl Tx<'_> {
         self.put_credential(parent);
     }
 
-    /// Moves a returned ticket to its derived credential, which settles it in the same command as
-    /// if it were its own. Returns `None` if that credential was removed, or if `mint` is not for
-    /// it.
+    /// Copies the parent's ticket to the child, which settles it in the same command as if it were
+    /// its own. Returns `None` if the child was removed, or if `mint` is not for it.
     fn pass_ticket_to_child(
         &mut self,
         parent: &CredentialId,

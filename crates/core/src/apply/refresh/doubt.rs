@@ -3,8 +3,8 @@
 //!
 //! The issuer may have replaced a single-use refresh token in the lost response, and sending the
 //! old one again could revoke the grant. The cluster therefore prefers to wait for the replica that
-//! sent the request, which saves each response in its journal. The doubt's [`Prospect`] says
-//! whether that journal may still have the response.
+//! sent the request, which saves each response in its journal. The doubt's [`ResponseStatus`]
+//! says whether that journal may still have the response.
 //!
 //! The retry also depends on the issuer's *replay policy*: whether it accepts a spent refresh token
 //! again, for example during a short *grace period*.
@@ -15,7 +15,9 @@ use crate::apply::Tx;
 use crate::apply::mint::named;
 use crate::audit::MintEnd;
 use crate::command::{Done, Outcome, Refusal};
-use crate::credential::{Credential, Doubt, Phase, Prospect, Reason, Refresh, Ticket, Verdict};
+use crate::credential::{
+    Credential, Doubt, Phase, Reason, Refresh, ResponseStatus, Ticket, Verdict,
+};
 use crate::derived;
 use crate::doubt::{self, GraceWindow, served};
 use crate::id::{CredentialId, ReplicaId};
@@ -43,10 +45,10 @@ impl Tx<'_> {
 
         // A replica that has not reported may still have the response. One that has reported a
         // failure, or was removed, has not.
-        let prospect = match failure {
-            _ if !self.state.has(Feature::DoubtProspects) || !consumes => Prospect::Unknown,
-            None if is_member => Prospect::Awaited,
-            None | Some(_) => self.lost_prospect(failure),
+        let response = match failure {
+            _ if !self.state.has(Feature::DoubtProspects) || !consumes => ResponseStatus::Unknown,
+            None if is_member => ResponseStatus::Awaited,
+            None | Some(_) => self.lost_response(failure),
         };
 
         // Earlier releases counted only expired tickets as failures here, and all replicas must
@@ -59,7 +61,7 @@ impl Tx<'_> {
             ticket,
             since: self.stamp.at,
             until: self.stamp.at,
-            prospect,
+            response,
             is_wanted: self.state.has(Feature::FairQueues)
                 && derived::has_waiting_borrower(self.state, &credential.id, self.stamp.at),
         };
@@ -100,12 +102,11 @@ impl Tx<'_> {
         Ok(Done::Settled)
     }
 
-    /// The prospect of a doubt whose response no journal has. It respects the issuer's
-    /// `Retry-After`.
-    fn lost_prospect(&self, failure: Option<&Failure>) -> Prospect {
+    /// The status of a response that no journal has. It respects the issuer's `Retry-After`.
+    fn lost_response(&self, failure: Option<&Failure>) -> ResponseStatus {
         let wait_ms = failure.and_then(|f| f.retry_after_ms);
         let after = |ms: u64| self.stamp.at + Duration::from_millis(ms.min(RETRY_AFTER_MAX_MS));
-        Prospect::Lost {
+        ResponseStatus::Lost {
             not_before: wait_ms.map_or(UnixMs(0), after),
         }
     }
@@ -130,7 +131,8 @@ impl Tx<'_> {
         };
     }
 
-    /// Calculates the retry of a doubt again, after its replay policy or its prospect has changed.
+    /// Calculates the retry of a doubt again, after its replay policy or the status of its response
+    /// has changed.
     pub(crate) fn reconsider_doubt(&self, credential: &mut Credential) {
         let before = credential.clone();
         if let (Phase::InDoubt(doubt), Some(refresh)) =
@@ -149,17 +151,17 @@ impl Tx<'_> {
 
     /// Records that somebody needs a new token of `id`. A doubt of its grant then waits only for a
     /// journal, and no longer for the current token to run out. Returns whether that is a change.
-    pub(crate) fn hasten_retry(&mut self, id: &CredentialId) -> bool {
-        let Some(mut holder) = doubt::deferred_retry(self.state, id).cloned() else {
+    pub(crate) fn bring_retry_forward(&mut self, id: &CredentialId) -> bool {
+        let Some(mut in_doubt) = doubt::deferred_retry(self.state, id).cloned() else {
             return false;
         };
-        if let Phase::InDoubt(doubt) = &mut holder.phase {
+        if let Phase::InDoubt(doubt) = &mut in_doubt.phase {
             doubt.is_wanted = true;
         }
-        if holder.doubt().is_some_and(Doubt::is_lost) {
-            self.reconsider_doubt(&mut holder);
+        if in_doubt.doubt().is_some_and(Doubt::is_lost) {
+            self.reconsider_doubt(&mut in_doubt);
         }
-        self.put_credential(holder);
+        self.put_credential(in_doubt);
         true
     }
 
@@ -170,7 +172,7 @@ impl Tx<'_> {
         mut credential: Credential,
         failure: Option<&Failure>,
     ) {
-        let prospect = self.lost_prospect(failure);
+        let response = self.lost_response(failure);
         let Some(refresh) = &mut credential.refresh else {
             return;
         };
@@ -185,7 +187,7 @@ impl Tx<'_> {
             return;
         };
 
-        doubt.prospect = prospect;
+        doubt.response = response;
         let remedy = failure.map(|f| f.remedy.clone()).filter(|r| !r.is_empty());
         let remedy = remedy.unwrap_or_else(|| usual_remedy(doubt));
         if refresh.health.verdict == Verdict::InDoubt {

@@ -12,7 +12,7 @@
 use std::collections::BTreeMap;
 
 use crate::apply::Tx;
-use crate::change::Changes;
+use crate::change::RefreshChanges;
 use crate::credential::{Credential, Reason, Refresh, RefreshConfig, Ticket};
 use crate::mint::Failure;
 use crate::small_map::SmallMap;
@@ -54,7 +54,7 @@ impl Tx<'_> {
     }
 
     /// Drops the undo if the mint with `ticket`, which has succeeded, used the changed request.
-    pub(super) fn confirm_undo(&mut self, changes: &mut Changes, ticket: &Ticket) {
+    pub(super) fn confirm_undo(&mut self, changes: &mut RefreshChanges, ticket: &Ticket) {
         if changes
             .legacy_undo
             .take_if(|undo| undo.attempt < ticket.attempt)

@@ -231,7 +231,7 @@ impl Tx<'_> {
 
         self.audit_change("rotate-credential", id);
         self.put_credential(credential);
-        self.hasten_retry(id);
+        self.bring_retry_forward(id);
         self.drop_unused(&id.with_key(id.key.base()), 0);
         Ok(Done::Ok)
     }
@@ -250,7 +250,7 @@ impl Tx<'_> {
             // No new mint is allowed. But if an API rejects the current token, the retry of a mint
             // in doubt should not wait for that token to expire.
             let is_useless = early == Early::Rejected && generation == credential.generation;
-            return changed(is_useless && self.hasten_retry(id));
+            return changed(is_useless && self.bring_retry_forward(id));
         }
 
         // No mint can replace this token, so the API's refusal is only recorded.

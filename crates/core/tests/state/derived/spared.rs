@@ -34,7 +34,7 @@ fn after_a_task(left: &str) -> (World, CredentialId) {
     let mut w = world();
     let child = w.narrowed(1, "read");
     mint(&mut w, &child, "read");
-    assert!(is_due_soon(&w) && !w.token().can_lend_ticket());
+    assert!(is_due_soon(&w) && !w.token().can_mint_for_children());
     mint(&mut w, &token(), left);
     (w, child)
 }
