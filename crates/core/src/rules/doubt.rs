@@ -57,11 +57,16 @@ impl GraceWindow {
     }
 }
 
+/// The issuer's grace period, if retries are fitted into it.
 fn grace_ms(state: &State, refresh: &Refresh) -> Option<u64> {
-    let counts = state.has(Feature::DoubtProspects) && refresh.config.strategy.consumes_material();
+    // Material that no mint uses up needs no window, and replicas below level 3 know none.
+    if !refresh.config.strategy.consumes_material() || !state.has(Feature::DoubtProspects) {
+        return None;
+    }
+
     match refresh.config.replay {
-        ReplayPolicy::Grace(ms) if counts => Some(ms),
-        ReplayPolicy::Grace(_) | ReplayPolicy::Safe | ReplayPolicy::Strict => None,
+        ReplayPolicy::Grace(ms) => Some(ms),
+        ReplayPolicy::Safe | ReplayPolicy::Strict => None,
     }
 }
 
@@ -82,12 +87,15 @@ pub struct TicketLimits {
 pub fn ticket_limits(state: &State, credential: &Credential, refresh: &Refresh) -> TicketLimits {
     let settings = state.settings();
     let full = settings.ticket_ttl_ms.max(1);
-    let least = full / TTL_DIVISOR_MAX;
+    let shortest = full / TTL_DIVISOR_MAX;
+
+    // A trial whose response is lost is rejected, so it needs no time for a retry.
     let is_trial = credential.trial().map(|t| t.refresh.epoch) == Some(refresh.epoch);
+    let is_first_use = refresh.lost.is_none() && !is_trial;
+
+    // If even the shortest ticket outlasts the grace period, shortening gains nothing.
     let ttl_ms = match grace_ms(state, refresh) {
-        Some(grace) if grace > least && refresh.lost.is_none() && !is_trial => {
-            (grace / 2).clamp(least, full)
-        }
+        Some(grace) if is_first_use && grace > shortest => (grace / 2).clamp(shortest, full),
         Some(_) | None => full,
     };
     TicketLimits {
@@ -105,28 +113,38 @@ pub(crate) fn until(
     doubt: &Doubt,
     at: UnixMs,
 ) -> UnixMs {
-    let is_safe = match (
-        refresh.config.replay,
-        GraceWindow::after_lost_mint(state, refresh),
-    ) {
-        _ if !refresh.config.strategy.consumes_material() => true,
-        (ReplayPolicy::Safe, _) => true,
-        (ReplayPolicy::Strict, _) => false,
-        (ReplayPolicy::Grace(_), Some(window)) => at <= window.last_start,
-        // Below level 3, an owner may send the request until the end of its ticket.
-        (ReplayPolicy::Grace(ms), None) => {
-            let spent_at = refresh.lost.as_ref();
-            let spent_at = spent_at.map_or(doubt.ticket.granted_at, |lost| lost.at);
-            let latest = at + Duration::from_millis(state.settings().ticket_ttl_ms);
-            latest <= spent_at + Duration::from_millis(ms)
-        }
-    };
-
-    if is_safe {
+    if is_retry_safe(state, refresh, doubt, at) {
         doubt.since
     } else {
         last_resort(state, credential, doubt)
     }
+}
+
+/// Whether a retry at `at` cannot make the issuer revoke the grant, even if the lost mint was
+/// processed.
+fn is_retry_safe(state: &State, refresh: &Refresh, doubt: &Doubt, at: UnixMs) -> bool {
+    // A key or a client secret can be sent any number of times, whatever the replay policy says.
+    if !refresh.config.strategy.consumes_material() {
+        return true;
+    }
+
+    let grace = match refresh.config.replay {
+        ReplayPolicy::Safe => return true,
+        ReplayPolicy::Strict => return false,
+        ReplayPolicy::Grace(ms) => Duration::from_millis(ms),
+    };
+    if let Some(window) = GraceWindow::after_lost_mint(state, refresh) {
+        return at <= window.last_start;
+    }
+
+    // Without a window, an owner may send the request until the end of its ticket. So the whole
+    // ticket has to fit into the grace period.
+    let spent_at = match &refresh.lost {
+        Some(lost) => lost.at,
+        None => doubt.ticket.granted_at,
+    };
+    let latest_send = at + Duration::from_millis(state.settings().ticket_ttl_ms);
+    latest_send <= spent_at + grace
 }
 
 /// When the old refresh token is sent again, although the issuer may revoke the grant for it.
@@ -147,23 +165,32 @@ pub fn last_resort(state: &State, credential: &Credential, doubt: &Doubt) -> Uni
 
     // Derived credentials that mint under this credential's tickets are blocked too, so their
     // tokens also limit the wait.
-    let borrowers = derived::borrowers(state, &credential.id);
-    let borrowed = borrowers.filter_map(|child| served(child));
-    let borrowed = borrowed.filter(|value| value.expires_at > doubt.since);
-    let values = served(credential).into_iter().chain(borrowed);
-    let first = values.map(Served::mandatory_from).min();
-    first.map_or(earliest, |first| first.max(earliest))
+    let first_needed_at = derived::borrowers(state, &credential.id)
+        .filter_map(|child| served(child))
+        .filter(|token| token.expires_at > doubt.since)
+        .chain(served(credential))
+        .map(Served::mandatory_from)
+        .min();
+    first_needed_at.map_or(earliest, |needed_at| needed_at.max(earliest))
 }
 
 /// The credential whose retry in doubt would be brought forward if somebody needed a new token of
 /// `id`: that one, or the parent whose tickets it borrows.
 pub fn deferred_retry<'a>(state: &'a State, id: &CredentialId) -> Option<&'a Credential> {
-    let mut in_doubt = state.credentials.get(id)?;
-    if in_doubt.borrows_tickets() {
-        in_doubt = derived::parent(state, id)?;
+    // Replicas below this level do not record that somebody waits for a retry.
+    if !state.has(Feature::FairQueues) {
+        return None;
     }
-    let is_deferred = matches!(&in_doubt.phase, Phase::InDoubt(doubt) if !doubt.is_wanted);
-    (is_deferred && state.has(Feature::FairQueues)).then_some(in_doubt)
+
+    let mut credential = state.credentials.get(id)?;
+    if credential.borrows_tickets() {
+        credential = derived::parent(state, id)?;
+    }
+
+    match &credential.phase {
+        Phase::InDoubt(doubt) if !doubt.is_wanted => Some(credential),
+        Phase::InDoubt(_) | Phase::Idle | Phase::Ticketed(_) => None,
+    }
 }
 
 /// The number of running or in-doubt mints whose responses can reach the cluster only through

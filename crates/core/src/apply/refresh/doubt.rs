@@ -41,14 +41,10 @@ impl Tx<'_> {
     ) -> Outcome {
         let mut refresh = credential.refresh.take().ok_or(Refusal::NoRefresh)?;
         let consumes = refresh.config.strategy.consumes_material();
-        let is_member = self.state.replicas.contains_key(&ticket.owner);
-
-        // A replica that has not reported may still have the response. One that has reported a
-        // failure, or was removed, has not.
-        let response = match failure {
-            _ if !self.state.has(Feature::DoubtProspects) || !consumes => ResponseStatus::Unknown,
-            None if is_member => ResponseStatus::Awaited,
-            None | Some(_) => self.lost_response(failure),
+        let response = if consumes && self.state.has(Feature::DoubtProspects) {
+            self.response_status(&ticket, failure)
+        } else {
+            ResponseStatus::Unknown
         };
 
         // Earlier releases counted only expired tickets as failures here, and all replicas must
@@ -102,6 +98,16 @@ impl Tx<'_> {
         Ok(Done::Settled)
     }
 
+    /// A replica that has not reported may still have the response in its journal. One that has
+    /// reported a failure, or was removed, has not.
+    fn response_status(&self, ticket: &Ticket, failure: Option<&Failure>) -> ResponseStatus {
+        if failure.is_none() && self.state.replicas.contains_key(&ticket.owner) {
+            ResponseStatus::Awaited
+        } else {
+            self.lost_response(failure)
+        }
+    }
+
     /// The status of a response that no journal has. It respects the issuer's `Retry-After`.
     fn lost_response(&self, failure: Option<&Failure>) -> ResponseStatus {
         let wait_ms = failure.and_then(|f| f.retry_after_ms);
@@ -152,16 +158,16 @@ impl Tx<'_> {
     /// Records that somebody needs a new token of `id`. A doubt of its grant then waits only for a
     /// journal, and no longer for the current token to run out. Returns whether that is a change.
     pub(crate) fn bring_retry_forward(&mut self, id: &CredentialId) -> bool {
-        let Some(mut in_doubt) = doubt::deferred_retry(self.state, id).cloned() else {
+        let Some(mut credential) = doubt::deferred_retry(self.state, id).cloned() else {
             return false;
         };
-        if let Phase::InDoubt(doubt) = &mut in_doubt.phase {
+        if let Phase::InDoubt(doubt) = &mut credential.phase {
             doubt.is_wanted = true;
         }
-        if in_doubt.doubt().is_some_and(Doubt::is_lost) {
-            self.reconsider_doubt(&mut in_doubt);
+        if credential.doubt().is_some_and(Doubt::is_lost) {
+            self.reconsider_doubt(&mut credential);
         }
-        self.put_credential(in_doubt);
+        self.put_credential(credential);
         true
     }
 
