@@ -7,16 +7,16 @@
 //!
 //! The crate `evermint-environment` computes most of them from a snapshot of the sandbox's
 //! credentials. This file supplies the details of the running agent, and adds the variables for its
-//! *metadata endpoints*. These optional endpoints imitate the local services from which the SDKs of
-//! Google, AWS and Azure fetch credentials in the cloud. They are an alternative to placeholders,
-//! and do return real tokens.
+//! *metadata endpoints* that serve live tokens. These optional endpoints imitate the local services
+//! from which the SDKs of Google, AWS and Azure fetch credentials in the cloud.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use evermint_environment::files::{BUNDLE, CERTIFICATES, PublicFiles};
 use evermint_environment::{
-    LocalAgent, git_hosts, process_variables, rival_variables, write_program_files,
+    GOOGLE_METADATA, LocalAgent, Surroundings, git_hosts, process_variables, rival_variables,
+    vertex, write_program_files,
 };
 
 use crate::agent::Agent;
@@ -33,7 +33,11 @@ impl Agent {
     /// # Errors
     /// [`Error::State`] if a file that a variable names cannot be written.
     pub fn environment(&self) -> Result<BTreeMap<String, String>, Error> {
-        self.variables_over(process_variables(), &self.state.ca.files)
+        let surroundings = Surroundings {
+            is_isolated: false,
+            allows_metadata: self.state.destinations.allows_metadata(),
+        };
+        self.variables_over(process_variables(), &self.state.ca.files, surroundings)
     }
 
     /// Like `environment`, for an isolated command, which cannot see the agent's state directory.
@@ -52,7 +56,20 @@ impl Agent {
         for name in [CERTIFICATES, BUNDLE] {
             files.write(name, &self.state.ca.files.read(name)?)?;
         }
-        self.variables_over(inherited, files)
+        let surroundings = Surroundings {
+            is_isolated: true,
+            allows_metadata: self.state.destinations.allows_metadata(),
+        };
+        self.variables_over(inherited, files, surroundings)
+    }
+
+    /// The user's settings for attached clouds, such as a region, that an isolated command inherits.
+    pub fn cloud_settings(&self) -> BTreeMap<String, String> {
+        let mut variables = process_variables();
+        let snapshot = self.state.client.snapshot();
+        let names = vertex::inherited_settings(&snapshot, |name| variables.contains_key(name));
+        variables.retain(|name, _| names.contains(&name.as_str()));
+        variables
     }
 
     /// The git hosts, such as `github.com`, for which the sandbox has a credential.
@@ -73,6 +90,7 @@ impl Agent {
         &self,
         inherited: BTreeMap<String, String>,
         files: &PublicFiles,
+        surroundings: Surroundings,
     ) -> Result<BTreeMap<String, String>, Error> {
         let snapshot = self.state.client.snapshot();
 
@@ -83,12 +101,17 @@ impl Agent {
             google.and_then(|metadata| provider(&snapshot, metadata, &self.state.target).ok());
         let agent = LocalAgent {
             address: self.address(),
+            metadata_address: self.local_address(),
             secret: self.secret.as_ref().and_then(|secret| secret.expose_str()),
             served_by_metadata: self.served_by_metadata(),
             google_settings: google.map(|provider| provider.plain),
+            surroundings,
+            target: &self.state.target,
         };
 
-        let mut variables = agent.environment(&snapshot, inherited, files)?;
+        let (mut variables, settings) = agent.environment(&snapshot, inherited, files)?;
+        // An agent starts only one command.
+        self.state.program.get_or_init(|| settings);
         self.metadata_environment(&mut variables, files)?;
         Ok(variables)
     }
@@ -126,8 +149,7 @@ impl Agent {
         let address = self.local_address();
         let local = &self.server.local;
         if local.serves(Cloud::Google).is_some() {
-            // Google's libraries differ in which of these names they read.
-            for name in ["GCE_METADATA_HOST", "GCE_METADATA_IP", "GCE_METADATA_ROOT"] {
+            for name in GOOGLE_METADATA {
                 set(name, address.to_string());
             }
         }

@@ -2,7 +2,7 @@
 //! metadata endpoints.
 //!
 //! A *metadata endpoint* imitates the local service from which a cloud's SDKs fetch credentials. It
-//! returns real tokens, which is why it does not share the port of the proxy.
+//! can return live tokens, which is why it does not share the port of the proxy.
 
 use evermint_client::Snapshot;
 use http::{Method, Request, Response, StatusCode};
@@ -11,7 +11,7 @@ use crate::callers::Served;
 use crate::config::{Cloud, Metadata};
 use crate::error_response::{ErrorResponse, text, typed};
 use crate::metadata::request::MetadataRequest;
-use crate::metadata::{aws, azure, google, provider};
+use crate::metadata::{aws, azure, google, placeholders, provider};
 use crate::state::Common;
 use crate::upstream::body::Body;
 use crate::upstream::first_token::{self, is_expected};
@@ -65,6 +65,13 @@ impl LocalEndpoints {
             rendered.extend(state.map(|state| state.client.prometheus()));
             return typed(StatusCode::OK, evermint_metrics::CONTENT_TYPE, rendered);
         }
+        let serves_live_token = google::is_path(path) && self.serves(Cloud::Google).is_some();
+        if !serves_live_token
+            && let Some(answer) = state.and_then(|state| placeholders::serve(state, request))
+        {
+            return answer;
+        }
+
         let cloud = match path {
             aws::PATH => Cloud::Aws,
             azure::PATH => Cloud::Azure,

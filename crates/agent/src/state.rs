@@ -5,10 +5,12 @@
 
 use std::net::SocketAddr;
 use std::ops::Deref;
-use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock};
 
 use evermint_client::{AgentConnection, Call, Client};
 use evermint_core::suggestion::Target;
+use evermint_environment::ProgramSettings;
 use opentelemetry_sdk::trace::SpanData;
 use tokio::sync::mpsc;
 
@@ -61,6 +63,11 @@ pub(crate) struct AgentState {
     pub(crate) working_attempts: WorkingAttempts,
     /// The warnings that were logged and the hosts that were blocked.
     pub(crate) hints: Hints,
+    /// What follows from the program's environment. It is unknown unless the agent has started the
+    /// program.
+    pub(crate) program: OnceLock<ProgramSettings>,
+    /// Whether the program has fetched a placeholder as Google's default credentials.
+    pub(crate) uses_google_defaults: AtomicBool,
     /// The account that each installation of a GitHub App belongs to.
     pub(crate) github_owners: Owners,
     /// The sandbox's tunnels and other tasks, which can be aborted together.
@@ -125,6 +132,8 @@ impl Common {
             ),
             working_attempts: WorkingAttempts::default(),
             hints: Hints::default(),
+            program: OnceLock::new(),
+            uses_google_defaults: AtomicBool::new(false),
             github_owners: Owners::default(),
             tasks: self.all_tasks.part(),
             quota,

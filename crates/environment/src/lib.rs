@@ -6,11 +6,15 @@
 //!
 //! [`LocalAgent`] computes them for a program that the agent starts, and [`RemoteAgent`] for one
 //! that runs elsewhere. `runtimes` leads HTTP clients to the proxy, `models` leads the SDKs of
-//! model APIs to the agent, and `git` gives placeholders to git.
+//! model APIs to the agent, `default_credentials` gives placeholders to the clouds' SDKs, and `git`
+//! gives them to git.
 
 mod address;
+pub mod azure;
+mod default_credentials;
 pub mod files;
 mod git;
+mod google;
 mod java;
 mod local;
 mod models;
@@ -18,11 +22,15 @@ pub mod protocols;
 mod remote;
 mod rivals;
 mod runtimes;
+mod shadowed;
 mod switches;
 mod tls_proxy;
 mod variables;
+pub mod vertex;
 
-pub use local::{LocalAgent, git_hosts};
+pub use default_credentials::{GOOGLE_METADATA, Surroundings};
+pub use local::{LocalAgent, ProgramSettings, git_hosts};
+pub use models::DUMMY_KEY;
 pub use remote::{RemoteAgent, write_program_files};
 pub use rivals::rival_variables;
 pub use runtimes::names_certificates;

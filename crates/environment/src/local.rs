@@ -1,29 +1,50 @@
 //! Computes the environment of a program that the Evermint agent starts on its own machine.
 //!
 //! The program gets the agent as its proxy, and a placeholder for each of its sandbox's
-//! credentials. A *metadata endpoint* is the alternative for cloud SDKs: they fetch real tokens
-//! from it, as they would in the cloud.
+//! credentials. Cloud SDKs fetch theirs from a *metadata endpoint* of the agent, as they would in
+//! the cloud. On request, that endpoint serves live tokens instead.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use evermint_client::{PlainVariable, Snapshot};
+use evermint_core::suggestion::Target;
 
 use crate::address::AgentAddress;
+use crate::default_credentials::{self, Source, Surroundings};
 use crate::files::{FileError, PublicFiles};
+use crate::models::DUMMY_KEY;
+use crate::switches::GoogleDefaults;
 use crate::variables::{Variables, placeholders};
-use crate::{git, models, rivals, runtimes, switches};
+use crate::{azure, git, google, models, rivals, runtimes, shadowed, switches, vertex};
 
 /// An agent as such a program sees it.
 pub struct LocalAgent<'a> {
     /// The address for inference calls and proxy requests.
     pub address: SocketAddr,
+    /// The address of the metadata endpoints.
+    pub metadata_address: SocketAddr,
     /// The secret that callers have to send, if the agent asks for one.
     pub secret: Option<&'a str>,
-    /// The variables of providers that have a metadata endpoint. They get no placeholder.
+    /// The variables of providers whose live tokens are served. They get no placeholder.
     pub served_by_metadata: BTreeSet<String>,
-    /// The settings of the provider behind Google's metadata endpoint, if that is enabled.
+    /// The settings of the provider whose live tokens Google's metadata endpoint serves.
     pub google_settings: Option<Vec<&'a PlainVariable>>,
+    /// What else the program can reach.
+    pub surroundings: Surroundings,
+    /// The cluster for the commands that warnings suggest.
+    pub target: &'a Target,
+}
+
+/// What the agent has to know about its program's environment in order to serve it.
+#[derive(Debug, Default)]
+pub struct ProgramSettings {
+    /// The region of Vertex AI that the user has chosen for Google's SDKs.
+    pub google_region: Option<String>,
+    /// Vendors' hosts without a credential to which the program may send the dummy key.
+    pub routed_hosts: Vec<&'static str>,
+    /// Whether the program has its own identity for Azure, which the agent must not replace.
+    pub has_own_azure_identity: bool,
 }
 
 impl LocalAgent<'_> {
@@ -37,10 +58,11 @@ impl LocalAgent<'_> {
         snapshot: &Snapshot,
         inherited: BTreeMap<String, String>,
         files: &PublicFiles,
-    ) -> Result<BTreeMap<String, String>, FileError> {
+    ) -> Result<(BTreeMap<String, String>, ProgramSettings), FileError> {
         let agent = AgentAddress {
             url: &format!("http://{}", self.address),
             secret: self.secret,
+            routes_dummy_keys: true,
         };
         let mut placeholders = placeholders(snapshot);
         placeholders.retain(|name, _| !self.served_by_metadata.contains(name));
@@ -56,9 +78,56 @@ impl LocalAgent<'_> {
             &agent,
             self.google_settings.as_deref(),
         );
-        switches::warn(&variables, snapshot, self.google_settings.is_some());
-        Ok(variables.into_set())
+
+        let [of_google, of_azure] = self.configure_default_credentials(&mut variables, snapshot);
+        let google_defaults = match of_google {
+            _ if self.google_settings.is_some() => GoogleDefaults::LiveToken,
+            Some(Source::Agent | Source::AgentOrHost) => GoogleDefaults::Placeholder,
+            Some(Source::Own(_) | Source::Nowhere) | None => GoogleDefaults::Own,
+        };
+        switches::warn(&variables, snapshot, google_defaults);
+        shadowed::warn(snapshot, self.target);
+
+        let settings = ProgramSettings {
+            google_region: variables.inherited(google::LOCATION).map(str::to_owned),
+            routed_hosts: routed_hosts(&variables, snapshot),
+            has_own_azure_identity: matches!(of_azure, Some(Source::Own(_))),
+        };
+        Ok((variables.into_set(), settings))
     }
+
+    /// Returns where the SDKs of Google and of Azure find their credentials. It is `None` for a cloud
+    /// for which the program has no placeholder.
+    fn configure_default_credentials(
+        &self,
+        variables: &mut Variables,
+        snapshot: &Snapshot,
+    ) -> [Option<Source>; 2] {
+        let (address, surroundings) = (self.metadata_address, self.surroundings);
+
+        // The SDKs do not get these variables of the user, so they are no source.
+        variables.disinherit(&rivals::rival_variables(snapshot));
+
+        let google = vertex::credential(snapshot)
+            .filter(|_| self.google_settings.is_none())
+            .map(|token| default_credentials::google(variables, token, address, surroundings));
+        let azure = azure::entra_credential(snapshot)
+            .filter(|token| !self.served_by_metadata.contains(token.key()))
+            .map(|token| default_credentials::azure(variables, token, address, surroundings));
+        [google, azure]
+    }
+}
+
+/// Some classes take the dummy key from the environment, but not the base URL.
+fn routed_hosts(variables: &Variables, snapshot: &Snapshot) -> Vec<&'static str> {
+    let mut hosts = Vec::new();
+    if models::is_routed_at_openai(snapshot) {
+        hosts.push("api.openai.com");
+    }
+    if variables.own("GEMINI_API_KEY") == Some(DUMMY_KEY) {
+        hosts.push("generativelanguage.googleapis.com");
+    }
+    hosts
 }
 
 /// The git hosting services for which the sandbox has a credential.

@@ -141,6 +141,12 @@ function proxyFetch() {
   }
 }
 
+// The agent puts an Entra token's placeholder into the variable of Azure's API key too. With that variable, OpenAI's SDK
+// for JavaScript would refuse a program's `azureADTokenProvider`.
+if (process.env.AZURE_OPENAI_API_KEY === process.env.AZURE_OPENAI_AD_TOKEN) {
+  delete process.env.AZURE_OPENAI_API_KEY;
+}
+
 // Bun and Deno read the proxy variables themselves.
 if (!globalThis[INSTALLED] && !process.versions.bun && !process.versions.deno) {
   Object.defineProperty(globalThis, INSTALLED, { value: true });

@@ -11,6 +11,7 @@ use evermint_core::variable::is_forbidden;
 
 use crate::protocols::serves;
 use crate::variables::Variables;
+use crate::{google, models};
 
 /// The variables from which Anthropic's tools take a token instead of the API key.
 const ANTHROPIC: &[&str] = &["ANTHROPIC_AUTH_TOKEN", "CLAUDE_CODE_OAUTH_TOKEN"];
@@ -58,6 +59,14 @@ pub fn rival_variables(snapshot: &Snapshot) -> BTreeSet<String> {
     }
     if snapshot.routes().any(|route| serves(route, "anthropic_")) {
         rivals.extend(ANTHROPIC.iter().copied());
+    }
+    // The agent leaves these out where the dummy key leads to the route. The user's values would
+    // lead elsewhere.
+    if models::is_routed_at_openai(snapshot) {
+        rivals.insert(models::OPENAI_API_BASE);
+    }
+    if google::is_routed_at_vertex(snapshot) {
+        rivals.insert(google::VERTEX_BASE_URL);
     }
     rivals
         .into_iter()

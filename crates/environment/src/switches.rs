@@ -6,28 +6,36 @@ use evermint_client::Snapshot;
 use crate::protocols::serves;
 use crate::variables::Variables;
 
-/// `has_google_metadata` says whether Google's SDKs get the sandbox's token from the agent.
-pub(crate) fn warn(variables: &Variables, snapshot: &Snapshot, has_google_metadata: bool) {
-    let is_on = |name: &str| {
-        variables.inherited(name).is_some_and(|value| {
-            !["0", "false", "no", "off"].contains(&value.to_ascii_lowercase().as_str())
-        })
-    };
+/// What Google's SDKs get as their default credentials.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum GoogleDefaults {
+    LiveToken,
+    Placeholder,
+    /// Whatever the user has.
+    Own,
+}
+
+pub(crate) fn warn(variables: &Variables, snapshot: &Snapshot, google: GoogleDefaults) {
+    let is_on = |name: &str| variables.is_on(name);
     let has_route = |api: &str| snapshot.routes().any(|route| serves(route, api));
     let has_claude_route = has_route("anthropic_");
 
-    if is_on("CLAUDE_CODE_USE_VERTEX")
-        && !is_on("CLAUDE_CODE_SKIP_VERTEX_AUTH")
-        && !has_google_metadata
-    {
-        if has_claude_route {
-            bypassed("CLAUDE_CODE_USE_VERTEX", "Claude Code", "Google");
-        } else if variables.own("VERTEX_AI_PROJECT_ID").is_some() {
-            tracing::warn!(
+    if is_on("CLAUDE_CODE_USE_VERTEX") && !is_on("CLAUDE_CODE_SKIP_VERTEX_AUTH") {
+        let has_vertex = variables.own("VERTEX_AI_PROJECT_ID").is_some();
+        match google {
+            GoogleDefaults::Placeholder if has_claude_route => tracing::warn!(
+                "CLAUDE_CODE_USE_VERTEX is set, so Claude Code ignores the route and calls Vertex AI \
+                 itself; to use the route, run `unset CLAUDE_CODE_USE_VERTEX` first"
+            ),
+            GoogleDefaults::Own if has_claude_route => {
+                bypassed("CLAUDE_CODE_USE_VERTEX", "Claude Code", "Google");
+            }
+            GoogleDefaults::Own if has_vertex => tracing::warn!(
                 "CLAUDE_CODE_USE_VERTEX is set, so Claude Code uses your own Google credentials \
                  instead of the provider's; unset it and set a route to Claude, or add --metadata \
                  google"
-            );
+            ),
+            GoogleDefaults::LiveToken | GoogleDefaults::Placeholder | GoogleDefaults::Own => {}
         }
     }
 

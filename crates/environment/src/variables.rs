@@ -3,7 +3,7 @@
 //! The command inherits the user's variables. On top of those come the sandbox's, such as its
 //! placeholders, and those that the agent sets. The methods differ in which layer they may replace.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use evermint_client::Snapshot;
 use evermint_core::variable::is_forbidden;
@@ -29,6 +29,13 @@ impl Variables {
     /// The user's value, unless it is empty.
     pub(crate) fn inherited(&self, name: &str) -> Option<&str> {
         self.inherited.get(name).map(String::as_str)
+    }
+
+    /// Whether the user has turned a switch on.
+    pub(crate) fn is_on(&self, name: &str) -> bool {
+        self.inherited(name).is_some_and(|value| {
+            !["0", "false", "no", "off"].contains(&value.to_ascii_lowercase().as_str())
+        })
     }
 
     /// The value that the sandbox or the agent has set.
@@ -67,6 +74,11 @@ impl Variables {
             None => options.to_owned(),
         };
         self.set(name, all);
+    }
+
+    /// Forgets those of the user's variables that the command will not inherit.
+    pub(crate) fn disinherit(&mut self, names: &BTreeSet<String>) {
+        self.inherited.retain(|name, _| !names.contains(name));
     }
 
     pub(crate) fn into_set(self) -> BTreeMap<String, String> {

@@ -175,6 +175,7 @@ fn environment(
         INHERITED.contains(&name.as_str()) || name.starts_with("LC_") || names_certificates(name)
     });
     inherited.insert("HOME".to_owned(), home::user_home().display().to_string());
+    inherited.extend(agent.cloud_settings());
     inherited.extend(options.variables.clone());
 
     let set = agent.environment_in(inherited.clone(), files)?;

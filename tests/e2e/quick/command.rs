@@ -149,6 +149,38 @@ async fn only_the_variables_of_an_api_with_a_route_are_set() {
 }
 
 #[tokio::test]
+async fn a_route_that_takes_the_calls_of_an_attached_key_is_reported() {
+    let key = |name: &str| token(name, "live", 1, None);
+    let cheap = || route("cheap", "https://router.example/v1", key("ROUTER_KEY"));
+    let own = v1::ResolvedRoute {
+        provider: "claude".to_owned(),
+        ..route("own", "https://api.example/v1", key("ANTHROPIC_API_KEY"))
+    };
+
+    for (routes, is_reported) in [
+        (vec![cheap()], true),
+        (vec![cheap(), own], false),
+        (Vec::new(), false),
+    ] {
+        let (gateway, state) = (Gateway::start().await, TempDir::new().unwrap());
+        let claude = credential("claude", "ANTHROPIC_API_KEY", key("ANTHROPIC_API_KEY"));
+        gateway.serve(bundle(1, routes, vec![claude]));
+
+        let (_, text) = shell(&gateway, state.path(), "true").await;
+        assert_eq!(
+            text.contains("so provider claude gets none of them"),
+            is_reported,
+            "{text}"
+        );
+        assert_eq!(
+            text.contains("inference set NAME --provider claude"),
+            is_reported,
+            "{text}"
+        );
+    }
+}
+
+#[tokio::test]
 async fn the_users_options_of_runtimes_stay() {
     let users = [
         ("NODE_OPTIONS", "--max-old-space-size=99"),

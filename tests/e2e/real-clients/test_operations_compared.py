@@ -180,7 +180,7 @@ with contextlib.suppress(Exception):
         (CLAUDE, "CLAUDE_CODE_USE_VERTEX=1", [], "unset CLAUDE_CODE_USE_VERTEX"),
         (CLAUDE, "CLAUDE_CODE_USE_BEDROCK=true", [], "unset CLAUDE_CODE_USE_BEDROCK"),
         (GEMINI, "GOOGLE_GENAI_USE_GCA=true", [], "unset GOOGLE_GENAI_USE_GCA"),
-        (None, "CLAUDE_CODE_USE_VERTEX=1", [], "--metadata google"),
+        (None, "CLAUDE_CODE_USE_VERTEX=1", [], None),
         (CLAUDE, "CLAUDE_CODE_USE_VERTEX=1", ["--metadata", "google"], None),
         (CLAUDE, "CLAUDE_CODE_USE_VERTEX=0", [], None),
     ],

@@ -17,7 +17,7 @@ use crate::model_api::model_name::likeness;
 
 /// Path suffixes of the calls that name their model in a JSON body, such as those of OpenAI and
 /// Anthropic.
-const MODEL_IN_BODY: [&str; 16] = [
+const MODEL_IN_BODY: [&str; 17] = [
     "/completions",
     "/responses",
     "/responses/compact",
@@ -34,6 +34,7 @@ const MODEL_IN_BODY: [&str; 16] = [
     "/text/generation_stream",
     "/chat",
     "/rerank",
+    "/interactions",
 ];
 /// Path suffixes of Amazon Bedrock's calls, which follow `/model/NAME`.
 const BEDROCK: [&str; 5] = [
@@ -57,8 +58,8 @@ const GOOGLE: [&str; 8] = [
 /// The JSON keys under which different APIs expect the model.
 const MODEL: [&str; 3] = ["model", "model_id", "modelId"];
 /// The JSON keys under which a request can list further models, for the server to try if the first
-/// one fails.
-const FALLBACKS: [&str; 2] = ["models", "fallbacks"];
+/// one fails, or name one of Google's hosted agents, which have their own models.
+const FALLBACKS: [&str; 3] = ["models", "fallbacks", "agent"];
 
 /// Whether a path is that of a known call of one model, whichever model that is.
 pub(crate) fn is_model_call(path: &str) -> bool {

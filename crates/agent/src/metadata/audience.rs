@@ -45,6 +45,17 @@ pub(super) fn check_azure(
     refuse_unless(fits, credential.provider(), &minted, requested)
 }
 
+/// Whether `requested` is known to be the resource of a token for Azure OpenAI.
+pub(super) fn is_for_azure_openai(credential: Credential<'_>, requested: &str) -> bool {
+    let name = normalize_resource(requested);
+    let is_of_scope = |scope: &String| normalize_resource(scope) == name;
+
+    // The domain ends with the name of the cloud.
+    name.starts_with("cognitiveservices.azure.")
+        || name.starts_with("ai.azure.")
+        || credential.scopes().iter().any(is_of_scope)
+}
+
 /// Refuses `requested` if the identity token names other audiences.
 pub(super) fn check_google(
     provider: &str,

@@ -9,7 +9,8 @@ use serde_json::json;
 use crate::error_response::{json_response, text};
 use crate::metadata::request::MetadataRequest;
 use crate::metadata::{
-    MetadataProblem, ProviderCredentials, audience, remaining_lifetime, secret_text,
+    DEFAULT_LIFETIME, MetadataProblem, ProviderCredentials, audience, remaining_lifetime,
+    secret_text,
 };
 use crate::upstream::body::Body;
 
@@ -100,7 +101,7 @@ impl MetadataServer<'_> {
                 Some("aliases") => plain("default\n"),
                 Some("email") => plain(self.email()),
                 Some("scopes") => plain(format!("{SCOPE}\n")),
-                Some("token") => self.token()?,
+                Some("token") => self.token(request)?,
                 Some("identity") => return self.identity(request),
                 _ => return Ok(None),
             },
@@ -111,14 +112,40 @@ impl MetadataServer<'_> {
         json!({"aliases": ["default"], "email": self.email(), "scopes": [SCOPE]})
     }
 
-    fn token(&self) -> Result<Response<Body>, MetadataProblem> {
-        let (value, token) = self.provider.value(|name| !is_identity(name))?;
+    fn token(&self, request: &MetadataRequest<'_>) -> Result<Response<Body>, MetadataProblem> {
+        let (access_token, lifetime) = match &self.provider.placeholder {
+            Some(placeholder) => {
+                self.check_scopes(&request.decoded_parameter("scopes"))?;
+                (placeholder.as_str(), DEFAULT_LIFETIME)
+            }
+            None => {
+                let (value, token) = self.provider.value(|name| !is_identity(name))?;
+                (
+                    secret_text(self.provider.name, value)?,
+                    remaining_lifetime(token),
+                )
+            }
+        };
         let body = json!({
-            "access_token": secret_text(self.provider.name, value)?,
-            "expires_in": remaining_lifetime(token).as_secs(),
+            "access_token": access_token,
+            "expires_in": lifetime.as_secs(),
             "token_type": "Bearer",
         });
         Ok(json_response(StatusCode::OK, &body))
+    }
+
+    /// Refuses a placeholder to a client that asks only for the scopes of other services. It would
+    /// not work there, and without it, some clients go on to read public data anonymously.
+    fn check_scopes(&self, scopes: &str) -> Result<(), MetadataProblem> {
+        let is_for_vertex = |scope: &str| scope == SCOPE || scope.contains("/auth/aiplatform");
+        if scopes.is_empty() || scopes.split([',', ' ', '+']).any(is_for_vertex) {
+            return Ok(());
+        }
+        Err(MetadataProblem::OtherAudience {
+            provider: self.provider.name.to_owned(),
+            minted: SCOPE.to_owned(),
+            requested: scopes.to_owned(),
+        })
     }
 
     /// The provider's identity token, if it has one and it is not for another audience than the

@@ -1,5 +1,6 @@
 //! Metadata endpoints: imitations of the local services from which the SDKs of Google, AWS and
-//! Azure fetch credentials in the cloud. Unlike the proxy, they give the program real tokens.
+//! Azure fetch credentials in the cloud. With `--metadata`, they give the program live tokens.
+//! Otherwise those of Google and Azure give it `placeholders`.
 //!
 //! Each endpoint serves the credentials of one of the sandbox's providers: the configured one, or
 //! the only one with variables of that cloud. This file selects that provider, and the submodules
@@ -10,6 +11,7 @@ mod audience;
 pub(crate) mod aws;
 pub(crate) mod azure;
 pub(crate) mod google;
+pub(crate) mod placeholders;
 pub(crate) mod request;
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -73,6 +75,8 @@ pub(crate) struct ProviderCredentials<'a> {
     /// Variables that are not secret.
     pub(crate) plain: Vec<&'a PlainVariable>,
     pub(crate) credentials: Vec<Credential<'a>>,
+    /// If this is set, it is served as the access token, and `credentials` is empty.
+    placeholder: Option<String>,
     target: &'a Target,
 }
 
@@ -90,11 +94,8 @@ pub(crate) fn provider<'a>(
     let credentials_of = |name: &'a str| ProviderCredentials {
         name,
         target,
-        plain: snapshot
-            .plain()
-            .iter()
-            .filter(|p| p.provider == name)
-            .collect(),
+        placeholder: None,
+        plain: plain_variables(snapshot, name),
         credentials: snapshot
             .credentials()
             .filter(|c| c.provider() == name)
@@ -118,7 +119,28 @@ pub(crate) fn provider<'a>(
     }
 }
 
+fn plain_variables<'a>(snapshot: &'a Snapshot, provider: &str) -> Vec<&'a PlainVariable> {
+    let variables = snapshot.plain().iter();
+    variables.filter(|p| p.provider == provider).collect()
+}
+
 impl<'a> ProviderCredentials<'a> {
+    /// A provider's settings with a placeholder, and without any way to its live tokens.
+    fn with_placeholder(
+        snapshot: &'a Snapshot,
+        name: &'a str,
+        placeholder: String,
+        target: &'a Target,
+    ) -> Self {
+        Self {
+            name,
+            plain: plain_variables(snapshot, name),
+            credentials: Vec::new(),
+            placeholder: Some(placeholder),
+            target,
+        }
+    }
+
     /// Whether access rules apply to the provider. Its token must then stay in the agent, which
     /// enforces them.
     fn has_rules(&self) -> bool {

@@ -66,6 +66,9 @@ const UNVERSIONED: [&str; 8] = [
     "responses",
 ];
 
+/// The collection of Google's Interactions API.
+const INTERACTIONS: &str = "interactions";
+
 /// The actions in Google's paths of the form `models/MODEL:ACTION`.
 const ACTIONS: [&str; 11] = [
     "generateContent",
@@ -123,7 +126,7 @@ impl RoutableCall {
         let is_method = ["GET", "POST", "PUT", "PATCH", "DELETE"].contains(&method.as_str());
         let dialect = match first {
             "messages" => Dialect::Anthropic,
-            "projects" | "publishers" => Dialect::Google,
+            "projects" | "publishers" | INTERACTIONS => Dialect::Google,
             _ => Dialect::from_request(None, path, headers),
         };
         (is_safe && is_api && is_method).then(|| Self::Other {
@@ -179,6 +182,22 @@ impl RoutableCall {
 
     pub(crate) fn is_messages(&self) -> bool {
         matches!(self, Self::Messages { .. } | Self::CountTokens)
+    }
+
+    /// Whether the call belongs to Google's Interactions API, which has the model in the body.
+    pub(crate) fn is_interaction(&self) -> bool {
+        let Self::Other {
+            dialect: Dialect::Google,
+            rest,
+            ..
+        } = self
+        else {
+            return false;
+        };
+
+        // On Vertex AI, the collection may be below `projects/PROJECT/locations/REGION`.
+        let position = if rest.starts_with("projects/") { 4 } else { 0 };
+        rest.split('/').nth(position) == Some(INTERACTIONS)
     }
 
     pub(crate) fn is_embedding(&self) -> bool {

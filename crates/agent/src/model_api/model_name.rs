@@ -1,9 +1,13 @@
 //! Compares and classifies the names of models, which each API spells in its own way.
 
 /// Words in the names of models that generate text.
-const CHAT_WORDS: [&str; 7] = [
-    "gpt", "claude", "gemini", "llama", "mistral", "instruct", "chat",
+const CHAT_WORDS: [&str; 16] = [
+    "gpt", "claude", "gemini", "llama", "mistral", "instruct", "chat", "deepseek", "granite",
+    "qwen", "gemma", "grok", "kimi", "glm", "command", "nova",
 ];
+
+/// Words in the names of models for embeddings. Some of them have a word of `CHAT_WORDS` too.
+const EMBEDDING_WORDS: [&str; 4] = ["embed", "bge-", "e5-", "gte-"];
 
 /// How closely a requested name matches a model that an operator has configured. The best match
 /// compares as the smallest.
@@ -77,7 +81,7 @@ pub(crate) fn dated(model: &str) -> (&str, Option<&str>) {
 }
 
 pub(crate) fn is_embedding(model: &str) -> bool {
-    has(model, &["embed"])
+    has(model, &EMBEDDING_WORDS)
 }
 
 pub(crate) fn is_realtime(model: &str) -> bool {

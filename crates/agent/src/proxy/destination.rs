@@ -59,6 +59,10 @@ pub(crate) struct Destinations {
     plain_proxies: Proxies,
 }
 
+/// The names and the address at which the SDKs of Google and Azure expect a metadata service.
+pub(super) const METADATA_HOSTS: [&str; 2] = ["metadata.google.internal", "169.254.169.254"];
+pub(super) const METADATA_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(169, 254, 169, 254));
+
 /// Limits the DNS lookup of a host behind a proxy. Such networks often resolve only internal names.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -145,6 +149,17 @@ impl Destinations {
         self.unbound
             .as_ref()
             .is_none_or(|hosts| hosts.iter().any(|host| host.allows(endpoint)))
+    }
+
+    /// Whether programs may reach the metadata service of Google Cloud or Azure.
+    pub(crate) fn allows_metadata(&self) -> bool {
+        let is_named = |rule: &HostRule| {
+            let mut hosts = METADATA_HOSTS.iter();
+            hosts.any(|host| host_matches(&rule.pattern, host))
+        };
+        let mut networks = self.local_networks.iter();
+        self.local_hosts.iter().any(is_named)
+            || networks.any(|network| network.contains(METADATA_ADDRESS))
     }
 
     /// The allowed services on loopback that are named with their port.

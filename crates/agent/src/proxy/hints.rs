@@ -14,7 +14,7 @@ use evermint_core::suggestion::Target;
 
 use crate::proxy::target::ProxyTarget;
 
-/// Hosts for which one sandbox gets a hint.
+/// Subjects for which one sandbox gets a hint.
 const HINTS_MAX: usize = 16;
 
 /// Blocked hosts that are remembered for one sandbox.
@@ -36,7 +36,7 @@ pub enum BlockedBy {
 
 #[derive(Default)]
 pub(crate) struct Hints {
-    /// The hosts about which a warning has been logged.
+    /// The subjects, such as hosts, about which a warning has been logged.
     warned: Mutex<BTreeSet<String>>,
     blocked: Mutex<BTreeSet<(BlockedBy, String)>>,
 }
@@ -89,9 +89,14 @@ impl Hints {
             return;
         };
 
+        self.warn_once(&endpoint.host, &hint);
+    }
+
+    /// Logs a warning, unless there has been one about `subject`.
+    pub(crate) fn warn_once(&self, subject: &str, text: &str) {
         let mut warned = self.warned.lock().unwrap_or_else(PoisonError::into_inner);
-        if warned.len() < HINTS_MAX && warned.insert(endpoint.host.clone()) {
-            tracing::warn!("{hint}");
+        if warned.len() < HINTS_MAX && warned.insert(subject.to_owned()) {
+            tracing::warn!("{text}");
         }
     }
 }

@@ -11,17 +11,23 @@
 //! | `CONNECT` | a bound endpoint | the agent terminates TLS with a certificate of the local CA and resolves placeholders; without TLS, as the next row |
 //! | `http://…` | a bound endpoint | placeholders are resolved on loopback; rejected elsewhere, because the secret would be sent without encryption |
 //! | `CONNECT` | an endpoint that the user's login may bind | intercepted, so that a request with the placeholder gets `login-required` |
+//! | `CONNECT` | a vendor's host to which the program may send the dummy key | intercepted, so that such a call takes a route |
+//! | `CONNECT`, `http://…` | the metadata service of Google Cloud or Azure | answered with a placeholder, unless programs may reach the service |
 //! | `CONNECT` | any other | forwarded as a tunnel, or rejected, depending on the settings |
 //! | `http://…` | any other | forwarded if it contains no placeholder, or rejected, depending on the settings |
 
 pub(crate) mod ca;
 pub(crate) mod destination;
+mod dummy_key;
 mod errors;
 mod github;
 pub(crate) mod github_owners;
 pub(crate) mod hints;
+mod key_headers;
+mod metadata;
 mod outgoing;
 pub(crate) mod placeholder;
+mod region;
 pub(crate) mod sigv4;
 pub(crate) mod target;
 pub(crate) mod token_fields;
@@ -94,6 +100,8 @@ fn is_intercepted(state: &AgentState, endpoint: &ProxyTarget) -> bool {
         || awaiting_login(&state.client.snapshot(), endpoint)
             .next()
             .is_some()
+        || dummy_key::is_expected_at(state, endpoint)
+        || metadata::is_imitated(state, endpoint)
 }
 
 /// Checks a request in an intercepted tunnel to an endpoint to which no credential is bound.
@@ -269,6 +277,9 @@ pub(crate) async fn absolute(
     if is_bound(state, &endpoint) {
         return forward(state, &endpoint, Scheme::HTTP, None, request).await;
     }
+    if metadata::is_imitated(state, &endpoint) {
+        return metadata::serve(state, &endpoint, &request);
+    }
 
     let method = request.method().clone();
     let refused =
@@ -284,12 +295,12 @@ pub(crate) async fn absolute(
     }
 }
 
-/// Handles a request inside a tunnel to a bound endpoint.
+/// Handles a request inside an intercepted tunnel.
 pub(crate) async fn bound(
     state: &Arc<AgentState>,
     endpoint: &ProxyTarget,
     scheme: &Scheme,
-    request: Request<RequestBody>,
+    mut request: Request<RequestBody>,
 ) -> Response<Body> {
     // Another host name at the same address may belong to somebody else.
     let host = request.uri().authority().cloned();
@@ -301,6 +312,22 @@ pub(crate) async fn bound(
         return begin_record(state, request.method(), endpoint).end_with(refused);
     }
 
+    if metadata::is_imitated(state, endpoint) {
+        return metadata::serve(state, endpoint, &request);
+    }
+    if dummy_key::is_routed(state, endpoint, &request) {
+        return Box::pin(inference::serve(state, request)).await;
+    }
+
+    let moved = match region::confine(state, endpoint, &mut request) {
+        Ok(moved) => moved,
+        Err(refusal) => {
+            let (head, _) = request.into_parts();
+            let response = report_failure(state, endpoint, &head, &refusal);
+            return begin_record(state, &head.method, endpoint).end_with(response);
+        }
+    };
+    let endpoint = moved.as_ref().unwrap_or(endpoint);
     forward(state, endpoint, scheme.clone(), None, request).await
 }
 

@@ -8,17 +8,17 @@
 use bytes::Bytes;
 use evermint_client::placeholder::{BodyFormat, ResolveError, Resolver};
 use evermint_client::{Credential, Snapshot};
-use http::header::{AUTHORIZATION, CONTENT_ENCODING, CONTENT_TYPE};
+use http::header::{CONTENT_ENCODING, CONTENT_TYPE};
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Uri};
 
 use crate::access::{Content, read_code};
 use crate::error_response::ErrorResponse;
 use crate::model_api::json_object::JsonObject;
-use crate::proxy::hints;
 use crate::proxy::sigv4::Signature;
 use crate::proxy::target::ProxyTarget;
 use crate::proxy::token_fields::FieldFormat;
+use crate::proxy::{hints, key_headers};
 use crate::state::AgentState;
 use crate::upstream::body;
 use crate::upstream::body::{Body, BodyError, OutgoingBody, Recording, full};
@@ -79,7 +79,7 @@ impl OriginalRequest {
             let resolver = snapshot
                 .resolver(&endpoint.host, endpoint.port, target(&head))?
                 .with_newest_values();
-            as_bearer(&resolver, head.headers_mut());
+            key_headers::normalize(&snapshot, &resolver, endpoint, head.headers_mut());
             let signature = Signature::take(&resolver, &mut head)?;
             let checks_bodies = rules_need_body(&snapshot, endpoint, head.uri().path());
             (
@@ -257,19 +257,6 @@ fn rules_need_body(snapshot: &Snapshot, endpoint: &ProxyTarget, path: &str) -> b
             .is_some_and(|policy| !policy.models.is_empty() || read_code::needs_body(policy, path));
         inspects_body && credential.endpoint(&endpoint.host, endpoint.port).is_some()
     })
-}
-
-/// Moves a placeholder from `PRIVATE-TOKEN`, where `glab` and python-gitlab send it, to
-/// `Authorization`, where the profile allows it. GitLab accepts every kind of token there.
-fn as_bearer(resolver: &Resolver<'_>, headers: &mut HeaderMap) {
-    const PRIVATE: &str = "private-token";
-    if let Some(value) = headers.get(PRIVATE).map(HeaderValue::as_bytes)
-        && let Err(ResolveError::WrongPlace { .. }) = resolver.header(PRIVATE, value)
-        && let Ok(bearer) = HeaderValue::from_bytes(&[b"Bearer ", value].concat())
-    {
-        headers.remove(PRIVATE);
-        headers.insert(AUTHORIZATION, bearer);
-    }
 }
 
 /// Whether a server may read a body as a form, even if it is also valid JSON.

@@ -68,7 +68,7 @@ impl<'a> Attempts<'a> {
         route: Route<'_>,
         call: &RoutedCall<'_>,
     ) -> Self {
-        let (base_url, fallback) = route::base_urls(route, call.call);
+        let (base_url, fallback) = route::base_urls(route, call.call, call.region.as_deref());
         let is_claude = call.call.is_messages();
         let betas = is_claude && vertex::is_claude(&base_url);
         let betas = betas.then(|| vertex::betas(&call.head.headers));
@@ -81,7 +81,8 @@ impl<'a> Attempts<'a> {
         let location = Location::from_base_url(&base_url);
         let may_differ = fallback.is_some() || location.is_some() || is_for_other_model;
         let kind = (may_differ && !is_other).then(|| {
-            let (name, model, protocol) = (route.name(), route.model(), call.call.protocol());
+            let (name, model, protocol) =
+                (route.name(), call.model_on(route), call.call.protocol());
             // Token counting refuses betas that messages accept, so its repairs are remembered
             // separately.
             let counts = *call.call == RoutableCall::CountTokens;

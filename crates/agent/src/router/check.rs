@@ -143,6 +143,7 @@ async fn send(
         head: &head,
         named: Some(route.name()),
         model: Some(route.model().to_owned()),
+        region: None,
     };
     let text = body.to_string();
 

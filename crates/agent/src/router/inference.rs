@@ -22,7 +22,7 @@ use crate::router::attempts::{Attempts, Outcome};
 use crate::router::routed_call::{CallBody, RoutedCall};
 use crate::router::send::send_to_route;
 use crate::router::working_attempts::Attempt;
-use crate::router::{models, route};
+use crate::router::{models, region, route};
 use crate::state::AgentState;
 use crate::telemetry::call_record::CallRecord;
 use crate::telemetry::names;
@@ -190,7 +190,7 @@ async fn forward(
         _ => None,
     };
     let converted = embedding.map(|method| method.call(call));
-    let call = RoutedCall::new(
+    let mut call = RoutedCall::new(
         converted.as_ref().unwrap_or(call),
         head,
         route_name,
@@ -199,6 +199,7 @@ async fn forward(
     let (mut attempts, timeout) = {
         let snapshot = state.client.snapshot();
         let route = route::choose(&snapshot, route_name, call.call, call.model.as_deref())?;
+        call.region = region::choose(state, &snapshot, route, &call);
         let attempts = Attempts::new(&state.working_attempts, &snapshot, route, &call);
         (attempts, route.timeout())
     };
@@ -224,7 +225,7 @@ async fn forward(
     }
 }
 
-/// The route's model, if a call for embeddings of the Gemini API goes to Vertex AI.
+/// The model that is sent, if a call for embeddings of the Gemini API goes to Vertex AI.
 fn vertex_embedding_model(
     state: &AgentState,
     call: &RoutableCall,
@@ -234,7 +235,8 @@ fn vertex_embedding_model(
     let model = vertex_embeddings::requested_model(call, head.uri.path())?;
     let snapshot = state.client.snapshot();
     let route = route::choose(&snapshot, route_name, call, Some(&model)).ok()?;
-    Location::from_openapi_url(route.base_url()).map(|_| route.model().to_owned())
+    Location::from_openapi_url(route.base_url())?;
+    Some(route::model_for(route, call, Some(&model)).to_owned())
 }
 
 /// Whether the upstream may compress its response.
@@ -265,14 +267,22 @@ async fn send(
         let snapshot = state.client.snapshot();
         // Look the route up again for each request, so that its URL and its token are both current.
         let route = route::by_name(&snapshot, &attempt.route, call.call)?;
+        if attempt.is_fallback
+            && let Some(chosen) = &call.region
+        {
+            region::warn_of_fallback(state, route, chosen);
+        }
+
         let mut request = call.request(route, attempt, content)?;
         if encoding == ResponseEncoding::Uncompressed {
             request.headers_mut().remove(ACCEPT_ENCODING);
         }
 
+        // The rules have to see the model that an interaction gets, and not the one that it names.
+        let has_new_model = call.call.is_interaction() && call.model.is_some();
         let known = Content {
             members: content.members(),
-            is_routed: !matches!(call.call, RoutableCall::Other { .. }),
+            is_routed: call.has_model_of(route) || has_new_model,
         };
         let sending = send_to_route(&mut exchange, route, request, known, content.streamed());
         if let Some(response) = sending.await? {

@@ -6,7 +6,7 @@
 //! | Stage | Module |
 //! | --- | --- |
 //! | Recognize the call, and read its body | `model_api::call`, `routed_call` |
-//! | Select the destination | `route` |
+//! | Select the destination | `route`, `region` |
 //! | Build the request for that destination | `routed_call`, `rewrite`, `vendor` |
 //! | Add the credential | `credential` |
 //! | Check the rules, send and record | `send`, `upstream::exchange` |
@@ -18,6 +18,7 @@ mod credential;
 mod gateway;
 pub(crate) mod inference;
 mod models;
+mod region;
 mod repair;
 mod rewrite;
 pub(crate) mod route;

@@ -12,19 +12,23 @@ use std::time::Duration;
 use evermint_client::{Auth, Route, Snapshot};
 use evermint_core::suggest;
 use evermint_environment::protocols::{declares, further, serves};
+use evermint_environment::vertex::has_two_regions;
 use http::{HeaderName, StatusCode};
 
 use crate::error_response::ErrorResponse;
 use crate::model_api::call::RoutableCall;
-use crate::model_api::model_name::{is_chat, is_embedding, is_realtime, likeness};
+use crate::model_api::model_name::{is_chat, is_embedding, is_realtime, likeness, published};
 use crate::vendor::vertex::Location;
-use crate::vendor::watsonx;
+use crate::vendor::{vertex_region, watsonx};
 
 /// The request header that names a route.
 pub(crate) const HEADER: HeaderName = HeaderName::from_static("x-evermint-route");
 
 /// The name of the default route.
 const FIRST: &str = "inference.local";
+
+/// The name with which a program leaves the model to the route.
+const ANY_MODEL: &str = "any";
 
 /// Splits `/route/NAME/rest` into the name and `/rest`.
 pub(crate) fn prefix(path: &str) -> (Option<&str>, &str) {
@@ -153,21 +157,62 @@ pub(crate) fn other_providers<'a>(
     others
 }
 
-/// The base URL for a call, and the one to try if the model is not found there.
+/// The base URL for a call, and the one to try if the model is not found there. `region` is the one
+/// that the program has chosen.
 pub(crate) fn base_urls<'a>(
     route: Route<'a>,
     call: &RoutableCall,
+    region: Option<&str>,
 ) -> (Cow<'a, str>, Option<&'a str>) {
-    let is_chat = *call == RoutableCall::OpenAi("chat/completions");
-    match watsonx::chat_base_url(route).filter(|_| is_chat) {
-        Some(chat) => (chat.into(), watsonx::gateway_url(route)),
-        None => (route.base_url().into(), route.fallback_base_url()),
+    if *call == RoutableCall::OpenAi("chat/completions")
+        && let Some(chat) = watsonx::chat_base_url(route)
+    {
+        return (chat.into(), watsonx::gateway_url(route));
+    }
+
+    let (first, fallback) = (route.base_url(), route.fallback_base_url());
+    if !has_two_regions(route) {
+        return (first.into(), fallback);
+    }
+
+    // The route's first region is also the default of most samples and frameworks, so a program that
+    // names it keeps the fallback.
+    let other_region = region.filter(|region| vertex_region::in_path(first) != Some(region));
+    if let Some(relocated) = other_region.and_then(|r| vertex_region::relocate(first, r)) {
+        return (relocated.into(), None);
+    }
+
+    // No single region serves the Interactions API.
+    match fallback {
+        Some(global) if call.is_interaction() => (global.into(), None),
+        _ => (first.into(), fallback),
+    }
+}
+
+/// The model that a call on `route` gets: the route's, unless that is a chat model and the program
+/// has named a model for embeddings. Vectors of another model would not fit those that it has.
+pub(crate) fn model_for<'a>(
+    route: Route<'a>,
+    call: &RoutableCall,
+    requested: Option<&'a str>,
+) -> &'a str {
+    match requested {
+        Some(requested)
+            if call.is_embedding()
+                && is_chat(route.model())
+                && published(requested).1 != ANY_MODEL
+                && likeness(requested, route.model()).is_none() =>
+        {
+            requested
+        }
+        _ => route.model(),
     }
 }
 
 /// Whether the name of a model shows that it cannot answer a call.
 fn is_unfit(model: &str, call: &RoutableCall) -> bool {
     match call {
+        _ if call.is_interaction() => is_embedding(model),
         RoutableCall::Other { rest, .. } => rest.starts_with("realtime") && !is_realtime(model),
         _ if call.is_embedding() => is_chat(model),
         _ => is_embedding(model) || is_realtime(model),

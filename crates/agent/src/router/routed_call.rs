@@ -12,7 +12,7 @@ use http_body::Body as _;
 use crate::error_response::ErrorResponse;
 use crate::model_api::call::{Dialect, RoutableCall, decoded, model_in_path, segment};
 use crate::model_api::json_object::JsonObject;
-use crate::model_api::model_name::{is_realtime, likeness};
+use crate::model_api::model_name::{is_realtime, likeness, published};
 use crate::router::rewrite::RouteTarget;
 use crate::router::route::unusable;
 use crate::router::working_attempts::Attempt;
@@ -42,6 +42,8 @@ pub(crate) struct RoutedCall<'a> {
     pub(crate) named: Option<&'a str>,
     /// The model that it asks for.
     pub(crate) model: Option<String>,
+    /// The region of Vertex AI that the program has chosen, if the route leaves it that choice.
+    pub(crate) region: Option<String>,
 }
 
 /// The body of a call: parsed if the agent has to read or change it, and otherwise streamed.
@@ -170,7 +172,18 @@ impl<'a> RoutedCall<'a> {
             head,
             named,
             model,
+            region: None,
         }
+    }
+
+    /// The model that the upstream of `route` is asked for.
+    pub(crate) fn model_on<'r>(&'r self, route: Route<'r>) -> &'r str {
+        route::model_for(route, self.call, self.model.as_deref())
+    }
+
+    /// Whether the agent sets the route's model, so that the call cannot reach another one.
+    pub(crate) fn has_model_of(&self, route: Route<'_>) -> bool {
+        !matches!(self.call, RoutableCall::Other { .. }) && self.model_on(route) == route.model()
     }
 
     /// Whether the call only names an object, such as a stored response, which any of the routes
@@ -192,15 +205,17 @@ impl<'a> RoutedCall<'a> {
         attempt: &Attempt,
         content: &mut CallBody,
     ) -> Result<Request<Body>, ErrorResponse> {
-        let (first, fallback) = route::base_urls(route, self.call);
+        let (first, fallback) = route::base_urls(route, self.call, self.region.as_deref());
         let base_url = fallback.filter(|_| attempt.is_fallback).unwrap_or(&first);
         let has_own_path = route.model_in_path() || route.request_path_override().is_some();
-        let azure = AzureTarget::select(route, base_url, self.call, azure_call(self.head).as_ref())
+        let model = self.model_on(route);
+        let addressed = azure_call(self.head);
+        let azure = AzureTarget::select(route, base_url, model, self.call, addressed.as_ref())
             .filter(|_| !has_own_path);
         let target = RouteTarget {
             base_url: azure.as_ref().map_or(base_url, |azure| &azure.base_url),
             is_exact: azure.is_some() || route.base_url_is_exact(),
-            model: route.model(),
+            model,
             model_in_path: route.model_in_path(),
             path_override: route.request_path_override(),
         };
@@ -271,12 +286,16 @@ impl<'a> RoutedCall<'a> {
         Ok(request)
     }
 
-    /// The route's spelling of the model, for a `RoutableCall::Other` of OpenAI or Anthropic that
-    /// means the route's model. Such calls otherwise keep the model that they name.
+    /// The route's spelling of the model, for an interaction, and for a `RoutableCall::Other` of
+    /// OpenAI or Anthropic that means the route's model. Other such calls keep the model that they
+    /// name.
     fn model_of_other_call(&self, target: &RouteTarget<'_>) -> Option<String> {
         let RoutableCall::Other { dialect, rest, .. } = self.call else {
             return None;
         };
+        if self.call.is_interaction() {
+            return Some(published(target.model).1.to_owned());
+        }
         let means_it = likeness(self.model.as_deref()?, target.model).is_some()
             || (rest.starts_with("realtime") && is_realtime(target.model));
         (means_it && *dialect != Dialect::Google).then(|| target.model(self.call))

@@ -1,10 +1,13 @@
 //! Where and how a provider's API accepts its credentials, as the cluster describes it.
 
+use std::collections::BTreeMap;
+
 use anyhow::{Context, Result};
 use evermint_core::destinations::{ALLOW_VENDOR_HOSTS, SERVER_PREFIX};
 use evermint_core::id::ProfileId;
 use evermint_core::profile::binding::Binding;
 use evermint_core::profile::{Auth, Profile};
+use evermint_environment::vertex;
 use evermint_profiles::access::endpoint_rules;
 use evermint_proto::v1;
 use tonic::Code;
@@ -42,6 +45,30 @@ impl ProviderApi {
             profile = Some(read.context("this version cannot read the provider's profile")?);
         }
         Ok(Self { provider, profile })
+    }
+
+    /// The variables with the provider's settings.
+    ///
+    /// Without a region, Anthropic's clients get the one in which the agent would call Claude. No
+    /// route shows whether the provider is for Claude, and Google's SDK keeps the default region.
+    pub(super) fn variables(&self) -> BTreeMap<String, String> {
+        let Some(profile) = &self.profile else {
+            return BTreeMap::new();
+        };
+        let config = &self.provider.config;
+        let variables = profile.environment(config).into_iter();
+        let mut variables = BTreeMap::from_iter(variables.map(|(k, v)| (k.to_string(), v)));
+
+        let for_claude = profile.upstream(config, "claude-any", None);
+        if for_claude.is_ok_and(|upstream| vertex::is_global_claude(&upstream.base_url))
+            && let Some(region) = variables.get(vertex::CLAUDE_REGION).cloned()
+            && region != "global"
+        {
+            for (name, value) in vertex::for_global_claude(&region) {
+                variables.insert(name.to_owned(), value.to_owned());
+            }
+        }
+        variables
     }
 
     /// The credential that has the variable `key`.

@@ -200,7 +200,39 @@ pub fn existing(machine: &dyn SearchedHost, profile: &Profile) -> Result<Discove
         }
     }
 
+    if found.is_empty() {
+        find_exchanged_key(machine, profile, &mut found);
+    }
     Ok(found)
+}
+
+/// Looks for an API key that the cluster exchanges for tokens, such as `WATSONX_APIKEY`.
+///
+/// Only the service's own variables count. A key for the vendor's whole cloud allows more than the
+/// user would expect to copy.
+fn find_exchanged_key(machine: &dyn SearchedHost, profile: &Profile, found: &mut Discovered) {
+    let credentials = profile.discovery.credentials.iter();
+    for credential in credentials.filter_map(|name| profile.credential(name)) {
+        let [refresh] = credential.refresh.as_slice() else {
+            continue;
+        };
+        let [key] = refresh.material.as_slice() else {
+            continue;
+        };
+
+        let first_variable = credential.env_vars.first().map(|name| name.as_str());
+        let service = first_variable.and_then(|name| name.split('_').next());
+        let names = key.aliases.iter();
+        for name in names.filter(|name| key.secret && name.split('_').next() == service) {
+            found.searched.push(format!("${name}"));
+            if let Some(value) = machine.variable(name) {
+                found.origins.push(format!("{name} from the environment"));
+                found.values.insert(name.clone(), value);
+                found.has_variables = true;
+                return;
+            }
+        }
+    }
 }
 
 /// The profile that version 2 of `aws` selects.
@@ -407,6 +439,30 @@ mod tests {
         };
         fake.variables.insert("HOME", "/home/op");
         fake
+    }
+
+    #[test]
+    fn a_key_that_is_exchanged_for_tokens_is_found_under_the_services_own_names() {
+        let catalog = evermint_profiles::catalog();
+        let mut profiles = catalog.builtin();
+        let watsonx = profiles.find(|p| p.id.as_str() == "ibm-watsonx").unwrap();
+
+        for (variables, expected) in [
+            (&[("WATSONX_APIKEY", "k")][..], &["WATSONX_APIKEY"][..]),
+            (&[("WATSONX_API_KEY", "k")], &["WATSONX_API_KEY"]),
+            (
+                &[("WATSONX_APIKEY", "k"), ("WATSONX_TOKEN", "t")],
+                &["WATSONX_TOKEN"],
+            ),
+            (&[("IBMCLOUD_API_KEY", "k")], &[]),
+        ] {
+            let found = existing(&machine(variables, &[]), watsonx).unwrap();
+            assert_eq!(
+                Vec::from_iter(found.values.keys()),
+                expected,
+                "{variables:?}"
+            );
+        }
     }
 
     #[test]

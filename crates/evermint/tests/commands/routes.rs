@@ -439,6 +439,7 @@ async fn a_route_reaches_a_watsonx_deployment_by_each_form_of_its_url() {
         "deployments/mine/text/chat?version=2021-05-01",
         "deployments/mine/text/chat_stream?version=2021-05-01",
         "text/chat?version=2023-05-29",
+        "text/generation?version=2023-05-29",
     ] {
         let url = format!("https://us-south.ml.cloud.ibm.com/ml/v1/{path}");
         let checked = operator.run(&format!(

@@ -4,6 +4,7 @@ mod answers;
 mod aws;
 mod bound;
 mod credentials;
+mod default_credentials;
 mod logins;
 mod long_lived;
 mod metadata;

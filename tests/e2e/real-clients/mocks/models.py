@@ -1,6 +1,8 @@
 """Model APIs. The messages are those that the types of each vendor's SDK describe; the SDKs parse them in the tests."""
 
+import base64
 import json
+import struct
 
 from botocore.auth import SigV4Auth
 from botocore.awsrequest import AWSRequest
@@ -12,6 +14,9 @@ from starlette.routing import Route, WebSocketRoute
 from .issuers import post
 from .model import turn
 from .world import world
+
+VECTOR = [0.5, 0.25]
+USAGE = {"prompt_tokens": 1, "completion_tokens": 1, "total_tokens": 2}
 
 
 def sse(events, named=True):
@@ -55,8 +60,10 @@ async def claude(model, body):
     ])  # fmt: skip
 
 
-async def gemini(model, body, streamed):
-    declared = [function for tool in body.get("tools", []) for function in tool.get("functionDeclarations", [])]
+async def gemini(model, body, streamed, is_sse=True):
+    # Google's JSON accepts each field in both spellings.
+    spellings = ("functionDeclarations", "function_declarations")
+    declared = [function for tool in body.get("tools", []) for name in spellings for function in tool.get(name, [])]
     said = await turn(
         model,
         body,
@@ -73,8 +80,11 @@ async def gemini(model, body, streamed):
     answer = {
         "candidates": [{"content": {"role": "model", "parts": [part]}, "finishReason": "STOP"}],
         "modelVersion": model,
+        "usageMetadata": {"promptTokenCount": 1, "candidatesTokenCount": 1, "totalTokenCount": 2},
     }
-    return sse([answer], named=False) if streamed else JSONResponse(answer)
+    if streamed and is_sse:
+        return sse([answer], named=False)
+    return JSONResponse([answer] if streamed else answer)
 
 
 async def chat(model, body):
@@ -86,7 +96,7 @@ async def chat(model, body):
         function = {"name": said.tool, "arguments": json.dumps(said.arguments)}
         message["tool_calls"] = [{"index": 0, "id": "call_1", "type": "function", "function": function}]
     choice = {"index": 0, "finish_reason": "tool_calls" if said.tool else "stop"}
-    head = {"id": "chat_1", "created": 1, "model": model}
+    head = {"id": "chat_1", "created": 1, "model": model, "usage": USAGE}
     if body.get("stream"):
         return sse(
             [{**head, "object": "chat.completion.chunk", "choices": [{**choice, "delta": message}]}], named=False
@@ -115,7 +125,13 @@ async def response(model, body):
             "role": "assistant",
             "content": [{"type": "output_text", "text": said.text, "annotations": []}],
         }
-    usage = {"input_tokens": 1, "output_tokens": 1, "total_tokens": 2}
+    usage = {
+        "input_tokens": 1,
+        "output_tokens": 1,
+        "total_tokens": 2,
+        "input_tokens_details": {"cached_tokens": 0},
+        "output_tokens_details": {"reasoning_tokens": 0},
+    }
     item |= {"id": f"item_{len(world.used)}", "status": "completed"}
     return {
         "id": "resp_1",
@@ -144,16 +160,47 @@ def response_events(whole):
     yield {"type": "response.completed", "response": whole}
 
 
+def embeddings(model, body):
+    """A model for chat has no embeddings."""
+    if "embed" not in model:
+        raise HTTPException(400, f"{model} does not support embeddings")
+    vector = base64.b64encode(struct.pack("<2f", *VECTOR)).decode() if body.get("encoding_format") == "base64" else VECTOR
+    data = [{"object": "embedding", "index": 0, "embedding": vector}]
+    return JSONResponse({"object": "list", "model": model, "data": data, "usage": USAGE})
+
+
+def accept_openai(api, request):
+    """Azure takes a resource's key in `api-key`, and an Entra token only as a bearer token."""
+    if api == "azure" and "api-key" in request.headers:
+        world.accept("azure-key", request.headers["api-key"])
+    else:
+        world.accept_header(api, request)
+
+
+async def azure_deployment(request):
+    """Azure's own form of a call, as `openai.lib.azure` sends it."""
+    accept_openai("azure", request)
+    if "api-version" not in request.query_params:
+        raise HTTPException(404)
+    name, body = request.path_params["name"], await request.json()
+    return embeddings(name, body) if request.url.path.endswith("/embeddings") else await chat(name, body)
+
+
 def openai(api, prefix):
     """OpenAI's API. Azure OpenAI serves it below /openai/v1."""
 
     async def completions(request):
-        world.accept_header(api, request)
+        accept_openai(api, request)
         body = await request.json()
         return await chat(body["model"], body)
 
+    async def embed(request):
+        accept_openai(api, request)
+        body = await request.json()
+        return embeddings(body["model"], body)
+
     async def responses(request):
-        world.accept_header(api, request)
+        accept_openai(api, request)
         body = await request.json()
         whole = await response(body["model"], body)
         return sse(response_events(whole)) if body.get("stream") else JSONResponse(whole)
@@ -185,6 +232,7 @@ def openai(api, prefix):
 
     return [
         post(f"{prefix}/chat/completions", completions),
+        post(f"{prefix}/embeddings", embed),
         post(f"{prefix}/responses", responses),
         WebSocketRoute(f"{prefix}/responses", responses_over_websocket),
         WebSocketRoute(f"{prefix}/realtime", realtime),
@@ -198,9 +246,15 @@ def vertex(location):
         world.accept_header("google", request)
         body, publisher = await request.json(), request.path_params["publisher"]
         model, action = request.path_params["call"].split(":")
+        world.regions.add(location)
         if publisher == "google" and action in ("generateContent", "streamGenerateContent"):
-            return await gemini(model, body, action.startswith("stream"))
-        if publisher != "anthropic" or location != "global":
+            return await gemini(model, body, action.startswith("stream"), request.query_params.get("alt") == "sse")
+        if publisher == "google" and "embedding" in model and action == "embedContent":
+            return JSONResponse({"embedding": {"values": VECTOR}, "usageMetadata": {"promptTokenCount": 1}})
+        if publisher == "google" and "embedding" in model and action == "predict":
+            prediction = {"embeddings": {"values": VECTOR, "statistics": {"token_count": 1, "truncated": False}}}
+            return JSONResponse({"predictions": [prediction for _ in body["instances"]]})
+        if publisher != "anthropic" or location == "us-central1":
             raise HTTPException(404)
         if model == "count-tokens":
             return JSONResponse({"input_tokens": 1})
@@ -209,8 +263,22 @@ def vertex(location):
             raise HTTPException(400)
         return await claude(model, body)
 
+    def describe(request):
+        world.accept_header("google", request)
+        return JSONResponse({"name": f"publishers/google/models/{request.path_params['model']}", "versionId": "default"})
+
+    async def interact(request):
+        world.accept_header("google", request)
+        if location not in ("global", "us", "eu"):
+            return JSONResponse({"error": {"message": f"Unsupported location: {location}."}}, 400)
+        world.regions.add(location)
+        world.models.add((await request.json())["model"])
+        return JSONResponse({"id": "interaction_1", "status": "completed", "steps": []})
+
     root = f"/{{version}}/projects/project-7/locations/{location}"
     return [
+        Route("/{version}/publishers/google/models/{model}", describe),
+        post(root + "/interactions", interact),
         post(root + "/publishers/{publisher}/models/{call}", predict),
         *openai("google", root + "/endpoints/openapi"),
     ]
@@ -222,13 +290,20 @@ async def watsonx_chat(request):
     body = await request.json()
     if "project_id" not in body or "version" not in request.query_params:
         raise HTTPException(400)
-    return await chat(body["model_id"], body)
+    if request.url.path.endswith("/embeddings"):
+        results = [{"embedding": VECTOR} for _ in body["inputs"]]
+        return JSONResponse({"model_id": body["model_id"], "results": results, "input_token_count": 1})
+    return await chat(body["model_id"], {**body, "stream": request.url.path.endswith("_stream")})
 
 
 def watsonx_models(_):
-    return JSONResponse(
-        {"resources": [{"model_id": "ibm/granite-4-h-small", "lifecycle": [], "functions": [{"id": "text_chat"}]}]}
-    )
+    uses = {"ibm/granite-4-h-small": ["text_chat", "text_generation"], "ibm/granite-embedding-278m-multilingual": ["embedding"]}
+    limits = {"max_sequence_length": 8192}
+    resources = [
+        {"model_id": name, "lifecycle": [], "functions": [{"id": use} for use in uses[name]], "model_limits": limits}
+        for name in uses
+    ]
+    return JSONResponse({"resources": resources})
 
 
 def watsonx_project(request):
@@ -280,12 +355,21 @@ async def anthropic(request):
 HOSTS = {
     "aiplatform.googleapis.com": vertex("global"),
     "us-central1-aiplatform.googleapis.com": vertex("us-central1"),
+    "europe-west4-aiplatform.googleapis.com": vertex("europe-west4"),
+    "aiplatform.eu.rep.googleapis.com": vertex("eu"),
     "api.anthropic.com": [post("/v1/messages", anthropic)],
     "api.openai.com": openai("openai", "/v1"),
-    "contoso.openai.azure.com": openai("azure", "/openai/v1"),
+    "contoso.openai.azure.com": [
+        *openai("azure", "/openai/v1"),
+        *openai("azure", "/openai"),
+        post("/openai/deployments/{name}/chat/completions", azure_deployment),
+        post("/openai/deployments/{name}/embeddings", azure_deployment),
+    ],
     "contoso.services.ai.azure.com": [post("/anthropic/v1/messages", anthropic)],
     "us-south.ml.cloud.ibm.com": [
         post("/ml/v1/text/chat", watsonx_chat),
+        post("/ml/v1/text/chat_stream", watsonx_chat),
+        post("/ml/v1/text/embeddings", watsonx_chat),
         Route("/ml/v1/foundation_model_specs", watsonx_models),
     ],
     "api.dataplatform.cloud.ibm.com": [Route("/v2/projects/{id}", watsonx_project)],

@@ -19,6 +19,7 @@ class World:
         self.owners = {}  # the GitHub account of each installation token
         self.grant = None  # the grant at id.example.com
         self.models = set()
+        self.regions = set()  # in which Vertex AI has served a model
         self.receipt = f"receipt-{secrets.token_hex(8)}"  # only a tool knows it
         self.repositories = None  # the directory of the git server
         self.command = "cat receipt"  # what the model asks a shell tool to run

@@ -81,12 +81,7 @@ openshell provider create --name {name} --type {id} --runtime-credentials
 
         // OpenShell turns settings into variables only for its built-in types.
         next += &format!("Create sandboxes with:\n  openshell sandbox create --provider {name}");
-        for (variable, value) in self
-            .api
-            .profile
-            .iter()
-            .flat_map(|profile| profile.environment(&self.api.provider.config))
-        {
+        for (variable, value) in self.api.variables() {
             next += &format!(" --env {}", quoted(&format!("{variable}={value}")));
         }
         for line in next.split(['\n', '\r']) {

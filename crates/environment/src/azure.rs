@@ -1,0 +1,97 @@
+//! The variables for the clients of Azure OpenAI and of Claude on Azure.
+
+use evermint_client::{Credential, Route, Snapshot};
+use evermint_core::profile::pasted_url::AZURE_API_VERSION;
+
+use crate::address::AgentAddress;
+use crate::models::{DUMMY_KEY, serving};
+use crate::variables::Variables;
+
+/// The variable of a token from Microsoft Entra.
+pub const TOKEN: &str = "AZURE_OPENAI_AD_TOKEN";
+/// The variable of a resource's API key.
+pub const KEY: &str = "AZURE_OPENAI_API_KEY";
+
+/// The sandbox's token from Microsoft Entra for Azure OpenAI.
+pub fn entra_credential(snapshot: &Snapshot) -> Option<Credential<'_>> {
+    snapshot.credential(TOKEN)
+}
+
+/// Whether the sandbox has a credential for Azure OpenAI, or a route with its API.
+pub(crate) fn is_attached(snapshot: &Snapshot) -> bool {
+    let has_credential = snapshot.credential(TOKEN).or(snapshot.credential(KEY));
+    has_credential.is_some() || has_route(snapshot)
+}
+
+pub(crate) fn configure(variables: &mut Variables, snapshot: &Snapshot, agent: &AgentAddress<'_>) {
+    if has_route(snapshot) {
+        use_route(variables, agent);
+    }
+    if agent.routes_dummy_keys {
+        set_key_variables(variables);
+    }
+    set_foundry_key(variables, snapshot);
+}
+
+/// Whether a route leads to Azure OpenAI, or to a gateway with its API.
+fn has_route(snapshot: &Snapshot) -> bool {
+    let is_azure = |route: &Route<'_>| {
+        route.provider_type() == "azure-openai"
+            || route.query().contains("api-version=")
+            || route.base_url().contains(".azure-api.")
+    };
+    serving(snapshot, "openai_").iter().any(is_azure)
+}
+
+/// Lets `AzureOpenAI()` start without arguments.
+fn use_route(variables: &mut Variables, agent: &AgentAddress<'_>) {
+    if !variables.has(TOKEN) && !variables.has(KEY) {
+        variables.set(KEY, DUMMY_KEY);
+        // With variables of both APIs, the module-level client of OpenAI's Python SDK refuses to
+        // choose.
+        variables.offer("OPENAI_API_TYPE", "openai");
+    }
+
+    // The user's own endpoint keeps working through the proxy. The route decides the version that
+    // is sent.
+    variables.offer("AZURE_OPENAI_ENDPOINT", agent.models());
+    variables.offer("OPENAI_API_VERSION", AZURE_API_VERSION);
+}
+
+/// Many classes take only an API key. They get the placeholder of the Entra token in its place, and
+/// the agent moves it to the header for tokens.
+fn set_key_variables(variables: &mut Variables) {
+    if let Some(token) = variables.own(TOKEN).map(str::to_owned) {
+        variables.impose(KEY, token);
+    }
+
+    // The AI SDK reads this name. The user's own value may be for another service of Azure.
+    if let Some(key) = variables.own(KEY).map(str::to_owned) {
+        variables.offer("AZURE_API_KEY", key);
+    }
+}
+
+/// Gives the placeholder of an Azure key to Anthropic's clients for Foundry, if the user has pointed
+/// them at that key's resource. The agent sets no address, which would conflict with one in the
+/// program.
+fn set_foundry_key(variables: &mut Variables, snapshot: &Snapshot) {
+    let host = match (
+        variables.inherited("ANTHROPIC_FOUNDRY_BASE_URL"),
+        variables.inherited("ANTHROPIC_FOUNDRY_RESOURCE"),
+    ) {
+        (Some(url), _) => url.split('/').nth(2).unwrap_or_default().to_owned(),
+        (None, Some(resource)) => format!("{resource}.services.ai.azure.com"),
+        (None, None) => return,
+    };
+
+    let is_own_resource = snapshot.credentials().any(|credential| {
+        credential.key() == KEY
+            && credential
+                .endpoints()
+                .iter()
+                .any(|endpoint| endpoint.host.eq_ignore_ascii_case(&host))
+    });
+    if is_own_resource && let Some(placeholder) = variables.own(KEY).map(str::to_owned) {
+        variables.impose("ANTHROPIC_FOUNDRY_API_KEY", placeholder);
+    }
+}

@@ -1,0 +1,128 @@
+//! The variables for Google's SDKs and Gemini CLI.
+
+use evermint_client::{PlainVariable, Route, Snapshot};
+
+use crate::address::AgentAddress;
+use crate::models::{DUMMY_KEY, bare, serving};
+use crate::variables::Variables;
+use crate::vertex;
+
+/// Selects Vertex AI instead of the Gemini API.
+const USE_VERTEX: &str = "GOOGLE_GENAI_USE_VERTEXAI";
+/// A newer name of the same switch.
+const USE_ENTERPRISE: &str = "GOOGLE_GENAI_USE_ENTERPRISE";
+/// The region that the user has chosen.
+pub(crate) const LOCATION: &str = "GOOGLE_CLOUD_LOCATION";
+/// Replaces the host of every client for Vertex AI, even of one with its own project and identity.
+pub(crate) const VERTEX_BASE_URL: &str = "GOOGLE_VERTEX_BASE_URL";
+
+/// `live_settings` are those of the provider whose live tokens the agent serves as Google's
+/// metadata server, if it does.
+pub(crate) fn configure(
+    variables: &mut Variables,
+    snapshot: &Snapshot,
+    agent: &AgentAddress<'_>,
+    live_settings: Option<&[&PlainVariable]>,
+) {
+    match (serving(snapshot, "google_").first(), live_settings) {
+        (Some(&route), live) if live.is_none() || !is_vertex(route) => {
+            set_route_variables(variables, route, agent, live.is_some());
+            select_api(variables, snapshot, route, agent);
+        }
+        (_, Some(settings)) => use_live_tokens(variables, settings),
+        _ => {}
+    }
+}
+
+/// Whether a client for Vertex AI reaches the default Gemini route at Vertex AI's own host. The
+/// agent intercepts that host, and recognizes the dummy key.
+pub(crate) fn is_routed_at_vertex(snapshot: &Snapshot) -> bool {
+    let routes = serving(snapshot, "google_");
+    routes.first().is_some_and(|route| is_vertex(*route))
+        && snapshot.binds(vertex::GLOBAL_HOST, 443)
+}
+
+fn is_vertex(route: Route<'_>) -> bool {
+    route.provider_type().contains("vertex") || route.base_url().contains("aiplatform.")
+}
+
+fn set_route_variables(
+    variables: &mut Variables,
+    route: Route<'_>,
+    agent: &AgentAddress<'_>,
+    has_live_tokens: bool,
+) {
+    variables.set("GOOGLE_GEMINI_BASE_URL", agent.models());
+    variables.impose("GEMINI_API_KEY", DUMMY_KEY);
+    // For Vertex AI, Gemini CLI prefers this key to the metadata endpoint. The user's may be for
+    // other APIs of Google.
+    if !has_live_tokens {
+        variables.offer("GOOGLE_API_KEY", DUMMY_KEY);
+    }
+    if route.model().contains("gemini") {
+        variables.offer("GEMINI_MODEL", bare(route));
+    }
+}
+
+/// Decides whether `genai.Client()` writes its calls for Vertex AI or for the Gemini API. The bodies
+/// differ in details, and the agent converts only embeddings.
+fn select_api(
+    variables: &mut Variables,
+    snapshot: &Snapshot,
+    route: Route<'_>,
+    agent: &AgentAddress<'_>,
+) {
+    // With a project or a location, a client for Vertex AI ignores the dummy key, and so the route.
+    let has_place = variables.has("GOOGLE_CLOUD_PROJECT") || variables.has(LOCATION);
+    if is_vertex(route) && !has_place {
+        variables.set(USE_VERTEX, "true");
+
+        // The agent would not recognize the user's own key, which the SDK prefers.
+        let sends_dummy_key = variables.own("GOOGLE_API_KEY") == Some(DUMMY_KEY);
+        if !(agent.routes_dummy_keys && sends_dummy_key && is_routed_at_vertex(snapshot)) {
+            variables.set(VERTEX_BASE_URL, agent.models());
+        }
+        return;
+    }
+
+    // A client for Vertex AI uses the preview version by default, and one for the Gemini API does not.
+    if is_vertex(route) {
+        variables.offer("GOOGLE_GENAI_API_VERSION", "v1beta1");
+    }
+    let switches = [USE_VERTEX, USE_ENTERPRISE];
+    if switches.iter().any(|name| variables.is_on(name))
+        && vertex::has_two_regions(route)
+        && !variables.has(LOCATION)
+    {
+        tracing::warn!(
+            "Google's SDKs follow route {:?}, which has no fixed region, and may ignore a location \
+             in the program; to choose a region, set {LOCATION}",
+            route.name()
+        );
+    }
+    for name in switches {
+        if variables.has(name) {
+            variables.set(name, "false");
+        }
+    }
+    // Gemini CLI derives a method of authentication from the base URL, and then refuses it as
+    // invalid.
+    variables.offer("GEMINI_CLI_AUTH_OVERRIDE", "gemini-api-key");
+}
+
+/// Google's SDKs get the token from the metadata endpoint and call Vertex AI directly. Any key
+/// would prevent that.
+fn use_live_tokens(variables: &mut Variables, settings: &[&PlainVariable]) {
+    let setting = |name: &str| {
+        let found = settings.iter().find(|plain| plain.key == name);
+        found.map(|plain| plain.value.as_str())
+    };
+    let has_key = variables.has("GEMINI_API_KEY") || variables.has("GOOGLE_API_KEY");
+    let Some(project) = setting("VERTEX_AI_PROJECT_ID").filter(|_| !has_key) else {
+        return;
+    };
+    variables.offer(USE_VERTEX, "true");
+    variables.offer("GOOGLE_CLOUD_PROJECT", project);
+    let region = setting("VERTEX_AI_REGION").filter(|region| !region.is_empty());
+    variables.offer(LOCATION, region.unwrap_or("global"));
+}

@@ -1,0 +1,159 @@
+"""The default credentials of Google's and Azure's SDKs yield placeholders, unless the program has an identity of its own."""
+
+import http.server
+import json
+import subprocess
+import threading
+
+import pytest
+
+from framework_programs import NEWER, OFFLINE, OLDER
+from mocks.world import world
+
+CLAUDE, GEMINI, GPT = "claude-sonnet-5-5", "gemini-3.8-flash", "gpt-6.2-sol"
+GOOGLE_TOKEN = """
+import google.auth, google.auth.transport.requests as transport
+credentials, project = google.auth.default()
+credentials.refresh(transport.Request())
+print(credentials.token, project)"""
+ASK_CLAUDE = """
+import anthropic
+client = anthropic.AnthropicVertex({})
+try:
+    client.messages.create(model="{}", max_tokens=9, messages=[{{"role": "user", "content": "Hi"}}])
+    print("answered")
+except anthropic.APIStatusError as error:
+    print(error)"""
+ASK_GEMINI = "from google import genai; client = genai.Client({}); client.models.generate_content(model='{}', contents='Hi')"
+AZURE_TOKEN = "from azure.identity import *; print(DefaultAzureCredential().get_token('https://cognitiveservices.azure.com/.default').token)"
+
+
+def python(sandbox, code, options=(), interpreter=NEWER, **variables):
+    """Runs code that has to succeed under the agent, and returns the finished process."""
+    arguments = sandbox.agent_run(interpreter, "-c", code, options=options, **(OFFLINE | variables))
+    done = subprocess.run(**arguments, capture_output=True, text=True, timeout=300, check=False)
+    print(done.stdout, done.stderr)
+    assert done.returncode == 0
+    return done
+
+
+def test_googles_default_credentials_are_the_placeholder_and_the_project(sandbox):
+    sandbox.attach("google")
+    done = python(sandbox, GOOGLE_TOKEN + "\nimport os; print(os.environ['VERTEX_AI_TOKEN'], 'project-7')")
+    found, expected = done.stdout.splitlines()
+    assert found == expected
+    assert not done.stderr
+
+
+def test_a_hosts_own_metadata_service_is_kept_with_a_warning(sandbox):
+    class Metadata(http.server.BaseHTTPRequestHandler):
+        def do_GET(self):
+            body = {"access_token": "of-the-host", "expires_in": 3600, "email": "vm@example.com", "scopes": []}
+            self.send_response(200)
+            self.send_header("metadata-flavor", "Google")
+            self.send_header("content-type", "application/json")
+            self.end_headers()
+            self.wfile.write(json.dumps(body).encode())
+
+    sandbox.attach("google")
+    with http.server.ThreadingHTTPServer(("127.0.0.1", 0), Metadata) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        address = f"127.0.0.1:{server.server_port}"
+        done = python(sandbox, GOOGLE_TOKEN, GCE_METADATA_HOST=address, GCE_METADATA_IP=address)
+        server.shutdown()
+    assert done.stdout.startswith("of-the-host ")
+    assert "finds the metadata service in GCE_METADATA_HOST first" in done.stderr
+
+
+@pytest.mark.parametrize(
+    ("api", "file", "text"),
+    [
+        ("google", ".config/gcloud/application_default_credentials.json", "{}"),
+        ("azure", ".azure/azureProfile.json", '{"subscriptions": [{"tenantId": "contoso"}]}'),
+    ],
+)
+def test_a_persons_login_is_reported_unless_the_program_is_isolated(sandbox, api, file, text):
+    sandbox.attach(api)
+    sandbox.write(file, text)
+    warning = python(sandbox, "", interpreter="python3").stderr
+    assert f"finds your login in {sandbox.home}" in warning
+    assert "--isolate" in warning
+    assert "your login" not in python(sandbox, "", ["--isolate"], interpreter="/usr/bin/python3").stderr
+
+
+def test_the_limit_on_models_applies_to_default_credentials(sandbox):
+    sandbox.attach("google")
+    sandbox.evermint(f"inference set --provider google --model {CLAUDE} --limit-models")
+    assert python(sandbox, ASK_CLAUDE.format("", CLAUDE)).stdout == "answered\n"
+    assert "rule-refused" in python(sandbox, ASK_CLAUDE.format("", "claude-opus-5")).stdout
+
+
+CHOICES = {
+    "argument": (ASK_GEMINI.format("vertexai=True, project='project-7', location='europe-west4'", GEMINI), {}),
+    "variable": (ASK_GEMINI.format("", "any"), {"GOOGLE_CLOUD_LOCATION": "europe-west4", "GOOGLE_GENAI_USE_VERTEXAI": "true"}),
+    "claude-argument": (ASK_CLAUDE.format("region='europe-west4'", CLAUDE), {}),
+    "claude-variable": (ASK_CLAUDE.format("", CLAUDE), {"CLOUD_ML_REGION": "europe-west4"}),
+}
+
+
+@pytest.mark.parametrize("choice", CHOICES)
+@pytest.mark.parametrize("of_operator", [None, "eu"])
+def test_a_chosen_region_counts_unless_the_operator_has_set_one(sandbox, choice, of_operator):
+    sandbox.attach("google", CLAUDE if "claude" in choice else GEMINI)
+    if of_operator:
+        sandbox.evermint(f"provider update google --config region={of_operator}")
+    code, variables = CHOICES[choice]
+    warnings = python(sandbox, code, **variables).stderr
+    assert world.regions == {of_operator or "europe-west4"}
+    assert ("europe-west4, but provider google has the region eu" in warnings) == bool(of_operator)
+
+
+@pytest.mark.parametrize(("setting", "expected"), [("note=none", "europe-west4"), ("region=us-central1", "us-central1")])
+def test_the_default_region_counts_only_if_the_operator_has_set_it(sandbox, setting, expected):
+    sandbox.attach("google")
+    sandbox.evermint(f"provider update google --config {setting}")
+    python(sandbox, CHOICES["argument"][0])
+    assert world.regions == {expected}
+
+
+def test_a_program_that_passes_the_placeholder_keeps_its_region(sandbox):
+    sandbox.attach("google")
+    sandbox.evermint("provider update google --config region=eu")
+    arguments = "region='global', access_token=__import__('os').environ['VERTEX_AI_TOKEN']"
+    assert "has the region eu" in python(sandbox, ASK_CLAUDE.format(arguments, CLAUDE)).stderr
+    assert world.regions == {"global"}
+
+
+@pytest.mark.parametrize("limit", ["", "--limit-models"])
+@pytest.mark.parametrize("variables", [{}, {"GOOGLE_CLOUD_PROJECT": "other"}], ids=["vertex", "gemini-api"])
+def test_an_interaction_gets_the_routes_model_in_a_region_that_serves_it(sandbox, limit, variables):
+    sandbox.attach("google")
+    sandbox.evermint(f"inference set --provider google --model {GEMINI} {limit}")
+    python(sandbox, "from google import genai; client = genai.Client(); client.interactions.create(model='any', input='Hi')", **variables)
+    assert (world.models, world.regions) == ({GEMINI}, {"global"})
+
+
+def test_azures_default_credential_is_the_placeholder_only_for_azure_openai(sandbox):
+    sandbox.attach("azure")
+    other = """
+import os; print(os.environ["AZURE_OPENAI_AD_TOKEN"])
+try:
+    DefaultAzureCredential().get_token("https://vault.azure.net/.default")
+except Exception as error:
+    print("the next source is tried" if "AzureCliCredential" in str(error) else error)"""
+    found, expected, for_vault = python(sandbox, AZURE_TOKEN + other).stdout.splitlines()
+    assert found == expected
+    assert for_vault == "the next source is tried"
+
+
+def test_llamaindex_follows_an_azure_route_with_its_class_for_openai(sandbox):
+    sandbox.attach("azure", GPT)
+    code = "from llama_index.llms.openai import OpenAI; print(OpenAI(model='gpt-4o').complete('Hi'))"
+    assert python(sandbox, code, interpreter=OLDER, OPENAI_API_BASE="https://own.example/v1").stdout.startswith("None of")
+    assert {api for api, _ in world.used} == {"azure"}
+
+
+def test_a_model_for_embeddings_is_not_replaced_by_a_chat_model(sandbox):
+    sandbox.attach("azure", GPT)
+    code = "import openai; print(openai.OpenAI().embeddings.create(model='text-embedding-3-small', input='a').model)"
+    assert python(sandbox, code).stdout == "text-embedding-3-small\n"
