@@ -10,6 +10,7 @@ use http::StatusCode;
 use zeroize::Zeroizing;
 
 use super::*;
+use crate::oauth::lifetime::http_date;
 use crate::strategy::refresher;
 
 fn answer(status: u16, headers: &[(&'static str, &str)], body: &str) -> IssuerResponse {
