@@ -46,6 +46,8 @@ RESOLVER_FAULTS = ["resolver fails", "resolver hangs", "first name server is dea
 @pytest.mark.parametrize("fault", FAULTS)
 def test_a_dependency_fails(site, followers, fault):
     with FAULTS[fault].begin(site):
+        # The first key can arrive through a long poll from before the fault.
+        followers.replace_key()
         followers.replace_key()
     followers.replace_key()
 
@@ -65,6 +67,7 @@ def test_the_leader_is_killed_while_the_resolver_is_down(site, followers, fault)
     # The replica starts again only once the resolver works.
     with contextlib.ExitStack() as repairs, FAULTS[fault].begin(site):
         repairs.enter_context(killed(site, leader))
+        followers.replace_key()
         followers.replace_key()
     followers.replace_key()
 
