@@ -16,6 +16,11 @@ credentials:
       variants:
         - when: {WATSONX_URL: ["*.aws.wxai.ibm.com*"]}
           token_url: https://account-iam.platform.saas.ibm.com/api/2.0/apikeys/token
+        # GovCloud has its own IAM (href_definitions.py in IBM's SDK).
+        - when: {WATSONX_URL: ["*.prep.ibmforusgov.com*"]}
+          token_url: https://account-iam.awsg.usge1.private.platform.prep.ibmforusgov.com/api/2.0/apikeys/token
+        - when: {WATSONX_URL: ["*.ibmforusgov.com*"]}
+          token_url: https://account-iam.awsg.usge1.private.platform.ibmforusgov.com/api/2.0/apikeys/token
       material:
         - name: api_key
           aliases:

@@ -291,3 +291,34 @@ fn an_app_without_a_secret_sends_none() {
         assert!(!plan.config.material.contains_key("client_auth"), "{id}");
     }
 }
+
+#[test]
+fn a_key_of_watsonx_goes_to_the_iam_of_its_own_cloud() {
+    let catalog = catalog();
+    let profile = catalog
+        .builtin_named(&"ibm-watsonx".parse().unwrap())
+        .unwrap();
+    for (server, iam) in [
+        ("eu-de.ml.cloud.ibm.com", "iam.cloud.ibm.com"),
+        ("wxai.ibmforusgov.com", "private.platform.ibmforusgov.com"),
+        (
+            "private.internal.wxai.ibmforusgov.com",
+            "private.platform.ibmforusgov.com",
+        ),
+        (
+            "wxai.prep.ibmforusgov.com",
+            "private.platform.prep.ibmforusgov.com",
+        ),
+    ] {
+        let settings = BTreeMap::from([("base_url".to_owned(), format!("https://{server}"))]);
+        let spec = &profile.credentials[0].refresh[0];
+        let url = profile
+            .plan(spec, &settings, RefreshRequest::default())
+            .config
+            .token_url;
+        assert!(
+            url.split('/').nth(2).unwrap().ends_with(iam),
+            "{server}: {url}"
+        );
+    }
+}
