@@ -165,8 +165,10 @@ impl<'a> Draft<'a> {
             if let Some(url) = url
                 && before.provider.config.get(&setting) != Some(url)
             {
-                let keeps_routes = old.is_some() && !supplied.values.contains(key);
-                return view.server_by_setting(key, url, keeps_routes);
+                // The URL of a route was named for the present value, and counts as long as that stays.
+                let keeps_value = old.is_some() && !supplied.values.contains(key);
+                let counts = |route: &Route| keeps_value && route.upstream.url.is_some();
+                return view.server_with_routes(key, url, counts);
             }
 
             let inferred = view.infer_server(key);
@@ -175,7 +177,14 @@ impl<'a> Draft<'a> {
             };
             let mut server = view.intersection(old, &inferred);
             if *config != before.provider.config || supplied.values.contains(key) {
-                server.extend(difference(&inferred, &old_view.infer_server(key)));
+                let mut gained = difference(&inferred, &old_view.infer_server(key));
+
+                // The provider's address says nothing about a key that has its own.
+                if let Some(url) = url {
+                    let own = view.server_with_routes(key, url, |_| true);
+                    gained = view.intersection(&gained, &own);
+                }
+                server.extend(gained);
             }
             if let Some(url) = url.filter(|_| supplied.servers.contains(key)) {
                 server.extend(view.server_at_url(key, url));
@@ -311,17 +320,17 @@ impl<'a> Draft<'a> {
 }
 
 impl ProviderDestinations<'_> {
-    /// The server for a new setting `server.KEY`. It replaces the old one, except that with
-    /// `keeps_routes` the URLs of the key's own routes still count.
-    fn server_by_setting(&self, key: &CredentialKey, url: &str, keeps_routes: bool) -> KeyServer {
+    /// The server at `url`, and those of the key's routes that count.
+    fn server_with_routes(
+        &self,
+        key: &CredentialKey,
+        url: &str,
+        counts: impl Fn(&Route) -> bool,
+    ) -> KeyServer {
         let mut server = self.server_at_url(key, url);
-        for routed in self.routes_with(key) {
-            if keeps_routes
-                && routed.route.upstream.url.is_some()
-                && let Some(api) = &routed.api
-            {
-                server.extend(self.server_at_api(key, api));
-            }
+        let routes = self.routes_with(key).filter(|routed| counts(routed.route));
+        for api in routes.flat_map(|routed| &routed.api) {
+            server.extend(self.server_at_api(key, api));
         }
         server
     }

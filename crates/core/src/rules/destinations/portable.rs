@@ -72,6 +72,12 @@ impl<'a> ProviderDestinations<'a> {
                 .iter()
                 .filter(|key| was_sent(key) && !self.only_signs(key))
             {
+                // A route that only gets another key corrects a mistake, such as a guess.
+                let is_corrected = new.is_some_and(|new| new.upstream.url.as_ref() == Some(url));
+                if is_corrected && self.routes_with(key).count() > 1 {
+                    continue;
+                }
+
                 let named = self.provider.config.get(&server_setting(key));
                 if !named.is_some_and(|named| named.starts_with(&format!("{}/", url.origin))) {
                     settings.insert(server_setting(key), url.origin.clone());
