@@ -311,11 +311,14 @@ impl Planner<'_> {
             return;
         }
         let old = self.stored.map(|stored| stored.servers.clone());
-        let mut servers = draft.changed_servers(&old.unwrap_or_default());
+        let old = old.unwrap_or_default();
+        let mut servers = draft.changed_servers(&old);
 
         // The mint of a hosted login stores the settings that it finds, so they cannot be judged yet.
         if self.change.is_hosted && !login.lookups.wanted.is_empty() {
-            servers.extend(steps.refreshes.iter().map(|new| (new.id.key.clone(), None)));
+            for new in &steps.refreshes {
+                servers.insert(new.id.key.clone(), None);
+            }
         }
 
         if let Some(stored) = self.stored {
@@ -329,7 +332,13 @@ impl Planner<'_> {
             let created = servers.extract_if(.., |key, _| is_created(key)).collect();
             command.refreshes.extend(draft.command(created));
         }
-        command.edits.extend(draft.command(servers));
+
+        // A change of a refresh alone must not start to wait for its mint, only to store the servers
+        // of older credentials.
+        let replaces = servers.keys().any(|key| old.get(key).is_some());
+        if command.deferrable().next().is_some() || replaces || draft.differs_from(&old) {
+            command.edits.extend(draft.command(servers));
+        }
     }
 }
 

@@ -132,7 +132,12 @@ fn a_request_becomes_the_commands_that_keep_the_grant() {
             "UpdateProvider SetLabels",
             Role::Editor,
         ),
-        (Update, "!EXTRA=key", "UpdateProvider", Role::Maintainer),
+        (
+            Update,
+            "!EXTRA=key",
+            "UpdateProvider SetServers",
+            Role::Maintainer,
+        ),
         (
             Update,
             "!client_secret=s2",
@@ -190,7 +195,7 @@ fn a_request_becomes_the_commands_that_keep_the_grant() {
         (
             Declare,
             "name=new type=openai !OPENAI_API_KEY=key",
-            "CreateProvider",
+            "CreateProvider SetServers",
             Role::Maintainer,
         ),
     ] {
@@ -267,15 +272,31 @@ fn only_a_plan_that_rests_on_the_stored_provider_checks_its_version() {
     }
 
     // The stored value was out of date, and the update that looked redundant still counts.
-    let redundant = fixture.plan(EDITOR, Update, "API_HOST=a.example").unwrap();
-    fixture.commit(Update, "API_HOST=b.example");
+    fixture.commit(Update, "note=a");
+    let redundant = fixture.plan(EDITOR, Update, "note=a").unwrap();
+    fixture.commit(Update, "note=b");
     fixture
         .cluster
         .apply(Command::ApplyPlan(Box::new(redundant.command)));
     assert_eq!(
-        fixture.cluster.committed().providers[&redundant.provider.id].config["API_HOST"],
-        "a.example"
+        fixture.cluster.committed().providers[&redundant.provider.id].config["note"],
+        "a"
     );
+}
+
+#[test]
+fn a_plan_that_decides_a_server_is_refused_after_another_change() {
+    let fixture = Fixture::new();
+    let redundant = fixture.plan(EDITOR, Update, "API_HOST=a.example").unwrap();
+    fixture.commit(Update, "API_HOST=b.example");
+
+    let answer = fixture
+        .cluster
+        .apply(Command::ApplyPlan(Box::new(redundant.command)));
+    assert!(matches!(
+        answer.outcome,
+        Err(Refusal::VersionMismatch { .. })
+    ));
 }
 
 #[test]
@@ -334,6 +355,6 @@ fn another_spelling_of_the_providers_own_secret_is_not_served() {
         let planned = fixture
             .plan(EDITOR, Update, &format!("!{unrelated}=key"))
             .unwrap();
-        assert_eq!(steps(&planned), "UpdateProvider");
+        assert_eq!(steps(&planned), "UpdateProvider SetServers");
     }
 }

@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 
 use evermint_core::client::OAuthClient;
 use evermint_core::credential::Credential;
+use evermint_core::destinations::{ProviderDestinations, listed, server_setting};
+use evermint_core::key_server::KeyServers;
 use evermint_core::profile::Scope;
 use evermint_core::profile::catalog::Catalog;
 use evermint_core::provider::{Provider, Route, Sandbox};
@@ -149,8 +151,39 @@ fn exported(
         set: stored.set().to_owned(),
         has_grant,
         resource: Some(resource),
-        warnings: Vec::from_iter(lost_subject(state, stored)),
+        warnings: lost_subject(state, stored)
+            .into_iter()
+            .chain(lost_servers(state, operations.catalog(), stored))
+            .collect(),
     })
+}
+
+/// Warns about each credential that would get further hosts in a cluster that has only the exported
+/// settings and routes.
+fn lost_servers(state: &State, catalog: &Catalog, stored: Stored<'_>) -> Vec<String> {
+    let Stored::Provider(provider) = stored else {
+        return Vec::new();
+    };
+    let declared = Provider {
+        servers: KeyServers::default(),
+        ..provider.clone()
+    };
+    let [here, there] =
+        [provider, &declared].map(|p| ProviderDestinations::in_state(state, catalog, p));
+
+    let pairs = there.changes_since(&here).into_iter();
+    let wider = pairs.filter(|pair| !pair.added.is_empty());
+    wider
+        .map(|pair| {
+            format!(
+                "in another cluster, {} of provider {} could also be sent to {}; correct its routes, or name its server with the setting {}",
+                pair.key,
+                provider.name,
+                listed(&pair.added),
+                server_setting(&pair.key)
+            )
+        })
+        .collect()
 }
 
 /// Warns if a provider was renamed and kept the subject of its assertions. A declaration cannot
