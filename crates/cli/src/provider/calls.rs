@@ -120,6 +120,9 @@ pub(crate) async fn change(
         .unwrap_or_default();
     note_destinations(&answer.destinations);
     warn(&answer.warnings);
+    if answer.pending && !answer.refreshes.iter().any(|status| status.change_pending) {
+        note("the other changes are pending until the new source has supplied its first value");
+    }
     if answer.known_refresh_token {
         note(KNOWN_TOKEN);
     }

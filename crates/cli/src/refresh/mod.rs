@@ -29,8 +29,8 @@ use serde_json::json;
 
 use crate::common::context::ClientContext;
 use crate::common::deletion::try_delete_all;
-use crate::common::hints::hint;
 use crate::common::hints::warn;
+use crate::common::hints::{hint, note_destinations};
 use crate::common::only_key;
 use crate::common::queries::statuses;
 use crate::common::value::{KeyValue, ValueReader, end, moment, unique};
@@ -346,6 +346,7 @@ pub async fn configure(args: ConfigureArgs, client: &ClientContext) -> Result<Ex
             .await?;
     }
     let answer = client.gateways.write(request).await?;
+    note_destinations(&answer.destinations);
     warn(&answer.warnings);
     if answer.known_refresh_token {
         note(KNOWN_TOKEN);
