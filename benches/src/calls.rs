@@ -106,6 +106,7 @@ fn policy(api: SocketAddr) -> v1::AccessPolicy {
         attachment: Some(set.clone()),
         endpoints: vec![set],
         models: vec!["routed".to_owned()],
+        extended: None,
     }
 }
 

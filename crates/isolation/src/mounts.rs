@@ -29,11 +29,15 @@ const NEVER_IN_A_PROJECT: [&str; 5] = ["/etc", "/run", "/tmp", "/usr", "/var"];
 
 /// Well-known locations of credentials, relative to the home directory.
 #[rustfmt::skip]
-const CREDENTIALS: [&str; 22] = [
-    ".aws", ".azure", ".cargo/credentials.toml", ".claude/.credentials.json", ".codex/auth.json", ".config/chromium",
-    ".config/gcloud", ".config/gh", ".config/git/credentials", ".config/glab-cli", ".config/google-chrome",
-    ".docker/config.json", ".git-credentials", ".gnupg", ".kube", ".local/share/keyrings", ".mozilla", ".netrc", ".npmrc",
-    ".password-store", ".pypirc", ".ssh",
+const CREDENTIALS: &[&str] = &[
+    ".aws", ".azure", ".cache/huggingface/stored_tokens", ".cache/huggingface/token", ".cargo/credentials.toml",
+    ".claude/.credentials.json", ".codex/auth.json", ".config/chromium", ".config/gcloud", ".config/gh", ".config/git/credentials",
+    ".config/glab-cli", ".config/google-chrome", ".docker/config.json", ".git-credentials", ".gnupg", ".kube",
+    ".local/share/keyrings", ".mozilla", ".netrc", ".npmrc", ".password-store", ".pypirc", ".ssh",
+    // The tools of secret managers, and of other services that have a built-in profile
+    ".bluemix", ".box", ".config/.wrangler", ".config/op", ".config/stripe", ".databricks", ".databrickscfg", ".dogrc",
+    ".gemini/oauth_creds.json", ".hscli", ".huggingface/token", ".local/share/opencode/auth.json", ".ngc/config", ".oci",
+    ".sentryclirc", ".sf", ".sfdx", ".slack/credentials.json", ".snowflake", ".snowsql/config", ".vault-token",
 ];
 
 /// Covers a hidden file. Mounts do not allow devices, so opening it fails.

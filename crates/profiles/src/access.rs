@@ -10,11 +10,16 @@
 
 use std::collections::BTreeMap;
 
-use evermint_core::access::{AccessLevel, AccessRules, RequestPattern};
+use evermint_core::access::{AccessLevel, AccessRules, RequestPattern, SEGMENT};
 use evermint_core::profile::{Endpoint, Profile};
 use serde_json::Value;
 
 use crate::finding::{Finding, Severity};
+
+mod mcp;
+pub mod openshell_paths;
+
+pub use mcp::{McpPattern, McpRules};
 
 /// The protocols whose rules are about the method and the path of HTTP requests.
 const ENFORCED_PROTOCOLS: [&str; 3] = ["", "rest", "websocket"];
@@ -23,17 +28,17 @@ const ENFORCED_PROTOCOLS: [&str; 3] = ["", "rest", "websocket"];
 const RULE_FIELDS: [&str; 3] = ["access", "rules", "deny_rules"];
 
 /// Fields of endpoints that sound like a protection, and what Evermint does instead.
-const NOT_ENFORCED: [(&str, &str); 6] = [
+const NOT_ENFORCED: [(&str, &str); 5] = [
     ("allowed_ips", "any address of the host is used"),
     ("persisted_queries", NO_BODIES),
     ("graphql_persisted_queries", NO_BODIES),
     ("graphql_max_body_bytes", NO_BODIES),
-    ("json_rpc_max_body_bytes", NO_BODIES),
-    ("mcp", NO_BODIES),
+    ("json_rpc_max_body_bytes", mcp::OWN_LIMIT),
 ];
 const ALWAYS_INSPECTED: &str = "the agent terminates TLS, and serves only HTTP at this endpoint";
 
-const NO_BODIES: &str = "the agent does not inspect GraphQL, JSON-RPC or MCP messages";
+const ONLY_AUDITED: &str = "is audit, so the rules are not enforced: violations are only recorded";
+const NO_BODIES: &str = "the agent does not inspect GraphQL messages";
 
 /// The rules that agents enforce at one endpoint.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -44,6 +49,15 @@ pub struct EndpointRules {
     pub audit: bool,
     /// A path may contain `%2F`.
     pub allow_encoded_slash: bool,
+    /// The rules of an endpoint with the protocol `mcp`.
+    pub mcp: Option<McpRules>,
+}
+
+impl EndpointRules {
+    /// Whether these rules can refuse any request.
+    pub fn restrict(&self) -> bool {
+        self.rules.restrict() || self.mcp.is_some()
+    }
 }
 
 /// Returns the rules of an endpoint.
@@ -54,11 +68,18 @@ pub fn endpoint_rules(endpoint: &Endpoint) -> EndpointRules {
 /// Warns of each field that is stored, but does not work as it is written.
 pub(crate) fn warnings(profile: &Profile) -> Vec<Finding> {
     let mut findings = Vec::new();
+    // Only profiles for OpenShell name the programs that may use them.
+    let is_for_openshell = value(&profile.carried, "binaries").is_some();
     for (i, endpoint) in profile.endpoints.iter().enumerate() {
-        read(endpoint, &mut |field, problem| {
+        let mut warn = |field: &str, problem: &str| {
             let field = format!("endpoints[{i}].{field}");
             findings.push(Finding::new(Severity::Warning, field, problem));
-        });
+        };
+        for rule in read(endpoint, &mut warn).rules.allow {
+            if let Some(problem) = openshell_paths::widening(&rule.path, is_for_openshell) {
+                warn("rules", &problem);
+            }
+        }
     }
     for (i, credential) in profile.credentials.iter().enumerate() {
         if credential.token_grant.is_some() {
@@ -70,7 +91,7 @@ pub(crate) fn warnings(profile: &Profile) -> Vec<Finding> {
             ));
         }
     }
-    if value(&profile.carried, "binaries").is_some() {
+    if is_for_openshell {
         let problem = "is not enforced: each program in the sandbox can use the credentials";
         findings.push(Finding::new(Severity::Warning, "binaries", problem));
     }
@@ -125,6 +146,17 @@ fn read(endpoint: &Endpoint, warn: &mut Warn<'_>) -> EndpointRules {
         ..EndpointRules::default()
     };
     let protocol = endpoint.protocol.to_ascii_lowercase();
+    if protocol == "mcp" {
+        found.mcp = mcp::read(&endpoint.policy, warn);
+        found.audit = found.mcp.is_some() && field("enforcement").is_some_and(|m| m == "audit");
+        if found.audit {
+            warn("enforcement", ONLY_AUDITED);
+        }
+        return found;
+    }
+    if field("mcp").is_some() {
+        warn("mcp", "has no effect without `protocol: mcp`");
+    }
     if !ENFORCED_PROTOCOLS.contains(&protocol.as_str()) {
         let is_limit = |name: &&'static str| field(name).is_some_and(|value| value != "full");
         let problem = format!(
@@ -191,10 +223,7 @@ fn read(endpoint: &Endpoint, warn: &mut Warn<'_>) -> EndpointRules {
     match field("enforcement") {
         Some(mode) if mode == "audit" && found.rules.restrict() => {
             found.audit = true;
-            warn(
-                "enforcement",
-                "is audit, so the rules are not enforced: violations are only recorded",
-            );
+            warn("enforcement", ONLY_AUDITED);
         }
         Some(mode)
             if mode == "enforce" && RULE_FIELDS.iter().all(|n| field(n).is_none()) && !is_empty =>
@@ -249,10 +278,14 @@ fn pattern(rule: &Value) -> (RequestPattern, Option<&'static str>) {
             .all(|b| b.is_ascii_alphabetic() || b"_-".contains(&b))
     };
     let method = text("method").filter(|method| *method == "*" || is_word(method));
-    let is_path = |path: &&str| path.starts_with(['/', '*']) && !path.contains(['{', '\\']);
+    let is_path = |path: &&str| {
+        path.starts_with(['/', '*']) && !path.replace(SEGMENT, "*").contains(['{', '\\'])
+    };
     let path = text("path").filter(is_path);
     if method.is_none() || path.is_none() {
-        problem = Some("needs an HTTP method, and a path that begins with / and has no braces");
+        problem = Some(
+            "needs an HTTP method, and a path that begins with / and has no braces except {*}",
+        );
     }
     let mut query = BTreeMap::new();
     for (name, member) in rule.as_object().into_iter().flatten() {

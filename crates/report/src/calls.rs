@@ -54,6 +54,12 @@ pub fn row(call: &v1::Call, page: &Page) -> Row {
                 .filter(|model| !model.is_empty())
                 .into(),
         ),
+        (
+            "TOOL",
+            Some(call.tool.as_str())
+                .filter(|tool| !tool.is_empty())
+                .into(),
+        ),
     ]
 }
 

@@ -3,6 +3,100 @@
 //! `*` and `**` match any text, including `/`. `?` matches one character, and so do classes such as
 //! `[0-9]` and `[!0]`. `/**` also matches the empty text, if it comes before a `/` or at the end.
 
+use evermint_core::access::SEGMENT;
+
+/// Like [`matches`], for a path. `{*}` matches any text without `/`.
+pub(super) fn matches_path(pattern: &str, path: &str) -> bool {
+    if !pattern.contains(SEGMENT) {
+        return matches(pattern, path);
+    }
+
+    // `ends` has each length at which a beginning of the path matches the pattern so far.
+    let mut ends = Ends::at_start(path);
+    let mut rest = pattern;
+    while !rest.is_empty() {
+        if let Some(after) = rest.strip_prefix(SEGMENT) {
+            ends.skip(|character| character != '/');
+            rest = after;
+        } else if rest == "/**" || rest.starts_with("/**/") {
+            ends.skip_segments();
+            rest = &rest[3..];
+        } else if rest.starts_with('*') {
+            ends.skip(|_| true);
+            rest = &rest[1..];
+        } else {
+            rest = ends.step(rest);
+        }
+    }
+    ends.has_whole_text()
+}
+
+/// Matches the name of an MCP tool as OpenShell does: `*` stops at a dot, and `**` does not.
+pub(super) fn matches_tool(pattern: &str, name: &str) -> bool {
+    let mut ends = Ends::at_start(name);
+    let mut rest = pattern;
+    while !rest.is_empty() {
+        if let Some(after) = rest.strip_prefix("**") {
+            ends.skip(|_| true);
+            rest = after;
+        } else if let Some(after) = rest.strip_prefix('*') {
+            ends.skip(|character| character != '.');
+            rest = after;
+        } else {
+            rest = ends.step(rest);
+        }
+    }
+    ends.has_whole_text()
+}
+
+/// The beginnings of a text that match a part of a pattern. Wildcards with different limits cannot
+/// share one point for backtracking, so all candidates advance together.
+struct Ends {
+    text: Vec<char>,
+    /// By the number of characters.
+    is_matched: Vec<bool>,
+}
+
+impl Ends {
+    fn at_start(text: &str) -> Self {
+        let text = Vec::from_iter(text.chars());
+        let mut is_matched = vec![false; text.len() + 1];
+        is_matched[0] = true;
+        Self { text, is_matched }
+    }
+
+    /// Matches any number of characters of a kind.
+    fn skip(&mut self, is_skipped: impl Fn(char) -> bool) {
+        for (at, character) in self.text.iter().enumerate() {
+            self.is_matched[at + 1] |= self.is_matched[at] && is_skipped(*character);
+        }
+    }
+
+    /// Matches nothing, or any text that begins with `/`.
+    fn skip_segments(&mut self) {
+        let mut starts = self.text.iter().zip(&self.is_matched);
+        if let Some(start) = starts.position(|(character, is)| *is && *character == '/') {
+            self.is_matched[start..].fill(true);
+        }
+    }
+
+    /// Matches one character with the first element of `pattern`, and returns the rest of it.
+    fn step<'p>(&mut self, pattern: &'p str) -> &'p str {
+        let mut rest = "";
+        for at in (0..self.text.len()).rev() {
+            let after = match_one(pattern, self.text[at]).filter(|_| self.is_matched[at]);
+            self.is_matched[at + 1] = after.is_some();
+            rest = after.unwrap_or(rest);
+        }
+        self.is_matched[0] = false;
+        rest
+    }
+
+    fn has_whole_text(&self) -> bool {
+        self.is_matched[self.text.len()]
+    }
+}
+
 /// Whether the whole text matches. Only the last `*` is backtracked, so the time is at most the
 /// product of both lengths.
 pub(super) fn matches(mut pattern: &str, mut text: &str) -> bool {
@@ -77,6 +171,46 @@ fn class_contains(class: &str, character: char) -> bool {
 
 #[cfg(test)]
 mod tests {
+    #[test]
+    fn a_segment_stops_at_a_slash_and_the_other_wildcards_keep_their_meaning() {
+        for (pattern, path, expected) in [
+            ("/a/{*}", "/a/x", true),
+            ("/a/{*}", "/a/x/y", false),
+            ("/a/{*}/b", "/a/x/y/b", false),
+            ("/a/{*}.csv", "/a/x.y.csv", true),
+            ("/a/{*}/**", "/a/x", true),
+            ("/a/{*}/**", "/a/x/y/z", true),
+            ("/a/{*}/**", "/a", false),
+            ("/**/{*}/b", "/x/y/z/b", true),
+            ("/*/{*}/[0-9]", "/x/y/z/7", true),
+            ("/{*}/[0-9]", "/x/y", false),
+        ] {
+            assert_eq!(
+                super::matches_path(pattern, path),
+                expected,
+                "{pattern} {path}"
+            );
+        }
+    }
+
+    #[test]
+    fn one_star_in_a_tools_name_stops_at_a_dot() {
+        for (pattern, name, expected) in [
+            ("read_*", "read_note", true),
+            ("read_*", "read_notes.all", false),
+            ("read_**", "read_notes.all", true),
+            ("*.read", "notes.read", true),
+            ("read", "read_note", false),
+            ("", "read", false),
+        ] {
+            assert_eq!(
+                super::matches_tool(pattern, name),
+                expected,
+                "{pattern} {name}"
+            );
+        }
+    }
+
     use super::*;
 
     /// The syntax is that of OpenShell's "Policy Schema Reference", section "REST Allow Rule".

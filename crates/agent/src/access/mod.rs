@@ -7,11 +7,15 @@
 //! - The models that are allowed, if a route limits the token to them.
 //! - The rules that the profile has for each API endpoint.
 //!
+//! The rules of an attachment or an endpoint can also restrict MCP tools.
+//!
 //! Servers can interpret the same request differently, so the rules are checked against every
 //! interpretation that `request` finds.
 
 mod glob;
+pub(crate) mod mcp;
 pub(crate) mod models;
+mod policy;
 pub(crate) mod read_code;
 mod request;
 
@@ -19,6 +23,7 @@ use evermint_client::placeholder::host_matches;
 use evermint_client::{AccessPolicy, QueryPattern, RequestPattern, RuleSet};
 use evermint_core::access::AccessLevel;
 use http::{HeaderMap, Method, Uri};
+use policy::RuleSets;
 use request::{Ambiguity, NormalPath, Reading};
 
 use crate::model_api::json_object::JsonObject;
@@ -41,6 +46,8 @@ pub(crate) struct Content<'a> {
     pub(crate) members: Option<&'a JsonObject>,
     /// Whether the agent has replaced the model by that of a route.
     pub(crate) is_routed: bool,
+    /// The MCP messages in the body, or why they cannot be read; `None` if the agent has not looked.
+    pub(crate) mcp: Option<&'a Result<mcp::Messages, &'static str>>,
 }
 
 /// A request violates a rule.
@@ -50,28 +57,66 @@ pub(crate) struct Violation {
     pub(crate) rule: String,
     /// Whether the rule only records violations, so that the request is sent anyway.
     pub(crate) is_audit: bool,
+    /// Whether the request is only missing from the allowed methods and paths.
+    is_unlisted: bool,
 }
 
 /// Whether a policy can refuse a request. The program must then never see the token, or it could
 /// call the API without the agent.
 pub(crate) fn is_enforced(policy: &AccessPolicy) -> bool {
-    policy.attachment.is_some()
+    let sets = RuleSets::from_policy(policy);
+    sets.attachment.is_some()
         || !policy.models.is_empty()
-        || policy
+        || sets
             .endpoints
             .iter()
             .any(|set| !set.audit && restricts(set))
 }
 
+/// Whether a policy has rules for the MCP messages in requests to `uri`.
+pub(crate) fn checks_mcp(policy: &AccessPolicy, uri: &Uri) -> bool {
+    let sets = RuleSets::from_policy(policy);
+    let endpoints = sets.endpoints.iter().filter(|set| is_for(set, uri));
+    sets.attachment
+        .into_iter()
+        .chain(endpoints)
+        .any(|set| set.mcp.is_some())
+}
+
+/// Whether a rule set of the policy has the access level `read-code`.
+fn is_read_code(policy: &AccessPolicy) -> bool {
+    let sets = RuleSets::from_policy(policy);
+    let mut all = sets.attachment.into_iter().chain(sets.endpoints);
+    all.any(|set| set.access == AccessLevel::ReadCode.as_str())
+}
+
+/// Like [`check`], for a request without any credential. It may read whatever no rule denies, because
+/// public data and signed download links are not the token's.
+pub(crate) fn check_anonymous(
+    policy: &AccessPolicy,
+    request: &AccessRequest<'_>,
+) -> Option<Violation> {
+    let violation = check(policy, request)?;
+    let query = request.uri.query().unwrap_or_default();
+    let has_one_method = request::other_methods(request.headers, query, request.is_upgrade)
+        .is_ok_and(|others| others.is_empty());
+    let method = request.method.as_str();
+    let is_read = AccessLevel::ReadOnly.allows(method) || read_code::allows(request, method);
+
+    let is_public_read = violation.is_unlisted && has_one_method && is_read;
+    (!is_public_read).then_some(violation)
+}
+
 /// Whether a rule set allows less than everything.
 fn restricts(set: &RuleSet) -> bool {
-    set.access != AccessLevel::Full.as_str() || !set.deny_rules.is_empty()
+    set.access != AccessLevel::Full.as_str() || !set.deny_rules.is_empty() || set.mcp.is_some()
 }
 
 /// Returns the rule that a request violates, if any. An enforced rule takes precedence over one
 /// that only audits.
 pub(crate) fn check(policy: &AccessPolicy, request: &AccessRequest<'_>) -> Option<Violation> {
-    let endpoints: Vec<&RuleSet> = policy
+    let sets = RuleSets::from_policy(policy);
+    let endpoints: Vec<&RuleSet> = sets
         .endpoints
         .iter()
         .filter(|set| is_for(set, request.uri))
@@ -91,17 +136,14 @@ pub(crate) fn check(policy: &AccessPolicy, request: &AccessRequest<'_>) -> Optio
         rule: format!("{source}: {}", found.rule),
         ..found
     };
-    if let Some(found) = policy
-        .attachment
-        .as_ref()
-        .and_then(|set| meanings.check(&[set]))
-    {
+    if let Some(found) = sets.attachment.and_then(|set| meanings.check(&[set])) {
         return Some(named("attachment", found));
     }
     if !policy.models.is_empty() && !meanings.has_model_of(&policy.models) {
         return Some(Violation {
             rule: format!("route: only calls of {}", policy.models.join(", ")),
             is_audit: false,
+            is_unlisted: true,
         });
     }
     meanings
@@ -156,6 +198,7 @@ impl Meanings<'_> {
         let ambiguous = |why: &Ambiguity| Violation {
             rule: format!("ambiguous request: {why}"),
             is_audit: sets.iter().all(|set| set.audit || !restricts(set)),
+            is_unlisted: false,
         };
         let others = match &self.other_methods {
             Ok(others) => others,
@@ -249,13 +292,25 @@ impl Meaning<'_> {
         let deciding = matching.filter(|set| length(set) == longest && restricts(set));
         let is_audit = deciding.clone().all(|set| set.audit);
         let mut deciding = deciding.filter(|set| set.audit == is_audit);
-        let mut denials = deciding.clone().flat_map(|set| &set.deny_rules);
-        let rule = match denials.find(|rule| self.is_denied_by(rule)) {
-            Some(rule) => format!("deny {} {}", rule.method, rule.path),
-            None if deciding.clone().any(|set| self.is_allowed_by(set)) => return None,
-            None => allowed(deciding.next()?),
+        let violation = |rule, is_unlisted| Violation {
+            rule,
+            is_audit,
+            is_unlisted,
         };
-        Some(Violation { rule, is_audit })
+
+        let mut denials = deciding.clone().flat_map(|set| &set.deny_rules);
+        if let Some(rule) = denials.find(|rule| self.is_denied_by(rule)) {
+            return Some(violation(
+                format!("deny {} {}", rule.method, rule.path),
+                false,
+            ));
+        }
+        if !deciding.clone().any(|set| self.is_allowed_by(set)) {
+            return Some(violation(allowed(deciding.next()?), true));
+        }
+        let mut for_mcp = deciding.filter_map(|set| set.mcp.as_ref());
+        let rule = for_mcp.find_map(|rules| mcp::check(rules, self.request))?;
+        Some(violation(rule, false))
     }
 
     /// Whether the set's access level or one of its allow rules permits the request. A query
@@ -298,7 +353,7 @@ impl Meaning<'_> {
     }
 
     fn has_path(self, pattern: &str) -> bool {
-        is_any_path(pattern) || glob::matches(&self.reading.normalize(pattern), self.path)
+        is_any_path(pattern) || glob::matches_path(&self.reading.normalize(pattern), self.path)
     }
 }
 

@@ -25,9 +25,7 @@ pub(crate) fn is_lfs_batch(path: &str) -> bool {
 
 /// Whether the decision on a POST to `path` depends on its body.
 pub(crate) fn needs_body(policy: &AccessPolicy, path: &str) -> bool {
-    let mut sets = policy.attachment.iter().chain(&policy.endpoints);
-    sets.any(|set| set.access == AccessLevel::ReadCode.as_str())
-        && (GRAPHQL.contains(&path) || is_lfs_batch(path))
+    super::is_read_code(policy) && (GRAPHQL.contains(&path) || is_lfs_batch(path))
 }
 
 /// Whether a request only reads. `method` is the one that the server may assume: the request's own,

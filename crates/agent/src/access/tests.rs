@@ -53,7 +53,7 @@ fn violation(policy: &AccessPolicy, line: &str) -> Option<Violation> {
         is_upgrade: method == "WS",
         content: Content {
             members: members.as_ref(),
-            is_routed: false,
+            ..Content::default()
         },
     };
     check(policy, &request)
@@ -263,7 +263,7 @@ fn read_code_allows_fetches_only_at_repositories() {
             is_upgrade: false,
             content: Content {
                 members: Some(&members),
-                is_routed: false,
+                ..Content::default()
             },
         };
         assert_eq!(

@@ -51,6 +51,8 @@ pub(crate) struct Destinations {
     local_networks: Vec<IpNetwork>,
     /// The hosts without a credential that programs may reach. `None` allows all of them.
     unbound: Option<Vec<HostRule>>,
+    /// How many of the first entries of `unbound` are from `allow_hosts`. The others are local.
+    opened: usize,
     /// Ports of the agent's listeners on this machine.
     own: Vec<u16>,
     /// The outbound HTTP proxies for tunnels.
@@ -129,6 +131,7 @@ impl Destinations {
         Ok(Self {
             inner,
             unbound,
+            opened: config.allow_hosts.len(),
             local_hosts: local_hosts.collect::<Result<_, _>>()?,
             local_networks: local.filter_map(|text| text.parse().ok()).collect(),
             own: own.iter().map(SocketAddr::port).collect(),
@@ -142,6 +145,16 @@ impl Destinations {
     pub(crate) fn allows_unbound(&self, endpoint: &ProxyTarget) -> bool {
         let has_list = self.unbound.as_ref().is_some_and(|hosts| !hosts.is_empty());
         self.is_listed(endpoint) || (has_list && !self.local_networks.is_empty())
+    }
+
+    /// Whether programs may use an endpoint as they like: there is no list of allowed hosts, or
+    /// `allow_hosts` has it.
+    pub(crate) fn is_open(&self, endpoint: &ProxyTarget) -> bool {
+        self.unbound.as_ref().is_none_or(|hosts| {
+            hosts[..self.opened]
+                .iter()
+                .any(|host| host.allows(endpoint))
+        })
     }
 
     /// Whether the list of allowed hosts has the endpoint, or there is no such list.

@@ -65,6 +65,31 @@ pub(crate) fn refuse(error_response: &ErrorResponse) -> Response<Body> {
     response
 }
 
+/// An error in JSON-RPC. MCP clients show its message even without the request's id, and hide that of
+/// any other body.
+pub(super) fn refuse_mcp(error_response: &ErrorResponse) -> Response<Body> {
+    /// The first code that JSON-RPC leaves to servers.
+    const SERVER_ERROR: i32 = -32000;
+
+    let (reason, message) = (error_response.reason, &error_response.message);
+    let mut data = json!({"reason": reason});
+    error_response.describe(&mut data);
+    let mut text = format!("{reason}: {message}");
+    if let Some(link) = data["connect_url"]
+        .as_str()
+        .filter(|link| !text.contains(*link))
+    {
+        text = format!("{text}; connect the account at {link}");
+    }
+
+    let error = json!({"code": SERVER_ERROR, "message": text, "data": data});
+    let mut body = json!({"jsonrpc": "2.0", "id": null, "error": error, "message": message});
+    error_response.describe(&mut body);
+    let mut response = json_response(error_response.status, &body);
+    error_response.mark(response.headers_mut());
+    response
+}
+
 /// An error as the [status](https://grpc.io/docs/guides/status-codes/) of a gRPC call. Clients show
 /// no other text.
 pub(super) fn refuse_grpc(error_response: &ErrorResponse) -> Response<Body> {

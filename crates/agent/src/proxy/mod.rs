@@ -17,6 +17,7 @@
 //! | `http://…` | any other | forwarded if it contains no placeholder, or rejected, depending on the settings |
 
 pub(crate) mod ca;
+mod confinement;
 pub(crate) mod destination;
 mod dummy_key;
 mod errors;
@@ -36,7 +37,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use evermint_client::{Credential, Snapshot};
-use http::header::HOST;
+use http::header::{HOST, UPGRADE};
 use http::request::Parts;
 use http::uri::Scheme;
 use http::{Method, Request, Response, StatusCode, Version};
@@ -44,10 +45,11 @@ use hyper_util::rt::TokioIo;
 use tokio::io::copy_bidirectional;
 use tokio::net::TcpStream;
 
+use crate::access::{AccessRequest, mcp};
 use crate::error_response::ErrorResponse;
 pub(crate) use crate::proxy::errors::refuse;
 use crate::proxy::errors::{
-    UNREACHABLE, bad_request, connection_error, host_not_allowed, refuse_grpc,
+    UNREACHABLE, bad_request, connection_error, host_not_allowed, refuse_grpc, refuse_mcp,
 };
 use crate::proxy::hints::BlockedBy;
 use crate::proxy::outgoing::{outgoing_head, parse_host};
@@ -381,6 +383,8 @@ fn report_failure(
 
     if is_grpc(&head.headers) {
         refuse_grpc(error_response)
+    } else if mcp::is_from_client(&head.headers) {
+        refuse_mcp(error_response)
     } else {
         refuse(error_response)
     }
@@ -411,6 +415,9 @@ async fn exchange(
 
     let reading = OriginalRequest::read(state, endpoint, outgoing, body);
     let original = exchange.in_time(reading).await??;
+    if let Some(Ok(messages)) = original.content().mcp {
+        exchange.record().set_tool(&messages.tools());
+    }
     if connection.is_none() && !is_bound(state, endpoint) {
         check_before_login(state, endpoint, &original)?;
         let checked = Box::pin(state.destinations.check_addresses(endpoint)).await;
@@ -440,6 +447,17 @@ async fn exchange(
         let resolved = original.resolve(&snapshot, endpoint)?;
         if resolved.any {
             state.metrics.resolved.inc();
+        }
+
+        if resolved.tokens.is_empty() && confinement::applies(state, endpoint) {
+            let request = AccessRequest {
+                method: resolved.request.method(),
+                uri: resolved.request.uri(),
+                headers: resolved.request.headers(),
+                is_upgrade: head.headers.contains_key(UPGRADE),
+                content: original.content(),
+            };
+            confinement::check_anonymous(&snapshot, endpoint, &request, exchange.record())?;
         }
 
         let attempt = Attempt {

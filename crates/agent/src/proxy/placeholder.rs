@@ -7,18 +7,19 @@
 
 use bytes::Bytes;
 use evermint_client::placeholder::{BodyFormat, ResolveError, Resolver};
-use evermint_client::{Credential, Snapshot};
+use evermint_client::{AccessPolicy, Credential, Snapshot};
 use http::header::{CONTENT_ENCODING, CONTENT_TYPE};
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Uri};
 
-use crate::access::{Content, read_code};
+use crate::access::mcp::{self, Messages};
+use crate::access::{self, Content, read_code};
 use crate::error_response::ErrorResponse;
 use crate::model_api::json_object::JsonObject;
 use crate::proxy::sigv4::Signature;
 use crate::proxy::target::ProxyTarget;
 use crate::proxy::token_fields::FieldFormat;
-use crate::proxy::{hints, key_headers};
+use crate::proxy::{confinement, hints, key_headers};
 use crate::state::AgentState;
 use crate::upstream::body;
 use crate::upstream::body::{Body, BodyError, OutgoingBody, Recording, full};
@@ -41,6 +42,8 @@ pub(crate) struct OriginalRequest {
     rewrite: Option<BodyRewrite>,
     /// The body, if it is a JSON object and may have to be checked by a rule.
     members: Option<JsonObject>,
+    /// The MCP messages in the body, if a rule or the record of the call needs them.
+    mcp: Option<Result<Messages, &'static str>>,
 }
 
 /// Where a body may have placeholders.
@@ -74,18 +77,28 @@ impl OriginalRequest {
         mut head: Request<()>,
         body: RequestBody,
     ) -> Result<Self, ErrorResponse> {
-        let (signature, rewrite, checks_bodies) = {
+        let is_confined = confinement::applies(state, endpoint);
+        let (signature, rewrite, checks_bodies, checks_mcp) = {
             let snapshot = state.client.snapshot();
             let resolver = snapshot
                 .resolver(&endpoint.host, endpoint.port, target(&head))?
                 .with_newest_values();
             key_headers::normalize(&snapshot, &resolver, endpoint, head.headers_mut());
             let signature = Signature::take(&resolver, &mut head)?;
+            if is_confined {
+                confinement::remove_foreign_credentials(
+                    state, &snapshot, &resolver, endpoint, &mut head,
+                )?;
+            }
+
             let checks_bodies = rules_need_body(&snapshot, endpoint, head.uri().path());
+            let checks_mcp = policies_at(&snapshot, endpoint)
+                .any(|policy| access::checks_mcp(policy, head.uri()));
             (
                 signature,
                 BodyRewrite::for_request(&resolver, head.headers()),
                 checks_bodies,
+                checks_mcp,
             )
         };
 
@@ -99,8 +112,13 @@ impl OriginalRequest {
             && head.method() == Method::POST
             && !head.headers().contains_key(CONTENT_ENCODING);
 
+        let records_tool = state.recorder.is_some()
+            && head.method() == Method::POST
+            && mcp::is_from_client(head.headers());
+        let reads_mcp = checks_mcp || records_tool;
+
         let limits = &state.limits;
-        let (body, whole) = if is_needed || is_checked || rewrite.is_some() {
+        let (body, whole) = if is_needed || is_checked || reads_mcp || rewrite.is_some() {
             let mut body = OutgoingBody::recording(body, limits.body_max);
             let whole = body
                 .whole()
@@ -120,8 +138,24 @@ impl OriginalRequest {
             }
             _ => None,
         };
+        if is_confined
+            && let (Some(BodyRewrite::TokenFields(format)), Some(whole)) = (&rewrite, &whole)
+        {
+            let snapshot = state.client.snapshot();
+            let resolver = snapshot.resolver(&endpoint.host, endpoint.port, target(&head))?;
+            if format.has_own_token(&resolver, whole) {
+                return Err(confinement::foreign_credential(endpoint));
+            }
+        }
+
+        let mcp = reads_mcp.then(|| match &whole {
+            _ if head.headers().contains_key(CONTENT_ENCODING) => Err("the body is compressed"),
+            Some(whole) => Messages::parse(head.headers(), whole),
+            None => Err("the body is larger than the agent inspects"),
+        });
         Ok(Self {
             members,
+            mcp,
             head,
             signature,
             body,
@@ -135,6 +169,7 @@ impl OriginalRequest {
         Content {
             members: self.members.as_ref(),
             is_routed: false,
+            mcp: self.mcp.as_ref(),
         }
     }
 
@@ -251,12 +286,18 @@ impl BodyRewrite {
 
 /// Whether a credential that is bound to `endpoint` has rules that inspect the request body.
 fn rules_need_body(snapshot: &Snapshot, endpoint: &ProxyTarget, path: &str) -> bool {
-    snapshot.credentials().any(|credential| {
-        let inspects_body = credential
-            .access()
-            .is_some_and(|policy| !policy.models.is_empty() || read_code::needs_body(policy, path));
-        inspects_body && credential.endpoint(&endpoint.host, endpoint.port).is_some()
-    })
+    policies_at(snapshot, endpoint)
+        .any(|policy| !policy.models.is_empty() || read_code::needs_body(policy, path))
+}
+
+/// The rules of the credentials that are bound to `endpoint`.
+fn policies_at<'a>(
+    snapshot: &'a Snapshot,
+    endpoint: &'a ProxyTarget,
+) -> impl Iterator<Item = &'a AccessPolicy> {
+    let credentials = snapshot.credentials();
+    let bound = credentials.filter(|c| c.endpoint(&endpoint.host, endpoint.port).is_some());
+    bound.filter_map(Credential::access)
 }
 
 /// Whether a server may read a body as a form, even if it is also valid JSON.

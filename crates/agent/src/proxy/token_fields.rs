@@ -68,6 +68,17 @@ impl FieldFormat {
         Ok((copied > 0).then(|| [&out, &body[copied..]].concat()))
     }
 
+    /// Whether a field for the token has a value other than a placeholder.
+    pub(crate) fn has_own_token(&self, resolver: &Resolver<'_>, body: &[u8]) -> bool {
+        let names = resolver.token_fields();
+        self.fields(body).into_iter().any(|(name, value)| {
+            let value = self.decode(value);
+            names.contains(name.as_str())
+                && !value.is_empty()
+                && matches!(resolver.field(&name, &value), Ok(None))
+        })
+    }
+
     /// The names of the fields, and their still encoded values as slices of `body`.
     fn fields<'b>(&self, body: &'b [u8]) -> Vec<(String, &'b [u8])> {
         match self {

@@ -283,6 +283,7 @@ async fn send(
         let known = Content {
             members: content.members(),
             is_routed: call.has_model_of(route) || has_new_model,
+            mcp: None,
         };
         let sending = send_to_route(&mut exchange, route, request, known, content.streamed());
         if let Some(response) = sending.await? {

@@ -112,6 +112,12 @@ impl CallRecord {
         }
     }
 
+    pub(crate) fn set_tool(&mut self, tool: &str) {
+        if let Some(running) = &mut self.0 {
+            running.call.tool = cut(tool);
+        }
+    }
+
     /// Records the access rule that the call has violated.
     pub(crate) fn set_rule(&mut self, rule: &str) {
         if let Some(running) = &mut self.0 {

@@ -101,6 +101,39 @@ impl EchoDetector {
         secrets.any(|(_, secret)| contains(text, secret))
     }
 
+    /// Puts the placeholder back into URLs at the same host that repeat a secret, so that the program
+    /// can follow them. Google repeats the query of a request in the URL for its upload.
+    pub(crate) fn restore_urls(
+        &self,
+        headers: &mut HeaderMap,
+        placeholder: impl Fn(&str) -> Option<String>,
+    ) {
+        for value in headers
+            .values_mut()
+            .filter(|value| self.is_in(value.as_bytes()))
+        {
+            let Ok(url) = http::Uri::try_from(value.as_bytes()) else {
+                continue;
+            };
+            let is_path = url.host().is_none()
+                && url.path().starts_with('/')
+                && !url.path().starts_with("//");
+            if !is_path && url.host() != Some(self.host.as_str()) {
+                continue;
+            }
+
+            let mut text = String::from_utf8_lossy(value.as_bytes()).into_owned();
+            for (key, secret) in &self.secrets {
+                if let Some((secret, placeholder)) = secret.expose_str().zip(placeholder(key)) {
+                    text = text.replace(secret, &placeholder);
+                }
+            }
+            if let Ok(restored) = HeaderValue::try_from(text) {
+                *value = restored;
+            }
+        }
+    }
+
     /// # Errors
     /// The error response if a header contains a secret that has to be blocked.
     pub(crate) fn check_headers(&mut self, headers: &mut HeaderMap) -> Result<(), ErrorResponse> {

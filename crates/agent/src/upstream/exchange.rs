@@ -146,6 +146,10 @@ impl<'a> Exchange<'a> {
         &self.head.headers
     }
 
+    pub(crate) fn record(&mut self) -> &mut CallRecord {
+        self.record
+    }
+
     /// The program's version of HTTP.
     pub(crate) fn version(&self) -> Version {
         self.head.version
@@ -521,6 +525,15 @@ impl<'a> Exchange<'a> {
             headers.remove(CONTENT_LENGTH);
         }
         strip::hop_by_hop(headers);
+        if matches!(tokens, [SentToken::Placeholder(..), ..]) {
+            echoes.restore_urls(headers, |key| {
+                self.state
+                    .client
+                    .snapshot()
+                    .lasting_environment()
+                    .remove(key)
+            });
+        }
         if let Some(protocols) = protocols
             && !protocols.is_empty()
             && self.head.version == Version::HTTP_11

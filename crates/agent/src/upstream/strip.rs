@@ -46,7 +46,7 @@ pub(crate) fn credentials(headers: &mut HeaderMap, kept: &[String]) {
 }
 
 /// The WebSocket of browsers cannot set headers, so OpenAI's SDK offers its key as a subprotocol.
-fn subprotocol_credentials(headers: &mut HeaderMap) {
+pub(crate) fn subprotocol_credentials(headers: &mut HeaderMap) {
     let offered = headers.get_all(SEC_WEBSOCKET_PROTOCOL).iter();
     let offered = offered.filter_map(|value| value.to_str().ok());
     let (keys, others): (Vec<_>, Vec<_>) = offered

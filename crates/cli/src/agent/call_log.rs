@@ -211,6 +211,7 @@ fn describe(call: &Call, record: &mut impl LogRecord) {
         ("rule", &call.rule),
         ("reason", &call.reason),
         ("gen_ai.request.model", &call.model),
+        ("gen_ai.tool.name", &call.tool),
         ("user.id", &call.user),
     ] {
         if !text.is_empty() {

@@ -327,11 +327,12 @@ pub(super) struct Attachment {
     #[serde(skip_serializing_if = "is_default")]
     #[schemars(extend("minLength" = 1))]
     pub(super) access: String,
-    /// Further requests that the agent allows, such as "POST /v1/search/**".
+    /// Further requests that the agent allows, such as "POST /v1/search/**". Entries such as
+    /// "TOOL read_*" limit the sandbox to these MCP tools.
     #[serde(skip_serializing_if = "is_default")]
     #[schemars(extend("minItems" = 1))]
     pub(super) allow: Vec<String>,
-    /// Requests that the agent refuses.
+    /// Requests, or MCP tools such as "TOOL delete_*", that the agent refuses.
     #[serde(skip_serializing_if = "is_default")]
     #[schemars(extend("minItems" = 0))]
     pub(super) deny: Vec<String>,

@@ -8,6 +8,17 @@ use serde_json::{Value, json};
 /// the same in each run.
 const INFERENCE_URL: &str = "https://inference.local/v1";
 
+/// The variables that lead a server in Python or Node through the Evermint agent. Its host passes on
+/// only a few variables, apart from those that its settings name.
+const PROXY_VARIABLES: [&str; 6] = [
+    "HTTPS_PROXY",
+    "NO_PROXY",
+    "SSL_CERT_FILE",
+    "REQUESTS_CA_BUNDLE",
+    "NODE_EXTRA_CA_CERTS",
+    "NODE_OPTIONS",
+];
+
 /// A coding agent. Each has a page in `docs/guides/agents`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum CodingAgent {
@@ -87,6 +98,35 @@ impl CodingAgent {
             Self::Opencode => json!({"mcp": {name: {
                 "type": "remote", "url": url, "oauth": false, "headers": bearer(format!("{{env:{variable}}}")),
             }}}),
+        }
+    }
+
+    /// The configuration of a stdio MCP server that calls its API with the placeholder in `variable`.
+    pub(super) fn stdio_mcp(
+        self,
+        name: &str,
+        program: &str,
+        args: &[String],
+        variable: &str,
+    ) -> Value {
+        let variables = Vec::from_iter([variable].into_iter().chain(PROXY_VARIABLES));
+        match self {
+            Self::ClaudeCode | Self::GeminiCli => {
+                let references = variables
+                    .iter()
+                    .map(|name| ((*name).to_owned(), json!(format!("${{{name}}}"))));
+                let env = serde_json::Map::from_iter(references);
+                json!({"mcpServers": {name: {"command": program, "args": args, "env": env}}})
+            }
+            Self::Codex => {
+                json!({"mcp_servers": {name: {"command": program, "args": args, "env_vars": variables}}})
+            }
+            // opencode passes on its whole environment.
+            Self::Opencode => {
+                let command =
+                    Vec::from_iter([program].into_iter().chain(args.iter().map(String::as_str)));
+                json!({"mcp": {name: {"type": "local", "command": command}}})
+            }
         }
     }
 

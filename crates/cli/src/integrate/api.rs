@@ -106,7 +106,7 @@ impl ProviderApi {
     /// Whether the profile limits the requests to any endpoint.
     pub(super) fn has_rules(&self) -> bool {
         let mut endpoints = self.profile.iter().flat_map(|profile| &profile.endpoints);
-        endpoints.any(|endpoint| endpoint_rules(endpoint).rules.restrict())
+        endpoints.any(|endpoint| endpoint_rules(endpoint).restrict())
     }
 
     /// The endpoints to which the cluster lets programs send a credential.

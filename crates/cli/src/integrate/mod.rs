@@ -98,6 +98,9 @@ pub struct IntegrateArgs {
     /// The model that the coding agent requests. It should match a route.
     #[arg(long, value_name = "MODEL", conflicts_with_all = ["provider", "url"])]
     model: Option<String>,
+    /// For a coding agent: the command of a stdio MCP server that calls the provider's API.
+    #[arg(last = true, requires = "provider", conflicts_with_all = ["url", "token_grant", "binary"], value_name = "COMMAND")]
+    stdio_server: Vec<String>,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -360,6 +363,11 @@ impl IntegrateArgs {
             (None, Some(provider)) => only_credential(provider)?,
             (None, None) => "MCP_ACCESS_TOKEN".to_owned(),
         };
+        let name = self.provider.as_deref().unwrap_or("mcp");
+        if let [program, args @ ..] = self.stdio_server.as_slice() {
+            return Ok(agent.stdio_mcp(name, program, args, &variable));
+        }
+
         hints::warn(
             api.as_ref()
                 .and_then(|api| api.bearer_warning(&variable))
@@ -374,7 +382,7 @@ impl IntegrateArgs {
             url
         };
         Ok(agent.mcp(&McpServer {
-            name: self.provider.as_deref().unwrap_or("mcp"),
+            name,
             url: &url,
             variable: &variable,
         }))

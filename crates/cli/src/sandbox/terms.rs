@@ -10,7 +10,7 @@ use std::str::FromStr;
 use anyhow::Result;
 use clap::builder::{PossibleValue, TypedValueParser};
 use clap::{Arg, Args, Command};
-use evermint_core::access::{AccessLevel, RequestPattern};
+use evermint_core::access::{AccessLevel, Rule, ToolPattern};
 use evermint_core::id::Name;
 use evermint_process::exit::usage;
 use evermint_proto::v1;
@@ -35,12 +35,20 @@ pub(crate) struct AttachmentArgs {
     #[arg(long, value_parser = LevelParser, value_name = "LEVEL")]
     access: Vec<Scoped<AccessLevel>>,
     /// Allow only these requests, plus those that --access allows (repeatable). A * in PATH matches
-    /// any text.
+    /// any text, and {*} any text within one segment.
     #[arg(long, alias = "rule", value_name = "'METHOD PATH'")]
-    allow: Vec<Scoped<RequestPattern>>,
+    allow: Vec<Scoped<Rule>>,
     /// Refuse these requests, even if another rule allows them (repeatable).
     #[arg(long, value_name = "'METHOD PATH'")]
-    deny: Vec<Scoped<RequestPattern>>,
+    deny: Vec<Scoped<Rule>>,
+    /// Allow only these tools of an MCP server (repeatable). A * matches any text without a dot, and
+    /// ** any text.
+    #[arg(long, value_name = "TOOL")]
+    allow_tool: Vec<Scoped<ToolPattern>>,
+    /// Refuse these tools of an MCP server, even if --allow-tool allows them (repeatable). A *
+    /// matches any text.
+    #[arg(long, value_name = "TOOL")]
+    deny_tool: Vec<Scoped<ToolPattern>>,
 }
 
 /// A value for one provider, or for all.
@@ -147,7 +155,9 @@ impl AttachmentArgs {
 
     fn scopes(&self) -> impl Iterator<Item = &Option<String>> {
         let rules = self.allow.iter().chain(&self.deny).map(|s| &s.provider);
+        let tools = self.allow_tool.iter().chain(&self.deny_tool);
         rules
+            .chain(tools.map(|s| &s.provider))
             .chain(self.narrow.iter().map(|s| &s.provider))
             .chain(self.variable.iter().map(|s| &s.provider))
             .chain(self.access.iter().map(|s| &s.provider))
@@ -170,18 +180,17 @@ impl AttachmentArgs {
         let names = values_for(&self.variable, provider)
             .into_iter()
             .map(|Renaming(from, to)| (from, to));
-        let texts = |rules: &[Scoped<RequestPattern>]| {
-            values_for(rules, provider)
-                .iter()
-                .map(ToString::to_string)
-                .collect()
+        let texts = |rules: &[Scoped<Rule>], tools: &[Scoped<ToolPattern>]| {
+            let tools = values_for(tools, provider).into_iter().map(Rule::Tool);
+            let all = values_for(rules, provider).into_iter().chain(tools);
+            all.map(|rule| rule.to_string()).collect()
         };
         Ok(v1::Attachment {
             narrow: reader.plain(&values_for(&self.narrow, provider))?,
             variables: unique(names.collect::<Vec<_>>())?,
             access: access.to_owned(),
-            rules: texts(&self.allow),
-            deny_rules: texts(&self.deny),
+            rules: texts(&self.allow, &self.allow_tool),
+            deny_rules: texts(&self.deny, &self.deny_tool),
             ..v1::Attachment::default()
         })
     }

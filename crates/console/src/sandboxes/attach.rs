@@ -60,7 +60,7 @@ pub(super) async fn form(visit: Visit) -> Result<Form, Status> {
         .field(
             Field::lines("attachment.rules", "Allowed requests")
                 .value(terms.rules.join("\n"))
-                .hint("One per line, such as POST /v1/search/**."),
+                .hint("One per line, such as POST /v1/search/**, or TOOL read_* for MCP tools."),
         )
         .field(
             Field::lines("attachment.deny_rules", "Denied requests")

@@ -60,6 +60,10 @@ impl Command {
                     Feature::ReadCode,
                     c.attachment.rules.access == Some(AccessLevel::ReadCode),
                 ),
+                (
+                    Feature::ToolRules,
+                    c.attachment.rules.restrict_tools() || c.attachment.rules.use_segments(),
+                ),
             ]),
             Self::RecordAccess(c) => {
                 highest(&[(Feature::SharedAgents, c.access == Access::SecretIssued)])

@@ -155,6 +155,8 @@ pub enum Feature {
     CompleteRecords,
     /// Commands that print a plain key, and reports of keys that an API refuses.
     ApiKeys,
+    /// Rules of attachments for MCP tools, and `{*}` in their paths.
+    ToolRules,
     /// The `servers` of profiles, the server of a credential without a route, and the mark on a
     /// route whose credential was pinned.
     CredentialServers,
@@ -216,7 +218,7 @@ impl Feature {
             | Self::InvolvedRecords
             | Self::PinnedRoutes => LEVEL_7,
             Self::CredentialServers | Self::CompleteRecords | Self::ApiKeys => LEVEL_8,
-            Self::StoredServers | Self::AtomicRefusals => LEVEL_9,
+            Self::StoredServers | Self::ToolRules | Self::AtomicRefusals => LEVEL_9,
         }
     }
 }

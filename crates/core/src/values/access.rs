@@ -1,4 +1,4 @@
-//! Rules that restrict a sandbox's API requests by HTTP method and path.
+//! Rules that restrict a sandbox's API requests by HTTP method and path, and by MCP tool.
 //!
 //! An operator sets the rules when attaching a provider to a sandbox. The cluster only validates
 //! and stores them. The Evermint agent, the proxy in front of the sandbox's program, enforces them.
@@ -18,8 +18,22 @@ pub mod limit {
     pub const RULE: usize = 512;
 }
 
+/// The names by which a policy requires checks that older agents lack.
+pub mod check {
+    /// Rules for MCP messages.
+    pub const MCP: &str = "mcp";
+    /// [`SEGMENT`](super::SEGMENT) in paths.
+    pub const SEGMENTS: &str = "segments";
+}
+
 /// The pseudo-method that matches messages on a WebSocket connection, as in OpenShell.
 pub const WEBSOCKET: &str = "WEBSOCKET_TEXT";
+
+/// Takes the place of the method in a rule for MCP tools.
+pub const TOOL: &str = "TOOL";
+
+/// In a path, matches any text within one segment. OpenShell gives it the same meaning.
+pub const SEGMENT: &str = "{*}";
 
 /// The methods in rules of attachments. Any other word is more likely a mistake, which would
 /// disable a deny rule.
@@ -63,7 +77,7 @@ pub enum AccessLevel {
 pub struct RequestPattern {
     /// In upper case, or `*`.
     pub method: String,
-    /// A glob in which `*` also matches `/`.
+    /// A glob in which `*` also matches `/`, and [`SEGMENT`] does not.
     pub path: String,
     /// Parameters that have to be in the query, with globs for their values.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -78,6 +92,28 @@ pub struct AccessRules {
     pub access: Option<AccessLevel>,
     pub allow: Vec<RequestPattern>,
     pub deny: Vec<RequestPattern>,
+    /// If there are any, the only MCP tools that may be called.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub allow_tools: Vec<ToolPattern>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub deny_tools: Vec<ToolPattern>,
+}
+
+/// A glob for the names of MCP tools.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
+#[serde(transparent)]
+pub struct ToolPattern(String);
+
+/// An entry in an attachment's list of allow rules or deny rules.
+///
+/// Both kinds share these lists, so that a replica which does not know tools refuses the rule instead
+/// of ignoring a field.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Rule {
+    /// `METHOD PATH`.
+    Request(RequestPattern),
+    /// `TOOL NAME`.
+    Tool(ToolPattern),
 }
 
 /// A text is not a rule.
@@ -122,7 +158,56 @@ impl AccessRules {
 
     /// Whether these rules can refuse any request.
     pub fn restrict(&self) -> bool {
-        self.level() != Some(AccessLevel::Full) || !self.deny.is_empty()
+        self.level() != Some(AccessLevel::Full) || !self.deny.is_empty() || self.restrict_tools()
+    }
+
+    /// Whether there are rules for MCP tools.
+    pub fn restrict_tools(&self) -> bool {
+        !self.allow_tools.is_empty() || !self.deny_tools.is_empty()
+    }
+
+    /// Whether a path has [`SEGMENT`].
+    pub fn use_segments(&self) -> bool {
+        let mut patterns = self.allow.iter().chain(&self.deny);
+        patterns.any(|pattern| pattern.path.contains(SEGMENT))
+    }
+}
+
+impl FromStr for ToolPattern {
+    type Err = InvalidRule;
+
+    fn from_str(text: &str) -> Result<Self, InvalidRule> {
+        // A pattern that no name can match would disable a deny rule.
+        let is_allowed = |b: u8| b.is_ascii_graphic() && !b"{}\\,|".contains(&b);
+        if text.is_empty() || text.len() > limit::RULE || !text.bytes().all(is_allowed) {
+            return Err(InvalidRule(
+                "must be the name of one MCP tool, in which * stands for any text, such as 'read_*'",
+            ));
+        }
+        Ok(Self(text.to_owned()))
+    }
+}
+
+impl FromStr for Rule {
+    type Err = InvalidRule;
+
+    fn from_str(text: &str) -> Result<Self, InvalidRule> {
+        let text = text.trim();
+        let (word, rest) = text.split_once(' ').unwrap_or((text, ""));
+        if word.eq_ignore_ascii_case(TOOL) {
+            rest.trim_start().parse().map(Self::Tool)
+        } else {
+            text.parse().map(Self::Request)
+        }
+    }
+}
+
+impl fmt::Display for Rule {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Request(pattern) => pattern.fmt(f),
+            Self::Tool(pattern) => write!(f, "{TOOL} {pattern}"),
+        }
     }
 }
 
@@ -134,15 +219,17 @@ impl FromStr for RequestPattern {
         let mut words = text.split_whitespace();
         let method = words.next().unwrap_or_default().to_ascii_uppercase();
         let path = words.next().unwrap_or("/**");
+        let without_segments = path.replace(SEGMENT, "*");
         let problem = if text.len() > limit::RULE {
             "is longer than 512 bytes"
         } else if !METHODS.contains(&method.as_str()) || words.next().is_some() {
             "must be an HTTP method or *, and a path, such as 'GET /v1/items/**'"
         } else if !path.starts_with(['/', '*']) {
             "must have a path that begins with /, without a host"
-        } else if path.contains(['?', '#', ';', '{', '}', '\\']) || path.contains(char::is_control)
+        } else if without_segments.contains(['?', '#', ';', '{', '}', '\\'])
+            || path.contains(char::is_control)
         {
-            "must have a path without a query, ';', backslashes and braces; * stands for any text"
+            "must have a path without a query, ';', backslashes and braces; * stands for any text, and {*} for text within one segment"
         } else if path.contains("//") || path.split('/').any(|s| s == "." || s == "..") {
             "must have a path without empty segments, '.' and '..'"
         } else {

@@ -179,6 +179,52 @@ async fn rules_of_profile_and_attachment_bind_the_calls_of_a_task() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn tools_have_to_pass_the_rules_of_profile_and_attachment_and_are_recorded() {
+    let (env, api) = test_env(
+        "protocol: mcp, mcp: {allow_all_known_mcp_methods: true}, deny_rules: [{tool: read_secrets}]",
+    )
+    .await;
+    env.run_ok(&["sandbox", "create", "box"]);
+    env.run_ok(&[
+        "sandbox",
+        "attach",
+        "box",
+        "crm",
+        "--allow-tool=read_*",
+        "--deny-tool=*_mail",
+    ]);
+    let attachment = &sandboxes(&env)[0]["attachments"][0];
+    assert_eq!(
+        json!([attachment["rules"], attachment["deny_rules"]]),
+        json!([["TOOL read_*"], ["TOOL *_mail"]])
+    );
+
+    let program = Program::start(&env, &["--sandbox=box"]);
+    let tools = [
+        ("read_note", 200),
+        ("read_secrets", 403),
+        ("read_mail", 403),
+        ("delete_note", 403),
+    ];
+    for (tool, status) in tools {
+        let call =
+            json!({"jsonrpc": "2.0", "id": 1, "method": "tools/call", "params": {"name": tool}});
+        assert_eq!(
+            program.call("POST", format!("{api}/mcp"), call).await,
+            status,
+            "{tool}"
+        );
+    }
+    program.end();
+
+    let listed = env.json(&["sandbox", "calls", "box"]);
+    let calls = listed["calls"].as_array().unwrap().iter();
+    let recorded = Vec::from_iter(calls.map(|call| json!([call["tool"], call["status"]])));
+    assert_eq!(json!(recorded), json!(tools));
+    env.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_reader_that_would_ignore_rules_gets_no_token() {
     let (env, api) = test_env("protocol: rest").await;
     env.run_ok(&["sandbox", "create", "box", "--provider=crm"]);
@@ -300,8 +346,19 @@ async fn a_protection_that_is_not_enforced_gives_a_warning() {
         ("protocol: graphql, access: read-only", "access"),
         (
             "protocol: mcp, rules: [{allow: {method: tools/call, tool: search}}]",
+            "",
+        ),
+        ("protocol: mcp, rules: [{allow: {method: '*'}}]", "rules[0]"),
+        ("protocol: mcp, access: read-only", "access"),
+        (
+            "protocol: json-rpc, rules: [{allow: {method: sum}}]",
             "rules",
         ),
+        (
+            "rules: [{allow: {method: GET, path: '/a/*'}}]",
+            "write /a/{*}",
+        ),
+        ("rules: [{allow: {method: GET, path: '/a/{*}'}}]", ""),
         (
             "access: read-only, rules: [{allow: {method: POST, path: /a, command: SELECT}}]",
             "rules[0]",

@@ -3,15 +3,18 @@
 //! The agent enforces these rules, and an older agent would ignore them. A token that rules apply
 //! to is therefore moved to a field that such an agent does not know (`restricted_token` or
 //! `confined_token`), and it sees the token as unavailable.
+//!
+//! Newer kinds of rules need no further field for the token. They are in the policy's `extended`
+//! part, and the part that older agents read allows nothing.
 
-use evermint_core::access::{AccessRules, RequestPattern};
+use evermint_core::access::{AccessRules, RequestPattern, SEGMENT, check};
 use evermint_core::bundle::{AttachedInput, Inputs};
 use evermint_core::id::{Name, ProviderId, SandboxId};
 use evermint_core::profile::catalog::Catalog;
 use evermint_core::profile::{Profile, template};
 use evermint_core::provider::Provider;
 use evermint_core::state::State;
-use evermint_profiles::access::endpoint_rules;
+use evermint_profiles::access::{McpPattern, McpRules, endpoint_rules};
 use evermint_proto::v1;
 
 /// The cause that is shown to readers who get no token because they would ignore its rules.
@@ -51,7 +54,7 @@ pub(super) fn add(bundle: &mut v1::Bundle, inputs: &Inputs, catalog: &Catalog) {
         let mut policy = v1::AccessPolicy {
             attachment: rules.restrict().then(|| rule_set(rules)),
             endpoints: profile.map_or_else(Vec::new, |profile| endpoints(profile, provider)),
-            models: Vec::new(),
+            ..v1::AccessPolicy::default()
         };
         if limits_models(inputs, attached) {
             let routes = bundle.routes.iter().filter(|route| route.provider == name);
@@ -61,6 +64,7 @@ pub(super) fn add(bundle: &mut v1::Bundle, inputs: &Inputs, catalog: &Catalog) {
             continue;
         }
         let is_restricted = policy.attachment.is_some() || !policy.models.is_empty();
+        let policy = guard_newer_checks(policy);
         let routes = bundle.routes.iter_mut().filter(|r| r.provider == name);
         let routes = routes.map(|r| {
             (
@@ -89,6 +93,48 @@ pub(super) fn add(bundle: &mut v1::Bundle, inputs: &Inputs, catalog: &Catalog) {
                 });
             }
         }
+    }
+}
+
+/// Makes a reader refuse every request if it lacks a check that the rules need.
+fn guard_newer_checks(policy: v1::AccessPolicy) -> v1::AccessPolicy {
+    let enforced = || {
+        policy
+            .attachment
+            .iter()
+            .chain(&policy.endpoints)
+            .filter(|set| !set.audit)
+    };
+    let has_segments = |set: &v1::RuleSet| {
+        let mut patterns = set.rules.iter().chain(&set.deny_rules);
+        patterns.any(|pattern| pattern.path.contains(SEGMENT))
+    };
+
+    let mut required_checks = Vec::new();
+    if enforced().any(|set| set.mcp.is_some()) {
+        required_checks.push(check::MCP.to_owned());
+    }
+    if enforced().any(has_segments) {
+        required_checks.push(check::SEGMENTS.to_owned());
+    }
+    if required_checks.is_empty() {
+        return policy;
+    }
+
+    // An agent allows nothing for an access level that it does not know, and quotes that level.
+    let nothing = v1::RuleSet {
+        access: "needs Evermint agent 0.1.8 or later".to_owned(),
+        ..v1::RuleSet::default()
+    };
+    v1::AccessPolicy {
+        attachment: Some(nothing),
+        endpoints: Vec::new(),
+        models: policy.models,
+        extended: Some(v1::ExtendedPolicy {
+            required_checks,
+            attachment: policy.attachment,
+            endpoints: policy.endpoints,
+        }),
     }
 }
 
@@ -150,13 +196,14 @@ fn endpoints(profile: &Profile, provider: &Provider) -> Vec<v1::RuleSet> {
             continue;
         };
         let found = endpoint_rules(endpoint);
-        has_rules |= found.rules.restrict() || found.allow_encoded_slash;
+        has_rules |= found.restrict() || found.allow_encoded_slash;
         sets.extend(endpoint.ports.iter().map(|port| v1::RuleSet {
             host: host.trim_end_matches('.').to_ascii_lowercase(),
             port: (*port).into(),
             path: endpoint.path.clone(),
             audit: found.audit,
             allow_encoded_slash: found.allow_encoded_slash,
+            mcp: found.mcp.as_ref().map(mcp_rules),
             ..rule_set(&found.rules)
         }));
     }
@@ -173,7 +220,51 @@ fn rule_set(rules: &AccessRules) -> v1::RuleSet {
         access: access.unwrap_or_default().to_owned(),
         rules: rules.allow.iter().map(pattern).collect(),
         deny_rules: rules.deny.iter().map(pattern).collect(),
+        mcp: rules.restrict_tools().then(|| tool_rules(rules)),
         ..v1::RuleSet::default()
+    }
+}
+
+/// An attachment restricts only tools. Its deny rules fail closed: their `*` also matches dots.
+fn tool_rules(rules: &AccessRules) -> v1::McpRules {
+    let pattern = |tool: String| v1::McpPattern {
+        method: String::new(),
+        tools: vec![tool],
+    };
+    let denied = rules
+        .deny_tools
+        .iter()
+        .map(|tool| tool.to_string().replace('*', "**"));
+    v1::McpRules {
+        methods: "any".to_owned(),
+        rules: rules
+            .allow_tools
+            .iter()
+            .map(ToString::to_string)
+            .map(pattern)
+            .collect(),
+        deny_rules: denied.map(pattern).collect(),
+        versions: Vec::new(),
+        lenient_tool_names: true,
+    }
+}
+
+fn mcp_rules(rules: &McpRules) -> v1::McpRules {
+    let pattern = |pattern: &McpPattern| v1::McpPattern {
+        method: pattern.method.clone(),
+        tools: pattern.tools.clone(),
+    };
+    v1::McpRules {
+        methods: if rules.allows_core_methods {
+            "core"
+        } else {
+            ""
+        }
+        .to_owned(),
+        rules: rules.allow.iter().map(pattern).collect(),
+        deny_rules: rules.deny.iter().map(pattern).collect(),
+        versions: rules.versions.clone(),
+        lenient_tool_names: rules.has_lenient_tool_names,
     }
 }
 

@@ -128,6 +128,27 @@ fn login_of(answer: &Response) -> Value {
 }
 
 #[tokio::test]
+async fn an_mcp_client_gets_the_link_in_a_json_rpc_error() {
+    let world = World::start(Grant::Lacking("missing")).await;
+    let request = world
+        .proxied()
+        .header("accept", "application/json, text/event-stream");
+    let answer = request.send().await.unwrap();
+    assert_eq!(login_of(&answer), fields("missing"));
+
+    let body: Value = serde_json::from_str(&answer.text().await.unwrap()).unwrap();
+    assert_eq!(
+        (&body["jsonrpc"], &body["error"]["code"]),
+        (&json!("2.0"), &json!(-32000))
+    );
+    assert!(
+        body["error"]["message"].as_str().unwrap().contains(CONNECT),
+        "{body}"
+    );
+    assert_eq!(body["error"]["data"]["reason"], "login-required");
+}
+
+#[tokio::test]
 async fn each_kind_of_call_says_where_to_log_in_and_works_after_the_login() {
     let world = World::start(Grant::Lacking("missing")).await;
     for (request, at) in [

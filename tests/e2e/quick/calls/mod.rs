@@ -3,6 +3,7 @@
 mod answers;
 mod aws;
 mod bound;
+mod confinement;
 mod credentials;
 mod default_credentials;
 mod logins;

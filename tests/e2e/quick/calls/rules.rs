@@ -17,7 +17,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::wire::{Link, World, bearer, full, live, response, text};
 
-fn rules(access: &str, allow: &[&str], deny: &[&str]) -> v1::AccessPolicy {
+pub(super) fn rules(access: &str, allow: &[&str], deny: &[&str]) -> v1::AccessPolicy {
     let pattern = |text: &&str| {
         let (method, path) = text.split_once(' ').unwrap();
         v1::RequestPattern {
@@ -38,7 +38,7 @@ fn rules(access: &str, allow: &[&str], deny: &[&str]) -> v1::AccessPolicy {
 }
 
 /// Gives the credential, and a route of its provider, these rules.
-async fn restrict(world: &World, generation: u64, policy: v1::AccessPolicy) {
+pub(super) async fn restrict(world: &World, generation: u64, policy: v1::AccessPolicy) {
     let mut bundle = world.bundle(generation);
     let credential = &mut bundle.credentials[0];
     credential.restricted_token = credential.token.take();
@@ -82,6 +82,61 @@ async fn a_refusal_names_its_rule_and_reaches_no_api() {
     let call = reqwest::Client::new().post(world.running.url("/v1/chat/completions"));
     assert_eq!(call.body("{}").send().await.unwrap().status(), 403);
     assert_eq!(world.tokens(), vec![live(2); Link::ALL.len()]);
+}
+
+#[tokio::test]
+async fn extended_rules_apply_only_if_the_agent_has_all_of_their_checks() {
+    let world = World::start(Config::default(), ok).await;
+    for (generation, check, status) in [(2, "segments", 200), (3, "of-a-later-release", 403)] {
+        let extended = v1::ExtendedPolicy {
+            required_checks: vec!["mcp".to_owned(), check.to_owned()],
+            attachment: rules("", &["GET /items/{*}"], &[]).attachment,
+            endpoints: Vec::new(),
+        };
+        let policy = v1::AccessPolicy {
+            extended: Some(extended),
+            ..rules("needs a newer agent", &[], &[])
+        };
+        restrict(&world, generation, policy).await;
+
+        for (path, status) in [("/items/7", status), ("/items/7/notes", 403)] {
+            let request = world.request("GET", path).body(full("")).unwrap();
+            assert_eq!(
+                world.send(Link::Http1, request).await.status(),
+                status,
+                "{check} {path}"
+            );
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_url_that_repeats_the_token_has_the_placeholder_and_can_be_followed() {
+    let world = World::start(Config::default(), |request: Request<Incoming>| {
+        let url = format!(
+            "https://localhost/upload?{}",
+            request.uri().query().unwrap()
+        );
+        let has_token = request.uri().query().unwrap().contains(&live(1));
+        async move {
+            response(
+                200,
+                &[("x-goog-upload-url", &url)],
+                full(has_token.to_string()),
+            )
+        }
+    })
+    .await;
+
+    let mut query = format!("key={}", world.placeholder("API_TOKEN"));
+    for _ in 0..2 {
+        let request = Request::post(format!("/upload?{query}")).body(full(""));
+        let answer = world.send(Link::Http1, request.unwrap()).await;
+        let url = answer.headers()["x-goog-upload-url"].to_str().unwrap();
+        assert!(!url.contains(&live(1)), "{url}");
+        query = url.split_once('?').unwrap().1.to_owned();
+        assert_eq!(text(answer.into_body()).await, "true");
+    }
 }
 
 #[tokio::test]

@@ -8,7 +8,7 @@ use evermint_core::profile::binding::Binding;
 use evermint_core::profile::{Endpoint, template};
 use serde_json::{Value, json};
 
-use super::flow_mapping;
+use super::{flow_mapping, paths};
 use crate::integrate::api::ProviderApi;
 
 /// The fields of an endpoint apart from its address.
@@ -169,6 +169,7 @@ fn enforceable(mut policy: Policy, address: &Binding, notes: &mut Vec<String>) -
         return Some(policy);
     }
 
+    paths::translate(&mut policy, address, notes);
     let (access, methods) = match policy.remove("access") {
         None if policy.contains_key("rules") => return Some(policy),
         None => ("full", &["*"][..]),

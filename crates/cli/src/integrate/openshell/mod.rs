@@ -4,6 +4,7 @@
 //! credentials of a profile to all of its endpoints, so each credential gets a profile of its own.
 
 mod endpoints;
+mod paths;
 
 use anyhow::Result;
 use evermint_core::profile::Auth;

@@ -6,6 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use evermint_core::access::TOOL;
+
 /// What the value of a field means for access.
 #[derive(Clone, Copy)]
 enum Meaning {
@@ -23,6 +25,8 @@ enum Meaning {
     Filter,
     /// Only its items are allowed. Without any, a default of unknown extent applies.
     Selection,
+    /// Two selections in one list: one of requests, and one of MCP tools.
+    AllowRules,
     /// Each item takes access away.
     DenyList,
     /// A number that limits access. Without one, there is no limit.
@@ -84,7 +88,7 @@ const FIELDS: &[(&str, Meaning)] = &[
     ("restrictions.*.narrow.permissions", Meaning::Permissions),
     ("restrictions.*.narrow.*", Meaning::Restriction),
     ("*.access", Meaning::AccessLevel),
-    ("*.rules", Meaning::Selection),
+    ("*.rules", Meaning::AllowRules),
     ("*.deny_rules", Meaning::DenyList),
     ("restrictions.*.provider", Meaning::Neutral),
     ("restrictions.*.variables.*", Meaning::Neutral),
@@ -130,6 +134,15 @@ impl Meaning {
                 !from.is_empty() && (words(to).is_empty() || !words(to).is_subset(&words(from)))
             }
             Self::Selection => to.is_empty() || !items(to).is_subset(&items(from)),
+            Self::AllowRules => {
+                // Without any rule for tools, all tools are allowed.
+                let has_tools = |list: &str| items(list).iter().any(|item| item.starts_with(TOOL));
+                let has_requests =
+                    |list: &str| items(list).iter().any(|item| !item.starts_with(TOOL));
+                Self::Selection.widens(from, to)
+                    || (has_tools(from) && !has_tools(to))
+                    || (has_requests(from) && !has_requests(to))
+            }
             Self::DenyList => !items(from).is_subset(&items(to)),
             Self::Limit => limit(to) > limit(from),
             Self::Expiry => !from.is_empty() && (to.is_empty() || to > from),
@@ -203,6 +216,8 @@ mod tests {
             ("endpoints.a.example.access", "read-only", ""),
             ("restrictions.a.rules", "GET /a", "GET /a, POST /b"),
             ("restrictions.a.deny_rules", "* /a, * /b", "* /a"),
+            ("restrictions.a.rules", "POST /mcp, TOOL a", "POST /mcp"),
+            ("restrictions.a.rules", "POST /mcp, TOOL a", "TOOL a"),
             ("restrictions.a.narrow.scope", "read", ""),
             ("refresh.T.scopes", "read", "read, write"),
             ("refresh.T.material.repositories", "api", ""),

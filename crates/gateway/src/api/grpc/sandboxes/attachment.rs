@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use evermint_core::access::{self, AccessLevel, AccessRules, RequestPattern};
+use evermint_core::access::{self, AccessLevel, AccessRules, RequestPattern, Rule, ToolPattern};
 use evermint_core::attachment::{ACCESS_BOUNDARY, Attachment, NarrowBy, Narrowing, SESSION_NAME};
 use evermint_core::environment::is_reserved;
 use evermint_core::id::CredentialKey;
@@ -32,17 +32,14 @@ pub(crate) fn decode(fields: &mut RequestValidator, given: v1::Attachment) -> Te
     }
 
     let access = fields.optional("access", &given.access).flatten();
-    let mut patterns = |field: &str, texts: &[String]| -> Vec<RequestPattern> {
-        fields.count(field, texts.len(), access::limit::RULES);
-        let texts = texts.iter().take(access::limit::RULES).enumerate();
-        texts
-            .filter_map(|(i, text)| fields.parse(format!("{field}[{i}]"), text))
-            .collect()
-    };
+    let (allow, allow_tools) = decode_rules(fields, "rules", &given.rules);
+    let (deny, deny_tools) = decode_rules(fields, "deny_rules", &given.deny_rules);
     let rules = AccessRules {
         access,
-        allow: patterns("rules", &given.rules),
-        deny: patterns("deny_rules", &given.deny_rules),
+        allow,
+        deny,
+        allow_tools,
+        deny_tools,
     };
     if access == Some(AccessLevel::Full) && !rules.allow.is_empty() {
         fields.problem(
@@ -61,6 +58,36 @@ pub(crate) fn decode(fields: &mut RequestValidator, given: v1::Attachment) -> Te
     }
 }
 
+/// Parses a list of rules, and separates those for requests from those for tools.
+fn decode_rules(
+    fields: &mut RequestValidator,
+    field: &str,
+    texts: &[String],
+) -> (Vec<RequestPattern>, Vec<ToolPattern>) {
+    fields.count(field, texts.len(), access::limit::RULES);
+
+    let (mut requests, mut tools) = (Vec::new(), Vec::new());
+    for (i, text) in texts.iter().take(access::limit::RULES).enumerate() {
+        match fields.parse(format!("{field}[{i}]"), text) {
+            Some(Rule::Request(pattern)) => requests.push(pattern),
+            Some(Rule::Tool(pattern)) => tools.push(pattern),
+            None => {}
+        }
+    }
+    (requests, tools)
+}
+
+fn encode_rules(requests: &[RequestPattern], tools: &[ToolPattern]) -> Vec<String> {
+    let tools = tools
+        .iter()
+        .map(|tool| Rule::Tool(tool.clone()).to_string());
+    requests
+        .iter()
+        .map(ToString::to_string)
+        .chain(tools)
+        .collect()
+}
+
 /// Encodes the terms of an attachment, without the status of the narrowed token.
 pub(crate) fn encode(provider: String, attachment: &Attachment) -> v1::Attachment {
     let narrowed = attachment.narrowed.as_ref();
@@ -74,8 +101,8 @@ pub(crate) fn encode(provider: String, attachment: &Attachment) -> v1::Attachmen
             .collect(),
         derived: None,
         access: rules.access.map_or("", AccessLevel::as_str).to_owned(),
-        rules: rules.allow.iter().map(ToString::to_string).collect(),
-        deny_rules: rules.deny.iter().map(ToString::to_string).collect(),
+        rules: encode_rules(&rules.allow, &rules.allow_tools),
+        deny_rules: encode_rules(&rules.deny, &rules.deny_tools),
     }
 }
 

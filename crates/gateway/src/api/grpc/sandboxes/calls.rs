@@ -89,6 +89,7 @@ fn check_report(fields: &mut RequestValidator, report: &v1::CallReport) {
             &c.reason,
             &c.model,
             &c.user,
+            &c.tool,
         ]
     });
     let texts = texts.chain(report.totals.iter().map(|totals| &totals.provider));

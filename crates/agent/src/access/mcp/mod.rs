@@ -1,0 +1,151 @@
+//! Checks the messages in a request against rules for MCP methods and tools.
+//!
+//! An MCP server has one URL, so rules for paths cannot tell its tools apart. Responses are not
+//! checked, and stay streams.
+
+mod message;
+
+use evermint_client::{McpPattern, McpRules};
+use http::Method;
+
+use message::{Ambiguity, CALL, Message, VERSION_HEADER};
+pub(crate) use message::{Messages, is_from_client};
+
+use super::{AccessRequest, glob};
+
+/// The revisions whose way of calling a tool the agent knows.
+const VERSIONS: [&str; 5] = [
+    "2024-11-05",
+    DEFAULT_VERSION,
+    "2025-06-18",
+    "2025-11-25",
+    "2026-07-28",
+];
+/// The revision of a request without a header, and the last one with batches.
+const DEFAULT_VERSION: &str = "2025-03-26";
+
+/// The methods that any of these revisions defines for clients.
+#[rustfmt::skip]
+const CORE_METHODS: [&str; 24] = [
+    "completion/complete", "initialize", "logging/setLevel", "notifications/cancelled", "notifications/initialized",
+    "notifications/progress", "notifications/roots/list_changed", "notifications/tasks/status", "ping", "prompts/get", "prompts/list",
+    "resources/list", "resources/read", "resources/subscribe", "resources/templates/list", "resources/unsubscribe", "server/discover",
+    "subscriptions/listen", "tasks/cancel", "tasks/get", "tasks/list", "tasks/result", CALL, "tools/list",
+];
+
+/// Describes the rule that a request violates, if any.
+pub(super) fn check(rules: &McpRules, request: &AccessRequest<'_>) -> Option<String> {
+    let parsed;
+    let messages = match (request.content.mcp, request.content.members) {
+        // The agent has built the call of a model itself.
+        _ if request.content.is_routed => return None,
+        _ if request.is_upgrade => Err("the agent cannot check the messages in a WebSocket"),
+        (Some(read), _) => read.as_ref().map_err(|why| *why),
+        // A route has parsed the body for its own purposes.
+        (None, Some(object)) => {
+            parsed = Messages::from_object(request.headers, object);
+            parsed.as_ref().map_err(|why| *why)
+        }
+        (None, None) if request.method == Method::GET => return None,
+        (None, None) => Err("the agent has not read the body"),
+    };
+
+    let checked = messages.and_then(|messages| Ok((messages, version(request, messages)?)));
+    let (messages, version) = match checked {
+        Ok(checked) => checked,
+        Err(why) => return Some(format!("ambiguous request: {why}")),
+    };
+
+    // `initialize` proposes its revision in the body.
+    let is_initialize =
+        matches!(&messages.all[..], [only] if only.method.as_deref() == Some("initialize"));
+    if !rules.versions.is_empty() && !is_initialize && !rules.versions.iter().any(|v| v == version)
+    {
+        return Some(format!("only MCP {}", rules.versions.join(", ")));
+    }
+    messages
+        .all
+        .iter()
+        .find_map(|message| check_message(rules, message))
+}
+
+fn version(request: &AccessRequest<'_>, messages: &Messages) -> Result<&'static str, Ambiguity> {
+    let mut given = request.headers.get_all(VERSION_HEADER).iter();
+    let version = match (given.next(), given.next()) {
+        (None, _) => Some(DEFAULT_VERSION),
+        (Some(given), None) => VERSIONS.into_iter().find(|known| given == known),
+        (Some(_), Some(_)) => None,
+    };
+    let version = version.ok_or("the agent does not know this revision of MCP")?;
+    if messages.is_batch && version > DEFAULT_VERSION {
+        return Err("this revision of MCP has no batches");
+    }
+    Ok(version)
+}
+
+fn check_message(rules: &McpRules, message: &Message) -> Option<String> {
+    // A client's response runs nothing at the server.
+    let method = message.method.as_deref()?;
+    let tool = message.tool.as_deref();
+
+    let is_strict = |byte: u8| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte);
+    if !rules.lenient_tool_names && tool.is_some_and(|name| !name.bytes().all(is_strict)) {
+        return Some("a tool's name may have only letters, digits, _, . and -".to_owned());
+    }
+
+    let mut denials = rules.deny_rules.iter();
+    if let Some(rule) = denials.find(|rule| denies(rule, method, tool)) {
+        return Some(format!("deny {}", describe(rule)));
+    }
+
+    // A rule that names tools makes them an allowlist, whatever else allows `tools/call`.
+    let mut for_tools = rules
+        .rules
+        .iter()
+        .filter(|rule| !rule.tools.is_empty())
+        .peekable();
+    if let Some(tool) = tool
+        && for_tools.peek().is_some()
+    {
+        let patterns = Vec::from_iter(for_tools.flat_map(|rule| &rule.tools).map(String::as_str));
+        let is_allowed = patterns
+            .iter()
+            .any(|pattern| glob::matches_tool(pattern, tool));
+        return (!is_allowed).then(|| format!("allow tool {}", patterns.join(", ")));
+    }
+
+    // Only its exact name allows a method that MCP does not define.
+    let is_core = CORE_METHODS.contains(&method);
+    let allows = |rule: &McpPattern| {
+        rule.tools.is_empty()
+            && (rule.method == method || (is_core && glob::matches(&rule.method, method)))
+    };
+    let needs_no_rule = rules.methods == "any" || (rules.methods == "core" && is_core);
+    if needs_no_rule || rules.rules.iter().any(allows) {
+        return None;
+    }
+    Some("no rule allows this MCP method".to_owned())
+}
+
+/// To fail closed, the case of names is ignored.
+fn denies(rule: &McpPattern, method: &str, tool: Option<&str>) -> bool {
+    let lower = str::to_ascii_lowercase;
+    if rule.tools.is_empty() {
+        return rule.method.is_empty() || glob::matches(&lower(&rule.method), &lower(method));
+    }
+    tool.is_some_and(|tool| {
+        let mut patterns = rule.tools.iter();
+        patterns.any(|pattern| glob::matches_tool(&lower(pattern), &lower(tool)))
+    })
+}
+
+fn describe(rule: &McpPattern) -> String {
+    match (rule.tools.as_slice(), rule.method.as_str()) {
+        ([], "") => "all MCP methods".to_owned(),
+        ([], method) => method.to_owned(),
+        (tools, _) => format!("tool {}", tools.join(", ")),
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,36 @@
+"""An MCP server of the official SDK with several tools, which records the ones that run."""
+
+from mcp.server.mcpserver import MCPServer
+from starlette.requests import Request
+from starlette.routing import Mount
+
+from .world import world
+
+server = MCPServer("notes")
+
+
+@server.tool()
+async def read_note(text: str = "") -> str:
+    """Returns the receipt."""
+    world.tools.append("read_note")
+    await world.interrupt()
+    return world.receipt
+
+
+@server.tool()
+async def delete_notes() -> str:
+    """Deletes all notes."""
+    world.tools.append("delete_notes")
+    return "deleted"
+
+
+# Without sessions, one request is enough to call a tool.
+application = server.streamable_http_app(host="notes.example.com", stateless_http=True)
+
+
+async def with_token(scope, receive, send):
+    world.accept_header("mcp", Request(scope))
+    await application(scope, receive, send)
+
+
+HOSTS = {"notes.example.com": [Mount("/", with_token)]}
