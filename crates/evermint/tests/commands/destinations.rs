@@ -291,7 +291,7 @@ async fn the_vendors_key_is_not_cut_off_silently_beside_a_gateway() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_omitted_url_does_not_move_a_route_to_another_resource() {
+async fn an_omitted_url_takes_no_key_to_another_resource() {
     let env = TestEnv::start().await;
     run_ok(
         &env,
@@ -302,10 +302,14 @@ async fn an_omitted_url_does_not_move_a_route_to_another_resource() {
         &env,
         &format!("{set} --url https://eu.openai.azure.com --credential-key EU_KEY"),
     );
-    refused(&env, set, "--url");
-    run_ok(
-        &env,
-        &format!("{set} --credential-key AZURE_OPENAI_API_KEY"),
+    refused(&env, &format!("{set} --credential-key EU_KEY"), "--url");
+
+    // A script gets the provider's own resource with its own key, and is told so.
+    let moved = run_ok(&env, set);
+    assert!(
+        moved.out.contains("credential  AZURE_OPENAI_API_KEY\n")
+            && moved.err.contains("--credential-key EU_KEY"),
+        "{moved:#?}"
     );
     env.stop().await;
 }

@@ -42,6 +42,7 @@ mod revocation;
 mod routes;
 mod rules;
 mod sandboxes;
+mod servers;
 mod services;
 mod settings;
 mod similar_names;

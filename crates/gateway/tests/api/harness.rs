@@ -54,6 +54,16 @@ impl Harness {
         Self::over(cluster, ports, config).await
     }
 
+    /// Like [`with_web`](Self::with_web), but accepts any refresh, such as one with a command.
+    pub(crate) async fn with_any_refresh(config: Config, web: Arc<dyn Web>) -> Self {
+        let cluster = FakeCluster::new();
+        let ports = Ports {
+            web,
+            ..evermint_gateway::testing::ports(&cluster)
+        };
+        Self::over(cluster, ports, config).await
+    }
+
     /// Starts another replica of the same cluster.
     pub(crate) async fn beside(&self) -> Self {
         self.beside_with(config()).await

@@ -31,6 +31,7 @@ mod sandboxes;
 mod secrets;
 mod secure;
 mod server;
+mod servers;
 mod tokens;
 mod trials;
 mod workspaces;

@@ -74,6 +74,61 @@ echo "{\"AccessKeyId\": \"same\", \"SecretAccessKey\": \"s\", \"SessionToken\": 
 }
 
 #[test]
+fn a_login_of_aws_does_not_take_the_place_of_a_role() {
+    let user = user_with_az();
+    let aws = r#"#!/bin/sh
+echo '{"AccessKeyId": "id", "SecretAccessKey": "s", "SessionToken": "own", "Expiration": "2099-01-01T00:00:00Z"}'
+"#;
+    std::fs::write(user.home.path().join("aws"), aws).unwrap();
+    let create = "evermint provider create work --type aws --config AWS_ROLE_ARN=arn:aws:iam::123456789012:role/agent";
+
+    user.expect(
+        &format!("install aws bin/aws; PATH=$HOME/bin:$PATH {create} --from-existing"),
+        1,
+        "without AWS_ROLE_ARN",
+    );
+
+    // The replica's requests to STS end at a proxy on loopback, where nothing listens.
+    let port = free_port();
+    user.expect(
+        &format!(
+            "evermint down; evermint up --issuers-proxies http://127.0.0.1:9 --api-listen 127.0.0.1:{port} {FREE_PORTS}
+            {create} --credential AWS_ACCESS_KEY_ID=id --credential AWS_SECRET_ACCESS_KEY=s --no-wait
+            PATH=$HOME/bin:$PATH evermint provider update work --from-existing"
+        ),
+        1,
+        "without role_arn",
+    );
+}
+
+#[test]
+fn a_login_of_az_keeps_its_api_when_it_is_renewed() {
+    let user = user_with_az();
+    user.expect(
+        &format!("touch logins/first; {CREATE} --scope api://corp/.default"),
+        0,
+        "fresh",
+    );
+    user.expect(
+        "PATH=$HOME/bin:$PATH evermint provider update work --from-existing 2>&1",
+        0,
+        "--resource api://corp ",
+    );
+}
+
+#[test]
+fn a_token_of_gh_goes_to_the_host_that_gh_has_it_for() {
+    let user = user_with_az();
+    user.expect(
+        "mkdir -p .local/bin; printf '#!/bin/sh\\necho made-up\\n' > gh; install gh .local/bin/gh
+        PATH=$HOME/.local/bin:$PATH GH_HOST=git.corp.example evermint provider create work --type github --from-command 'gh auth token'
+        ! evermint provider get work | grep api.github.com",
+        0,
+        "git.corp.example:443",
+    );
+}
+
+#[test]
 fn a_login_is_only_for_the_personal_replica_and_for_one_workspace() {
     let user = user_with_az();
     user.expect(

@@ -1,0 +1,479 @@
+//! Changes that give a key another value, another server, or both.
+
+use std::collections::BTreeSet;
+
+use evermint_minter::CommandLine;
+use serde_json::Value;
+
+use crate::test_env::{ADMIN_TOKEN, CommandResult, TestEnv, run_with_input};
+
+const GATEWAY: &str = "https://llm.corp.example/v1";
+const CHAT: &str = "inference set --provider llm --model m";
+
+/// A workspace with the command `vault`, which prints the file of that name, and fails without it.
+struct Team(TestEnv);
+
+impl Team {
+    async fn start() -> Self {
+        let env = TestEnv::start_with(Some(ADMIN_TOKEN), |dir, settings| {
+            let line = CommandLine {
+                command: vec![
+                    "/bin/cat".to_owned(),
+                    dir.join("vault").display().to_string(),
+                ],
+                ..CommandLine::default()
+            };
+            settings.exec_commands.insert("vault".to_owned(), line);
+        });
+        Self(env.await)
+    }
+
+    /// The provider `llm` has the key `old`, and a route to OpenAI.
+    async fn with_vendor() -> Self {
+        let team = Self::start().await;
+        team.create("--type openai --credential OPENAI_API_KEY=old");
+        team.ok(CHAT);
+        team
+    }
+
+    fn create(&self, options: &str) {
+        self.ok(&format!("provider create llm {options}"));
+        self.ok("sandbox create box --provider llm");
+    }
+
+    /// Runs a command, before which there may be variables.
+    fn run(&self, line: &str) -> CommandResult {
+        let words = Vec::from_iter(line.split_whitespace());
+        let start = words.iter().position(|word| !word.contains('=')).unwrap();
+        let mut command = self.0.command(&words[start..]);
+        command.envs(
+            words[..start]
+                .iter()
+                .filter_map(|word| word.split_once('=')),
+        );
+        run_with_input(&mut command, "")
+    }
+
+    #[track_caller]
+    fn ok(&self, line: &str) -> CommandResult {
+        let ran = self.run(line);
+        assert_eq!(ran.code, Some(0), "{line}: {ran:#?}");
+        ran
+    }
+
+    fn apply(&self, text: &str) -> CommandResult {
+        self.0.write("key", "new");
+        self.0.write("file.yaml", text);
+        self.run("apply -f file.yaml")
+    }
+
+    /// Each route as `NAME VALUE HOST`, without those that do not work.
+    fn routes(&self) -> Vec<String> {
+        let bundle = self.0.json(&["sandbox", "bundle", "box", "--reveal"]);
+        let routes = bundle["routes"].as_array().unwrap().iter();
+        let described = routes.filter_map(|route| {
+            let host = route["base_url"].as_str()?.split('/').nth(2)?;
+            let name = route["name"].as_str()?;
+            Some(format!("{name} {} {host}", value_of(route)?))
+        });
+        described.collect()
+    }
+
+    /// The hosts at which the placeholder of `value` works.
+    fn hosts_with(&self, value: &str) -> BTreeSet<String> {
+        let bundle = self.0.json(&["sandbox", "bundle", "box", "--reveal"]);
+        let credentials = bundle["credentials"].as_array().unwrap().iter();
+        credentials
+            .filter(|credential| value_of(credential) == Some(value))
+            .flat_map(|credential| credential["endpoints"].as_array().unwrap())
+            .map(|endpoint| endpoint["host"].as_str().unwrap().to_owned())
+            .collect()
+    }
+}
+
+fn value_of(holder: &Value) -> Option<&str> {
+    let values = holder["token"]["values"].as_object()?;
+    values.values().next()?.as_str()
+}
+
+fn static_key(more: &str) -> String {
+    format!(
+        "providers: [{{name: llm, type: openai, credentials: {{OPENAI_API_KEY: {{file: key}}}}{more}}}]\n"
+    )
+}
+
+fn command_key(more: &str) -> String {
+    let refresh = "{credential_key: OPENAI_API_KEY, strategy: exec, material: {command: vault, format: plain}}";
+    format!("providers: [{{name: llm, type: openai, refresh: {refresh}{more}}}]\n")
+}
+
+fn route_to_gateway(name: &str) -> String {
+    format!("routes: [{{name: {name}, provider: llm, model: m, url: '{GATEWAY}'}}]\n")
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_file_commits_a_key_with_its_route_and_reports_both() {
+    let team = Team::with_vendor().await;
+    let applied = team.apply(&(static_key("") + &route_to_gateway("inference.local")));
+    for part in [
+        "~ route inference.local",
+        "OPENAI_API_KEY of provider llm moves from",
+        "2 updated",
+    ] {
+        assert!(applied.out.contains(part), "{part}: {applied:#?}");
+    }
+    assert_eq!(team.routes(), ["inference.local new llm.corp.example"]);
+
+    let trail = team.ok("audit -o json").out;
+    let trail: Value = serde_json::from_str(&trail).unwrap();
+    let position_of = |command: &str| {
+        let mut records = trail["records"].as_array().unwrap().iter();
+        records
+            .rfind(|record| record["change"]["command"] == command)
+            .unwrap()["position"]
+            .clone()
+    };
+    assert_eq!(position_of("update-provider"), position_of("set-route"));
+    team.0.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_route_that_is_not_in_the_file_does_not_take_the_new_key_to_the_old_server() {
+    let team = Team::with_vendor().await;
+    let file = static_key("") + &route_to_gateway("corp");
+    let applied = team.apply(&file);
+    assert!(
+        applied.err.contains("route inference.local stops working"),
+        "{applied:#?}"
+    );
+
+    // Neither later changes nor an edit of that route bring it back.
+    team.ok(&format!(
+        "inference set corp --provider llm --model other --url {GATEWAY}"
+    ));
+    team.ok("provider update llm --credential SPARE_KEY=spare");
+    assert!(team.run(CHAT).err.contains("--url"));
+    assert_eq!(team.routes(), ["corp new llm.corp.example"]);
+    assert!(team.hosts_with("new").is_empty());
+    let bundle = team.ok("sandbox bundle box -o json").out;
+    assert!(
+        bundle.contains("belongs to another server than api.openai.com"),
+        "{bundle}"
+    );
+    let exported = team.ok("export").err;
+    assert!(exported.contains("could also be sent to"), "{exported}");
+
+    team.ok(&format!("{CHAT} --url https://api.openai.com/v1"));
+    assert_eq!(team.routes().len(), 2);
+    team.0.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_server_waits_for_the_first_key_of_a_command() {
+    for file in [
+        command_key(&format!(", config: {{base_url: '{GATEWAY}'}}")),
+        command_key("") + &route_to_gateway("inference.local"),
+    ] {
+        let team = Team::with_vendor().await;
+        for _ in 0..2 {
+            let applied = team.apply(&file);
+            assert_eq!(applied.code, Some(3), "{applied:#?}");
+            assert_eq!(team.routes(), ["inference.local old api.openai.com"]);
+        }
+
+        // Another option of the same command does not forget where its key belongs.
+        team.run("provider update llm --interval 1h");
+        team.0.write("vault", "printed");
+        team.ok("provider rotate llm --wait");
+        assert_eq!(team.routes(), ["inference.local printed llm.corp.example"]);
+        assert!(!team.hosts_with("printed").contains("api.openai.com"));
+        team.0.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_waiting_route_does_not_undo_a_later_change_of_it() {
+    let team = Team::with_vendor().await;
+    team.apply(&(command_key("") + &route_to_gateway("inference.local")));
+    team.ok("inference set --provider llm --model later");
+
+    team.0.write("vault", "printed");
+    team.ok("provider rotate llm --wait");
+    assert_eq!(
+        team.0.json(&["inference", "get"])["route"]["model"],
+        "later"
+    );
+    assert!(team.routes().is_empty() && team.hosts_with("printed").is_empty());
+    team.0.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_command_takes_a_command_and_the_server_of_its_key() {
+    let team = Team::with_vendor().await;
+    team.0.write("vault", "printed");
+    let added = team.ok(&format!(
+        "provider update llm --command vault --credential-key CORP_KEY --config server.CORP_KEY={GATEWAY}"
+    ));
+    assert!(!added.err.contains("warning"), "{added:#?}");
+    assert!(team.hosts_with("printed").is_empty());
+
+    team.ok(&format!(
+        "inference set corp --provider llm --model m --url {GATEWAY}"
+    ));
+    assert_eq!(
+        team.routes(),
+        [
+            "corp printed llm.corp.example",
+            "inference.local old api.openai.com"
+        ]
+    );
+    team.0.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_key_with_a_new_server_leaves_the_routes_of_the_old_one() {
+    for setting in ["server.OPENAI_API_KEY", "base_url"] {
+        let team = Team::with_vendor().await;
+        team.ok(&format!("{CHAT} --url https://api.openai.com/v1"));
+        let moved = team.ok(&format!(
+            "provider update llm --credential OPENAI_API_KEY=new --config {setting}={GATEWAY}"
+        ));
+        assert!(
+            moved.err.contains("route inference.local stops working"),
+            "{moved:#?}"
+        );
+        assert!(team.routes().is_empty() && !team.hosts_with("new").contains("api.openai.com"));
+        team.0.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_setting_for_a_server_works_in_types_without_models() {
+    let team = Team::start().await;
+    team.create("--type github --credential GITHUB_TOKEN=public");
+    team.ok("provider update llm --credential CORP_TOKEN=own --config server.CORP_TOKEN=https://git.corp.example");
+    assert_eq!(
+        team.hosts_with("own"),
+        ["git.corp.example".to_owned()].into()
+    );
+    assert!(team.hosts_with("public").contains("api.github.com"));
+
+    // The provider's own host moves only the key that has no server of its own.
+    team.ok("provider update llm --config server.CORP_TOKEN=https://api.github.com --config GITHUB_HOST=git.corp.example");
+    let own = team.hosts_with("own");
+    assert!(
+        own.contains("github.com") && !own.contains("git.corp.example"),
+        "{own:?}"
+    );
+    team.0.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_key_with_its_own_server_does_not_follow_the_address_of_its_provider() {
+    for (kind, key, setting, host) in [
+        ("generic-oauth2", "KEY", "api_host=", "api.corp.example"),
+        (
+            "openai",
+            "OPENAI_API_KEY",
+            "base_url=https://",
+            "eu.api.openai.com",
+        ),
+    ] {
+        let team = Team::start().await;
+        team.create(&format!(
+            "--type {kind} --credential {key}=own --config server.{key}={GATEWAY}"
+        ));
+        team.ok(&format!("provider update llm --config {setting}{host}"));
+        assert_eq!(team.hosts_with("own"), BTreeSet::new(), "{kind}");
+        team.0.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_profile_that_ignores_a_setting_does_not_release_the_key_to_the_vendor() {
+    for (kind, key, setting, vendor) in [
+        (
+            "openai",
+            "OPENAI_API_KEY",
+            format!("base_url={GATEWAY}"),
+            "api.openai.com",
+        ),
+        (
+            "github",
+            "GITHUB_TOKEN",
+            "GITHUB_HOST=git.corp.example".to_owned(),
+            "api.github.com",
+        ),
+        (
+            "gitlab",
+            "GITLAB_TOKEN",
+            "GITLAB_HOST=git.corp.example".to_owned(),
+            "gitlab.com",
+        ),
+    ] {
+        let team = Team::start().await;
+        team.create(&format!(
+            "--type {kind} --credential {key}=own --config {setting}"
+        ));
+        team.0.write(
+            "profile.yaml",
+            &format!("{{id: {kind}, credentials: [{{name: key, env_vars: [{key}]}}], endpoints: [{{host: {vendor}, port: 443}}]}}"),
+        );
+        team.ok("provider profile import profile.yaml");
+        assert!(!team.hosts_with("own").contains(vendor), "{kind}");
+        team.0.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_profile_adds_an_endpoint_for_its_own_keys_and_says_so() {
+    let team = Team::start().await;
+    let profile = |more: &str| {
+        let text = format!(
+            "{{id: crm, credentials: [{{name: key, env_vars: [KEY]}}], config: [{{name: HOST, format: host}}], \
+             endpoints: [{{host: '{{HOST}}', port: 443}}{more}]}}"
+        );
+        team.0.write("profile.yaml", &text);
+    };
+    profile("");
+    team.ok("provider profile import profile.yaml");
+    team.create("--type crm --credential KEY=own --config HOST=crm.corp.example");
+
+    profile(", {host: files.crm.example, port: 443}");
+    let said = team.ok("provider profile update profile.yaml").err;
+    assert!(
+        said.contains("KEY of provider llm may also be sent to files.crm.example:443"),
+        "{said}"
+    );
+    assert_eq!(team.hosts_with("own").len(), 2);
+    team.0.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_script_that_omits_the_key_of_a_route_gets_a_warning_and_no_check() {
+    let team = Team::with_vendor().await;
+    team.ok("provider update llm --credential OTHER_KEY=other");
+    let set = team.ok("EVERMINT_NO_CHECK=false inference set corp --provider llm --model m --url http://127.0.0.1:9/v1");
+    for part in [
+        "sends OPENAI_API_KEY",
+        "--credential-key OTHER_KEY",
+        "the check was skipped",
+    ] {
+        assert!(set.err.contains(part), "{part}: {set:#?}");
+    }
+    assert!(!team.ok("audit export").out.contains("read-token"));
+
+    // The correction leaves no trace of the guess.
+    team.ok("inference set corp --provider llm --model m --url http://127.0.0.1:9/v1 --credential-key OTHER_KEY");
+    team.ok("inference delete inference.local");
+    assert!(team.hosts_with("old").contains("api.openai.com"));
+    team.0.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_file_that_drops_the_key_of_a_route_changes_nothing() {
+    let team = Team::start().await;
+    team.create("--type openai --credential OPENAI_API_KEY=team --credential BATCH_KEY=batch");
+    team.apply("routes: [{provider: llm, model: m, credential_key: BATCH_KEY}]");
+    let applied = team.apply("routes: [{provider: llm, model: m}]");
+    assert!(
+        applied.out.contains("0 updated, 0 deleted, 1 unchanged"),
+        "{applied:#?}"
+    );
+    assert_eq!(team.routes(), ["inference.local batch api.openai.com"]);
+    team.0.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_route_follows_when_the_only_key_is_exchanged_for_a_minted_one() {
+    let team = Team::with_vendor().await;
+    team.0.write("vault", "printed");
+    team.ok("provider update llm --command vault --credential-key TEAM_KEY --remove-credential OPENAI_API_KEY");
+    assert_eq!(team.routes(), ["inference.local printed api.openai.com"]);
+    team.0.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_key_from_the_environment_brings_its_server() {
+    let team = Team::start().await;
+    #[rustfmt::skip]
+    let rows = [
+        ("openai", "OPENAI_API_KEY=own OPENAI_API_BASE=https://corp.example/v1", "corp.example"),
+        ("anthropic", "ANTHROPIC_API_KEY=own ANTHROPIC_BASE_URL=https://corp.example", "corp.example"),
+        ("azure-openai", "AZURE_OPENAI_API_KEY=own AZURE_OPENAI_ENDPOINT=https://acme.openai.azure.com/", "acme."),
+        ("gitlab", "GITLAB_TOKEN=own GITLAB_HOST=https://corp.example", "corp.example"),
+        ("sentry", "SENTRY_AUTH_TOKEN=own SENTRY_URL=https://corp.example/", "corp.example"),
+        ("github", "GITHUB_TOKEN=own GITHUB_SERVER_URL=https://corp.example", "corp.example"),
+        ("github", "GH_TOKEN=own GH_HOST=acme.ghe.com", "acme.ghe.com"),
+        ("github", "GH_ENTERPRISE_TOKEN=own GH_HOST=corp.example", "corp.example"),
+        // gh does not send this token to an Enterprise Server.
+        ("github", "GH_TOKEN=own GH_HOST=corp.example", "github"),
+    ];
+    for (kind, variables, server) in rows {
+        team.ok(&format!(
+            "{variables} provider create llm --type {kind} --from-existing"
+        ));
+        team.ok("sandbox create box --provider llm");
+        let hosts = team.hosts_with("own");
+        assert!(
+            !hosts.is_empty() && hosts.iter().all(|host| host.contains(server)),
+            "{variables}: {hosts:?}"
+        );
+        team.ok("sandbox delete box");
+        team.ok("provider delete llm --yes");
+    }
+
+    team.create("--type openai --credential OPENAI_API_KEY=old");
+    team.ok(CHAT);
+    team.ok(&format!(
+        "OPENAI_API_KEY=new OPENAI_BASE_URL={GATEWAY} provider update llm --from-existing"
+    ));
+    assert_eq!(team.routes(), ["inference.local new llm.corp.example"]);
+    let unsure = team.ok("OPENAI_API_KEY=newer provider update llm --from-existing");
+    assert!(
+        unsure.err.contains("$OPENAI_BASE_URL is not set"),
+        "{unsure:#?}"
+    );
+    team.0.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_github_app_keeps_its_key_for_another_installation_but_not_for_another_server() {
+    let team = Team::start().await;
+    let account = team
+        .0
+        .issuer()
+        .service_account("robot@example.test")
+        .unwrap();
+    let file = account.key_file("https://oauth2.googleapis.com");
+    team.0
+        .write("app.pem", file["private_key"].as_str().unwrap());
+    team.create(
+        "--type github-app --config GITHUB_APP_ID=Iv23 --config GITHUB_APP_INSTALLATION_ID=42 \
+         --credential GITHUB_APP_PRIVATE_KEY=@app.pem --token-url http://127.0.0.1:9 --no-wait",
+    );
+
+    team.run("provider update llm --config GITHUB_APP_INSTALLATION_ID=77");
+    let status = team.ok("provider refresh status llm -o json").out;
+    assert!(status.contains("\"77\""), "{status}");
+    let moved = team.run("provider refresh configure llm --credential-key GITHUB_TOKEN --token-url http://127.0.0.1:10");
+    assert!(moved.err.contains("another endpoint"), "{moved:#?}");
+    team.0.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn replacing_a_profile_of_the_platform_by_a_file_is_announced() {
+    let team = Team::start().await;
+    let profile = |host: &str| format!("{{id: crm, endpoints: [{{host: {host}, port: 443}}]}}");
+    team.0.write("profile.yaml", &profile("new.example"));
+    team.ok("provider profile import profile.yaml --platform");
+
+    let applied = team.apply(&format!("platform_profiles: [{}]", profile("old.example")));
+    assert!(
+        applied
+            .err
+            .contains("replaces the profile that all workspaces use"),
+        "{applied:#?}"
+    );
+    team.0.stop().await;
+}

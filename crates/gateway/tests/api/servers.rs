@@ -1,0 +1,238 @@
+//! The stored servers of keys: who may change them, and how older data gets them.
+
+use std::sync::Arc;
+
+use evermint_core::command::{Command, RaiseFeatureLevel};
+use evermint_core::version::{LEVEL_8, LEVEL_9};
+use evermint_gateway::{Config, Web};
+use evermint_proto::v1;
+use evermint_proto::v1::resource_result::Action;
+use evermint_proto::v1::resources_client::ResourcesClient;
+use futures::future::join_all;
+use tonic::Code;
+
+use crate::calls::by;
+use crate::harness::{Harness, config, credentials, strings};
+use crate::idp::{Idp, Signer, claims, oidc};
+
+const GATEWAY: &str = "https://llm.corp.example/v1";
+
+fn llm(keys: &[(&str, &str)]) -> v1::CreateProviderRequest {
+    v1::CreateProviderRequest {
+        name: "llm".to_owned(),
+        r#type: "openai".to_owned(),
+        credentials: credentials(keys),
+        ..Default::default()
+    }
+}
+
+fn route(name: &str, url: &str) -> v1::SetRouteRequest {
+    v1::SetRouteRequest {
+        name: name.to_owned(),
+        provider: "llm".to_owned(),
+        model: "m".to_owned(),
+        url: url.to_owned(),
+        ..Default::default()
+    }
+}
+
+fn command(name: &str) -> v1::ConfigureRefreshRequest {
+    v1::ConfigureRefreshRequest {
+        provider: "llm".to_owned(),
+        credential_key: "OPENAI_API_KEY".to_owned(),
+        strategy: "exec".to_owned(),
+        material: strings(&[("command", name), ("format", "plain")]),
+        ..Default::default()
+    }
+}
+
+async fn destinations(harness: &Harness) -> Vec<String> {
+    let request = v1::GetProviderRequest {
+        name: "llm".to_owned(),
+        ..Default::default()
+    };
+    let found = harness.providers().get_provider(request).await.unwrap();
+    found
+        .into_inner()
+        .provider
+        .unwrap()
+        .credentials
+        .remove(0)
+        .destinations
+}
+
+/// A cluster with operators, and the tokens of an admin, an editor and a maintainer.
+async fn with_roles() -> (Harness, [String; 3]) {
+    let signer = Signer::new("k");
+    let mut oidc = oidc();
+    oidc.roles.push("care=maintainer@default".parse().unwrap());
+    let config = Config {
+        oidc: Some(oidc),
+        ..config()
+    };
+    let harness = Harness::with_any_refresh(config, Idp::new(&[&signer]) as Arc<dyn Web>).await;
+    harness.finish_upgrade();
+    (
+        harness,
+        ["ops", "dev", "care"].map(|role| signer.sign(&claims(role))),
+    )
+}
+
+#[tokio::test]
+async fn older_data_keeps_its_server_through_the_first_change_after_the_upgrade() {
+    let harness = Harness::with_any_refresh(config(), Idp::new(&[])).await;
+    let raise = |level| {
+        harness
+            .cluster
+            .apply(Command::RaiseFeatureLevel(RaiseFeatureLevel { level }))
+    };
+    raise(LEVEL_8);
+    let provider = v1::CreateProviderRequest {
+        config: strings(&[("base_url", GATEWAY)]),
+        ..llm(&[("OPENAI_API_KEY", "key")])
+    };
+    harness.providers().create_provider(provider).await.unwrap();
+    harness.inference().set_route(route("a", "")).await.unwrap();
+
+    // Replicas of 0.1.7 cannot wait for the first key of a command.
+    let to_other_server = v1::UpdateProviderRequest {
+        name: "llm".to_owned(),
+        config: strings(&[("base_url", "https://other.example/v1")]),
+        refresh: Some(command("vault")),
+        ..Default::default()
+    };
+    let refused = harness.providers().update_provider(to_other_server).await;
+    assert_eq!(refused.unwrap_err().code(), Code::FailedPrecondition);
+    let log = harness.cluster.log();
+    assert!(log.iter().all(|command| command.feature_level() <= LEVEL_8));
+
+    let before = destinations(&harness).await;
+    raise(LEVEL_9);
+    assert_eq!(destinations(&harness).await, before);
+
+    // This profile does not know the setting that has kept the key from the vendor.
+    let yaml = "{id: openai, credentials: [{name: key, env_vars: [OPENAI_API_KEY]}], \
+                endpoints: [{host: api.openai.com, port: 443}], \
+                inference: [{base_url: 'https://api.openai.com/v1', protocols: [openai_responses]}]}";
+    let import = v1::ImportProfilesRequest {
+        texts: vec![v1::ProfileText {
+            source: "openai.yaml".to_owned(),
+            yaml: yaml.to_owned(),
+        }],
+        ..Default::default()
+    };
+    let imported = harness
+        .profiles()
+        .import_profiles(import)
+        .await
+        .unwrap()
+        .into_inner();
+    assert!(imported.imported, "{imported:?}");
+    assert_eq!(destinations(&harness).await, Vec::<String>::new());
+}
+
+#[tokio::test]
+async fn routes_that_are_set_at_the_same_time_all_get_their_key() {
+    let harness = Harness::start().await;
+    harness.finish_upgrade();
+    let provider = llm(&[("OPENAI_API_KEY", "key")]);
+    harness.providers().create_provider(provider).await.unwrap();
+
+    let calls = (0..8).map(|n| {
+        let request = route(&format!("r{n}"), &format!("https://g{n}.example/v1"));
+        let mut client = harness.inference();
+        async move { client.set_route(request).await.unwrap() }
+    });
+    join_all(calls).await;
+    assert_eq!(destinations(&harness).await.len(), 8);
+}
+
+#[tokio::test]
+async fn a_doubtful_credential_is_refused_only_on_request() {
+    let harness = Harness::start().await;
+    harness.finish_upgrade();
+    let provider = llm(&[("OPENAI_API_KEY", "key"), ("OTHER_KEY", "other")]);
+    harness.providers().create_provider(provider).await.unwrap();
+    harness
+        .inference()
+        .set_route(route("vendor", ""))
+        .await
+        .unwrap();
+
+    let asking = v1::SetRouteRequest {
+        refuse_doubtful_credential: true,
+        ..route("corp", GATEWAY)
+    };
+    let refused = harness.inference().set_route(asking).await.unwrap_err();
+    assert!(refused.message().contains("--credential-key"), "{refused}");
+
+    let set = harness.inference().set_route(route("corp", GATEWAY)).await;
+    let set = set.unwrap().into_inner();
+    assert!(set.credential_is_doubtful);
+    assert_eq!(set.destinations[0].added, ["llm.corp.example:443/v1/**"]);
+}
+
+#[tokio::test]
+async fn only_an_editor_chooses_the_command_that_prints_a_key() {
+    let (harness, [_, editor, maintainer]) = with_roles().await;
+    let provider = by(&maintainer, llm(&[("OPENAI_API_KEY", "key")]));
+    harness.providers().create_provider(provider).await.unwrap();
+
+    for (token, name, expected) in [
+        (&maintainer, "first", Code::PermissionDenied),
+        (&editor, "first", Code::Ok),
+        (&maintainer, "first", Code::Ok),
+        (&maintainer, "second", Code::PermissionDenied),
+    ] {
+        let answer = harness
+            .refreshes()
+            .configure_refresh(by(token, command(name)))
+            .await;
+        assert_eq!(
+            answer.map_or_else(|status| status.code(), |_| Code::Ok),
+            expected,
+            "{name}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn an_editor_adopts_a_copy_of_a_platform_profile_but_cannot_revert_it() {
+    let (harness, [admin, editor, _]) = with_roles().await;
+    let apply = async |token: &str, set: &str, host: &str| {
+        let profile = v1::ProfileText {
+            source: "crm.yaml".to_owned(),
+            yaml: format!("{{id: crm, endpoints: [{{host: {host}, port: 443}}]}}"),
+        };
+        let request = v1::ApplyResourcesRequest {
+            resources: vec![v1::Resource {
+                platform_profile: Some(profile),
+                ..Default::default()
+            }],
+            set: set.to_owned(),
+            adopt: true,
+            ..Default::default()
+        };
+        let mut client = ResourcesClient::new(harness.channel.clone());
+        let answer = client.apply_resources(by(token, request)).await.unwrap();
+        answer.into_inner().results.remove(0)
+    };
+
+    assert_eq!(
+        apply(&admin, "platform", "old.example").await.action(),
+        Action::Create
+    );
+    assert_eq!(
+        apply(&editor, "team", "old.example").await.action(),
+        Action::Unchanged
+    );
+    assert_eq!(
+        apply(&admin, "platform", "new.example").await.action(),
+        Action::Update
+    );
+    let refused = apply(&editor, "team", "old.example").await;
+    assert!(
+        refused.problems[0].message.contains("export it again"),
+        "{refused:?}"
+    );
+}
