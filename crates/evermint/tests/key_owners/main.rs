@@ -5,6 +5,9 @@
 //! product's rules. No request goes to those servers: bundles and generated configurations are the
 //! evidence.
 //!
+//! `user` omits options, while each key stays at its server. `moves` exchanges keys for those of
+//! other servers, with every built-in type. `traffic` does that while a real agent makes calls.
+//!
 //! | Variable | Meaning |
 //! | --- | --- |
 //! | `SEEDS`, `FIRST_SEED` | How many sequences to run, and the first one |
@@ -17,8 +20,11 @@
     reason = "the test reports how much it has judged"
 )]
 
+mod dice;
 mod judge;
+mod moves;
 mod site;
+mod traffic;
 mod truth;
 mod user;
 
@@ -30,14 +36,18 @@ use user::User;
 
 const STEPS: usize = 16;
 
+fn program() -> PathBuf {
+    std::env::var_os("EVERMINT_BIN")
+        .map_or_else(|| env!("CARGO_BIN_EXE_evermint").into(), PathBuf::from)
+}
+
 fn number(variable: &str, default: u64) -> u64 {
     std::env::var(variable).map_or(default, |text| text.parse().unwrap())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_key_reaches_only_its_own_server() {
-    let program = std::env::var_os("EVERMINT_BIN")
-        .map_or_else(|| env!("CARGO_BIN_EXE_evermint").into(), PathBuf::from);
+    let program = program();
     let first = number("FIRST_SEED", 0);
     let seeds = Vec::from_iter(first..first + number("SEEDS", 24));
 

@@ -1,7 +1,7 @@
 //! A replica as a child process, so that it can be of any release, and a shell for each sequence.
 
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
 use evermint_harness::launch;
@@ -13,13 +13,16 @@ use crate::truth::CLOUDS;
 
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The names of the servers in the values of keys, such as `key-of-north-7`.
+pub(crate) const OWNERS: [&str; 3] = ["home", "north", "south"];
+
 pub(crate) struct Site {
     program: PathBuf,
     dir: TempDir,
-    url: String,
+    pub(crate) url: String,
     serve: String,
     replica: Option<Child>,
-    _issuer: Running,
+    pub(crate) issuer: Running,
 }
 
 impl Site {
@@ -48,7 +51,7 @@ impl Site {
             dir: tempfile::tempdir().unwrap(),
             url: format!("http://{api}"),
             serve: format!(
-                "serve --data-dir data --kek-file kek --insecure-loopback --api-listen {api} \
+                "serve --config settings.toml --data-dir data --kek-file kek --insecure-loopback --api-listen {api} \
                  --peer-listen {} --admin-listen {} --issuers-allow-loopback \
                  --issuers-endpoint-overrides {} --issuers-allow-endpoints {}",
                 free_address(),
@@ -57,8 +60,9 @@ impl Site {
                 CLOUDS.map(|cloud| cloud.authority).join(",")
             ),
             replica: None,
-            _issuer: issuer,
+            issuer,
         };
+        site.write_commands();
         for line in ["keygen --out kek", "cluster init --data-dir data"] {
             assert!(
                 site.command(line).output().unwrap().status.success(),
@@ -67,6 +71,28 @@ impl Site {
         }
         site.restart_as(program);
         site
+    }
+
+    /// Lists two commands for each owner. `sealed-OWNER` fails until its file exists.
+    fn write_commands(&self) {
+        let mut settings = String::new();
+        for owner in OWNERS {
+            let file = self.path(&format!("sealed-{owner}"));
+            settings += &format!(
+                "[exec.commands.of-{owner}]\n\
+                 command = ['/bin/echo', 'key-of-{owner}-printed']\n\
+                 workspaces = ['*']\n\
+                 [exec.commands.sealed-{owner}]\n\
+                 command = ['/bin/cat', '{}']\n\
+                 workspaces = ['*']\n",
+                file.display()
+            );
+        }
+        std::fs::write(self.path("settings.toml"), settings).unwrap();
+    }
+
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
+        self.dir.path().join(name)
     }
 
     pub(crate) fn restart_as(&mut self, program: PathBuf) {
@@ -108,6 +134,7 @@ impl Site {
             site: self,
             seed,
             history: Vec::new(),
+            warnings: String::new(),
         }
     }
 }
@@ -123,33 +150,61 @@ pub(crate) struct Shell<'s> {
     site: &'s Site,
     seed: u64,
     history: Vec<String>,
+    /// What the last change wrote to standard error.
+    pub(crate) warnings: String,
 }
 
 impl Shell<'_> {
-    /// Returns the output of a command, or why it failed.
-    pub(crate) fn read(&self, line: &str) -> Result<String, String> {
+    pub(crate) fn workspace(&self) -> String {
+        format!("seed-{}", self.seed)
+    }
+
+    pub(crate) fn command(&self, line: &str) -> Command {
         let mut command = self.site.command(line);
         command
             .env("EVERMINT_GATEWAY", &self.site.url)
-            .env("EVERMINT_WORKSPACE", format!("seed-{}", self.seed))
+            .env("EVERMINT_WORKSPACE", self.workspace())
             .env("EVERMINT_NO_CHECK", "true");
-        let output = command.output().unwrap();
-        if output.status.success() {
-            Ok(String::from_utf8(output.stdout).unwrap())
-        } else {
-            Err(format!(
-                "`{line}` failed: {}",
-                String::from_utf8_lossy(&output.stderr).trim()
-            ))
-        }
+        command
+    }
+
+    /// Returns the output of a command, or why it failed.
+    pub(crate) fn read(&self, line: &str) -> Result<String, String> {
+        result(line, self.command(line).output().unwrap())
     }
 
     /// Runs a change, and adds it to the history.
     pub(crate) fn run(&mut self, line: &str) -> Result<(), String> {
-        let outcome = self.read(line).map(drop);
+        self.run_with(line, &[])
+    }
+
+    pub(crate) fn run_with(
+        &mut self,
+        line: &str,
+        variables: &[(&str, &str)],
+    ) -> Result<(), String> {
+        let mut command = self.command(line);
+        let output = command.envs(variables.iter().copied()).output().unwrap();
+        self.warnings = String::from_utf8_lossy(&output.stderr).into_owned();
+
+        let outcome = result(line, output).map(drop);
         let mark = if outcome.is_ok() { "" } else { "  # refused" };
-        self.history.push(format!("  {line}{mark}"));
+        let assignments = variables
+            .iter()
+            .map(|(name, value)| format!("{name}={value} "));
+        self.note(&format!("{}{line}{mark}", assignments.collect::<String>()));
         outcome
+    }
+
+    /// Adds a line to the history.
+    pub(crate) fn note(&mut self, line: &str) {
+        self.history.push(format!("  {line}"));
+    }
+
+    /// Writes `file.yaml`.
+    pub(crate) fn declare(&mut self, declaration: &serde_json::Value) {
+        self.write("file.yaml", &declaration.to_string());
+        self.note(&format!("echo '{declaration}' > file.yaml"));
     }
 
     pub(crate) fn write(&self, name: &str, content: &str) {
@@ -161,13 +216,20 @@ impl Shell<'_> {
         declaration: &serde_json::Value,
         options: &str,
     ) -> Result<(), String> {
-        self.write("file.yaml", &declaration.to_string());
-        self.history
-            .push(format!("  echo '{declaration}' > file.yaml"));
+        self.declare(declaration);
         self.run(&format!("apply -f file.yaml {options}"))
     }
 
     pub(crate) fn history(&self) -> String {
         self.history.join("\n")
+    }
+}
+
+fn result(line: &str, output: Output) -> Result<String, String> {
+    if output.status.success() {
+        Ok(String::from_utf8(output.stdout).unwrap())
+    } else {
+        let error = String::from_utf8_lossy(&output.stderr);
+        Err(format!("`{line}` failed: {}", error.trim()))
     }
 }

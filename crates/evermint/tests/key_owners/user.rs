@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
+use crate::dice::Dice;
 use crate::site::{Shell, Site};
 use crate::truth::{CLOUDS, GATEWAYS, Key, Route, Server, Truth};
 
@@ -15,8 +16,10 @@ const KEYS_MAX: usize = 3;
 pub(crate) struct User<'s> {
     pub(crate) shell: Shell<'s>,
     pub(crate) truth: Truth,
+    /// How often the product has announced that it guessed the key of a route.
+    pub(crate) guesses: usize,
     seed: u64,
-    random: u64,
+    dice: Dice,
     /// The built-in type, and the name that its vendor's SDK has for a key.
     built_in: (&'static str, &'static str),
     /// The provider's type, which may be a copy of the built-in one.
@@ -35,8 +38,9 @@ impl<'s> User<'s> {
         Self {
             shell: site.shell(seed),
             truth: Truth::default(),
+            guesses: 0,
             seed,
-            random: seed,
+            dice: Dice(seed),
             built_in,
             kind: built_in.0,
             settings: BTreeMap::new(),
@@ -44,31 +48,14 @@ impl<'s> User<'s> {
         }
     }
 
-    /// A linear congruential generator, so that a seed means the same with any version of a library.
-    fn below(&mut self, bound: usize) -> usize {
-        self.random = self
-            .random
-            .wrapping_mul(6_364_136_223_846_793_005)
-            .wrapping_add(1_442_695_040_888_963_407);
-        usize::try_from(self.random >> 33).unwrap() % bound
-    }
-
-    fn one_in(&mut self, count: usize) -> bool {
-        self.below(count) == 0
-    }
-
-    fn pick<T>(&mut self, all: impl IntoIterator<Item = T>) -> T {
-        let mut all = Vec::from_iter(all);
-        let index = self.below(all.len());
-        all.swap_remove(index)
-    }
-
     pub(crate) fn some_key(&mut self) -> String {
-        self.pick(self.truth.keys.clone().into_keys())
+        self.dice.pick(self.truth.keys.clone().into_keys())
     }
 
     pub(crate) fn create_provider(&mut self) -> Result<(), String> {
-        let cloud = self.pick([CLOUDS[0], CLOUDS[0], CLOUDS[1], CLOUDS[1], CLOUDS[2]]);
+        let cloud = self
+            .dice
+            .pick([CLOUDS[0], CLOUDS[0], CLOUDS[1], CLOUDS[1], CLOUDS[2]]);
         self.truth.servers = match self.kind {
             "openai" => vec![Server::Vendor("api.openai.com"), GATEWAYS[0], GATEWAYS[1]],
             "anthropic" => vec![
@@ -82,12 +69,12 @@ impl<'s> User<'s> {
                 Server::Resource("acme-eu", cloud),
             ],
         };
-        if self.one_in(8) {
+        if self.dice.one_in(8) {
             self.import_profile("copy")?;
         }
 
         let is_token = self.seed % 6 == 5;
-        let index = usize::from(!is_token && self.one_in(3));
+        let index = usize::from(!is_token && self.dice.one_in(3));
         let server = self.truth.servers[index];
         let mut line = format!("provider create llm --type {}", self.kind);
         let name = if is_token {
@@ -98,7 +85,7 @@ impl<'s> User<'s> {
             );
             "AZURE_OPENAI_AD_TOKEN".to_owned()
         } else {
-            let name = if self.one_in(3) {
+            let name = if self.dice.one_in(3) {
                 self.new_name()
             } else {
                 self.built_in.1.to_owned()
@@ -114,7 +101,7 @@ impl<'s> User<'s> {
                 is_introduced: true,
             },
         );
-        if matches!(server, Server::Vendor(_)) || is_token || !self.one_in(3) {
+        if matches!(server, Server::Vendor(_)) || is_token || !self.dice.one_in(3) {
             line += &self.name_home(server);
         }
 
@@ -124,7 +111,7 @@ impl<'s> User<'s> {
         self.shell.run("sandbox create box --provider llm")?;
         if self.truth.home.is_none() {
             self.set_route(ROUTES[0], server, Some(server.url()), Some(name))
-        } else if self.one_in(4) {
+        } else if self.dice.one_in(4) {
             Ok(())
         } else {
             self.set_route(ROUTES[0], server, None, None)
@@ -153,14 +140,14 @@ impl<'s> User<'s> {
     fn new_name(&mut self) -> String {
         format!(
             "{}_{}",
-            self.pick(["ACCESS", "KEY", "TEAM"]),
-            self.below(1_000_000)
+            self.dice.pick(["ACCESS", "KEY", "TEAM"]),
+            self.dice.below(1_000_000)
         )
     }
 
     pub(crate) fn step(&mut self) -> Result<(), String> {
-        let route = self.pick(ROUTES);
-        match self.below(20) {
+        let route = self.dice.pick(ROUTES);
+        match self.dice.below(20) {
             0..=3 if self.truth.keys.len() < KEYS_MAX => self.add_key(route),
             4..=7 if !self.truth.routes.is_empty() => self.edit_route(),
             8..=10 if self.truth.routes.contains_key(route) => self.drop_route(route),
@@ -179,7 +166,7 @@ impl<'s> User<'s> {
 
     /// Stores a further key, and usually sets a route for it.
     fn add_key(&mut self, route: &str) -> Result<(), String> {
-        let server = self.pick(self.truth.servers.clone());
+        let server = self.dice.pick(self.truth.servers.clone());
         let usual = self.built_in.1.to_owned();
         let name = if server == self.truth.servers[0] && !self.truth.keys.contains_key(&usual) {
             usual
@@ -187,7 +174,7 @@ impl<'s> User<'s> {
             self.new_name()
         };
         self.store_key(&name, server)?;
-        if self.one_in(4) {
+        if self.dice.one_in(4) {
             return Ok(());
         }
         self.set_route(route, server, Some(server.url()), Some(name))
@@ -209,11 +196,11 @@ impl<'s> User<'s> {
 
     /// Sets a route again, with another model and version, and without repeating its key.
     fn edit_route(&mut self) -> Result<(), String> {
-        let (name, route) = self.pick(self.truth.routes.clone());
+        let (name, route) = self.dice.pick(self.truth.routes.clone());
         let url = format!(
             "{}?api-version={}",
             route.server.url(),
-            2020 + self.below(10)
+            2020 + self.dice.below(10)
         );
         self.set_route(&name, route.server, route.has_url.then_some(url), None)
     }
@@ -224,8 +211,8 @@ impl<'s> User<'s> {
 
         // To omit something, the user has to have said it before.
         let may_omit = self.truth.keys.values().all(|key| key.is_introduced);
-        let url = (!may_omit || self.one_in(2)).then(|| server.url());
-        let key = (!may_omit || self.one_in(2)).then_some(name);
+        let url = (!may_omit || self.dice.one_in(2)).then(|| server.url());
+        let key = (!may_omit || self.dice.one_in(2)).then_some(name);
         let is_complete = url.is_some() && key.is_some();
 
         let outcome = self.set_route(route, server, url, key);
@@ -239,7 +226,7 @@ impl<'s> User<'s> {
         url: Option<String>,
         key: Option<String>,
     ) -> Result<(), String> {
-        let model = format!("chat-{}", self.below(100));
+        let model = format!("chat-{}", self.dice.below(100));
         let mut line = format!("inference set {name} --provider llm --model {model}");
         let mut declared = json!({ "name": name, "provider": "llm", "model": model });
         for (field, value) in [("url", &url), ("credential_key", &key)] {
@@ -248,11 +235,23 @@ impl<'s> User<'s> {
                 declared[field] = json!(value);
             }
         }
-        if self.one_in(3) {
+        if self.dice.one_in(3) {
             self.shell
                 .apply(&json!({ "routes": [declared] }), "--set team")?;
         } else {
             self.shell.run(&line)?;
+        }
+
+        // Without a terminal, a doubtful key is only announced. The user reads that, and corrects it.
+        if self
+            .shell
+            .warnings
+            .contains("which may belong to another server")
+        {
+            self.guesses += 1;
+            let mut keys = self.truth.keys.iter();
+            let (own, _) = keys.find(|(_, key)| key.server == server).unwrap();
+            return self.set_route(name, server, Some(server.url()), Some(own.clone()));
         }
 
         // A route without a URL leads to the provider's own server.
@@ -287,7 +286,7 @@ impl<'s> User<'s> {
     /// Deletes a route, or gives it to another provider.
     fn drop_route(&mut self, name: &str) -> Result<(), String> {
         self.truth.routes.remove(name);
-        if self.one_in(3) {
+        if self.dice.one_in(3) {
             self.shell.run(&format!(
                 "inference set {name} --provider other --model chat"
             ))
@@ -356,7 +355,7 @@ impl<'s> User<'s> {
         let exported = self
             .shell
             .read(&format!("provider profile export {}", self.built_in.0))?;
-        let is_older = id == self.built_in.0 && self.one_in(2);
+        let is_older = id == self.built_in.0 && self.dice.one_in(2);
 
         let mut text = format!("id: {id}\n");
         let mut field = "";
@@ -385,7 +384,7 @@ impl<'s> User<'s> {
             .keys()
             .map(|name| (name.clone(), json!({ "file": "key" })));
         let mut provider = json!({ "name": "llm", "type": self.kind, "credentials": Value::from_iter(credentials) });
-        if self.settings.is_empty() || self.one_in(2) {
+        if self.settings.is_empty() || self.dice.one_in(2) {
             provider["config"] = json!(self.settings);
             return self
                 .shell

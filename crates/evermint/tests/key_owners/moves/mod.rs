@@ -1,0 +1,65 @@
+//! Exchanges the key of a provider for that of another server, and judges each state on the way.
+//!
+//! Each value says whose it is. The user names the new server in the same change as the new key, so
+//! no state has an excuse for a wrong pair.
+
+mod account;
+mod mover;
+mod watch;
+
+use self::account::Account;
+use self::mover::Mover;
+use self::watch::Tally;
+use crate::site::Site;
+use crate::{number, program};
+
+/// The steps of a sequence, and of those with which each type is tried by default.
+const STEPS: usize = 10;
+const STEPS_OF_EACH_TYPE: usize = 2;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_state_pairs_a_key_with_the_server_of_another() {
+    let all = Account::all();
+    let with_models = Vec::from_iter(all.iter().filter(|account| account.base_url.is_some()));
+    let first = number("FIRST_SEED", 0);
+
+    // Every other seed has a type with models, for which there are more ways to name a server.
+    let mut sequences = Vec::new();
+    for seed in first..first + number("SEEDS", 12) {
+        let index = usize::try_from(seed / 2).unwrap();
+        let account = match seed % 2 {
+            0 => with_models[index % with_models.len()],
+            _ => &all[index % all.len()],
+        };
+        sequences.push((seed, account, STEPS));
+    }
+    if std::env::var_os("SEEDS").is_none() {
+        let short = all.iter().zip(1_000_000..);
+        sequences.extend(short.map(|(account, seed)| (seed, account, STEPS_OF_EACH_TYPE)));
+    }
+
+    let site = Site::start(program()).await;
+    let mut tally = Tally::default();
+    let mut faults = Vec::new();
+    for (seed, account, steps) in &sequences {
+        let mut mover = Mover::new(&site, *seed, account);
+        if let Err(fault) = mover.run(*steps, &mut tally).await {
+            faults.push(format!("seed {seed}: {fault}\n{}", mover.shell.history()));
+        }
+    }
+
+    let failed = faults.len();
+    eprintln!(
+        "{failed} of {} sequences failed; {tally:?}",
+        sequences.len()
+    );
+    assert!(faults.is_empty(), "{}", faults.join("\n\n"));
+    assert!(
+        tally.pairs > 0 && tally.moves > tally.refused_moves,
+        "too little was judged"
+    );
+    assert!(
+        tally.missed_commits * 20 <= tally.states,
+        "too many states were never seen"
+    );
+}

@@ -1,0 +1,211 @@
+//! Follows the bundle of a sandbox as an agent does, and judges each version of it.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use evermint_proto::v1;
+use evermint_proto::v1::audit_client::AuditClient;
+use evermint_proto::v1::audit_record::Event;
+use evermint_proto::v1::bundles_client::BundlesClient;
+use tokio::task::JoinHandle;
+
+use crate::site::OWNERS;
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The commands that always make a new version of the bundle.
+const COMMITS: [&str; 3] = ["update-provider", "set-route", "delete-route"];
+
+/// How much was judged.
+#[derive(Debug, Default)]
+pub(super) struct Tally {
+    pub(super) states: usize,
+    /// Commits whose bundle the next one replaced before it was sent.
+    pub(super) missed_commits: usize,
+    /// Pairs of a value and a host that gets it.
+    pub(super) pairs: usize,
+    pub(super) moves: usize,
+    pub(super) refused_moves: usize,
+    pub(super) stopped_applies: usize,
+    /// Moves after which the new key had to reach its server.
+    pub(super) arrivals: usize,
+}
+
+/// A host that gets a value.
+pub(super) struct Pair {
+    pub(super) key: String,
+    pub(super) value: String,
+    pub(super) host: String,
+    /// The base URL, if a route sends it.
+    pub(super) url: Option<String>,
+}
+
+pub(super) struct Watch {
+    url: String,
+    workspace: String,
+    bundles: Arc<Mutex<Vec<v1::Bundle>>>,
+    judged: usize,
+    task: JoinHandle<()>,
+}
+
+impl Watch {
+    pub(super) async fn start(url: &str, workspace: String) -> Self {
+        let request = v1::WatchBundleRequest {
+            sandbox: "box".to_owned(),
+            workspace: workspace.clone(),
+            ..Default::default()
+        };
+        let mut client = BundlesClient::connect(url.to_owned()).await.unwrap();
+        let mut stream = client.watch_bundle(request).await.unwrap().into_inner();
+
+        let bundles = Arc::<Mutex<Vec<_>>>::default();
+        let seen = Arc::clone(&bundles);
+        let task = tokio::spawn(async move {
+            while let Ok(Some(message)) = stream.message().await {
+                seen.lock().unwrap().extend(message.bundle);
+            }
+        });
+        Self {
+            url: url.to_owned(),
+            workspace,
+            bundles,
+            judged: 0,
+            task,
+        }
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.bundles.lock().unwrap().len()
+    }
+
+    /// Judges all versions up to the present one, and returns the pairs in that.
+    pub(super) async fn judge(&mut self, tally: &mut Tally) -> Result<Vec<Pair>, String> {
+        let request = v1::GetBundleRequest {
+            sandbox: "box".to_owned(),
+            workspace: self.workspace.clone(),
+            ..Default::default()
+        };
+        let mut client = BundlesClient::connect(self.url.clone()).await.unwrap();
+        let present = client.get_bundle(request).await.unwrap().into_inner();
+        let present = present.bundle.unwrap();
+
+        let started = Instant::now();
+        let is_seen = |bundle: &v1::Bundle| {
+            bundle.generation >= present.generation || bundle.revision == present.revision
+        };
+        while !self.bundles.lock().unwrap().last().is_some_and(is_seen) {
+            assert!(started.elapsed() < TIMEOUT, "the watch is behind");
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+
+        let bundles = self.bundles.lock().unwrap();
+        for bundle in &bundles[self.judged..] {
+            tally.states += 1;
+            for pair in pairs(bundle) {
+                tally.pairs += 1;
+                if owner_of_value(&pair.value) != owner_of_host(&pair.host) {
+                    let way = if pair.url.is_some() {
+                        "a route"
+                    } else {
+                        "a placeholder"
+                    };
+                    return Err(format!("{way} sends {} to {}", pair.value, pair.host));
+                }
+            }
+        }
+        self.judged = bundles.len();
+        Ok(pairs(&present))
+    }
+
+    /// Counts the commits in the audit trail whose bundle was not seen, although it differed.
+    pub(super) async fn count_missed(&self, tally: &mut Tally) {
+        let seen = BTreeSet::from_iter(self.bundles.lock().unwrap().iter().map(|b| b.generation));
+        let request = v1::ListAuditRequest {
+            workspace: self.workspace.clone(),
+            provider: "llm".to_owned(),
+            since_position: seen.first().unwrap() + 1,
+            limit: 1_000,
+            ..Default::default()
+        };
+        let mut client = AuditClient::connect(self.url.clone()).await.unwrap();
+        let records = client
+            .list_audit(request)
+            .await
+            .unwrap()
+            .into_inner()
+            .records;
+
+        let commits = records.iter().filter(|record| {
+            matches!(&record.event, Some(Event::Change(change)) if COMMITS.contains(&change.command.as_str()))
+        });
+        let positions = BTreeSet::from_iter(commits.map(|record| record.position));
+        tally.missed_commits += positions.difference(&seen).count();
+    }
+}
+
+impl Drop for Watch {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+fn pairs(bundle: &v1::Bundle) -> Vec<Pair> {
+    let values = |tokens: [&Option<v1::Token>; 3]| {
+        let tokens = tokens.into_iter().flatten();
+        Vec::from_iter(tokens.flat_map(|token| token.values.clone()))
+    };
+
+    let mut pairs = Vec::new();
+    for credential in &bundle.credentials {
+        let tokens = [
+            &credential.token,
+            &credential.restricted_token,
+            &credential.confined_token,
+        ];
+        for (key, value) in values(tokens) {
+            let endpoints = credential
+                .endpoints
+                .iter()
+                .chain(&credential.further_endpoints);
+            pairs.extend(endpoints.map(|endpoint| Pair {
+                key: key.clone(),
+                value: value.clone(),
+                host: endpoint.host.clone(),
+                url: None,
+            }));
+        }
+    }
+    for route in &bundle.routes {
+        for (key, value) in values([&route.token, &route.restricted_token, &route.confined_token]) {
+            for url in [&route.base_url, &route.fallback_base_url] {
+                pairs.extend(url.split('/').nth(2).map(|host| Pair {
+                    key: key.clone(),
+                    value: value.clone(),
+                    host: host.to_owned(),
+                    url: Some(url.clone()),
+                }));
+            }
+        }
+    }
+    pairs
+}
+
+pub(super) fn owner_of_value(value: &str) -> &'static str {
+    let name = value.split('-').nth(2);
+    OWNERS
+        .into_iter()
+        .find(|owner| Some(*owner) == name)
+        .unwrap()
+}
+
+/// Each host but those of the two other servers is the vendor's, or the account's own there.
+pub(super) fn owner_of_host(host: &str) -> &'static str {
+    let mut others = OWNERS[1..].iter();
+    let own = others.find(|owner| host.ends_with(&host_of(owner)));
+    own.unwrap_or(&OWNERS[0])
+}
+
+pub(super) fn host_of(owner: &str) -> String {
+    format!("{owner}.corp.example")
+}
