@@ -154,7 +154,24 @@ def similar_name_is_accepted(difference):
     return not difference.reach and "--allow-long-lived" in difference.old.result.stderr and "error" not in difference.new.result.stderr
 
 
+def script_may_omit_the_key(difference):
+    """A script that omitted --credential-key was refused, although 0.1.6 ran it. It gets a warning."""
+    old, new = difference.old.result, difference.new.result
+    return not difference.reach and "credential_key is missing, and" in old.stderr and "which may belong to another server" in new.stderr
+
+
+def key_stays_where_it_was_last_named(difference):
+    """A change that named no server for a key gave it another one, that of the provider or of other keys' routes."""
+    reach, old = difference.reach, difference.old
+    if not (reach and difference.is_lost and reach.way == PLACEHOLDER):
+        return False
+    had_it = any(key_of(earlier) == key_of(reach) and earlier.host == reach.host for earlier in old.before)
+    names_server = any(word.startswith(("--config", "--remove-config")) for word in difference.script[-1].words)
+    return not (had_it or names_server or reach.host in routed_hosts(old.after, key_of(reach)))
+
+
 INTENDED = {
+    (0, 1, 8): [script_may_omit_the_key, key_stays_where_it_was_last_named],
     (0, 1, 7): [
         azure_key_stays_at_its_resource,
         named_resource_gets_its_key,
