@@ -129,7 +129,7 @@ async fn a_file_commits_a_key_with_its_route_and_reports_both() {
     let position_of = |command: &str| {
         let mut records = trail["records"].as_array().unwrap().iter();
         records
-            .rfind(|record| record["change"]["command"] == command)
+            .rfind(|record| record["command"] == command)
             .unwrap()["position"]
             .clone()
     };
