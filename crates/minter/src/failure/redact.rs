@@ -55,12 +55,29 @@ impl Redactor {
     /// Returns `text` without secrets, in one line of printable characters, with at most
     /// [`FAILURE_TEXT_MAX`] bytes.
     pub(crate) fn clean(&self, text: &str) -> String {
-        let printable: String = text
-            .chars()
-            .map(|c| if is_unprintable(c) { ' ' } else { c })
-            .collect();
-        let line = printable.split_whitespace().collect::<Vec<_>>().join(" ");
-        bounded(self.redact(&line))
+        bounded(self.redact(&one_line(text)))
+    }
+
+    /// Like [`clean`](Self::clean), for a value that is used later, such as a scope.
+    ///
+    /// Tokens often contain public parts, such as the id of their account. So the value is changed
+    /// only if it has at least half of a long secret, or is a short one.
+    pub(crate) fn clean_value(&self, value: &str) -> String {
+        let line = one_line(value);
+        let reveals = |form: &[u8]| {
+            if form.len() < WINDOW {
+                return form == line.as_bytes();
+            }
+            let length = WINDOW.max(form.len() / 2);
+            let parts: HashSet<&[u8]> = line.as_bytes().windows(length).collect();
+            form.windows(length).any(|part| parts.contains(part))
+        };
+
+        if self.encodings.iter().any(|form| reveals(form)) {
+            self.clean(&line)
+        } else {
+            line
+        }
     }
 
     fn redact(&self, text: &str) -> String {
@@ -103,6 +120,15 @@ impl std::fmt::Debug for Redactor {
     }
 }
 
+/// The printable words of `text`, separated by single spaces.
+fn one_line(text: &str) -> String {
+    let printable: String = text
+        .chars()
+        .map(|c| if is_unprintable(c) { ' ' } else { c })
+        .collect();
+    printable.split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
 /// Whether a character is invisible or changes the text direction. In a terminal, such characters
 /// can forge other lines.
 fn is_unprintable(c: char) -> bool {
@@ -130,6 +156,18 @@ mod tests {
 
     fn clean(text: &str) -> String {
         Redactor::new([&Secret::from(CANARY)]).clean(text)
+    }
+
+    #[test]
+    fn a_value_is_changed_only_if_it_reveals_a_secret() {
+        let token = "00D5g000004XyZa!AQcAQH0dMHZfz972Szmpkb58urFRkgeBGsxL";
+        let redactor = Redactor::new([&Secret::from(token), &Secret::from("one")]);
+        for public in ["org-00D5g000004XyZa", "phone"] {
+            assert_eq!(redactor.clean_value(public), public);
+        }
+        for secret in [token, &token[10..], "one"] {
+            assert_eq!(redactor.clean_value(secret), MASK);
+        }
     }
 
     #[test]

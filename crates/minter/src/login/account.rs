@@ -50,21 +50,20 @@ pub(crate) fn from_response(body: &[u8], redactor: &Redactor) -> Option<Account>
     let new_tokens = Redactor::new(tokens.iter().flatten());
 
     let text = |document: &Value, places: &[&str]| {
-        let found = places
+        places
             .iter()
             .find_map(|place| match document.pointer(place)? {
                 Value::String(text) if !text.is_empty() => Some(text.clone()),
                 Value::Number(number) => Some(number.to_string()),
                 _ => None,
-            });
-        found.map(|text| new_tokens.clean(&redactor.clean(&text)))
+            })
     };
 
     let account_in = |document: &Value, ids: &[&str]| {
-        let (id, name) = (
-            text(document, ids)?,
-            text(document, &NAMES).unwrap_or_default(),
-        );
+        // An id is compared with stored ones before a grant is revoked, so its form must not change.
+        let id = new_tokens.clean(&redactor.clean(&text(document, ids)?));
+        let name = text(document, &NAMES).unwrap_or_default();
+        let name = new_tokens.clean_value(&redactor.clean_value(&name));
         Account::new(&id, &name).or_else(|| Account::new(&id, ""))
     };
     let in_token = |name: &str| account_in(&claims(answer[name].as_str()?)?, &["/sub"]);

@@ -162,7 +162,12 @@ async fn code_request(
 ) -> Result<ExchangeRequest, Failure> {
     let mut request = client::request(attempt, AUTHORIZATION_CODE).await?;
     for (name, value) in parameters {
-        request.add_secret(name, value.as_bytes());
+        // The redirect URI is public, and issuers quote it when it is not registered.
+        if name == "redirect_uri" {
+            request.form.add(name, value.as_bytes());
+        } else {
+            request.add_secret(name, value.as_bytes());
+        }
     }
     Ok(request)
 }

@@ -140,7 +140,7 @@ pub(crate) async fn read_tokens(
 
     // Scopes are stored and shown, and an issuer could repeat a secret in them.
     for scope in tokens.minted.scopes.iter_mut().flatten() {
-        *scope = request.redactor.clean(scope);
+        *scope = request.redactor.clean_value(scope);
     }
     if secret_used == ClientSecret::Other {
         tokens
