@@ -14,6 +14,7 @@ use evermint_core::field::FieldError;
 use evermint_core::login_material::{LoginAccessToken, LoginMaterial};
 use evermint_core::time::CalendarMs;
 use evermint_process::exit::usage;
+use evermint_process::stdio::note;
 use evermint_proto::v1;
 use evermint_report::page::absolute;
 use prost::Message as _;
@@ -241,6 +242,7 @@ fn explain_invalid_line(text: &str) -> String {
 /// The grants with their lines. Errors never quote a line, because it contains a secret.
 fn parse(text: &str) -> Result<Vec<(usize, v1::ImportedGrant)>> {
     let (mut grants, mut users, mut tokens) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
+    let mut has_name_without_id = false;
     for (number, text) in (1..)
         .zip(text.lines())
         .filter(|(_, t)| !t.trim().is_empty())
@@ -261,6 +263,7 @@ fn parse(text: &str) -> Result<Vec<(usize, v1::ImportedGrant)>> {
             return Err(wrong("repeats the refresh token of an earlier line"));
         }
 
+        has_name_without_id |= line.account.is_none() && line.account_name.is_some();
         let last_used = line.last_used_at.as_deref().map(moment).transpose();
         grants.push((
             number,
@@ -280,6 +283,9 @@ fn parse(text: &str) -> Result<Vec<(usize, v1::ImportedGrant)>> {
                 config: line.config,
             },
         ));
+    }
+    if has_name_without_id {
+        note("warning: an account_name is not stored unless its line also has an account");
     }
     if grants.is_empty() {
         Err(usage("the file has no grants"))

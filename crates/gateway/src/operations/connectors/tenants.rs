@@ -96,13 +96,44 @@ impl<'a> UserSettings<'a> {
             }
         }
 
+        let implied = self.implied_by(&given);
         for (name, value) in given {
             match self.accept(&name, value) {
                 Ok((name, value)) => drop(known.insert(name, value)),
                 Err(problem) => fields.problem(entry(field, &name), problem),
             }
         }
+        for (name, value) in implied {
+            known.entry(name).or_insert(value);
+        }
         known
+    }
+
+    /// The settings that a login takes from the same field as a given one. At Salesforce, the
+    /// instance's URL also gives the host that may receive the token.
+    fn implied_by(&self, given: &Settings) -> Vec<(String, String)> {
+        let Some(profile) = self.profile else {
+            return Vec::new();
+        };
+        let specs = profile.credentials.iter().flat_map(|c| &c.refresh);
+        let values = Vec::from_iter(specs.flat_map(|spec| &spec.login.connection));
+
+        let mut implied = Vec::new();
+        for source in &values {
+            let key = profile.config.iter().find(|key| key.name == source.setting);
+            let found = given
+                .iter()
+                .find(|(name, _)| key.is_some_and(|key| key.is_called(name)));
+            let Some((_, text)) = found else {
+                continue;
+            };
+            let others = values.iter().filter(|other| {
+                other.setting != source.setting
+                    && (&other.source, &other.field) == (&source.source, &source.field)
+            });
+            implied.extend(others.flat_map(|other| self.accept(&other.setting, text.clone())));
+        }
+        implied
     }
 
     /// Validates one setting, and returns its name and value as they are stored.

@@ -74,6 +74,38 @@ async fn the_login_page_and_the_token_endpoint_are_those_of_the_users_tenant() {
 }
 
 #[tokio::test]
+async fn an_imported_url_also_gives_the_host_of_the_users_api() {
+    for (kind, setting, host, host_setting) in [
+        (
+            "salesforce",
+            "instance_url",
+            "acme.my.salesforce.com",
+            "SALESFORCE_API_HOST",
+        ),
+        (
+            "zoho",
+            "ZOHO_API_DOMAIN",
+            "www.zohoapis.eu",
+            "ZOHO_API_HOST",
+        ),
+    ] {
+        let w = world(kind, &[]).await;
+        let config = json!({setting: format!("https://{host}")});
+        let grant =
+            json!({"user": "ann", "refresh_token": "rt", "config": config, "account_name": "Ann"});
+        let path = "/v1/connectors/calendar/connections:import";
+        done(
+            w.admin(Method::POST, path, json!({"grants": [grant]}))
+                .await,
+        );
+
+        let state = w.harness.cluster.committed();
+        let id = state.connection_credentials().next().unwrap().id.provider;
+        assert_eq!(state.providers[&id].user_settings()[host_setting], host);
+    }
+}
+
+#[tokio::test]
 async fn no_link_or_import_sends_the_apps_secret_outside_of_the_profiles_hosts() {
     for (kind, fixed, config) in [
         ("zendesk", &[][..], json!({})),

@@ -145,7 +145,8 @@ pub(super) fn grant(
     fields.map(&format!("grants[{i}].config"), &given.config, limit::CONFIG);
     check_scopes(fields, &format!("grants[{i}].scopes"), &given.scopes);
     let account = Account::new(&given.account, &given.account_name);
-    if account.is_none() && !(given.account.is_empty() && given.account_name.is_empty()) {
+    // A name is stored only with an id, because an empty id would link all such users.
+    if account.is_none() && !given.account.is_empty() {
         fields.problem(
             format!("grants[{i}].account"),
             "must be one line of 1 to 256 bytes, like its account_name",
