@@ -190,7 +190,13 @@ pub(crate) async fn connect(
         .hints
         .tunnelled(&state.client.snapshot(), &endpoint, &state.target);
     state.metrics.tunnelled.inc();
-    state.tasks.spawn(relay(request, upstream));
+    let gained = until_gained(Arc::clone(state), endpoint);
+    state.tasks.spawn(async move {
+        tokio::select! {
+            () = relay(request, upstream) => {}
+            () = gained => {}
+        }
+    });
     record.end_with(Response::new(body::empty()))
 }
 
@@ -210,6 +216,31 @@ async fn relay(request: Request<RequestBody>, mut upstream: TcpStream) {
     if let Ok(upgraded) = hyper::upgrade::on(request).await {
         // Either side may close the connection.
         let _ = copy_bidirectional(&mut TokioIo::new(upgraded), &mut upstream).await;
+    }
+}
+
+/// Returns when a provider that is attached now gets `endpoint`, for example because its user has
+/// corrected a subdomain. A relayed tunnel must then close, or its placeholders would never be replaced.
+///
+/// A provider that is attached later does not count: the program cannot be using its placeholder, and
+/// may be in the middle of a download.
+fn until_gained(state: Arc<AgentState>, endpoint: ProxyTarget) -> impl Future<Output = ()> {
+    let mut changes = state.client.subscribe();
+    let snapshot = state.client.snapshot();
+    let attached = Vec::from_iter(snapshot.credentials().map(|c| c.provider().to_owned()));
+
+    let is_gained = move || {
+        state.client.snapshot().credentials().any(|credential| {
+            credential.endpoint(&endpoint.host, endpoint.port).is_some()
+                && attached.iter().any(|name| name == credential.provider())
+        })
+    };
+    async move {
+        while !is_gained() {
+            if changes.changed().await.is_err() {
+                std::future::pending::<()>().await;
+            }
+        }
     }
 }
 

@@ -12,6 +12,7 @@ mod metadata;
 mod proxy;
 mod records;
 mod refusals;
+mod relayed;
 mod rotation;
 mod rules;
 mod streams;
