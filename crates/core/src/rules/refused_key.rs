@@ -11,8 +11,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::credential::{Credential, Reason, Refresh};
 use crate::provider::Provider;
+use crate::state::State;
 use crate::suggest;
 use crate::time::{Stamp, UnixMs};
+use crate::version::Feature;
 
 /// The average time between the runs of a command that reports can cause.
 const RUN_GAP: Duration = Duration::from_secs(60);
@@ -135,7 +137,7 @@ impl Credential {
     }
 
     /// The credential after a report about its current value; `None` if the report changes nothing.
-    pub fn after_report(&self, outcome: &KeyOutcome, stamp: Stamp) -> Option<Self> {
+    pub fn after_report(&self, state: &State, outcome: &KeyOutcome, stamp: Stamp) -> Option<Self> {
         if !self.is_key() {
             return None;
         }
@@ -148,10 +150,9 @@ impl Credential {
                 stored.as_mut()?.stage = RefusalStage::Ended { at: stamp.at };
             }
             KeyOutcome::Refused { host } => {
-                let will_run = next
-                    .refresh
-                    .as_mut()
-                    .is_some_and(|refresh| request_run(refresh, stored.as_deref(), stamp.at));
+                let will_run = next.refresh.as_mut().is_some_and(|refresh| {
+                    request_run(state, refresh, stored.as_deref(), stamp.at)
+                });
                 if let Some(mut refusal) = KeyRefusal::begin(stored.as_deref(), host, stamp.at) {
                     if will_run {
                         refusal.stage = RefusalStage::Checking;
@@ -180,7 +181,12 @@ impl Credential {
 }
 
 /// Makes a key's command due, if it has one and the limits allow it.
-fn request_run(refresh: &mut Refresh, last: Option<&KeyRefusal>, now: UnixMs) -> bool {
+fn request_run(
+    state: &State,
+    refresh: &mut Refresh,
+    last: Option<&KeyRefusal>,
+    now: UnixMs,
+) -> bool {
     let lead = if last.is_none() {
         RUN_GAP * RUN_BURST
     } else {
@@ -190,9 +196,10 @@ fn request_run(refresh: &mut Refresh, last: Option<&KeyRefusal>, now: UnixMs) ->
         return false;
     }
 
-    // With the interval off, each run may interrupt the user, so the runs become rarer.
+    // Each run may interrupt the user or use up a quota, so futile runs become rarer.
+    let slows_down = state.has(Feature::RareCommandRuns) || refresh.config.key_interval().is_none();
     let gap = match last {
-        Some(last) if refresh.config.key_interval().is_none() => now
+        Some(last) if slows_down => now
             .since(last.since)
             .max(last.pause())
             .clamp(RUN_GAP, PAUSE_MAX),

@@ -164,6 +164,8 @@ pub enum Feature {
     StoredServers,
     /// A refused command is rolled back even if it has already written records.
     AtomicRefusals,
+    /// The pauses between runs of a key's command grow while it fails or prints a refused key.
+    RareCommandRuns,
 }
 
 impl Feature {
@@ -218,7 +220,10 @@ impl Feature {
             | Self::InvolvedRecords
             | Self::PinnedRoutes => LEVEL_7,
             Self::CredentialServers | Self::CompleteRecords | Self::ApiKeys => LEVEL_8,
-            Self::StoredServers | Self::ToolRules | Self::AtomicRefusals => LEVEL_9,
+            Self::StoredServers
+            | Self::ToolRules
+            | Self::AtomicRefusals
+            | Self::RareCommandRuns => LEVEL_9,
         }
     }
 }

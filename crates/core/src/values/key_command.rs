@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::credential::{Credential, Reason, RefreshConfig};
+use crate::credential::{Credential, Reason, Refresh, RefreshConfig};
 use crate::duration::Time;
 use crate::strategy::Strategy;
 
@@ -15,6 +15,8 @@ pub const FORMAT: &str = "format";
 pub const INTERVAL: &str = "interval";
 
 const DEFAULT_INTERVAL: Time = Time::secs(900);
+/// The limit of the pauses after failed runs, unless the interval is longer.
+const FAILURE_PAUSE_MAX: Duration = Duration::from_secs(6 * 3_600);
 const INTERVAL_MIN: Time = Time::secs(1);
 const INTERVAL_MAX: Time = Time::secs(365 * 86_400);
 
@@ -93,6 +95,21 @@ impl Credential {
         self.refresh
             .iter()
             .any(|refresh| refresh.config.is_key_command())
+    }
+
+    /// The least time from a failed run of its command to the next one, while the stored key does not
+    /// expire. It begins at the interval and doubles, because each run may open a dialog.
+    pub(crate) fn pause_after_failure(&self, refresh: &Refresh) -> Option<Duration> {
+        let interval = refresh.config.key_interval()?;
+        self.value
+            .as_ref()
+            .filter(|value| value.expires_at.is_none())?;
+        let factor = 2_u32.saturating_pow(refresh.failures.saturating_sub(1));
+        Some(
+            interval
+                .saturating_mul(factor)
+                .min(FAILURE_PAUSE_MAX.max(interval)),
+        )
     }
 
     /// Whether its command runs next at a rotation or a refusal. With the interval off, not even a

@@ -9,7 +9,7 @@ use evermint_core::credential::{RefreshConfig, Verdict};
 use evermint_core::mint::FailureClass;
 use evermint_core::refused_key::KeyOutcome;
 use evermint_core::strategy::{ReplayPolicy, Strategy};
-use evermint_core::version::{LEVEL_7, LEVEL_8};
+use evermint_core::version::{LEVEL_7, LEVEL_8, LEVEL_9};
 use evermint_core::webhook::EventType::{RefusalEnded, Refused};
 
 use crate::support::{World, token};
@@ -187,6 +187,35 @@ fn an_hour_of_reports_causes_few_runs() {
             w.wait(MINUTE / 3);
         }
         assert!(expected.contains(&runs), "{interval}: {runs}");
+    }
+}
+
+#[test]
+fn futile_runs_become_rarer_but_a_rotation_runs_immediately() {
+    for (is_refused, printed, expected) in [
+        // After 15, 30, 60, 120, 240 and 480 minutes.
+        (false, Printed::Error, 6..=6),
+        // At the interval, and a few more at the beginning.
+        (true, Printed::SameKey, 40..=55),
+    ] {
+        let mut w = with_key("15m");
+        w.done(Command::RaiseFeatureLevel(RaiseFeatureLevel {
+            level: LEVEL_9,
+        }));
+        let mut runs = 0;
+        for _ in 0..600 {
+            if is_refused {
+                refuse(&mut w);
+            }
+            runs += u32::from(run_if_due(&mut w, printed));
+            w.wait(MINUTE);
+        }
+        assert!(expected.contains(&runs), "{runs}");
+
+        w.done(Command::RotateCredential(RotateCredential {
+            credential: token(),
+        }));
+        assert!(run_if_due(&mut w, Printed::NewKey));
     }
 }
 

@@ -68,6 +68,11 @@ impl Tx<'_> {
         if self.state.has(Feature::RetriedRefusals) {
             self.start_backoff(credential, refresh, failure, former_health);
         }
+        if self.state.has(Feature::RareCommandRuns)
+            && let Some(pause) = credential.pause_after_failure(refresh)
+        {
+            refresh.due_at = self.stamp.at + pause;
+        }
         self.check_shrinking(refresh, Err(failure));
     }
 

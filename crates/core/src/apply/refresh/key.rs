@@ -21,7 +21,7 @@ impl Tx<'_> {
         if credential.generation != *generation {
             return changed(false);
         }
-        let Some(reported) = credential.after_report(outcome, self.stamp) else {
+        let Some(reported) = credential.after_report(self.state, outcome, self.stamp) else {
             return changed(false);
         };
 

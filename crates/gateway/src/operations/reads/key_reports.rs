@@ -74,7 +74,7 @@ impl Operations {
             at: self.replica.now(),
             position: state.meta.position,
         };
-        let reported = credential.after_report(&outcome, stamp)?;
+        let reported = credential.after_report(&state, &outcome, stamp)?;
 
         // Concurrent readers on this replica share one proposal.
         let id = credential.id.clone();
