@@ -14,7 +14,9 @@ use evermint_process::exit::{advised, usage};
 use evermint_process::stdio::note;
 use evermint_proto::v1;
 
-use super::cloud_login::command::{INHERITED, TIMEOUT, find_program, recorded_variables};
+use super::cloud_login::command::{
+    INHERITED, NO_INSTANCE_ROLE, TIMEOUT, find_program, recorded_variables,
+};
 use super::discover::LocalHost;
 use super::existing::setting_for;
 use super::saved_command::{self, KEY_PREFIX};
@@ -218,6 +220,10 @@ impl KeyCommandArgs {
                 .flat_map(|text| text.split(|c: char| !c.is_alphanumeric()))
                 .any(|word| word == tool.program());
             variables.extend(recorded_variables(is_used.then_some(tool)));
+        }
+        // Only a saved login must not fall back to the machine's role. A secret may be read with it.
+        if env::var_os(NO_INSTANCE_ROLE).is_none() {
+            variables.remove(NO_INSTANCE_ROLE);
         }
         for name in MANAGER_SETTINGS {
             if let Ok(value) = env::var(name) {

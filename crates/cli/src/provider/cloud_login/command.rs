@@ -155,6 +155,8 @@ fn is_executable(file: &Path) -> bool {
     metadata.is_ok_and(|metadata| metadata.is_file() && metadata.permissions().mode() & 0o111 != 0)
 }
 
+pub(crate) const NO_INSTANCE_ROLE: &str = "AWS_EC2_METADATA_DISABLED";
+
 pub(crate) fn recorded_variables(tool: Option<CloudTool>) -> BTreeMap<String, String> {
     let (prefixes, fixed): (&[&str], &[(&str, &str)]) = match tool {
         None => (&[], &[]),
@@ -164,7 +166,7 @@ pub(crate) fn recorded_variables(tool: Option<CloudTool>) -> BTreeMap<String, St
         ),
         Some(CloudTool::Az) => (&["AZURE_"], &[]),
         // Without a login, `aws` would print the credentials of the machine that it runs on.
-        Some(CloudTool::Aws) => (&["AWS_"], &[("AWS_EC2_METADATA_DISABLED", "true")]),
+        Some(CloudTool::Aws) => (&["AWS_"], &[(NO_INSTANCE_ROLE, "true")]),
     };
 
     let is_setting = |name: &str| {

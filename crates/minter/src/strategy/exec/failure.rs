@@ -27,6 +27,8 @@ const TOKEN_LENGTH_MIN: usize = 20;
 pub(super) struct CommandFailure<'a> {
     pub(super) name: &'a str,
     pub(super) line: &'a CommandLine,
+    /// Whether it prints a plain key.
+    pub(super) is_for_key: bool,
 }
 
 impl CommandFailure<'_> {
@@ -117,6 +119,12 @@ impl CommandFailure<'_> {
                 tool.program(),
                 tool.login_command(self.line, errors)
             ),
+            None if self.is_for_key => format!(
+                "unlock the secret manager, or run {} on the replica's machine to see the error; if it \
+                 asks to be unlocked each time, run `{}`",
+                self.line.command.first().map_or("", String::as_str),
+                suggest!("provider update NAME --interval off").line()
+            ),
             None => REMEDY.to_owned(),
         }
     }
@@ -131,12 +139,15 @@ impl CommandFailure<'_> {
         let with_error = lines
             .clone()
             .find(|line| line.to_ascii_lowercase().contains("error"));
-        // Vault lists the reasons below a general first line.
-        let listed = result
-            .errors
-            .split_once("Errors:")
-            .and_then(|(_, rest)| rest.lines().find_map(|line| line.strip_prefix("* ")));
-        let Some(line) = listed.or(with_error).or_else(|| lines.next()) else {
+        // Vault lists the reasons below a general first line, and several below their number.
+        let listed = result.errors.split_once("Errors:").and_then(|(_, rest)| {
+            let items = rest
+                .lines()
+                .filter_map(|line| line.trim().strip_prefix("* "));
+            let reasons = Vec::from_iter(items.filter(|item| !item.ends_with("occurred:")));
+            (!reasons.is_empty()).then(|| reasons.join("; "))
+        });
+        let Some(line) = listed.as_deref().or(with_error).or_else(|| lines.next()) else {
             return "it printed no error".to_owned();
         };
 
@@ -180,4 +191,31 @@ fn could_be_token(word: &str) -> bool {
     word.len() >= TOKEN_LENGTH_MIN
         && word.contains(|c: char| c.is_ascii_digit())
         && word.contains(|c: char| c.is_ascii_alphabetic())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::ExitStatus;
+
+    use super::*;
+
+    #[test]
+    fn all_reasons_in_vaults_list_are_quoted() {
+        let failure = CommandFailure {
+            name: "key",
+            line: &CommandLine::default(),
+            is_for_key: true,
+        };
+        let result = CommandOutput {
+            status: ExitStatus::default(),
+            output: None,
+            errors: "Error making API request.\n\nCode: 403. Errors:\n\n* 2 errors occurred:\n\t* permission denied\n\t* invalid token\n"
+                .to_owned()
+                .into(),
+        };
+        assert_eq!(
+            failure.error_line(&result),
+            "permission denied; invalid token"
+        );
+    }
 }

@@ -151,7 +151,11 @@ async fn get_token(
     format: Option<PlainFormat>,
     deadline: &dyn MintDeadline,
 ) -> Result<PrintedToken, Failure> {
-    let failure = CommandFailure { name, line };
+    let failure = CommandFailure {
+        name,
+        line,
+        is_for_key: format.is_some(),
+    };
     // Interpreters load code from their working directory, which could be a project.
     let directory = format.is_some().then_some(Path::new("/"));
 

@@ -69,6 +69,8 @@ pub(super) enum UnusableOutput {
     Missing,
     #[error("several lines; if the key is the first, use --first-line or the format first-line")]
     SeveralLines,
+    #[error("the listing of a folder; name one entry in it")]
+    Folder,
     #[error("a document or a quoted text; make it print only the key")]
     Structured,
     #[error("something other than one word of ASCII characters")]

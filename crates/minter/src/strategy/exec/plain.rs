@@ -20,6 +20,9 @@ const MISSING: [&str; 5] = ["null", "none", "nil", "undefined", "n/a"];
 
 pub(super) fn parse(output: &[u8], format: PlainFormat) -> Result<PrintedToken, UnusableOutput> {
     let mut output = output.strip_prefix("\u{feff}".as_bytes()).unwrap_or(output);
+    if is_tree(output) {
+        return Err(UnusableOutput::Folder);
+    }
     if format == PlainFormat::FirstLine {
         output = output
             .split(|byte| *byte == b'\n')
@@ -54,6 +57,17 @@ pub(super) fn parse(output: &[u8], format: PlainFormat) -> Result<PrintedToken, 
         minted: Minted::new(Secret::from(key), lifetime),
         owner: owner_in_jwt(key),
     })
+}
+
+/// Whether the output is a listing. For a folder, `pass` and `gopass` print its name and then a tree,
+/// and exit with 0.
+fn is_tree(output: &[u8]) -> bool {
+    let second_line = output
+        .split(|byte| *byte == b'\n')
+        .nth(1)
+        .unwrap_or_default();
+    let mut branches = ["├── ", "└── ", "|-- ", "`-- "].into_iter();
+    branches.any(|branch| second_line.starts_with(branch.as_bytes()))
 }
 
 #[cfg(test)]
@@ -94,6 +108,8 @@ mod tests {
             "********",
             "\x1b[0msk-1",
             "s\0k",
+            "openai\n└── key\n",
+            "openai\n|-- key\n`-- other\n",
             &long,
         ] {
             for format in [PlainFormat::Plain, PlainFormat::FirstLine] {
