@@ -21,6 +21,9 @@ endpoints:
   - {host: generativelanguage.googleapis.com, port: 443, protocol: rest}
 refusals:
   - {status: 400, field: error.details.reason, values: [API_KEY_INVALID]}
+  # The endpoint for OpenAI's SDKs and the answer to a leaked key have no reason.
+  - {status: 400, field: error.message, values: ["Please pass a valid API key*"]}
+  - {status: 403, field: error.message, values: ["Your API key was reported as leaked*"]}
 discovery:
   credentials: [api_key]
 inference:

@@ -41,13 +41,14 @@ pub(crate) struct RefusalSigns<'a> {
 
 impl RefusalSigns<'_> {
     /// Whether [`Self::judge`] needs the body of this response. A stream of events is never held
-    /// back.
+    /// back. An error is no such stream, although Google labels it as one if the request asked for one.
     pub(crate) fn need_body(self, status: StatusCode, headers: &HeaderMap) -> bool {
-        let mut rules = self.rules.iter();
-        rules.any(|rule| rule.status == status.as_u16() && rule.reads_body())
-            && !header_matches(headers, CONTENT_TYPE.as_str(), |media| {
+        let is_stream = status.is_success()
+            && header_matches(headers, CONTENT_TYPE.as_str(), |media| {
                 media.contains("event-stream") || media.contains("eventstream")
-            })
+            });
+        let mut rules = self.rules.iter();
+        !is_stream && rules.any(|rule| rule.status == status.as_u16() && rule.reads_body())
     }
 
     /// Classifies a response, first by the profile's rules and then by the standards. `None` if it
@@ -193,6 +194,23 @@ mod tests {
                 expected,
                 "{status} {value}"
             );
+        }
+    }
+
+    #[test]
+    fn an_error_is_read_even_if_it_is_labelled_as_a_stream() {
+        let headers = HeaderMap::from_iter([(CONTENT_TYPE, "text/event-stream".parse().unwrap())]);
+        for (status, expected) in [(StatusCode::BAD_REQUEST, true), (StatusCode::OK, false)] {
+            let rules = [RefusalRule {
+                status: status.as_u16(),
+                values: vec!["expired".to_owned()],
+                ..RefusalRule::default()
+            }];
+            let signs = RefusalSigns {
+                rules: &rules,
+                statuses: &[],
+            };
+            assert_eq!(signs.need_body(status, &headers), expected);
         }
     }
 
