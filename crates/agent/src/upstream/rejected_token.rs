@@ -67,7 +67,7 @@ impl RejectedToken {
         self
     }
 
-    /// Whether a retry would have a different outcome: there is a newer usable token, or the user
+    /// Whether a retry would have a different outcome: there is another usable token, or the user
     /// has to log in.
     fn is_replaced(&self, client: &Client) -> bool {
         let snapshot = client.snapshot();
@@ -84,7 +84,8 @@ impl RejectedToken {
         };
         current.is_some_and(|(now, token)| {
             let same = now.provider == self.provider && now.key == self.key;
-            (!same || now.generation > self.generation) && token.is_usable_now()
+            // After a restore, a new token can have a lower generation.
+            (!same || now.generation != self.generation) && token.is_usable_now()
         })
     }
 }
