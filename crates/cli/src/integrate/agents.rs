@@ -19,7 +19,7 @@ const PROXY_VARIABLES: [&str; 6] = [
     "NODE_OPTIONS",
 ];
 
-/// A coding agent. Each has a page in `docs/guides/agents`.
+/// A coding agent. `docs/guides/agents` has the steps for each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum CodingAgent {
     ClaudeCode,

@@ -43,7 +43,7 @@ Examples:
   evermint integrate claude-code --provider notes --url https://mcp.example.com/mcp
       Connects Claude Code to an MCP server, with the provider's token.
 
-docs/guides/integrations has a page for each service, and docs/guides/agents for each coding agent.";
+docs/guides/integrations has a page for each service, and docs/guides/agents covers the coding agents.";
 
 /// The example MCP server in the page about LiteLLM.
 const EXAMPLE_MCP_URL: &str = "https://mcp.example.com/mcp";
