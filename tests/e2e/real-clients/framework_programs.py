@@ -6,11 +6,10 @@ import subprocess
 from contextlib import suppress
 from pathlib import Path
 
-from replicas import METADATA_OVERRIDES
-
 from guides import ROOT
 from mocks.models import VECTOR
 from mocks.world import world
+from replicas import METADATA_OVERRIDES
 from sandbox import HERE
 
 PROGRAMS = HERE / "frameworks"

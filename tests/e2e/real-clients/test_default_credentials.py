@@ -6,7 +6,6 @@ import subprocess
 import threading
 
 import pytest
-
 from framework_programs import NEWER, OFFLINE, OLDER
 from mocks.world import world
 

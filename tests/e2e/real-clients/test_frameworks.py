@@ -4,7 +4,6 @@ import json
 import re
 
 import pytest
-
 from framework_programs import FRAMEWORKS, PROGRAMS, ROUTES, Program
 from guides import ROOT
 from laptop import new_laptop

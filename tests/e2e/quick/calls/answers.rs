@@ -142,10 +142,7 @@ async fn health_and_readiness_are_told_on_loopback_and_metrics_where_they_are_as
         assert!(text.contains(line), "{line} is not in {text}");
     }
     assert!(!text.contains("live-secret"), "{text}");
-    let page = concat!(
-        env!("CARGO_MANIFEST_DIR"),
-        "/../../docs/guides/alerts.md"
-    );
+    let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/guides/alerts.md");
     let page = std::fs::read_to_string(page).unwrap();
     let rows = page.lines().filter_map(|line| line.strip_prefix("| `"));
     let documented = rows.filter_map(|row| row.split('`').next());

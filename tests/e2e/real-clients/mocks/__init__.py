@@ -5,7 +5,17 @@ from contextlib import asynccontextmanager
 from starlette.applications import Starlette
 from starlette.routing import Host, Router
 
-from . import gateway, issuers, keys, models, narrowing, notes, people, services, tenants
+from . import (
+    gateway,
+    issuers,
+    keys,
+    models,
+    narrowing,
+    notes,
+    people,
+    services,
+    tenants,
+)
 from .recorder import recording
 
 HOSTS = {**gateway.HOSTS, **issuers.HOSTS, **models.HOSTS, **narrowing.HOSTS, **services.HOSTS, **tenants.HOSTS}
