@@ -185,11 +185,7 @@ mod tests {
             ("/*/{*}/[0-9]", "/x/y/z/7", true),
             ("/{*}/[0-9]", "/x/y", false),
         ] {
-            assert_eq!(
-                super::matches_path(pattern, path),
-                expected,
-                "{pattern} {path}"
-            );
+            assert_eq!(matches_path(pattern, path), expected, "{pattern} {path}");
         }
     }
 
@@ -203,11 +199,7 @@ mod tests {
             ("read", "read_note", false),
             ("", "read", false),
         ] {
-            assert_eq!(
-                super::matches_tool(pattern, name),
-                expected,
-                "{pattern} {name}"
-            );
+            assert_eq!(matches_tool(pattern, name), expected, "{pattern} {name}");
         }
     }
 

@@ -1,3 +1,5 @@
+//! Rules for MCP messages, and the requests that are refused as ambiguous.
+
 use http::{HeaderMap, HeaderName, Uri};
 
 use super::*;

@@ -135,13 +135,17 @@ impl Meaning {
             }
             Self::Selection => to.is_empty() || !items(to).is_subset(&items(from)),
             Self::AllowRules => {
+                let [(old_tools, old_requests), (tools, requests)] = [from, to].map(|list| {
+                    let rules = items(list).into_iter();
+                    rules.partition::<BTreeSet<_>, _>(|rule| rule.starts_with(TOOL))
+                });
+                let is_wider = |old: &BTreeSet<&str>, new: &BTreeSet<&str>| {
+                    old != new && (new.is_empty() || !new.is_subset(old))
+                };
+
                 // Without any rule for tools, all tools are allowed.
-                let has_tools = |list: &str| items(list).iter().any(|item| item.starts_with(TOOL));
-                let has_requests =
-                    |list: &str| items(list).iter().any(|item| !item.starts_with(TOOL));
-                Self::Selection.widens(from, to)
-                    || (has_tools(from) && !has_tools(to))
-                    || (has_requests(from) && !has_requests(to))
+                is_wider(&old_requests, &requests)
+                    || (!old_tools.is_empty() && is_wider(&old_tools, &tools))
             }
             Self::DenyList => !items(from).is_subset(&items(to)),
             Self::Limit => limit(to) > limit(from),
@@ -217,7 +221,7 @@ mod tests {
             ("restrictions.a.rules", "GET /a", "GET /a, POST /b"),
             ("restrictions.a.deny_rules", "* /a, * /b", "* /a"),
             ("restrictions.a.rules", "POST /mcp, TOOL a", "POST /mcp"),
-            ("restrictions.a.rules", "POST /mcp, TOOL a", "TOOL a"),
+            ("restrictions.a.rules", "TOOL a", "TOOL a, TOOL b"),
             ("restrictions.a.narrow.scope", "read", ""),
             ("refresh.T.scopes", "read", "read, write"),
             ("refresh.T.material.repositories", "api", ""),
