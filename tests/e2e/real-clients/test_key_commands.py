@@ -79,6 +79,8 @@ def test_the_timing_can_change_while_the_manager_is_locked_and_no_error_has_the_
     failed = laptop.attempt("evermint provider rotate timed --wait")
     printed = failed.stdout + failed.stderr + laptop.run("evermint audit -o json")
     assert "locked [redacted]" in printed and "short-key" not in printed and "other-key" not in printed
+    tested = laptop.attempt("evermint provider test timed")
+    assert "locked [redacted]" in tested.stdout + tested.stderr and "short-key" not in tested.stdout + tested.stderr
 
     laptop.run("evermint provider update timed --interval off")
     status = json.loads(laptop.run("evermint provider refresh status timed -o json"))

@@ -173,6 +173,7 @@ impl Operations {
             }
             None => self.try_value(provider, credential, &mut run)?,
         }
+        self.hide_current_key(credential, &mut run);
         for step in &mut run.steps {
             step.remedy = name_credential(
                 &step.remedy,
@@ -184,6 +185,21 @@ impl Operations {
         let outcomes: Vec<_> = run.steps.iter().map(|s| (s.name, s.outcome)).collect();
         tracing::info!({ names::CREDENTIAL } = %credential.id, ?outcomes, "dry run");
         Ok(run)
+    }
+
+    /// Hides the stored key in the errors of its command. The minter does not know that key.
+    fn hide_current_key(&self, credential: &Credential, run: &mut DryRun) {
+        let id = &credential.id;
+        if credential.has_key_command()
+            && let Some(value) = &credential.value
+            && let Some(sealed) = value.outputs.get(&id.key)
+            && let Ok(key) = self.keyring().open(&Context::value(id, &id.key), sealed)
+            && let Some(key) = key.expose_str()
+        {
+            for step in &mut run.steps {
+                step.detail = step.detail.replace(key, "[redacted]");
+            }
+        }
     }
 
     /// Checks a static credential. There is nothing to mint, so only its stored value is checked.

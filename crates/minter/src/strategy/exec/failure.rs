@@ -120,10 +120,9 @@ impl CommandFailure<'_> {
                 tool.login_command(self.line, errors)
             ),
             None if self.is_for_key => format!(
-                "unlock the secret manager, or run {} on the replica's machine to see the error; if it \
-                 asks to be unlocked each time, run `{}`",
+                "run {} yourself on the replica's machine, and correct the error; if a secret manager \
+                 often has to be unlocked, update the provider with --interval off",
                 self.line.command.first().map_or("", String::as_str),
-                suggest!("provider update NAME --interval off").line()
             ),
             None => REMEDY.to_owned(),
         }
