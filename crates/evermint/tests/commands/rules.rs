@@ -259,6 +259,7 @@ async fn a_reader_that_would_ignore_rules_gets_no_token() {
         "--deny=DELTE /a",
         "--allow=GET /a/../b",
         "--variable=CRM_KEY=KEY",
+        "--deny=TOOL crm:read_secrets",
     ] {
         assert_ne!(
             env.run(&["sandbox", "attach", "box", "crm", wrong]).code,

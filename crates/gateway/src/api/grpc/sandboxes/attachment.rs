@@ -70,6 +70,12 @@ fn decode_rules(
     for (i, text) in texts.iter().take(access::limit::RULES).enumerate() {
         match fields.parse(format!("{field}[{i}]"), text) {
             Some(Rule::Request(pattern)) => requests.push(pattern),
+            // The command line takes the text before a colon for a provider. Here it would become
+            // part of the name, and a deny rule would match nothing.
+            Some(Rule::Tool(_)) if text.contains(':') => fields.problem(
+                format!("{field}[{i}]"),
+                "must be a tool's name without a provider; write ? for a colon in the name",
+            ),
             Some(Rule::Tool(pattern)) => tools.push(pattern),
             None => {}
         }
