@@ -59,12 +59,15 @@ OFFLINE = {"LITELLM_LOCAL_MODEL_COST_MAP": "True", **METADATA_OVERRIDES}
 def own_keys(site, provider):
     """The variables of a user who has keys, and no Evermint."""
     trust = dict.fromkeys(["SSL_CERT_FILE", "REQUESTS_CA_BUNDLE", "NODE_EXTRA_CA_CERTS"], str(site / "ca.pem"))
+    # Google's Python library requires this field, which every real key file has.
+    account = json.loads((site / "service-account.json").read_text()) | {"token_uri": "https://oauth2.googleapis.com/token"}
+    (site / "own-account.json").write_text(json.dumps(account))
     keys = {
         "azure": dict.fromkeys(["AZURE_OPENAI_API_KEY", "AZURE_API_KEY"], world.issue("azure-key")),
         "entra": {"AZURE_TENANT_ID": "contoso.example", "AZURE_CLIENT_ID": "app", "AZURE_CLIENT_SECRET": "secret"},
         "watsonx": dict.fromkeys(["WATSONX_APIKEY", "IBM_WATSONX_API_KEY"], "key"),
     }
-    return trust | keys.get(provider, {"GOOGLE_APPLICATION_CREDENTIALS": str(site / "service-account.json")})
+    return trust | keys.get(provider, {"GOOGLE_APPLICATION_CREDENTIALS": str(site / "own-account.json")})
 
 
 def memory_of(pid):
