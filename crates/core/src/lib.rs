@@ -28,9 +28,9 @@ mod stored;
 mod values;
 
 pub use objects::{
-    assertion, attachment, audit, client, cluster_ca, cluster_issuer, connector, credential,
-    granted, idempotency, identity, involved, key_server, keys, kind, mint, provider, revocation,
-    settings, signing, state, webhook,
+    assertion, attachment, audit, backend, client, cluster_ca, cluster_issuer, connector,
+    credential, granted, idempotency, identity, involved, key_server, keys, kind, mint, provider,
+    revocation, settings, signing, state, webhook,
 };
 pub use rules::{
     amendment, backoff, bundle, change, client_secrets, clock_changes, derived, destinations,

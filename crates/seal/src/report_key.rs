@@ -18,9 +18,12 @@ pub struct ReportedSandbox<'a> {
     pub name: &'a str,
     pub id: &'a str,
     pub created_at: u64,
+    /// Empty if no backend has created it.
+    pub backend: &'a str,
 }
 
-/// Creates the report key of a sandbox: `workspace/name/id/created_at/tag`.
+/// Creates the report key of a sandbox: `workspace/name/id/created_at/tag`, with the id of its
+/// backend before the tag if it has one.
 ///
 /// # Errors
 /// [`Error::NoDataKey`] if none is loaded.
@@ -30,12 +33,15 @@ pub fn derive(keyring: &Keyring, sandbox: &Sandbox) -> Result<String, Error> {
         name,
         id,
         created_at,
+        backend,
         ..
     } = sandbox;
-    sign(
-        keyring,
-        &format!("{workspace}/{name}/{id}/{}", created_at.0),
-    )
+    let subject = format!("{workspace}/{name}/{id}/{}", created_at.0);
+
+    match backend {
+        Some(backend) => sign(keyring, &format!("{subject}/{backend}")),
+        None => sign(keyring, &subject),
+    }
 }
 
 /// Checks a report key, and returns its sandbox. `None` if the key is not from this cluster.
@@ -50,6 +56,7 @@ pub fn verify<'a>(keyring: &Keyring, key: &'a str) -> Option<ReportedSandbox<'a>
         name: parts.next()?,
         id: parts.next()?,
         created_at: parts.next()?.parse().ok()?,
+        backend: parts.next().unwrap_or_default(),
     })
 }
 

@@ -376,6 +376,11 @@ fn client(stored: v1::CreateClientRequest) -> Client {
         name: stored.name,
         providers: stored.credentials,
         agent: stored.agent,
+        backend: stored.backend.map(|backend| super::format::Backend {
+            connectors: backend.connectors,
+            providers: backend.providers,
+            labels: backend.labels,
+        }),
         labels: stored.labels,
         networks: stored.networks,
         connector: stored.connector,

@@ -387,6 +387,11 @@ pub(super) struct Client {
     /// Makes it the client of a shared agent, in place of providers and labels.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) agent: bool,
+    /// Makes it a backend, which starts tasks and reads no token, in place of providers, labels and
+    /// a connector.
+    #[serde(skip_serializing_if = "is_default")]
+    #[schemars(with = "Backend")]
+    pub(super) backend: Option<Backend>,
     /// The file to write its generated secret to. Without it, the secret is printed.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) secret_file: String,
@@ -394,6 +399,25 @@ pub(super) struct Client {
     #[serde(skip_serializing_if = "is_default")]
     #[schemars(with = "BTreeMap<String, Narrowing>", extend("minProperties" = 1))]
     pub(super) narrow: BTreeMap<String, Map>,
+}
+
+/// What a backend may attach to its sandboxes.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+#[schemars(rename = "backend", extend("minProperties" = 1))]
+pub(super) struct Backend {
+    /// The connectors whose users it manages, and that it may attach.
+    #[serde(skip_serializing_if = "is_default")]
+    #[schemars(with = "Vec<Name>")]
+    pub(super) connectors: Vec<String>,
+    /// The providers that it may attach.
+    #[serde(skip_serializing_if = "is_default")]
+    #[schemars(with = "Vec<Name>")]
+    pub(super) providers: Vec<String>,
+    /// It may also attach the providers that have all of these labels.
+    #[serde(skip_serializing_if = "is_default")]
+    #[schemars(with = "BTreeMap<String, Scalar>")]
+    pub(super) labels: Map,
 }
 
 /// A webhook.

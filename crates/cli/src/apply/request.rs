@@ -323,6 +323,11 @@ pub(super) fn client(given: Client) -> Converted<v1::Resource> {
         name: given.name,
         credentials: given.providers,
         agent: given.agent,
+        backend: given.backend.map(|backend| v1::Backend {
+            connectors: backend.connectors,
+            providers: backend.providers,
+            labels: backend.labels,
+        }),
         labels: given.labels,
         networks: given.networks,
         connector: given.connector,
@@ -356,7 +361,13 @@ pub(super) fn providers_of(resource: &v1::Resource) -> impl Iterator<Item = &str
         .client
         .iter()
         .flat_map(|client| client.credentials.iter().chain([&client.connector]));
+    let attachable = resource
+        .client
+        .iter()
+        .flat_map(|client| &client.backend)
+        .flat_map(|backend| backend.connectors.iter().chain(&backend.providers));
     routed
+        .chain(attachable.map(String::as_str))
         .chain(attached.map(|attachment| attachment.provider.as_str()))
         .chain(read.filter_map(|credential| credential.split('/').next()))
 }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
+use evermint_core::version::LEVEL_9;
 use evermint_proto::v1;
 use evermint_proto::v1::resource_result::Action;
 
@@ -13,7 +14,7 @@ use super::files::{Files, Kind, ObjectName, refusal};
 use crate::common::context::ClientContext;
 use crate::common::hints;
 use crate::common::prompt::ProgressLine;
-use crate::common::release::require_current_replica;
+use crate::common::release::{require_current_replica, require_level};
 
 /// The most objects in one call, including the dependencies that a dry run repeats.
 const BATCH_MAX: usize = 250;
@@ -67,6 +68,17 @@ impl<'f> Sender<'f> {
                 "allowed_hosts, or the url and headers of routes",
             )
             .await?;
+        }
+
+        let is_backend =
+            |resource: v1::Resource| resource.client.is_some_and(|c| c.backend.is_some());
+        if self
+            .files
+            .objects
+            .values()
+            .any(|declared| is_backend(declared.resource()))
+        {
+            require_level(self.client, LEVEL_9, "0.1.8", "backends").await?;
         }
 
         let (mut results, mut line) = (Results::new(), ProgressLine::default());

@@ -10,6 +10,7 @@ use std::path::PathBuf;
 use anyhow::{Result, bail};
 use clap::{Args, Subcommand};
 use evermint_core::secret::Secret;
+use evermint_core::version::LEVEL_9;
 use evermint_process::duration::Time;
 use evermint_process::exit::{advised, usage};
 use evermint_proto::v1;
@@ -19,6 +20,7 @@ use crate::client::view::ClientView;
 use crate::common::context::ClientContext;
 use crate::common::hints::{self, hint};
 use crate::common::output_file::OutputFile;
+use crate::common::release::require_level;
 use crate::common::value::{KeyValue, ValueReader, unique};
 use crate::common::{DeleteArgs, GetArgs, ListArgs, PAGE, all_pages, delete_all, labels};
 
@@ -27,8 +29,8 @@ Examples:
   evermint client create ci --provider crm --ttl 90d
       Prints client_id and client_secret, once.
   curl -u CLIENT_ID:CLIENT_SECRET https://GATEWAY/v1/token/crm
-  evermint client create app --connector calendar
-      For an app whose users connect their own accounts.
+  evermint client create app --backend --connector calendar --provider my-openai
+      For an app that connects its users' accounts and starts their tasks. It reads no token.
   evermint client rotate ci --grace 1h
   evermint client create agents --provider crm --issuer https://kubernetes.default.svc \\
       --audience evermint --claim 'sub=system:serviceaccount:agents:*'
@@ -48,7 +50,7 @@ pub enum ClientCommand {
     Update(Box<update::ClientUpdateArgs>),
     /// Create a new secret for a client; the old one stays valid for some time.
     Rotate(ClientRotateArgs),
-    /// Delete clients; they can no longer read tokens.
+    /// Delete clients; they can no longer read tokens, and a backend's sandboxes are deleted.
     #[command(visible_alias = "rm")]
     Delete(DeleteArgs),
 }
@@ -57,16 +59,23 @@ pub enum ClientCommand {
 pub struct ClientCreateArgs {
     /// Name within the workspace.
     name: String,
-    /// A provider whose tokens the client may read, or one of its credentials (repeatable).
+    /// A provider whose tokens the client may read, or one of its credentials (repeatable). With
+    /// --backend, a provider that it may attach.
     #[arg(long, required_unless_present_any = ["label", "connector", "agent"], value_name = "NAME[/KEY]")]
     provider: Vec<String>,
     /// The client may read every provider with all of these labels, also future ones (repeatable).
+    /// With --backend, it may attach them.
     #[arg(long, value_parser = labels::label, value_name = "NAME=VALUE")]
     label: Vec<(String, String)>,
     /// Create the client for an app that uses this connector. It can only create and confirm links,
-    /// list and delete connections, and read its users' tokens.
-    #[arg(long, conflicts_with_all = ["provider", "label", "key", "narrow"], value_name = "NAME")]
-    connector: Option<String>,
+    /// list and delete connections, and read its users' tokens. With --backend, it reads no token,
+    /// and this is repeatable.
+    #[arg(long, conflicts_with_all = ["key", "narrow"], value_name = "NAME")]
+    connector: Vec<String>,
+    /// Create the client for a backend that starts tasks. It manages the users of its connectors
+    /// and its own sandboxes, and cannot read a token.
+    #[arg(long, conflicts_with_all = ["agent", "key", "narrow", "min_lifetime", "public_key", "certificate_name"])]
+    backend: bool,
     /// Create the client for `evermint agent serve --all-sandboxes`. It can only read the tokens of
     /// sandboxes in this workspace, and needs each sandbox's secret to do so.
     #[arg(long, conflicts_with_all = ["provider", "label", "key", "narrow", "connector", "public_key"])]
@@ -196,6 +205,41 @@ impl ClientCreateArgs {
         }
     }
 
+    /// The request with only the fields that say what the client may do.
+    fn access(&self) -> Result<v1::CreateClientRequest> {
+        let labels = unique(self.label.clone())?;
+
+        // An older replica ignores `backend`. It finds the other fields empty and refuses the
+        // request, instead of creating a client that reads.
+        if self.backend {
+            return Ok(v1::CreateClientRequest {
+                backend: Some(v1::Backend {
+                    connectors: self.connector.clone(),
+                    providers: self.provider.clone(),
+                    labels,
+                }),
+                ..Default::default()
+            });
+        }
+
+        let connector = match self.connector.as_slice() {
+            [] => String::new(),
+            [only] if self.provider.is_empty() && labels.is_empty() => only.clone(),
+            _ => {
+                return Err(usage(
+                    "a client that reads a connector's tokens cannot be used with --provider, --label or a second --connector; add --backend for one that starts tasks",
+                ));
+            }
+        };
+        Ok(v1::CreateClientRequest {
+            credentials: self.credentials()?,
+            labels,
+            connector,
+            agent: self.agent,
+            ..Default::default()
+        })
+    }
+
     /// The login method of the client; `None` for a generated secret.
     fn login(&self) -> Result<Option<Login>> {
         let audience = self.audience.clone().unwrap_or_default();
@@ -235,21 +279,21 @@ async fn create(args: ClientCreateArgs, client: &ClientContext) -> Result<()> {
     };
     let narrowings = narrowed.map(narrowing).collect();
 
-    let wanted = unique(args.label.clone())?;
+    let access = args.access()?;
+    let wanted = access.labels.clone();
     let request = v1::CreateClientRequest {
         workspace: client.workspace.clone(),
-        credentials: args.credentials()?,
         login: args.login()?,
-        labels: wanted.clone(),
         networks: args.allow_network,
         min_lifetime_ms: args.min_lifetime.map_or(0, Time::as_millis),
         lifetime_ms: args.expires.map_or(0, Time::as_millis),
         name: args.name.clone(),
         narrowings,
-        connector: args.connector.unwrap_or_default(),
-        agent: args.agent,
-        expires_at_ms: None,
+        ..access
     };
+    if args.backend {
+        require_level(client, LEVEL_9, "0.1.8", "--backend").await?;
+    }
 
     // A client with another login gets no secret.
     let file = match request.login {

@@ -16,12 +16,18 @@ pub struct ClientUpdateArgs {
     /// Name within the workspace.
     name: String,
     /// An additional provider whose tokens the client may read, or one of its credentials
-    /// (repeatable).
+    /// (repeatable). For a backend, one that it may attach.
     #[arg(long, alias = "add-provider", value_name = "NAME[/KEY]")]
     provider: Vec<String>,
     /// A provider or a credential that the client may no longer read (repeatable).
     #[arg(long, value_name = "NAME[/KEY]")]
     remove_provider: Vec<String>,
+    /// An additional connector for a backend (repeatable).
+    #[arg(long, value_name = "NAME")]
+    connector: Vec<String>,
+    /// A connector that a backend may no longer use (repeatable).
+    #[arg(long, value_name = "NAME")]
+    remove_connector: Vec<String>,
     /// A label to add or replace (repeatable). The client may read every provider with all of its
     /// labels.
     #[arg(long, value_parser = labels::label, value_name = "NAME=VALUE")]
@@ -55,8 +61,8 @@ fn parse_lifetime_ms(text: &str) -> Result<u64> {
 impl ClientUpdateArgs {
     pub(super) async fn run(self, client: &ClientContext) -> Result<()> {
         let mut request = v1::UpdateClientRequest {
-            add_credentials: self.provider,
-            remove_credentials: self.remove_provider,
+            add_credentials: [self.provider, self.connector].concat(),
+            remove_credentials: [self.remove_provider, self.remove_connector].concat(),
             labels: unique(self.label)?,
             delete_labels: self.delete_label,
             add_networks: self.allow_network,

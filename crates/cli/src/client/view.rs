@@ -27,6 +27,9 @@ fn readable_cell(client: &v1::Client, separator: &str) -> Cell {
     if client.agent {
         return "sandboxes, with their secrets".into();
     }
+    if let Some(backend) = &client.backend {
+        return format!("nothing; attaches {}", attachable(backend).join(separator)).into();
+    }
     let labels = crate::common::labels::shown(&client.labels);
     let labelled = (!labels.is_empty()).then(|| format!("providers with {labels}"));
     let connector = &client.connector;
@@ -34,6 +37,22 @@ fn readable_cell(client: &v1::Client, separator: &str) -> Cell {
     let named = client.credentials.iter().cloned();
     let all: Vec<_> = named.chain(labelled).chain(users).collect();
     text_cell(&all.join(separator))
+}
+
+/// Describes what a backend may attach to its sandboxes.
+fn attachable(backend: &v1::Backend) -> Vec<String> {
+    let connectors = backend.connectors.iter();
+    let mut all = Vec::from_iter(connectors.map(|name| format!("connector {name}")));
+    all.extend(backend.providers.iter().cloned());
+
+    let labels = crate::common::labels::shown(&backend.labels);
+    if !labels.is_empty() {
+        all.push(format!("providers with {labels}"));
+    }
+    if all.is_empty() {
+        all.push("nothing".to_owned());
+    }
+    all
 }
 
 fn auth_method_cell(client: &v1::Client) -> Cell {

@@ -31,6 +31,9 @@ impl Render for v1::Sandbox {
         if !self.user.is_empty() {
             fields.insert(3, ("user", self.user.as_str().into()));
         }
+        if !self.backend.is_empty() {
+            fields.push(("backend", self.backend.as_str().into()));
+        }
         if !self.allowed_hosts.is_empty() {
             fields.push(("allowed hosts", self.allowed_hosts.join(", ").into()));
         }

@@ -27,7 +27,17 @@ async fn about<M: Method>(
 pub(super) async fn form(visit: Visit) -> Result<Form, Status> {
     let title = |name: &str| format!("Change client {name}");
     let (mut form, client) = about::<v1::UpdateClientRequest>(&visit, title, "Save").await?;
-    if client.connector.is_empty() && !client.agent {
+    if let Some(backend) = &client.backend {
+        let names = [&backend.connectors[..], &backend.providers[..]].concat();
+        form.fields.extend([
+            Field::lines("add_credentials", "May attach")
+                .value(names.join("\n"))
+                .hint("One provider or connector per line. Running sandboxes keep what they have."),
+            Field::lines("labels", "May attach providers with these labels")
+                .value(pairs_text(&backend.labels))
+                .hint("One NAME=VALUE per line."),
+        ]);
+    } else if client.connector.is_empty() && !client.agent {
         form.fields.extend([
             Field::lines("add_credentials", "May read")
                 .value(client.credentials.join("\n"))
@@ -39,16 +49,22 @@ pub(super) async fn form(visit: Visit) -> Result<Form, Status> {
         ]);
     }
     let min_lifetime = Some(client.min_lifetime_ms).filter(|ms| *ms > 0);
-    form.fields.extend([
+    form.fields.push(
         Field::lines("add_networks", "Networks")
             .value(client.networks.join("\n"))
             .hint("One per line. Leave empty to allow any network."),
-        Field::text("min_lifetime_ms", "Minimum token lifetime")
-            .value(duration_text(min_lifetime))
-            .hint("A token with less time left is replaced before the client gets it."),
+    );
+    if client.backend.is_none() {
+        form.fields.push(
+            Field::text("min_lifetime_ms", "Minimum token lifetime")
+                .value(duration_text(min_lifetime))
+                .hint("A token with less time left is replaced before the client gets it."),
+        );
+    }
+    form.fields.push(
         Field::text("lifetime_ms", "Valid from now for")
             .hint("Such as 90d, or 0 to never expire. Leave empty to keep the current expiry."),
-    ]);
+    );
     Ok(form)
 }
 
@@ -110,8 +126,15 @@ pub(super) async fn rotate(visit: Visit, typed: Typed) -> Result<Done, Rejected>
 
 pub(super) async fn ask_delete(visit: Visit) -> Result<Form, Status> {
     let title = |name: &str| format!("Delete client {name}?");
-    let (form, _) = about::<v1::DeleteClientRequest>(&visit, title, "Delete client").await?;
-    let about = "The client can no longer read tokens. Tokens that it has already read stay valid until they expire.";
+    let (form, client) = about::<v1::DeleteClientRequest>(&visit, title, "Delete client").await?;
+    let about = match client.backend {
+        Some(_) => {
+            "The backend's sandboxes are deleted too, so its running tasks lose their access."
+        }
+        None => {
+            "The client can no longer read tokens. Tokens that it has already read stay valid until they expire."
+        }
+    };
     Ok(form.about(about).destructive())
 }
 

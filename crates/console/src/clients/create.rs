@@ -42,15 +42,12 @@ pub(super) async fn form(visit: Visit) -> Result<Form, Status> {
         )
         .about(
             "Your app uses this client to create login links, manage connections and read its \
-             users' tokens.",
+             users' tokens. If it only starts tasks, create a backend instead.",
         ),
     };
 
+    form.fields.extend(limit_fields());
     form.fields.extend([
-        Field::text("networks", "Networks")
-            .hint("Such as 10.0.0.0/8. Leave empty to allow any network."),
-        Field::text("lifetime_ms", "Valid for")
-            .hint("Such as 90d. Without it, the client does not expire."),
         Field::text("min_lifetime_ms", "Minimum token lifetime")
             .hint("A token with less time left is replaced before the client gets it.")
             .rare(true),
@@ -63,6 +60,16 @@ pub(super) async fn form(visit: Visit) -> Result<Form, Status> {
     ]);
     form.fields.extend(identity::fields());
     Ok(form)
+}
+
+/// The fields that limit from where and for how long any client works.
+pub(super) fn limit_fields() -> [Field; 2] {
+    [
+        Field::text("networks", "Networks")
+            .hint("Such as 10.0.0.0/8. Leave empty to allow any network."),
+        Field::text("lifetime_ms", "Valid for")
+            .hint("Such as 90d. Without it, the client does not expire."),
+    ]
 }
 
 pub(super) async fn create(visit: Visit, typed: Typed) -> Result<Done, Rejected> {
@@ -96,14 +103,22 @@ pub(super) async fn create(visit: Visit, typed: Typed) -> Result<Done, Rejected>
         narrowings: Vec::new(),
         agent: typed.is_on("agent"),
         expires_at_ms: None,
+        backend: None,
     };
+    send(&visit, request).await
+}
 
+/// Creates a client, and shows its secret if it has one.
+pub(super) async fn send(
+    visit: &Visit,
+    request: v1::CreateClientRequest,
+) -> Result<Done, Rejected> {
     let created = visit.call(request).await?;
     let client = created.client.unwrap_or_default();
     Ok(if created.secret.is_empty() {
         let note = format!("Created client {}.", client.name);
-        Done::Page(show::page(&visit, &client.name), note)
+        Done::Page(show::page(visit, &client.name), note)
     } else {
-        show::new_secret(&visit, client, created.secret)
+        show::new_secret(visit, client, created.secret)
     })
 }

@@ -1,5 +1,6 @@
 //! The pages about OAuth clients.
 
+mod backend;
 mod change;
 mod create;
 mod show;
@@ -15,6 +16,10 @@ pub(crate) fn routes() -> Router<Site> {
         .route("/clients", get(show::list))
         .route("/client", get(show::one))
         .route("/client/new", action(create::form, create::create))
+        .route(
+            "/client/new-backend",
+            action(backend::form, backend::create),
+        )
         .route("/client/edit", action(change::form, change::save))
         .route("/client/rotate", action(change::ask_rotate, change::rotate))
         .route("/client/delete", action(change::ask_delete, change::delete))

@@ -47,6 +47,8 @@ pub(super) fn new_secret(visit: &Visit, client: v1::Client, secret: String) -> D
                     client.id
                 ))
             )
+        } else if client.backend.is_some() {
+            "Give both to your app, as EVERMINT_CLIENT_ID and EVERMINT_CLIENT_SECRET.".to_owned()
         } else {
             format!("Use it as in `curl -u \"$ID:$SECRET\" \"$EVERMINT_GATEWAY/v1/token/{path}\"`.")
         },
@@ -61,11 +63,15 @@ pub(super) async fn list(visit: Visit) -> Result<Response, Refusal> {
     let page = |visit: &Visit| {
         let (state, dates) = (visit.view.state(), visit.calendar());
         let row = |c: &OAuthClient| {
-            let providers = c.config.credentials.iter().map(|binding| binding.provider);
+            let providers = c.config.named_providers();
             let providers = providers.filter_map(|id| state.providers.get(&id));
             let mut reads: Vec<String> = providers.map(|p| p.name.to_string()).collect();
             reads.dedup();
-            reads.extend(c.config.labels.iter().map(|(k, v)| format!("{k}={v}")));
+            reads.extend(c.config.selector().iter().map(|(k, v)| format!("{k}={v}")));
+            let detail = match c.config.backend {
+                Some(_) => format!("backend for {}", reads.join(", ")),
+                None => reads.join(", "),
+            };
             let login = match c.config.login {
                 ClientAuthMethod::Secrets(_) => "secret",
                 ClientAuthMethod::PublicKeys { .. } => "own key",
@@ -79,7 +85,7 @@ pub(super) async fn list(visit: Visit) -> Result<Response, Refusal> {
                 dates.when(state.date(c.created_at).0).into(),
                 end,
             ];
-            Row::new(c.name.as_str(), link, cells).detail(reads.join(", "))
+            Row::new(c.name.as_str(), link, cells).detail(detail)
         };
 
         let table = list::table::<v1::ListClientsRequest, OAuthClient>(
@@ -98,6 +104,8 @@ pub(super) async fn list(visit: Visit) -> Result<Response, Refusal> {
         if let Some(workspace) = visit.workspace_for::<v1::CreateClientRequest>() {
             let new = link_in(&workspace, "/client/new", &[]);
             page.buttons.push(Button::main("New client", new));
+            let new = link_in(&workspace, "/client/new-backend", &[]);
+            page.buttons.push(Button::new("New backend", new));
         }
         page.tables.push(Table {
             columns: &["Client", "Authentication", "Created", "Expires"],
@@ -141,6 +149,12 @@ pub(super) async fn one(visit: Visit) -> Result<Response, Refusal> {
     page.field("authentication", login);
     if client.agent {
         page.field("shared agent", "reads sandboxes, with their secrets");
+    }
+    if let Some(backend) = &client.backend {
+        page.field("backend", "starts tasks, and reads no token");
+        page.field("connectors", backend.connectors.join(", "));
+        page.field("may attach", backend.providers.join(", "));
+        page.field("may attach providers with", pairs_line(&backend.labels));
     }
     page.field("connector", client.connector.as_str());
     page.field("may read", client.credentials.join(", "));

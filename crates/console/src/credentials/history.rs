@@ -241,6 +241,7 @@ mod tests {
             name: "ci".parse().unwrap(),
             config: ClientConfig {
                 agent: false,
+                backend: None,
                 credentials: vec![ClientBinding {
                     provider: ProviderId(1),
                     key: Some(id("READ").key),

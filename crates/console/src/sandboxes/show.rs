@@ -109,6 +109,7 @@ pub(super) async fn one(visit: Visit) -> Result<Response, Refusal> {
     let dates = visit.calendar();
     page.field("workspace", sandbox.workspace.as_str());
     page.field("user", sandbox.user.as_str());
+    page.field("backend", sandbox.backend.as_str());
     page.field("allowed hosts", sandbox.allowed_hosts.join(", "));
     page.field("created", dates.when(sandbox.created_at_ms));
     page.field("expires", dates.end(sandbox.expires_at_ms).text());

@@ -12,6 +12,7 @@ use super::managed::changed_labels;
 use super::provider::check_count;
 use super::{Tx, changed, cloned, connector};
 use crate::assertion::UsedAssertions;
+use crate::backend::Backend;
 use crate::client::{
     ClientAuthMethod, ClientBinding, ClientConfig, ClientSecret, OAuthClient, limit,
 };
@@ -79,6 +80,13 @@ impl Tx<'_> {
             )?;
         }
 
+        if let Some(backend) = &config.backend {
+            // Each of these would lead to tokens.
+            let ways_to_read = bindings.len() + config.labels.len() + usize::from(config.agent);
+            check_count("credentials and labels of a backend", ways_to_read, 0)?;
+            self.check_backend(workspace, backend)?;
+        }
+
         for (i, binding) in bindings.iter().enumerate() {
             let provider = self.provider(binding.provider)?;
             if provider.workspace != *workspace {
@@ -110,27 +118,27 @@ impl Tx<'_> {
         Ok(())
     }
 
+    fn check_backend(&self, workspace: &Workspace, backend: &Backend) -> Result<(), Refusal> {
+        let providers = &backend.providers;
+        check_count(
+            "providers of a backend",
+            providers.len(),
+            limit::CREDENTIALS,
+        )?;
+
+        for id in providers {
+            if self.provider(*id)?.workspace != *workspace {
+                return Err(Refusal::OtherWorkspace);
+            }
+        }
+        Ok(())
+    }
+
     /// Adds and removes bindings, networks and labels, and changes the limits on lifetimes.
     pub(super) fn update_client(&mut self, command: &UpdateClient) -> Outcome {
         let before = cloned(self.state.clients.get(&command.id), Kind::Client)?;
         let mut client = before.clone();
         let config = &mut client.config;
-
-        for (provider, key) in &command.remove_credentials {
-            config
-                .credentials
-                .retain(|b| b.provider != *provider || (key.is_some() && b.key != *key));
-        }
-
-        let kept = config.credentials.len();
-        for binding in &command.add_credentials {
-            // A narrowed provider that is named again stays narrowed.
-            let is_known =
-                |b: &ClientBinding| (b.provider, &b.key) == (binding.provider, &binding.key);
-            if binding.narrowed.is_some() || !config.credentials.iter().any(is_known) {
-                config.credentials.push(binding.clone());
-            }
-        }
 
         config
             .networks
@@ -142,7 +150,13 @@ impl Tx<'_> {
         }
         check_count("networks", config.networks.len(), limit::NETWORKS)?;
 
-        config.labels = changed_labels(&config.labels, &command.labels)?;
+        let kept = match &mut config.backend {
+            Some(backend) => {
+                change_backend(backend, command)?;
+                0
+            }
+            None => change_bindings(config, command)?,
+        };
 
         // For both settings, zero removes the value.
         if let Some(ms) = command.min_lifetime_ms {
@@ -250,4 +264,40 @@ impl Tx<'_> {
         self.touched.insert(Key::Client(client.id));
         self.state.clients.insert(client.id, Arc::new(client));
     }
+}
+
+/// Changes what a client may read. Returns the number of bindings that it has kept, which come first.
+fn change_bindings(config: &mut ClientConfig, command: &UpdateClient) -> Result<usize, Refusal> {
+    for (provider, key) in &command.remove_credentials {
+        config
+            .credentials
+            .retain(|b| b.provider != *provider || (key.is_some() && b.key != *key));
+    }
+
+    let kept = config.credentials.len();
+    for binding in &command.add_credentials {
+        // A narrowed provider that is named again stays narrowed.
+        let is_known = |b: &ClientBinding| (b.provider, &b.key) == (binding.provider, &binding.key);
+        if binding.narrowed.is_some() || !config.credentials.iter().any(is_known) {
+            config.credentials.push(binding.clone());
+        }
+    }
+
+    config.labels = changed_labels(&config.labels, &command.labels)?;
+    Ok(kept)
+}
+
+/// Changes what a backend may attach. Its running sandboxes keep their providers.
+fn change_backend(backend: &mut Backend, command: &UpdateClient) -> Result<(), Refusal> {
+    for (provider, _) in &command.remove_credentials {
+        backend.providers.retain(|named| named != provider);
+    }
+    for binding in &command.add_credentials {
+        if !backend.providers.contains(&binding.provider) {
+            backend.providers.push(binding.provider);
+        }
+    }
+
+    backend.labels = changed_labels(&backend.labels, &command.labels)?;
+    Ok(())
 }

@@ -52,7 +52,7 @@ pub(super) fn in_command(state: &State, command: &Command) -> Option<Involved> {
             }
             involved.add_selection(
                 state,
-                &changed_labels(&stored.config.labels, &c.labels).ok()?,
+                &changed_labels(stored.config.selector(), &c.labels).ok()?,
             );
             Some(involved)
         }
@@ -167,10 +167,10 @@ fn route(state: &State, workspace: &Workspace, name: &Name) -> Involved {
 
 fn client(state: &State, workspace: &Workspace, config: &ClientConfig) -> Involved {
     let mut involved = Involved::in_workspace(workspace.clone());
-    for binding in &config.credentials {
-        involved.add(state, binding.provider);
+    for provider in config.named_providers() {
+        involved.add(state, provider);
     }
-    involved.add_selection(state, &config.labels);
+    involved.add_selection(state, config.selector());
     involved
 }
 

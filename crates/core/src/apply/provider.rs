@@ -290,7 +290,7 @@ impl Tx<'_> {
             .state
             .clients
             .values()
-            .filter(|c| c.config.credentials.iter().any(|b| b.provider == id))
+            .filter(|c| c.config.named_providers().any(|named| named == id))
             .map(|c| format!("client {}", c.name));
         let connection = self.state.connections_of(id, "").next();
         let connections = connection.map(|_| "the connections of its users".to_owned());

@@ -56,6 +56,7 @@ impl Tx<'_> {
             identity: command.identity.clone(),
             user: command.user.clone(),
             allowed_hosts: command.allowed_hosts.clone(),
+            backend: command.backend,
             revoked_at: None,
             attachments: BTreeMap::new(),
             expires_at: command
@@ -75,6 +76,9 @@ impl Tx<'_> {
             set: String::new(),
         };
 
+        if self.state.is_orphaned(&sandbox) {
+            return Err(Refusal::NotFound(Kind::Client));
+        }
         for provider in &command.providers {
             self.check_attach(&sandbox, *provider, &Attachment::default())?;
             if !sandbox.providers.contains(provider) {
@@ -315,6 +319,7 @@ impl Tx<'_> {
         if provider.workspace != sandbox.workspace {
             return Err(Refusal::OtherWorkspace);
         }
+        self.state.check_backend_may_attach(sandbox, &provider)?;
         if !provider.is_plain() && (sandbox.user.is_none() || !provider.is_connector()) {
             let rule = "only the sandbox of a user gets its tokens; create one with --user";
             return Err(connector::refusal(&provider, rule));

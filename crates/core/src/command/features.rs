@@ -104,6 +104,7 @@ impl Command {
             Self::CreateClient(c) => highest(&[
                 (Feature::Labels, !c.config.labels.is_empty()),
                 (Feature::SharedAgents, c.config.agent),
+                (Feature::Backends, c.config.backend.is_some()),
                 (
                     Feature::IdentityGuards,
                     requires_workspace(c.config.login.identity()),
@@ -121,6 +122,7 @@ impl Command {
                 (Feature::Attachments, c.ttl_ms.is_some()),
                 (Feature::AllowedHosts, !c.allowed_hosts.is_empty()),
                 (Feature::Connectors, c.user.is_some()),
+                (Feature::Backends, c.backend.is_some()),
             ]),
             Self::SetRoute(c) => highest(&[
                 (Feature::Attachments, c.limit_models),

@@ -236,6 +236,14 @@ pub enum Refusal {
     /// Another credential has got the same refresh token since the command was planned.
     #[error("the cluster knows this refresh token already, and a second use may revoke its grant")]
     TokenKnown,
+    /// A sandbox of a backend would get a provider that the backend may not attach.
+    #[error("the backend {backend} may not attach {provider} to its sandboxes")]
+    NotAttachable {
+        /// The backend's name.
+        backend: Name,
+        /// The name of the provider or connector.
+        provider: Name,
+    },
 }
 
 /// Kinds of objects.

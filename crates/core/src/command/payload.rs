@@ -305,6 +305,9 @@ pub struct CreateSandbox {
     /// limit.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub allowed_hosts: Vec<HostPattern>,
+    /// The backend that creates it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backend: Option<ClientId>,
 }
 
 impl CreateSandbox {
@@ -319,6 +322,7 @@ impl CreateSandbox {
             ttl_ms: None,
             user: None,
             allowed_hosts: Vec::new(),
+            backend: None,
         }
     }
 }

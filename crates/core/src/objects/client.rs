@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::assertion::UsedAssertions;
 use crate::attachment::Narrowed;
 use crate::audit::AuditDigest;
+use crate::backend::Backend;
 use crate::cluster_ca::sha256;
 use crate::encoding;
 use crate::id::{ClientId, CredentialId, CredentialKey, Name, ProviderId, Workspace};
@@ -89,6 +90,25 @@ pub struct ClientConfig {
     /// sandbox secret it presents.
     #[serde(default, skip_serializing_if = "encoding::is_default")]
     pub agent: bool,
+    /// Set if the client is a backend. It then has no `credentials` and no `labels`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backend: Option<Backend>,
+}
+
+impl ClientConfig {
+    /// The providers and connectors that the client names, whether it reads or attaches them.
+    pub fn named_providers(&self) -> impl Iterator<Item = ProviderId> {
+        let read = self.credentials.iter().map(|binding| binding.provider);
+        let attached = self.backend.iter().flat_map(|backend| &backend.providers);
+        read.chain(attached.copied())
+    }
+
+    /// The labels by which the client selects further providers, whether it reads or attaches them.
+    pub fn selector(&self) -> &Labels {
+        self.backend
+            .as_ref()
+            .map_or(&self.labels, |backend| &backend.labels)
+    }
 }
 
 /// Credentials that a client may read.
@@ -245,6 +265,7 @@ mod tests {
             name: Name::new("ci").unwrap(),
             config: ClientConfig {
                 agent: false,
+                backend: None,
                 credentials: vec![ClientBinding {
                     provider: ProviderId(1),
                     key: None,

@@ -3,6 +3,7 @@
 pub mod assertion;
 pub mod attachment;
 pub mod audit;
+pub mod backend;
 pub mod client;
 pub mod cluster_ca;
 pub mod cluster_issuer;

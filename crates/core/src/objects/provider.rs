@@ -13,7 +13,9 @@ use crate::attachment::Attachment;
 use crate::client::IdentityRule;
 use crate::connector::{Connection, Connector, UserId};
 use crate::hosts::HostPattern;
-use crate::id::{CredentialKey, Name, Position, ProviderId, ProviderType, SandboxId, Workspace};
+use crate::id::{
+    ClientId, CredentialKey, Name, Position, ProviderId, ProviderType, SandboxId, Workspace,
+};
 use crate::key_server::KeyServers;
 pub use crate::labels::Labels;
 use crate::renewal::ChainEnd;
@@ -179,6 +181,9 @@ pub struct Sandbox {
     /// limit.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub allowed_hosts: Vec<HostPattern>,
+    /// The [backend](crate::backend) that created it; never changes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backend: Option<ClientId>,
     /// The set of files for which `evermint apply` created it; empty if it did not.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub set: String,

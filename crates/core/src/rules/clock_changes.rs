@@ -116,13 +116,17 @@ impl ClockChanges {
 impl State {
     /// The time from which the lifetime of a sandbox is certainly over, so that it may be deleted.
     pub fn deletable_from(&self, sandbox: &Sandbox) -> Option<UnixMs> {
+        if self.is_orphaned(sandbox) {
+            return Some(UnixMs(0));
+        }
         let uncertain = self.meta.clock_changes.uncertain_since(sandbox.ttl_from);
         Some(sandbox.expires_at? + uncertain)
     }
 
     /// The time from which the expiry of a sandbox needs a command: to suspend it, or to delete it.
     pub fn expiry_due_at(&self, sandbox: &Sandbox) -> Option<UnixMs> {
-        if self.has(Feature::SuspendedSandboxes) && !sandbox.is_suspended {
+        let needs_suspension = self.has(Feature::SuspendedSandboxes) && !sandbox.is_suspended;
+        if needs_suspension && !self.is_orphaned(sandbox) {
             return sandbox.expires_at;
         }
         self.deletable_from(sandbox)

@@ -214,9 +214,8 @@ fn references_exist(state: &State) -> Result<(), Violation> {
     }
 
     for client in state.clients.values() {
-        let mut bound = client.config.credentials.iter();
-        if let Some(binding) = bound.find(|b| !state.providers.contains_key(&b.provider)) {
-            let provider = binding.provider;
+        let mut named = client.config.named_providers();
+        if let Some(provider) = named.find(|id| !state.providers.contains_key(id)) {
             return violated(promise, format!("client {} uses {provider}", client.id));
         }
     }

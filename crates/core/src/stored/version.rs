@@ -166,6 +166,8 @@ pub enum Feature {
     AtomicRefusals,
     /// The pauses between runs of a key's command grow while it fails or prints a refused key.
     RareCommandRuns,
+    /// Clients that are backends, and their sandboxes.
+    Backends,
 }
 
 impl Feature {
@@ -223,6 +225,7 @@ impl Feature {
             Self::StoredServers
             | Self::ToolRules
             | Self::AtomicRefusals
+            | Self::Backends
             | Self::RareCommandRuns => LEVEL_9,
         }
     }

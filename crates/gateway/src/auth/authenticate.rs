@@ -260,7 +260,7 @@ impl Authenticator {
         let is_refused = found
             .as_ref()
             .map_or_else(|e| e.code() == Code::Unauthenticated, Option::is_none);
-        if is_refused && wanted.purpose == Purpose::Token {
+        if is_refused && matches!(wanted.purpose, Purpose::Token | Purpose::Backend) {
             self.replica.catch_up_if_possible().await?;
             found = identify().await;
         } else if is_refused && wanted.purpose == Purpose::Bundle {
@@ -338,6 +338,10 @@ fn as_workload(operator: &Operator, wanted: &Wanted) -> Option<Wanted> {
     }
     if wanted.client_id.is_some() || !operator.roles.hold(Role::Reader, &RoleTarget::Anywhere) {
         return Some(wanted.clone());
+    }
+    // A backend's rule must not take an operator's sandboxes away from it.
+    if wanted.purpose == Purpose::Backend {
+        return None;
     }
 
     let workspace = wanted

@@ -7,7 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use evermint_core::audit::{Origin, TEXT_MAX};
-use evermint_core::id::ReplicaId;
+use evermint_core::client::OAuthClient;
+use evermint_core::id::{ReplicaId, Workspace};
 use evermint_core::port::StateView;
 use evermint_core::state::State;
 use evermint_core::time::CalendarMs;
@@ -35,6 +36,7 @@ pub enum Caller {
     /// A caller that may read only its own bundle.
     Sandbox(SandboxClaims),
     /// An OAuth client, which reads tokens. The client of a connector also manages its connections.
+    /// A backend reads none, and manages connections and its own sandboxes.
     Client(ClientSession),
 }
 
@@ -107,6 +109,14 @@ impl Operator {
 }
 
 impl Caller {
+    /// The caller's client, if it is a backend.
+    pub(crate) fn backend(&self) -> Option<&OAuthClient> {
+        match self {
+            Self::Client(client) if client.config.backend.is_some() => Some(client),
+            Self::Anyone | Self::Operator(_) | Self::Sandbox(_) | Self::Client(_) => None,
+        }
+    }
+
     /// Checks that the caller's token or certificate is still valid, and returns for how long;
     /// `None` means without end. Streams repeat this check, so that none outlives the credentials
     /// that opened it.
@@ -211,6 +221,29 @@ impl Call {
             Caller::Operator(_) => Err(role_missing(role, &target)),
             Caller::Sandbox(_) => Err(error::denied("sandbox principals may not call this method")),
             Caller::Client(_) => Err(client_denied()),
+        }
+    }
+
+    /// Checks that the caller is a backend of `workspace`, or an operator with `role` there. The
+    /// calling operation has to restrict a backend to its own sandboxes.
+    ///
+    /// # Errors
+    /// `PERMISSION_DENIED`.
+    pub(crate) fn require_backend_or(
+        &self,
+        role: Role,
+        workspace: &Workspace,
+    ) -> Result<Permit, Error> {
+        match self.caller.backend() {
+            Some(backend) if backend.workspace == *workspace => Ok(self.permit()),
+            Some(backend) => Err(error::new(
+                Reason::PermissionDenied,
+                format!(
+                    "the backend belongs to the workspace {}, and can use no other",
+                    backend.workspace
+                ),
+            )),
+            None => self.require(role, workspace),
         }
     }
 

@@ -41,6 +41,7 @@ fn fuzz_a_token_says_what_was_signed_or_nothing() {
     let tokens = [1, 2].map(|id| {
         let sandbox = Sandbox {
             allowed_hosts: Default::default(),
+            backend: None,
             ttl_from: UnixMs(0),
             is_suspended: false,
             id: SandboxId(id),

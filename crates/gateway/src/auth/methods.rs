@@ -1,6 +1,8 @@
 //! The rows of the [`policy`](crate::auth::policy): one for each gRPC method.
 
-use crate::auth::policy::AllowedCallers::{Agent, Anyone, ClientOr, Operator, Sandbox, SandboxOr};
+use crate::auth::policy::AllowedCallers::{
+    Agent, Anyone, BackendOr, ClientOr, Operator, Sandbox, SandboxOr,
+};
 use crate::auth::policy::RoleScope::{
     Anywhere, Everywhere, Workspace, WorkspaceOrAll, WorkspaceOrPlatform,
 };
@@ -80,15 +82,16 @@ pub const METHODS: &[MethodPolicy] = &[
     // The response contains a live token, as a bundle does.
     row("/evermint.v1.Inference/ResolveRoute", Operator(Editor), "sandbox:write", Workspace),
 
-    row("/evermint.v1.Sandboxes/CreateSandbox", Operator(Editor), "sandbox:write", Workspace),
-    row("/evermint.v1.Sandboxes/GetSandbox", Operator(Reader), "sandbox:read", Workspace),
-    row("/evermint.v1.Sandboxes/ListSandboxes", Operator(Reader), "sandbox:read", WorkspaceOrAll),
-    row("/evermint.v1.Sandboxes/DeleteSandbox", Operator(Editor), "sandbox:write", Workspace),
-    row("/evermint.v1.Sandboxes/AttachProvider", Operator(Editor), "sandbox:write", Workspace),
-    row("/evermint.v1.Sandboxes/SetAttachment", Operator(Editor), "sandbox:write", Workspace),
-    row("/evermint.v1.Sandboxes/DetachProvider", Operator(Editor), "sandbox:write", Workspace),
-    row("/evermint.v1.Sandboxes/IssueSandboxEnvironment", Operator(Editor), "sandbox:write", Workspace),
-    row("/evermint.v1.Sandboxes/IssueSandboxSecret", Operator(Editor), "sandbox:write", Workspace),
+    // A sandbox's secret works only through a shared agent, so none of these leads to a token.
+    row("/evermint.v1.Sandboxes/CreateSandbox", BackendOr(Editor), "sandbox:write", Workspace),
+    row("/evermint.v1.Sandboxes/GetSandbox", BackendOr(Reader), "sandbox:read", Workspace),
+    row("/evermint.v1.Sandboxes/ListSandboxes", BackendOr(Reader), "sandbox:read", WorkspaceOrAll),
+    row("/evermint.v1.Sandboxes/DeleteSandbox", BackendOr(Editor), "sandbox:write", Workspace),
+    row("/evermint.v1.Sandboxes/AttachProvider", BackendOr(Editor), "sandbox:write", Workspace),
+    row("/evermint.v1.Sandboxes/SetAttachment", BackendOr(Editor), "sandbox:write", Workspace),
+    row("/evermint.v1.Sandboxes/DetachProvider", BackendOr(Editor), "sandbox:write", Workspace),
+    row("/evermint.v1.Sandboxes/IssueSandboxEnvironment", BackendOr(Editor), "sandbox:write", Workspace),
+    row("/evermint.v1.Sandboxes/IssueSandboxSecret", BackendOr(Editor), "sandbox:write", Workspace),
 
     row("/evermint.v1.SandboxTokens/IssueSandboxToken", Operator(Editor), "sandbox:write", Workspace),
     row("/evermint.v1.SandboxTokens/RenewSandboxToken", Sandbox, "", Anywhere),
@@ -101,7 +104,7 @@ pub const METHODS: &[MethodPolicy] = &[
 
     row("/evermint.v1.Calls/ReportCalls", SandboxOr(Editor), "sandbox:write", RoleScope::Sandbox),
     row("/evermint.v1.Calls/CheckIn", Agent, "", Anywhere),
-    row("/evermint.v1.Calls/ListCalls", Operator(Reader), "sandbox:read", Workspace),
+    row("/evermint.v1.Calls/ListCalls", BackendOr(Reader), "sandbox:read", Workspace),
 
     // Each object also needs what its own methods need.
     row("/evermint.v1.Resources/ApplyResources", Operator(Maintainer), "provider:write", Workspace),
@@ -219,14 +222,7 @@ mod tests {
     fn table() -> String {
         let mut rows: Vec<(&str, String, String)> = Vec::new();
         for method in METHODS {
-            let callers = match method.callers {
-                Anyone => "anyone".to_owned(),
-                Sandbox => "sandbox".to_owned(),
-                Agent => "shared agent".to_owned(),
-                Operator(role) => role.to_string(),
-                SandboxOr(role) => format!("sandbox, {role}"),
-                ClientOr(role) => format!("connector's client, {role}"),
-            };
+            let callers = method.callers;
             let place = match (method.callers, method.place) {
                 (Anyone, _) => "",
                 (Sandbox, _) => "itself",

@@ -5,6 +5,8 @@
 //! workspace; the operation then checks the role on the object that the request is about
 //! ([`Call::require`](crate::auth::caller::Call::require)).
 
+use std::fmt;
+
 use evermint_core::id::Workspace;
 
 use crate::auth::caller::{Caller, client_denied, role_missing};
@@ -26,16 +28,36 @@ pub enum AllowedCallers {
     Operator(Role),
     /// A sandbox, about itself; or an operator with this role.
     SandboxOr(Role),
-    /// The client of a connector, about that connector; or an operator with this role.
+    /// The client or a backend of a connector, about that connector; or an operator with this role.
     ClientOr(Role),
+    /// A backend, about its own sandboxes; or an operator with this role.
+    BackendOr(Role),
 }
 
 impl AllowedCallers {
     /// The role that an operator needs; `None` if no role counts.
     pub fn role(self) -> Option<Role> {
         match self {
-            Self::Operator(role) | Self::SandboxOr(role) | Self::ClientOr(role) => Some(role),
+            Self::Operator(role)
+            | Self::SandboxOr(role)
+            | Self::ClientOr(role)
+            | Self::BackendOr(role) => Some(role),
             Self::Anyone | Self::Sandbox | Self::Agent => None,
+        }
+    }
+}
+
+impl fmt::Display for AllowedCallers {
+    /// The form of the manual and the OpenAPI document.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Anyone => f.write_str("anyone"),
+            Self::Sandbox => f.write_str("sandbox"),
+            Self::Agent => f.write_str("shared agent"),
+            Self::Operator(role) => write!(f, "{role}"),
+            Self::SandboxOr(role) => write!(f, "sandbox, {role}"),
+            Self::ClientOr(role) => write!(f, "connector's client, backend, {role}"),
+            Self::BackendOr(role) => write!(f, "backend, {role}"),
         }
     }
 }
@@ -108,16 +130,29 @@ pub(crate) fn check(method: &MethodPolicy, caller: &Caller) -> Result<(), Error>
         (_, AllowedCallers::Anyone)
         | (Caller::Sandbox(_), AllowedCallers::Sandbox | AllowedCallers::SandboxOr(_))
         | (Caller::Client(_) | Caller::Anyone, AllowedCallers::ClientOr(_))
-        | (Caller::Anyone, AllowedCallers::Operator(_) | AllowedCallers::SandboxOr(_)) => Ok(()),
-        (Caller::Anyone, AllowedCallers::Agent) => Ok(()),
+        | (
+            Caller::Anyone,
+            AllowedCallers::Operator(_)
+            | AllowedCallers::SandboxOr(_)
+            | AllowedCallers::BackendOr(_)
+            | AllowedCallers::Agent,
+        ) => Ok(()),
+        (Caller::Client(client), AllowedCallers::BackendOr(_))
+            if client.config.backend.is_some() =>
+        {
+            Ok(())
+        }
         (Caller::Client(client), AllowedCallers::Agent) if client.config.agent => Ok(()),
         (_, AllowedCallers::Agent) => {
             Err(error::denied("only a shared agent may call this method"))
         }
         (Caller::Client(_), _) => Err(client_denied()),
-        (Caller::Sandbox(_), AllowedCallers::Operator(_) | AllowedCallers::ClientOr(_)) => {
-            Err(error::denied("sandbox principals may not call this method"))
-        }
+        (
+            Caller::Sandbox(_),
+            AllowedCallers::Operator(_)
+            | AllowedCallers::ClientOr(_)
+            | AllowedCallers::BackendOr(_),
+        ) => Err(error::denied("sandbox principals may not call this method")),
         (Caller::Anyone | Caller::Operator(_), AllowedCallers::Sandbox) => {
             Err(error::denied("this method requires a sandbox principal"))
         }
@@ -125,7 +160,8 @@ pub(crate) fn check(method: &MethodPolicy, caller: &Caller) -> Result<(), Error>
             Caller::Operator(operator),
             AllowedCallers::Operator(role)
             | AllowedCallers::SandboxOr(role)
-            | AllowedCallers::ClientOr(role),
+            | AllowedCallers::ClientOr(role)
+            | AllowedCallers::BackendOr(role),
         ) => {
             if !has_scope(operator.scopes.as_ref(), method.scope) {
                 let message = format!("scope '{}' required", method.scope);

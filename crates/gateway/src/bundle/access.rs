@@ -7,12 +7,12 @@
 //! Newer kinds of rules need no further field for the token. They are in the policy's `extended`
 //! part, and the part that older agents read allows nothing.
 
-use evermint_core::access::{AccessRules, RequestPattern, SEGMENT, check};
+use evermint_core::access::{AccessLevel, AccessRules, RequestPattern, SEGMENT, check};
 use evermint_core::bundle::{AttachedInput, Inputs};
 use evermint_core::id::{Name, ProviderId, SandboxId};
 use evermint_core::profile::catalog::Catalog;
 use evermint_core::profile::{Profile, template};
-use evermint_core::provider::Provider;
+use evermint_core::provider::{Provider, Sandbox};
 use evermint_core::state::State;
 use evermint_profiles::access::{McpPattern, McpRules, endpoint_rules};
 use evermint_proto::v1;
@@ -35,6 +35,7 @@ pub(crate) fn is_restricted(state: &State, sandbox: SandboxId, provider: Provide
     let mut routes = routes.take_while(|((workspace, _), _)| *workspace == sandbox.workspace);
     let attachment = sandbox.attachments.get(&provider);
     !sandbox.allowed_hosts.is_empty()
+        || sandbox.backend.is_some()
         || attachment.is_some_and(|attachment| attachment.rules.restrict())
         || routes.any(|(_, route)| route.limit_models && route.provider == provider)
 }
@@ -50,9 +51,8 @@ pub(super) fn add(bundle: &mut v1::Bundle, inputs: &Inputs, catalog: &Catalog) {
         let provider = &attached.provider;
         let name = provider.name.as_str();
         let profile = catalog.profile_for(&provider.kind, attached.profile.as_deref());
-        let rules = &attached.attachment.rules;
         let mut policy = v1::AccessPolicy {
-            attachment: rules.restrict().then(|| rule_set(rules)),
+            attachment: attachment_rules(&inputs.sandbox, &attached.attachment.rules),
             endpoints: profile.map_or_else(Vec::new, |profile| endpoints(profile, provider)),
             ..v1::AccessPolicy::default()
         };
@@ -94,6 +94,19 @@ pub(super) fn add(bundle: &mut v1::Bundle, inputs: &Inputs, catalog: &Catalog) {
             }
         }
     }
+}
+
+fn attachment_rules(sandbox: &Sandbox, rules: &AccessRules) -> Option<v1::RuleSet> {
+    if rules.restrict() {
+        return Some(rule_set(rules));
+    }
+
+    // A backend must not get a token from its programs. Agents of every release hide a token that
+    // has rules, and block its echoes, even if these rules allow everything.
+    sandbox.backend.is_some().then(|| v1::RuleSet {
+        access: AccessLevel::Full.as_str().to_owned(),
+        ..v1::RuleSet::default()
+    })
 }
 
 /// Makes a reader refuse every request if it lacks a check that the rules need.

@@ -1,10 +1,11 @@
 //! Creates, changes and deletes OAuth clients, and rotates their secrets.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::sync::Arc;
 use std::time::Duration;
 
+use evermint_core::backend::Backend;
 use evermint_core::client::{
     ClientAuthMethod, ClientBinding, ClientConfig, ClientSecret, IdentityRule, OAuthClient,
 };
@@ -40,6 +41,8 @@ pub(crate) struct NewClient {
     pub(crate) connector: Option<Name>,
     /// Whether it is the login of a shared agent, in place of all these.
     pub(crate) agent: bool,
+    /// What it may attach, if it is a backend in place of all these.
+    pub(crate) backend: Option<NewBackend>,
     /// `None` for a generated secret.
     pub(crate) login: Option<ClientAuthMethod>,
     pub(crate) networks: Vec<IpNetwork>,
@@ -50,6 +53,13 @@ pub(crate) struct NewClient {
     pub(crate) expires_at: Option<CalendarMs>,
     /// The narrowings as they were given, by provider.
     pub(crate) narrowings: BTreeMap<Name, BTreeMap<String, String>>,
+}
+
+/// A [`Backend`], by the names of its connectors and providers.
+pub(crate) struct NewBackend {
+    pub(crate) connectors: Vec<Name>,
+    pub(crate) providers: Vec<Name>,
+    pub(crate) labels: Labels,
 }
 
 /// Changes of a client, as in [`UpdateClient`].
@@ -96,6 +106,10 @@ impl Operations {
                 narrowed: None,
             });
         }
+        let backend = match new.backend {
+            Some(named) => Some(self.resolve_backend(&new.workspace, named).await?),
+            None => None,
+        };
         let (login, secret) = match new.login {
             Some(login) => (login, None),
             None => {
@@ -119,6 +133,7 @@ impl Operations {
                     .or(new.lifetime.map(|lifetime| self.replica.now() + lifetime)),
                 labels: new.labels,
                 agent: new.agent,
+                backend,
             },
         });
         let written = self.propose(&permit, command).await?;
@@ -130,6 +145,48 @@ impl Operations {
             client: state.clients.get(&id).cloned(),
             secret,
         }))
+    }
+
+    async fn resolve_backend(
+        &self,
+        workspace: &Workspace,
+        named: NewBackend,
+    ) -> Result<Backend, Error> {
+        let mut providers = Vec::new();
+        for name in &named.connectors {
+            providers.push(self.find_connector(workspace, name).await?.id);
+        }
+        for name in &named.providers {
+            providers.push(self.find::<Provider>(workspace, name).await?.id);
+        }
+
+        let mut seen = BTreeSet::new();
+        providers.retain(|id| seen.insert(*id));
+        Ok(Backend {
+            providers,
+            labels: named.labels,
+        })
+    }
+
+    /// Resolves the providers and connectors that a change of a backend names.
+    async fn backend_bindings(
+        &self,
+        workspace: &Workspace,
+        named: Vec<(Name, Option<CredentialKey>)>,
+    ) -> Result<Vec<ClientBinding>, Error> {
+        let mut bindings = Vec::with_capacity(named.len());
+        for (provider, key) in named {
+            if key.is_some() {
+                let problem = format!("names one credential; a backend attaches all of {provider}");
+                return Err(error::invalid_field("credentials", &problem));
+            }
+            bindings.push(ClientBinding {
+                provider: self.find_source(workspace, &provider).await?.id,
+                key: None,
+                narrowed: None,
+            });
+        }
+        Ok(bindings)
     }
 
     /// Resolves the credentials that a client may read, and validates their narrowings.
@@ -169,18 +226,37 @@ impl Operations {
         changes: ClientChanges,
     ) -> Result<Written<(Option<Arc<OAuthClient>>, bool)>, Error> {
         let permit = call.require(Role::Editor, workspace)?;
-        let id = self.find::<OAuthClient>(workspace, name).await?.id;
-        let mut remove_credentials = Vec::new();
-        for (provider, key) in changes.remove_credentials {
-            remove_credentials.push((self.find::<Provider>(workspace, &provider).await?.id, key));
-        }
+        let client = self.find::<OAuthClient>(workspace, name).await?;
+        let id = client.id;
 
-        let added = self.bindings(
-            workspace,
-            name,
-            changes.add_credentials,
-            &changes.narrowings,
-        );
+        let mut remove_credentials = Vec::new();
+        let add_credentials = if client.config.backend.is_some() {
+            if !changes.narrowings.is_empty() || changes.min_lifetime_ms.is_some_and(|ms| ms > 0) {
+                let problem = "is a backend, which reads no token and so has no narrowings and no minimum lifetime";
+                return Err(error::invalid_field("name", problem));
+            }
+            for removed in self
+                .backend_bindings(workspace, changes.remove_credentials)
+                .await?
+            {
+                remove_credentials.push((removed.provider, None));
+            }
+            self.backend_bindings(workspace, changes.add_credentials)
+                .await?
+        } else {
+            for (provider, key) in changes.remove_credentials {
+                let provider = self.find::<Provider>(workspace, &provider).await?;
+                remove_credentials.push((provider.id, key));
+            }
+            self.bindings(
+                workspace,
+                name,
+                changes.add_credentials,
+                &changes.narrowings,
+            )
+            .await?
+        };
+
         let expiry_after = |ms| match ms {
             0 => UnixMs(0),
             ms => self.replica.now() + Duration::from_millis(ms),
@@ -195,7 +271,7 @@ impl Operations {
         let command = Command::UpdateClient(Box::new(UpdateClient {
             id,
             remove_credentials,
-            add_credentials: added.await?,
+            add_credentials,
             labels: changes.labels,
             remove_networks: changes.remove_networks,
             add_networks: changes.add_networks,
@@ -275,7 +351,7 @@ impl Operations {
         name: &Name,
     ) -> Result<Written<bool>, Error> {
         let permit = call.require(Role::Editor, workspace)?;
-        let command = |c: &OAuthClient| Command::DeleteClient(DeleteClient { id: c.id });
+        let command = |c: &OAuthClient| Ok(Command::DeleteClient(DeleteClient { id: c.id }));
         self.delete(&permit, workspace, name, command).await
     }
 }

@@ -67,6 +67,16 @@ impl Operations {
         consistent: bool,
     ) -> Result<(Arc<State>, Arc<T>), Error> {
         call.require(Role::Reader, workspace)?;
+        self.read_named(workspace, name, consistent).await
+    }
+
+    /// Like [`get`](Self::get), for a caller that is already authorized.
+    pub(super) async fn read_named<T: Object>(
+        &self,
+        workspace: &Workspace,
+        name: &Name,
+        consistent: bool,
+    ) -> Result<(Arc<State>, Arc<T>), Error> {
         let mut state = self.replica.read(consistent).await?;
         if !consistent && T::named(&state, workspace, name).is_none() {
             // Another replica may have created it a moment ago.
@@ -98,25 +108,37 @@ impl Operations {
     ) -> Result<List<T>, Error> {
         let target = workspace.map_or(RoleTarget::Everywhere, RoleTarget::from);
         call.require(Role::Reader, target)?;
-        let state = self.state();
-        let objects = T::all(&state)
-            .filter(|object| workspace.is_none_or(|w| w == object.workspace()) && wanted(object))
-            .map(|object| (object.age(), Arc::clone(object)));
-        let (items, next) = by_age(objects, page);
-        Ok(List { items, next, state })
+        Ok(self.page_of(page, |object: &T| {
+            workspace.is_none_or(|w| w == object.workspace()) && wanted(object)
+        }))
     }
 
-    /// Proposes the command that deletes an object. Returns whether the object existed.
+    /// One page of the `wanted` objects of all workspaces, for a caller that is already authorized.
+    pub(super) fn page_of<T: Object>(
+        &self,
+        page: PageRequest,
+        wanted: impl Fn(&T) -> bool,
+    ) -> List<T> {
+        let state = self.state();
+        let objects = T::all(&state)
+            .filter(|object| wanted(object))
+            .map(|object| (object.age(), Arc::clone(object)));
+        let (items, next) = by_age(objects, page);
+        List { items, next, state }
+    }
+
+    /// Proposes the command that deletes an object, unless `command` refuses. Returns whether the
+    /// object existed.
     pub(super) async fn delete<T: Object>(
         &self,
         permit: &Permit,
         workspace: &Workspace,
         name: &Name,
-        command: impl Fn(&T) -> Command,
+        command: impl Fn(&T) -> Result<Command, Error>,
     ) -> Result<Written<bool>, Error> {
         let look_up = |state: &State| Some(command(T::named(state, workspace, name)?));
         if let Some(command) = self.replica.find(look_up).await? {
-            return self.propose(permit, command).await;
+            return self.propose(permit, command?).await;
         }
         let state = self.state();
         Ok(Written {

@@ -21,11 +21,11 @@ impl Operations {
     ) -> Result<Written<bool>, Error> {
         let permit = call.require(Role::Maintainer, workspace)?;
         let command = |&Provider { id, .. }: &Provider| {
-            if revoke {
+            Ok(if revoke {
                 Command::RevokeProvider(RevokeProvider { id })
             } else {
                 Command::DeleteProvider(DeleteProvider { id })
-            }
+            })
         };
         self.delete(&permit, workspace, name, command).await
     }

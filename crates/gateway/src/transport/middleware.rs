@@ -145,13 +145,20 @@ impl Middleware {
             }
             AllowedCallers::ClientOr(_) => {
                 wanted.purpose = Purpose::Token;
-                let reader = self.authenticator.identify_reader(&credentials, &wanted);
-                let caller = reader.await?;
-                if matches!(caller, Caller::Client(_)) {
-                    // It may have been deleted while this replica was paused or behind.
-                    let replica = &self.authenticator.replica;
-                    replica.prepare_read().await?;
-                    caller.check(&*replica.view)?;
+                self.identify_client_or_operator(&credentials, &wanted)
+                    .await?
+            }
+            AllowedCallers::BackendOr(_) => {
+                wanted.purpose = Purpose::Backend;
+                let caller = self
+                    .identify_client_or_operator(&credentials, &wanted)
+                    .await?;
+
+                // For other clients, these methods are like all others that need an operator.
+                if matches!(caller, Caller::Client(_)) && caller.backend().is_none() {
+                    return Err(error::unauthenticated(
+                        "only a client that was created with --backend can manage sandboxes",
+                    ));
                 }
                 caller
             }
@@ -165,6 +172,25 @@ impl Middleware {
             _ => self.authenticator.identify(&credentials, &wanted).await?,
         };
         Ok((method, caller))
+    }
+
+    async fn identify_client_or_operator(
+        &self,
+        credentials: &Credentials,
+        wanted: &Wanted,
+    ) -> Result<Caller, Error> {
+        let caller = self
+            .authenticator
+            .identify_reader(credentials, wanted)
+            .await?;
+
+        if matches!(caller, Caller::Client(_)) {
+            // It may have been deleted while this replica was paused or behind.
+            let replica = &self.authenticator.replica;
+            replica.prepare_read().await?;
+            caller.check(&*replica.view)?;
+        }
+        Ok(caller)
     }
 
     /// Checks policy and limits, and reads the whole request, so that a slow client occupies

@@ -148,7 +148,8 @@ fn may(operator: &Operator, method: &MethodPolicy, about: About) -> bool {
         AllowedCallers::Sandbox | AllowedCallers::Agent => return false,
         AllowedCallers::Operator(role)
         | AllowedCallers::SandboxOr(role)
-        | AllowedCallers::ClientOr(role) => role,
+        | AllowedCallers::ClientOr(role)
+        | AllowedCallers::BackendOr(role) => role,
     };
     let needs_admin = about == About::Wide && method.place == RoleScope::WorkspaceOrPlatform;
     let needed = if needs_admin { Admin } else { needed };

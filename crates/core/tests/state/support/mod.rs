@@ -134,6 +134,7 @@ pub fn create_client(id: u128, name: &str, secret: &str) -> Command {
         name: Name::new(name).unwrap(),
         config: ClientConfig {
             agent: false,
+            backend: None,
             credentials: vec![ClientBinding {
                 provider: ProviderId(1),
                 key: None,

@@ -16,7 +16,7 @@ use tonic::{Request, Response, Status};
 
 use super::encode::identity_login;
 use super::sandboxes::attachment;
-use super::{Services, duration, expiry, named, page, split_request};
+use super::{Services, backends, duration, expiry, named, page, split_request};
 use crate::auth::identity::identity_rules::check_issuer;
 use crate::auth::identity::jwks::PublicKey;
 use crate::operations::clients::{ClientChanges, ClientWithSecret, NewClient};
@@ -36,10 +36,13 @@ impl Clients for Services {
         fields.labels(&request.labels);
         let connector = fields.optional("connector", &request.connector);
 
-        // A client is exactly one of: a reader of providers, the app of a connector, or a shared
-        // agent.
+        let backend = backends::decode(&mut fields, &request);
+
+        // A client is exactly one of: a reader of providers, the app of a connector, a shared
+        // agent, or a backend.
         let reads_providers = !(request.credentials.is_empty() && request.labels.is_empty());
         match (reads_providers, request.connector.is_empty()) {
+            _ if backend.is_some() => {}
             (false, true) if request.agent => {}
             _ if request.agent => fields.problem(
                 "agent",
@@ -66,6 +69,7 @@ impl Clients for Services {
                 labels: request.labels,
                 connector: connector?,
                 agent: request.agent,
+                backend,
                 login,
                 networks,
                 min_lifetime: duration(request.min_lifetime_ms),
@@ -408,6 +412,7 @@ pub(super) fn encode(state: &State, client: &OAuthClient, now: UnixMs) -> v1::Cl
         created_at_ms: state.date(client.created_at).0,
         login: Some(login),
         agent: client.config.agent,
+        backend: config.backend.as_ref().map(|b| backends::encode(state, b)),
         connector: super::encode::text(client.connector(state).map(|c| &c.name)),
     }
 }

@@ -2,6 +2,7 @@
 //! operation and encodes the result.
 
 mod audit;
+mod backends;
 mod bundles;
 mod clients;
 mod cluster;
@@ -42,6 +43,14 @@ fn split_request<T>(mut request: Request<T>) -> Result<(Call, T), Status> {
     let call = request.extensions_mut().remove::<Call>();
     let call = call.ok_or_else(|| error::internal("the call was not authenticated"))?;
     Ok((call, request.into_inner()))
+}
+
+/// The workspace of a request about sandboxes. If a backend names none, it means its own.
+fn workspace_or_own<'a>(call: &'a Call, named: &'a str) -> &'a str {
+    match call.caller.backend() {
+        Some(backend) if named.is_empty() => backend.workspace.as_str(),
+        Some(_) | None => named,
+    }
 }
 
 /// Decodes a duration for which 0 means the default.

@@ -13,7 +13,6 @@ use serde_json::{Map, Value as Json, json};
 use super::binding::{BINDINGS, Binding};
 use super::idempotency::KEY_MAX;
 use super::schema::{Direction, Schemas, comment, described, named};
-use crate::auth::policy::AllowedCallers;
 
 /// Where each replica serves the document. It has no secrets, and needs no login.
 pub(crate) const PATH: &str = "/openapi.json";
@@ -125,14 +124,7 @@ fn request(binding: &Binding, schemas: &mut Schemas) -> Json {
     if method.is_server_streaming() && binding.download.is_none() {
         description = format!("{description} {WATCH}");
     }
-    let callers = match binding.policy.callers {
-        AllowedCallers::Anyone => "anyone".to_owned(),
-        AllowedCallers::Sandbox => "sandbox".to_owned(),
-        AllowedCallers::Agent => "shared agent".to_owned(),
-        AllowedCallers::Operator(role) => role.to_string(),
-        AllowedCallers::SandboxOr(role) => format!("sandbox, {role}"),
-        AllowedCallers::ClientOr(role) => format!("connector's client, {role}"),
-    };
+    let callers = binding.policy.callers.to_string();
 
     let (first, rest) = method.name().split_at(1);
     let mut operation = json!({

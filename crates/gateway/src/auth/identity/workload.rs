@@ -47,6 +47,8 @@ pub(crate) enum Purpose {
     Token,
     /// The token endpoint, which is for clients.
     OAuth,
+    /// A method for sandboxes, which backends may call.
+    Backend,
 }
 
 /// The issuers of the identity tokens of workloads. Clients and sandboxes name them.
@@ -169,6 +171,7 @@ impl Issuers {
 /// Whether the owner of a rule can make requests with this purpose.
 fn is_for(owner: Owner<'_>, purpose: Purpose) -> bool {
     match owner {
+        Owner::Client(client) if purpose == Purpose::Backend => client.config.backend.is_some(),
         Owner::Client(_) => matches!(purpose, Purpose::Token | Purpose::OAuth),
         Owner::Sandbox(_) => purpose != Purpose::OAuth,
     }

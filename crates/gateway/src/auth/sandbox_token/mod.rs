@@ -183,7 +183,7 @@ impl SandboxClaims {
         let sandbox = state
             .sandboxes
             .get(&self.sandbox)
-            .filter(|s| !s.is_expired(now));
+            .filter(|s| !s.is_expired(now) && !state.is_orphaned(s));
         match sandbox.map(|s| s.token_epoch) {
             Some(epoch) if epoch == self.epoch => {}
             Some(epoch) if epoch > self.epoch => return Err(TokenError::Revoked),
@@ -344,6 +344,7 @@ mod tests {
     fn sandbox(id: u128) -> Sandbox {
         Sandbox {
             allowed_hosts: Default::default(),
+            backend: None,
             ttl_from: UnixMs(0),
             is_suspended: false,
             id: SandboxId(id),

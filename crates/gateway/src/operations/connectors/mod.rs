@@ -164,7 +164,7 @@ impl Operations {
             .ok_or_else(|| super::objects::missing(&self.state(), Kind::Connector, workspace, name))
     }
 
-    /// Finds a connector for its client, or for an operator with `role`.
+    /// Finds a connector for its client or backend, or for an operator with `role`.
     async fn permitted_connector(
         &self,
         call: &Call,
@@ -179,15 +179,21 @@ impl Operations {
         };
 
         let state = self.state();
-        let own = state.clients.get(&client.id);
-        let own = own
-            .and_then(|client| client.connector(&state))
-            .filter(|own| {
-                own.name == named.name && named.workspace.iter().all(|w| *w == own.workspace)
-            });
-        let denied =
-            || error::denied("a client may manage the connections of its own connector only");
-        Ok((call.permit_own()?, Arc::clone(own.ok_or_else(denied)?)))
+        let connector = connector_named(&state, &client.workspace, &named.name)
+            .filter(|connector| named.workspace.iter().all(|w| *w == connector.workspace));
+        // The client may have changed since its login.
+        let current = state.clients.get(&client.id);
+
+        match connector.zip(current) {
+            Some((connector, client))
+                if client.config.named_providers().any(|id| id == connector.id) =>
+            {
+                Ok((call.permit_own()?, connector))
+            }
+            Some(_) | None => Err(error::denied(
+                "a client may manage the connections of its own connector only",
+            )),
+        }
     }
 }
 
@@ -210,11 +216,14 @@ fn settings_of(connector: &Provider) -> Result<&Connector, Error> {
 
 /// Whether an unexpired sandbox, a route or a client refers to this provider.
 fn is_used(state: &State, id: ProviderId) -> bool {
-    let mut bindings = state.clients.values().flat_map(|c| &c.config.credentials);
+    let mut named = state
+        .clients
+        .values()
+        .flat_map(|c| c.config.named_providers());
     state
         .sandboxes
         .values()
         .any(|s| !s.is_suspended && s.providers.contains(&id))
         || state.routes.values().any(|route| route.provider == id)
-        || bindings.any(|binding| binding.provider == id)
+        || named.any(|provider| provider == id)
 }

@@ -94,6 +94,8 @@ const FIELDS: &[(&str, Meaning)] = &[
     ("restrictions.*.variables.*", Meaning::Neutral),
     // Clients and webhooks.
     ("credentials", Meaning::GrantList),
+    ("backend.connectors", Meaning::GrantList),
+    ("backend.providers", Meaning::GrantList),
     ("networks", Meaning::Filter),
     ("narrowings", Meaning::Restriction),
     ("min_lifetime_ms", Meaning::Neutral),

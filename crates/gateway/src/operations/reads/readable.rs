@@ -86,6 +86,11 @@ impl Operations {
     ) -> Result<(ReadableCredential, Permit), Error> {
         let state = self.state();
         let (readable, permit) = match &call.caller {
+            Caller::Client(client) if client.config.backend.is_some() => {
+                return Err(error::denied(
+                    "a backend cannot read tokens; run the call in one of its sandboxes",
+                ));
+            }
             Caller::Client(client) => {
                 // The client may have changed since its login.
                 let client = state.clients.get(&client.id).ok_or(TokenError::Revoked)?;

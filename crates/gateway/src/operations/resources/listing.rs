@@ -56,7 +56,9 @@ impl<'s> Stored<'s> {
     pub(crate) fn is_known_to_release_0_1_2(self, state: &State) -> bool {
         match self {
             Self::Provider(provider) => provider.is_plain(),
-            Self::Client(client) => client.connector(state).is_none(),
+            Self::Client(client) => {
+                client.connector(state).is_none() && client.config.backend.is_none()
+            }
             Self::Webhook(_) => false,
             Self::Profile(_) | Self::Route(_) | Self::Sandbox(_) => true,
         }

@@ -68,11 +68,18 @@ impl Operations {
         wait: Duration,
     ) -> Result<Written<Attached>, Error> {
         let workspace = &pair.workspace;
-        let permit = call.require(Role::Editor, workspace)?;
+        call.require_backend_or(Role::Editor, workspace)?;
         // The checks compare with the current terms and refresh.
-        self.replica.read(true).await?;
-        let sandbox = self.find::<Sandbox>(workspace, &pair.sandbox).await?;
+        let state = self.replica.read(true).await?;
+        let (permit, sandbox) = self
+            .editable_sandbox(call, workspace, &pair.sandbox)
+            .await?;
         let provider = self.find_source(workspace, &pair.provider).await?;
+
+        // The errors below describe the provider, so a backend gets them only for its own.
+        state.check_backend_may_attach(&sandbox, &provider)?;
+        drop(state);
+
         let mut attachment = terms.attachment;
         self.check_variables(&provider, &attachment)?;
         attachment.narrowed = self.narrowed(&provider, None, terms.narrow, &sandbox.name)?;

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use evermint_core::command::Kind;
 use evermint_core::hosts::AgentUrl;
 use evermint_core::id::{Name, Workspace};
-use evermint_core::provider::Sandbox;
 use evermint_proto::v1;
 use prost::Message as _;
 
@@ -26,7 +25,7 @@ impl Operations {
         // This checks the role and writes the audit record. Afterwards, the replica also has all
         // earlier attachments.
         let secret = self.issue_sandbox_secret(call, workspace, name).await?;
-        let sandbox = self.find::<Sandbox>(workspace, name).await?;
+        let (_, sandbox) = self.editable_sandbox(call, workspace, name).await?;
 
         // A placeholder has the shape of its token, and an idle user has no token yet.
         Box::pin(self.await_tokens(&sandbox)).await;

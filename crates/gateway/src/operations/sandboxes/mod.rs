@@ -4,6 +4,7 @@ pub(crate) mod attachments;
 pub(crate) mod calls;
 mod environment;
 mod grant_risk;
+mod ownership;
 pub(crate) mod tokens;
 
 use std::sync::Arc;
@@ -20,7 +21,7 @@ use evermint_core::state::State;
 use super::{Operations, Written};
 use crate::auth::caller::Call;
 use crate::auth::roles::Role;
-use crate::error::Error;
+use crate::error::{self, Error};
 
 /// How often a replica looks for expired sandboxes.
 const EXPIRY_CHECK: Duration = Duration::from_millis(250);
@@ -48,7 +49,12 @@ impl Operations {
         providers: &[Name],
     ) -> Result<Written<Option<Arc<Sandbox>>>, Error> {
         let (id, workspace) = (new.id, &new.workspace);
-        let permit = call.require(Role::Editor, workspace)?;
+        let permit = call.require_backend_or(Role::Editor, workspace)?;
+        if let Some(backend) = call.caller.backend() {
+            check_sandbox_of_backend(&new)?;
+            new.backend = Some(backend.id);
+        }
+
         self.check_identity_rule(call, workspace, new.identity.as_ref())
             .await?;
         let rule = new.identity.clone().map(|rule| (workspace.clone(), rule));
@@ -68,6 +74,7 @@ impl Operations {
     /// Suspends expired sandboxes, and deletes them once their expiry is certain. Never returns.
     pub(crate) async fn expire_sandboxes(&self) {
         let mut seen = State::default().sandboxes;
+        let mut seen_clients = State::default().clients;
         let mut seen_changes = ClockChanges::default();
         let mut seen_level = 0;
         let mut next_expiry = None;
@@ -77,11 +84,13 @@ impl Operations {
 
             // Finding the next expiry scans all sandboxes, so it is repeated only after a change.
             if !seen.ptr_eq(&state.sandboxes)
+                || !seen_clients.ptr_eq(&state.clients)
                 || seen_changes != state.meta.clock_changes
                 || seen_level != state.meta.feature_level
             {
                 seen_level = state.meta.feature_level;
                 seen = state.sandboxes.clone();
+                seen_clients = state.clients.clone();
                 seen_changes.clone_from(&state.meta.clock_changes);
                 next_expiry = seen.values().filter_map(|s| state.expiry_due_at(s)).min();
             }
@@ -107,8 +116,11 @@ impl Operations {
         workspace: &Workspace,
         name: &Name,
     ) -> Result<Written<bool>, Error> {
-        let permit = call.require(Role::Editor, workspace)?;
-        let command = |s: &Sandbox| Command::DeleteSandbox(DeleteSandbox { id: s.id });
+        let permit = call.require_backend_or(Role::Editor, workspace)?;
+        let command = |sandbox: &Sandbox| {
+            ownership::check_owner(call, sandbox)?;
+            Ok(Command::DeleteSandbox(DeleteSandbox { id: sandbox.id }))
+        };
         self.delete(&permit, workspace, name, command).await
     }
 
@@ -119,8 +131,10 @@ impl Operations {
         expected_version: Option<u64>,
     ) -> Result<Changed, Error> {
         let workspace = &pair.workspace;
-        let permit = call.require(Role::Editor, workspace)?;
-        let sandbox = self.find::<Sandbox>(workspace, &pair.sandbox).await?.id;
+        let (permit, sandbox) = self
+            .editable_sandbox(call, workspace, &pair.sandbox)
+            .await?;
+        let sandbox = sandbox.id;
         let command = Command::AttachProvider(AttachProvider {
             sandbox,
             provider: self.find_source(workspace, &pair.provider).await?.id,
@@ -137,8 +151,10 @@ impl Operations {
         expected_version: Option<u64>,
     ) -> Result<Changed, Error> {
         let workspace = &pair.workspace;
-        let permit = call.require(Role::Editor, workspace)?;
-        let sandbox = self.find::<Sandbox>(workspace, &pair.sandbox).await?.id;
+        let (permit, sandbox) = self
+            .editable_sandbox(call, workspace, &pair.sandbox)
+            .await?;
+        let sandbox = sandbox.id;
         let command = Command::DetachProvider(DetachProvider {
             sandbox,
             provider: self.find_source(workspace, &pair.provider).await?.id,
@@ -147,4 +163,19 @@ impl Operations {
         let written = self.propose(&permit, command).await?;
         Ok(written.map(|changed, state| (state.sandboxes.get(&sandbox).cloned(), changed)))
     }
+}
+
+/// Refuses the settings that a backend's sandbox cannot have.
+fn check_sandbox_of_backend(new: &CreateSandbox) -> Result<(), Error> {
+    // The backend could name an issuer of its own, and then read the sandbox's bundle.
+    if new.identity.is_some() {
+        return Err(error::denied(
+            "a backend cannot give a sandbox an identity rule; use a shared agent",
+        ));
+    }
+    if new.ttl_ms.is_none() {
+        let problem = "is missing; the sandbox of a backend needs a limited lifetime";
+        return Err(error::invalid_field("ttl_ms", problem));
+    }
+    Ok(())
 }

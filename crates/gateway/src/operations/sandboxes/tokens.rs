@@ -64,8 +64,8 @@ impl Operations {
         workspace: &Workspace,
         name: &Name,
     ) -> Result<Secret, Error> {
-        let permit = call.require(Role::Editor, workspace)?;
-        let sandbox = self.find::<Sandbox>(workspace, name).await?.id;
+        let (permit, sandbox) = self.editable_sandbox(call, workspace, name).await?;
+        let sandbox = sandbox.id;
         let access = Access::SecretIssued;
         let written = self
             .propose(

@@ -194,6 +194,11 @@ pub(crate) fn sandbox(
         attachments: attachments.collect(),
         expires_at_ms: sandbox.expires_at.map(date(state)),
         user: text(sandbox.user.as_ref()),
+        backend: text(
+            sandbox
+                .backend
+                .and_then(|id| Some(&state.clients.get(&id)?.name)),
+        ),
         allowed_hosts: sandbox
             .allowed_hosts
             .iter()

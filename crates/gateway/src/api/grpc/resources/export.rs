@@ -366,6 +366,7 @@ pub(super) fn client(state: &State, client: &OAuthClient) -> v1::CreateClientReq
         credentials: client.credentials,
         connector: client.connector,
         agent: client.agent,
+        backend: client.backend,
         labels: client.labels,
         narrowings: client.narrowings,
         networks: client.networks,

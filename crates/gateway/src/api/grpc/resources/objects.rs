@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use evermint_core::hosts::HostPattern;
 use evermint_core::id::{Name, Workspace};
-use evermint_core::labels::has_all;
+use evermint_core::labels::{Labels, has_all};
 use evermint_core::profile::catalog::Catalog;
 use evermint_core::state::State;
 use evermint_proto::v1;
@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 use tonic::{Request, Status};
 
 use super::{Run, allow, export, result};
-use crate::api::grpc::{Services, named, webhooks};
+use crate::api::grpc::{Services, backends, named, webhooks};
 use crate::auth::roles::Role;
 use crate::error;
 use crate::operations::plan::diff::Changes;
@@ -336,6 +336,22 @@ fn is_unrestricted(attachment: &v1::Attachment) -> bool {
     *attachment == export::unrestricted(attachment.provider.clone())
 }
 
+/// The labels by which a client selects the providers that it reads or attaches.
+fn selector(client: &v1::CreateClientRequest) -> &Labels {
+    client
+        .backend
+        .as_ref()
+        .map_or(&client.labels, |backend| &backend.labels)
+}
+
+/// What a client reads or attaches by name, as `UpdateClient` takes it.
+fn named_credentials(client: &v1::CreateClientRequest) -> Vec<String> {
+    match &client.backend {
+        Some(backend) => [&backend.connectors[..], &backend.providers[..]].concat(),
+        None => client.credentials.clone(),
+    }
+}
+
 #[tonic::async_trait]
 impl Declared for v1::CreateClientRequest {
     fn name(&self) -> &str {
@@ -358,18 +374,18 @@ impl Declared for v1::CreateClientRequest {
             "labels": self.labels,
             "connector": non_empty(&self.connector),
             "agent": self.agent.then_some(true),
+            "backend": self.backend,
         })
     }
 
     fn describe(&self, stored: &Self, changes: &mut Changes) {
         // Fewer labels select more providers, and none selects none.
-        let selects_more = !self.labels.is_empty()
-            && (stored.labels.is_empty() || !has_all(&self.labels, &stored.labels));
-        for change in changes
-            .fields
-            .iter_mut()
-            .filter(|change| change.field.starts_with("labels."))
-        {
+        let (labels, stored_labels) = (selector(self), selector(stored));
+        let selects_more =
+            !labels.is_empty() && (stored_labels.is_empty() || !has_all(labels, stored_labels));
+        for change in changes.fields.iter_mut().filter(|change| {
+            change.field.starts_with("labels.") || change.field.starts_with("backend.labels.")
+        }) {
             change.widens = selects_more;
         }
     }
@@ -405,14 +421,22 @@ impl Declared for v1::CreateClientRequest {
         if stored.connector != self.connector {
             return Err(cannot_change("connector", "client"));
         }
+        if stored.backend.is_some() != self.backend.is_some() {
+            return Err(cannot_change("backend", "client"));
+        }
+        if self.backend.is_some() {
+            let mut fields = RequestValidator::default();
+            backends::decode(&mut fields, &self);
+            fields.finish(|| Some(()))?;
+        }
 
         let update = v1::UpdateClientRequest {
+            remove_credentials: named_credentials(stored),
+            add_credentials: named_credentials(&self),
+            delete_labels: selector(stored).keys().cloned().collect(),
+            labels: selector(&self).clone(),
             workspace: self.workspace,
             name: self.name,
-            remove_credentials: stored.credentials.clone(),
-            add_credentials: self.credentials,
-            delete_labels: stored.labels.keys().cloned().collect(),
-            labels: self.labels,
             remove_networks: stored.networks.clone(),
             add_networks: self.networks,
             min_lifetime_ms: Some(self.min_lifetime_ms),

@@ -5,7 +5,7 @@ use evermint_proto::v1;
 use evermint_proto::v1::calls_server::Calls;
 use tonic::{Request, Response, Status};
 
-use crate::api::grpc::{Services, bundles, named, split_request};
+use crate::api::grpc::{Services, bundles, named, split_request, workspace_or_own};
 use crate::operations::sandboxes::calls::history::CALLS_MAX;
 use crate::validate::RequestValidator;
 
@@ -56,7 +56,11 @@ impl Calls for Services {
         request: Request<v1::ListCallsRequest>,
     ) -> Result<Response<v1::ListCallsResponse>, Status> {
         let (call, request) = split_request(request)?;
-        let (workspace, name) = named(&request.workspace, "sandbox", &request.sandbox)?;
+        let (workspace, name) = named(
+            workspace_or_own(&call, &request.workspace),
+            "sandbox",
+            &request.sandbox,
+        )?;
         let found = self.operations.calls(&call, &workspace, &name).await?;
         let limit = match request.limit {
             0 => CALLS_MAX,

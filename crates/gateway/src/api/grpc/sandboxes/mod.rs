@@ -18,7 +18,7 @@ use tonic::{Request, Response, Status};
 use uuid::Uuid;
 
 use super::clients::identity;
-use super::{Services, encode, named, page, split_request};
+use super::{Services, encode, named, page, split_request, workspace_or_own};
 use crate::error::Error;
 use crate::operations::sandboxes::Attachment;
 use crate::validate::RequestValidator;
@@ -37,7 +37,7 @@ impl Sandboxes for Services {
     ) -> Result<Response<v1::CreateSandboxResponse>, Status> {
         let (call, request) = split_request(request)?;
         let mut fields = RequestValidator::default();
-        let workspace = fields.workspace(&request.workspace);
+        let workspace = fields.workspace(workspace_or_own(&call, &request.workspace));
         let name = fields.parse("name", &request.name);
         let providers = fields.list("providers", &request.providers, limit::ATTACHED);
         let identity = request.identity.map(|given| identity(&mut fields, given));
@@ -60,6 +60,7 @@ impl Sandboxes for Services {
             ttl_ms: request.ttl_ms,
             allowed_hosts,
             user,
+            backend: None,
         };
         let written = self
             .operations
@@ -78,10 +79,14 @@ impl Sandboxes for Services {
         request: Request<v1::GetSandboxRequest>,
     ) -> Result<Response<v1::GetSandboxResponse>, Status> {
         let (call, request) = split_request(request)?;
-        let (workspace, name) = named(&request.workspace, "name", &request.name)?;
+        let (workspace, name) = named(
+            workspace_or_own(&call, &request.workspace),
+            "name",
+            &request.name,
+        )?;
         let found = self
             .operations
-            .get::<Sandbox>(&call, &workspace, &name, request.consistent);
+            .get_sandbox(&call, &workspace, &name, request.consistent);
         let (state, sandbox) = found.await?;
         Ok(Response::new(v1::GetSandboxResponse {
             sandbox: Some(self.encode_sandbox(&state, &sandbox)),
@@ -96,9 +101,23 @@ impl Sandboxes for Services {
         let (call, request) = split_request(request)?;
         let token = &request.page_token;
         let size = request.page_size;
-        let (workspace, page) =
-            page::request(&request.workspace, request.all_workspaces, token, size)?;
-        let list = self.operations.list(&call, workspace.as_ref(), page)?;
+        let workspace = if request.all_workspaces {
+            &request.workspace
+        } else {
+            workspace_or_own(&call, &request.workspace)
+        };
+        let (workspace, page) = page::request(workspace, request.all_workspaces, token, size)?;
+
+        let is_wanted = |sandbox: &Sandbox| {
+            request.user.is_empty()
+                || sandbox
+                    .user
+                    .as_ref()
+                    .is_some_and(|user| user.as_str() == request.user)
+        };
+        let list = self
+            .operations
+            .list_sandboxes(&call, workspace.as_ref(), page, is_wanted)?;
         let sandboxes = list.items.iter();
 
         Ok(Response::new(v1::ListSandboxesResponse {
@@ -114,7 +133,11 @@ impl Sandboxes for Services {
         request: Request<v1::DeleteSandboxRequest>,
     ) -> Result<Response<v1::DeleteSandboxResponse>, Status> {
         let (call, request) = split_request(request)?;
-        let (workspace, name) = named(&request.workspace, "name", &request.name)?;
+        let (workspace, name) = named(
+            workspace_or_own(&call, &request.workspace),
+            "name",
+            &request.name,
+        )?;
         let written = self.operations.delete_sandbox(&call, &workspace, &name);
         let written = written.await?;
         Ok(Response::new(v1::DeleteSandboxResponse {
@@ -128,7 +151,11 @@ impl Sandboxes for Services {
         request: Request<v1::AttachProviderRequest>,
     ) -> Result<Response<v1::AttachProviderResponse>, Status> {
         let (call, request) = split_request(request)?;
-        let pair = decode_names(&request.workspace, &request.sandbox, &request.provider)?;
+        let pair = decode_names(
+            workspace_or_own(&call, &request.workspace),
+            &request.sandbox,
+            &request.provider,
+        )?;
         let version = request.expected_version;
         let written = self.operations.attach_provider(&call, &pair, version);
         let written = written.await?;
@@ -149,7 +176,11 @@ impl Sandboxes for Services {
     ) -> Result<Response<v1::SetAttachmentResponse>, Status> {
         let (call, request) = split_request(request)?;
         let given = request.attachment.unwrap_or_default();
-        let pair = decode_names(&request.workspace, &request.sandbox, &given.provider)?;
+        let pair = decode_names(
+            workspace_or_own(&call, &request.workspace),
+            &request.sandbox,
+            &given.provider,
+        )?;
         let mut fields = RequestValidator::default();
         let terms = attachment::decode(&mut fields, given);
         let terms = fields.finish(|| Some(terms))?;
@@ -176,7 +207,11 @@ impl Sandboxes for Services {
         request: Request<v1::IssueSandboxSecretRequest>,
     ) -> Result<Response<v1::IssueSandboxSecretResponse>, Status> {
         let (call, request) = split_request(request)?;
-        let (workspace, name) = named(&request.workspace, "sandbox", &request.sandbox)?;
+        let (workspace, name) = named(
+            workspace_or_own(&call, &request.workspace),
+            "sandbox",
+            &request.sandbox,
+        )?;
         let secret = self
             .operations
             .issue_sandbox_secret(&call, &workspace, &name)
@@ -191,7 +226,7 @@ impl Sandboxes for Services {
     ) -> Result<Response<v1::IssueSandboxEnvironmentResponse>, Status> {
         let (call, request) = split_request(request)?;
         let mut fields = RequestValidator::default();
-        let workspace = fields.workspace(&request.workspace);
+        let workspace = fields.workspace(workspace_or_own(&call, &request.workspace));
         let name = fields.parse("sandbox", &request.sandbox);
         let url = fields.parse::<AgentUrl>("url", &request.url);
         let files = (!request.files.is_empty()).then_some(request.files.as_str());
@@ -213,7 +248,11 @@ impl Sandboxes for Services {
         request: Request<v1::DetachProviderRequest>,
     ) -> Result<Response<v1::DetachProviderResponse>, Status> {
         let (call, request) = split_request(request)?;
-        let pair = decode_names(&request.workspace, &request.sandbox, &request.provider)?;
+        let pair = decode_names(
+            workspace_or_own(&call, &request.workspace),
+            &request.sandbox,
+            &request.provider,
+        )?;
         let version = request.expected_version;
         let written = self.operations.detach_provider(&call, &pair, version);
         let written = written.await?;

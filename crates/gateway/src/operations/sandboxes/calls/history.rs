@@ -28,6 +28,9 @@ pub(crate) struct CallHistory {
     /// One report per agent, the most recently updated one last.
     #[prost(message, repeated, tag = "5")]
     pub(super) agents: Vec<v1::CallReport>,
+    /// The id of the backend that created the sandbox, or empty. It outlasts the sandbox here.
+    #[prost(string, tag = "6")]
+    pub(super) backend: String,
 }
 
 impl CallHistory {
@@ -38,6 +41,7 @@ impl CallHistory {
             id: sandbox.id.to_string(),
             created_at: sandbox.created_at.0,
             agents,
+            backend: sandbox.backend.map(|id| id.to_string()).unwrap_or_default(),
         }
     }
 

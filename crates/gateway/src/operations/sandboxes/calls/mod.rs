@@ -82,6 +82,7 @@ impl Operations {
                         id: sandbox.id.to_owned(),
                         created_at: sandbox.created_at,
                         agents: Vec::from_iter(given.report),
+                        backend: sandbox.backend.to_owned(),
                     }))
                 }
                 _ => refused.push(index),
@@ -130,7 +131,7 @@ impl Operations {
         workspace: &Workspace,
         name: &Name,
     ) -> Result<FoundCalls, Error> {
-        call.require(Role::Reader, workspace)?;
+        call.require_backend_or(Role::Reader, workspace)?;
         let wanted = CallHistory {
             workspace: workspace.to_string(),
             name: name.to_string(),
@@ -162,6 +163,11 @@ impl Operations {
         call.caller.check(&*self.replica.view)?;
         if history.id.is_empty() {
             return Err(error::not_found(Kind::Sandbox, name));
+        }
+        if let Some(backend) = call.caller.backend()
+            && history.backend != backend.id.to_string()
+        {
+            return Err(super::ownership::not_its_own());
         }
 
         Ok(FoundCalls {
