@@ -237,6 +237,7 @@ async fn find_on_this_machine(
         let profile = calls::profile(&args.r#type, client).await?;
         let name = args.name.name.as_ref().or(args.name.name_flag.as_ref());
         let search = Search {
+            credentials: &[],
             name: name.map_or("", String::as_str),
             profile: &profile,
             settings,

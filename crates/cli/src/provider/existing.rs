@@ -50,6 +50,8 @@ pub(super) struct Search<'a> {
     pub(super) profile: &'a Profile,
     /// Its stored settings, or those from the command line.
     pub(super) settings: &'a BTreeMap<String, String>,
+    /// Its stored credentials.
+    pub(super) credentials: &'a [v1::Credential],
     /// The options for its refresh.
     pub(super) options: v1::ConfigureRefreshRequest,
     /// A provider that exists keeps its settings.
@@ -189,12 +191,13 @@ impl Search<'_> {
     /// A key without a variable for its server may be the vendor's. But a script may also have named
     /// the provider's server only once, so only a person is stopped.
     fn check_stored_server(&self, found: &Discovered) -> Result<()> {
-        let Some((setting, variable)) = own_server::unconfirmed(self.profile, self.settings, found)
+        let Some((server, variable)) =
+            own_server::unconfirmed(self.profile, self.settings, self.credentials, found)
         else {
             return Ok(());
         };
         let problem = format!(
-            "the provider sends its key to the server in {setting}, but ${variable} is not set, so \
+            "the provider sends its key to {server}, but ${variable} is not set, so \
              the key in the environment may be the vendor's"
         );
         if is_interactive() {

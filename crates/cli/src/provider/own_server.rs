@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use evermint_core::destinations::SERVER_PREFIX;
 use evermint_core::profile::Profile;
 use evermint_core::profile::binding::Binding;
+use evermint_proto::v1;
 
 use super::discover::{Discovered, SearchedHost};
 
@@ -133,25 +134,40 @@ pub(super) fn of_variables(
     })
 }
 
-/// The setting that sends a key from the environment to another server than the vendor, and the
-/// variable with which the vendor's tools would.
-pub(super) fn unconfirmed<'s>(
+/// The place to which a provider sends a key from the environment, if that is not the vendor, and the
+/// variable with which the vendor's tools would send it there. `stored` are its credentials.
+pub(super) fn unconfirmed(
     profile: &Profile,
-    settings: &'s BTreeMap<String, String>,
+    settings: &BTreeMap<String, String>,
+    stored: &[v1::Credential],
     found: &Discovered,
-) -> Option<(&'s String, &'static str)> {
+) -> Option<(String, &'static str)> {
     let is_found = |key: &&str| found.has_variables && found.values.contains_key(*key);
     let convention = CONVENTIONS.iter().find(|c| c.keys.iter().any(is_found))?;
+    let variable = convention.servers[0];
     let is_vendors = |url: &str| {
         let address = Binding::of_url(url.trim());
         let vendor = profile.bindings(&BTreeMap::new());
         address.is_some_and(|address| vendor.iter().any(|endpoint| endpoint.covers(&address)))
     };
 
-    let (name, _) = settings
+    let mut base_urls = settings
         .iter()
-        .find(|(name, url)| profile.is_base_url(name) && !is_vendors(url))?;
-    Some((name, convention.servers[0]))
+        .filter(|(name, _)| profile.is_base_url(name));
+    if let Some((name, _)) = base_urls.find(|(_, url)| !is_vendors(url)) {
+        return Some((format!("the server in {name}"), variable));
+    }
+
+    // The URL of a route also makes a key a gateway's. No placeholder of it works anywhere then.
+    let replaced = stored.iter().filter(|c| found.values.contains_key(&c.key));
+    let gateway = replaced
+        .filter(|c| {
+            c.destinations
+                .iter()
+                .all(|at| c.route_only_destinations.contains(at))
+        })
+        .find_map(|c| c.route_only_destinations.first())?;
+    Some((format!("{gateway}, the server of a route"), variable))
 }
 
 fn stored_form(

@@ -231,6 +231,7 @@ async fn find_on_this_machine(
             name: &args.name,
             profile: &profile,
             settings: &provider.config,
+            credentials: &provider.credentials,
             options,
             restrictions,
             is_new: false,

@@ -1,6 +1,7 @@
 //! The output of `evermint provider`: a table row per provider, and the details of one with its
 //! credentials.
 
+use evermint_core::destinations::SERVER_PREFIX;
 use evermint_proto::v1;
 use evermint_report::page::{Cell, Page, Row, absolute};
 use evermint_report::refused_key;
@@ -28,8 +29,23 @@ pub(crate) fn credential(c: &v1::Credential, page: &Page) -> Row {
     ]
 }
 
-fn destinations(credential: &v1::Credential) -> Vec<String> {
+fn destinations(provider: &v1::Provider, credential: &v1::Credential) -> Vec<String> {
     let mut lines = Vec::new();
+    let setting = format!("{SERVER_PREFIX}{}", credential.key);
+    if credential.destinations.is_empty()
+        && credential.route_only_destinations.is_empty()
+        && provider.config.contains_key(&setting)
+    {
+        lines.push(format!(
+            "{} is sent nowhere until a route leads to its server; {} adds one",
+            credential.key,
+            hint!(
+                "inference set --provider {} --model MODEL --url URL --credential-key {}",
+                provider.name,
+                credential.key
+            )
+        ));
+    }
     if !credential.destinations.is_empty() {
         let listed = credential.destinations.join(", ");
         lines.push(format!("{} may be sent to {listed}", credential.key));
@@ -81,7 +97,10 @@ impl Render for v1::Provider {
             ),
             credential,
         );
-        paragraph(self.credentials.iter().flat_map(destinations), page);
+        paragraph(
+            self.credentials.iter().flat_map(|c| destinations(self, c)),
+            page,
+        );
         refused_key::render(
             self.credentials.iter().flat_map(|c| &c.refusal),
             &hints::target(),

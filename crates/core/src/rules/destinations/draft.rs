@@ -36,6 +36,8 @@ pub struct Supplied {
     pub values: BTreeSet<CredentialKey>,
     /// The operator has given their setting `server.KEY`, even if it is stored already.
     pub servers: BTreeSet<CredentialKey>,
+    /// Whether the change also declares routes, as a file does.
+    pub has_routes: bool,
 }
 
 impl<'a> Draft<'a> {
@@ -153,7 +155,8 @@ impl<'a> Draft<'a> {
         }
 
         let mut ignored = before.withheld_routes();
-        if self.moves_only_key(&before, supplied) {
+        let returns_to_vendor = self.returns_only_key_to_vendor(&before, supplied);
+        if returns_to_vendor || self.moves_only_key(&before, supplied) {
             let own = self.routes.iter().filter(|r| r.upstream.url.is_some());
             ignored.extend(own.map(|route| route.name.clone()));
         }
@@ -172,7 +175,7 @@ impl<'a> Draft<'a> {
             }
 
             let inferred = view.infer_server(key);
-            let Some(old) = old else {
+            let Some(old) = old.filter(|_| !returns_to_vendor) else {
                 return inferred;
             };
             let mut server = view.intersection(old, &inferred);
@@ -206,6 +209,25 @@ impl<'a> Draft<'a> {
         let by_settings = |draft: &Self| draft.evidence(|_| false).destinations().infer_server(key);
         let gained = difference(&by_settings(self), &by_settings(before));
         !gained.hosts.is_empty()
+    }
+
+    /// Whether the provider's only credential was a gateway's, and gets a new value together with a
+    /// base URL at the vendor. The settings alone gave it the vendor before too, so
+    /// [`moves_only_key`](Self::moves_only_key) does not notice this.
+    fn returns_only_key_to_vendor(&self, before: &Self, supplied: &Supplied) -> bool {
+        let [key] = self.provider.credentials.as_slice() else {
+            return false;
+        };
+        // A file that still declares the gateway's route says that the new value is for both.
+        if !supplied.values.contains(key) || supplied.has_routes {
+            return false;
+        }
+
+        let old = before.destinations();
+        let names_vendor = |view: &ProviderDestinations<'_>| {
+            view.base_url.as_ref().is_some_and(|api| !api.is_gateway)
+        };
+        old.withholds(key) && !names_vendor(&old) && names_vendor(&self.destinations())
     }
 
     /// Replaces the route `name` with `new`, which names its address for the credentials that it

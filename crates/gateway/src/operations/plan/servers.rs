@@ -97,7 +97,10 @@ impl Planner<'_> {
 
     /// The credentials about which the change says something new.
     fn supplied(&self, keys: &[CredentialKey], steps: &Steps) -> Supplied {
-        let mut supplied = Supplied::default();
+        let mut supplied = Supplied {
+            has_routes: !self.change.routes.is_empty(),
+            ..Supplied::default()
+        };
         for step in steps.command.steps() {
             match step {
                 Command::UpdateProvider(update) => {
