@@ -223,7 +223,7 @@ impl FromStr for RequestPattern {
         let problem = if text.len() > limit::RULE {
             "is longer than 512 bytes"
         } else if !METHODS.contains(&method.as_str()) || words.next().is_some() {
-            "must be an HTTP method or *, and a path, such as 'GET /v1/items/**'"
+            "must be an HTTP method or *, and a path, such as 'GET /v1/items/**'; for an MCP tool, write 'TOOL name'"
         } else if !path.starts_with(['/', '*']) {
             "must have a path that begins with /, without a host"
         } else if without_segments.contains(['?', '#', ';', '{', '}', '\\'])

@@ -23,6 +23,7 @@ use evermint_seal::Context;
 use tokio::time::Instant;
 
 use super::Attachment as Pair;
+use super::rule_warnings::rule_warnings;
 use crate::auth::caller::Call;
 use crate::auth::roles::Role;
 use crate::error::{self, Error};
@@ -105,7 +106,8 @@ impl Operations {
             return Err(error::new(Reason::FailedPrecondition, message));
         }
         let narrowed = attachment.narrowed.clone();
-        let risk = self.narrowing_risk(&self.state(), provider.id, narrowed.as_ref());
+        let mut warnings = rule_warnings(&attachment.rules);
+        warnings.extend(self.narrowing_risk(&self.state(), provider.id, narrowed.as_ref()));
         let command = Command::SetAttachment(Box::new(SetAttachment {
             sandbox: sandbox.id,
             provider: provider.id,
@@ -161,7 +163,7 @@ impl Operations {
         Ok(written.map(|is_changed, state| Attached {
             sandbox: state.sandboxes.get(&sandbox.id).cloned(),
             is_changed,
-            warnings: Vec::from_iter(risk),
+            warnings,
             is_new: !sandbox.providers.contains(&provider.id),
         }))
     }

@@ -25,6 +25,7 @@ use crate::auth::roles::Role;
 use crate::error;
 use crate::operations::plan::diff::Changes;
 use crate::operations::resources::Stored;
+use crate::operations::sandboxes::rule_warnings::rule_warnings;
 use crate::operations::webhooks::WebhookChanges;
 use crate::reason::Reason;
 use crate::validate::RequestValidator;
@@ -112,6 +113,12 @@ pub(super) async fn apply<D: Declared>(
         changes
             .warnings
             .extend(real.narrowing_risks(&before, &object));
+        if let Stored::Sandbox(sandbox) = object {
+            let attachments = sandbox.attachments.values();
+            changes
+                .warnings
+                .extend(attachments.flat_map(|a| rule_warnings(&a.rules)));
+        }
     }
 
     let is_changed = stored.is_none() || !changes.fields.is_empty();
