@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use evermint_core::command::{Command, DeleteRefresh, StaticValue, UpdateProvider};
 use evermint_core::destinations::server_setting;
 use evermint_core::id::{CredentialId, CredentialKey};
+use evermint_core::profile::Auth;
 use evermint_core::provider::Provider;
 use evermint_core::secret::Secret;
 use evermint_core::suggest;
@@ -158,6 +159,7 @@ impl Planner<'_> {
             };
 
             if old.as_ref().map(Secret::expose) != Some(secret.expose()) {
+                self.check_is_one_line(&id.key, &secret)?;
                 changes.secret(&field, old.is_some(), true);
             } else if old_end == expires_at {
                 continue;
@@ -167,6 +169,26 @@ impl Planner<'_> {
             changed.insert(id.key, StaticValue { sealed, expires_at });
         }
         Ok(changed)
+    }
+
+    /// Refuses a value with a line break if the profile sends it in a header, where no call could
+    /// use it. Other values, such as certificates, may have several lines.
+    fn check_is_one_line(&self, key: &CredentialKey, value: &Secret) -> Result<(), Error> {
+        let declared = self.profile.and_then(|profile| profile.credential_for(key));
+        let is_header = declared.is_some_and(|declared| {
+            matches!(declared.auth, Auth::Bearer { .. } | Auth::Header { .. })
+        });
+        let has_second_line = value.expose().trim_ascii().contains(&b'\n');
+
+        // Whoever serves a key file on purpose reads it with a program of their own.
+        if is_header && has_second_line && !self.change.allow_long_lived {
+            let field = format!("{}.value", entry("credentials", key.as_str()));
+            let problem = "has several lines, but is sent in a header, which has only one; if the \
+                           key is the first line, pass it through `head -n 1`. To store it \
+                           anyway: --allow-long-lived";
+            return Err(error::invalid_field(&field, problem));
+        }
+        Ok(())
     }
 
     /// Warns if new static values change what the provider's routes send.
