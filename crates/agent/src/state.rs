@@ -26,6 +26,7 @@ use crate::tasks::Tasks;
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::recorder::{Recorder, Recording};
 use crate::upstream::rejected_token::RejectedTokens;
+use crate::upstream::working_key::Probes;
 use crate::upstream::{Connectors, UpstreamClient, UpstreamLimits};
 
 /// What is the same for all sandboxes.
@@ -59,6 +60,8 @@ pub(crate) struct AgentState {
     pub(crate) upstream: UpstreamClient,
     /// The tokens that APIs have refused and that were reported to the cluster.
     pub(crate) rejected_tokens: RejectedTokens,
+    /// The recent checks of whether a successful read needed its key.
+    pub(crate) probes: Probes,
     /// The changes and fallback URLs with which calls to models have succeeded.
     pub(crate) working_attempts: WorkingAttempts,
     /// The warnings that were logged and the hosts that were blocked.
@@ -130,6 +133,7 @@ impl Common {
                 self.limits.rotation,
                 self.metrics.reported.clone(),
             ),
+            probes: Probes::default(),
             working_attempts: WorkingAttempts::default(),
             hints: Hints::default(),
             program: OnceLock::new(),

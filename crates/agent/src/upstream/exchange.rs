@@ -16,7 +16,7 @@ use http::header::{
     USER_AGENT,
 };
 use http::request::Parts;
-use http::{HeaderMap, Method, Request, Response, StatusCode, Version};
+use http::{HeaderMap, Method, Request, Response, StatusCode, Uri, Version};
 use http_body::Body as _;
 
 use crate::access::{self, AccessRequest, Content, read_code};
@@ -37,7 +37,7 @@ use crate::upstream::time_limits::TimeLimits;
 use crate::upstream::upgrade::Upgrade;
 use crate::upstream::{
     self, PlainConnection, Protocol, UpstreamFailure, body, expect, first_token, lfs, refusal,
-    strip, upgrade,
+    strip, upgrade, working_key,
 };
 use crate::vendor::anthropic;
 
@@ -283,7 +283,7 @@ impl<'a> Exchange<'a> {
             warn_of_own_git_login(&self.head.headers, echoes.host());
         }
 
-        let refusals = self.refusals(&mut answer, tokens).await;
+        let refusals = self.refusals(&mut answer, tokens, &echoes).await;
         if !refusals.is_empty() {
             Box::pin(hide_tokens(&mut answer, &mut echoes)).await;
             if Box::pin(self.renew(&refusals, streamed, is_young)).await {
@@ -419,6 +419,7 @@ impl<'a> Exchange<'a> {
         &self,
         answer: &mut Response<ResponseBody>,
         tokens: &[SentToken<'_>],
+        echoes: &EchoDetector,
     ) -> Vec<(RejectedToken, Refusal)> {
         let (snapshot, status) = (self.state.client.snapshot(), answer.status());
         let needs_body =
@@ -437,23 +438,29 @@ impl<'a> Exchange<'a> {
 
         if refusals.is_empty() && (status.is_success() || status == StatusCode::SWITCHING_PROTOCOLS)
         {
-            self.report_success(&snapshot, tokens);
+            self.report_success(&snapshot, tokens, answer.body().uri(), echoes);
         }
         refusals
     }
 
     /// Ends the warnings about those of `tokens` that count as refused.
-    fn report_success(&self, snapshot: &Snapshot, tokens: &[SentToken<'_>]) {
-        let state = self.state;
+    fn report_success(
+        &self,
+        snapshot: &Snapshot,
+        tokens: &[SentToken<'_>],
+        url: &Uri,
+        echoes: &EchoDetector,
+    ) {
         for sent in tokens {
             let (provider, token) = sent.source();
-            if snapshot.is_refused(provider, token.key())
-                && let Some(report) = state
-                    .rejected_tokens
-                    .acceptance(&state.client, sent.rejected())
-            {
-                state.tasks.spawn(report);
+            if !snapshot.is_refused(provider, token.key()) {
+                continue;
             }
+
+            let may_be_public = self.head.method.is_safe()
+                && !self.head.headers.contains_key(UPGRADE)
+                && !echoes.is_in(url.path().as_bytes());
+            working_key::report(self.state, sent.rejected(), may_be_public.then_some(url));
         }
     }
 

@@ -22,6 +22,7 @@ pub(crate) mod strip;
 pub(crate) mod time_limits;
 pub(crate) mod trust;
 pub(crate) mod upgrade;
+pub(crate) mod working_key;
 
 use std::error::Error;
 use std::sync::Arc;
