@@ -178,9 +178,9 @@ impl KeyCommandArgs {
         }
 
         let program = line.command[0].rsplit('/').next().unwrap_or_default();
-        Box::pin(try_command(program, &line, Some(format), TIMEOUT)).await.map_err(|failure| advised(failure.cause,
-            "correct the command, or log in to its service; it runs in /, without a terminal, and gets \
-             further variables such as VAULT_TOKEN or PATH only with --command-env NAME"))?;
+        Box::pin(try_command(program, &line, Some(format), TIMEOUT))
+            .await
+            .map_err(|failure| advised(failure.cause, failure.remedy))?;
 
         let prefix = format!(
             "{KEY_PREFIX}{}",

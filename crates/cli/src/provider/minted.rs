@@ -4,6 +4,7 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use evermint_core::change::ChangeState;
+use evermint_core::strategy::Strategy;
 use evermint_process::duration::Time;
 use evermint_process::stdio::note;
 use evermint_proto::v1;
@@ -93,6 +94,12 @@ fn warn_of_missing_token(name: &str, outcome: MintOutcome, status: &v1::RefreshS
         .contains_key(evermint_core::identity::IDENTITY);
     if is_keyless {
         note(&format!("try: {remedy}; the mint is retried"));
+    } else if matches!(status.strategy.parse(), Ok(Strategy::Exec)) {
+        // A command has no secret that an update could replace.
+        note(&format!(
+            "try: {remedy}; then run {}",
+            hint!("provider rotate {} --wait", name)
+        ));
     } else {
         note(&format!(
             "try: {remedy}; {} shows the next steps, and {} replaces a secret",

@@ -7,10 +7,11 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::{ExitStatus, Stdio};
+use std::time::Duration;
 
 use evermint_core::id::Workspace;
 use evermint_core::mint::MintDeadline;
-use rustix::process::{Pid, Signal, kill_process_group};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process_group, waitid};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::process::{Child, Command};
@@ -24,6 +25,9 @@ const OUTPUT_MAX: usize = 256 * 1024;
 
 /// Maximum error output in bytes.
 const ERROR_OUTPUT_MAX: usize = 4 * 1024;
+
+/// How often a running command is checked for a prompt at the terminal.
+const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A command in the configuration: `[exec.commands.NAME]`, or a file in `exec.commands_dir`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -105,6 +109,8 @@ pub(crate) enum NotRun {
     Unstarted(std::io::Error),
     /// The command was killed at the deadline.
     TooLate,
+    /// The command tried to read from the terminal, and was killed.
+    WantsTerminal,
     /// The output could not be read.
     Broken(std::io::Error),
 }
@@ -156,9 +162,10 @@ pub(crate) async fn run(
             read_limited(stderr, ERROR_OUTPUT_MAX)
         )
     };
-    let (output, error_output) = within_deadline(deadline, reading)
-        .await
-        .ok_or(NotRun::TooLate)?;
+    let (output, error_output) = tokio::select! {
+        read = within_deadline(deadline, reading) => read.ok_or(NotRun::TooLate)?,
+        () = group.stopped_by_terminal() => return Err(NotRun::WantsTerminal),
+    };
 
     // A program may close its output before it exits.
     let status = within_deadline(deadline, child.wait())
@@ -183,6 +190,27 @@ impl ProcessGroup {
     fn led_by(child: &Child) -> Self {
         let id = child.id().and_then(|id| i32::try_from(id).ok());
         Self(id.and_then(Pid::from_raw))
+    }
+
+    /// Returns when the kernel has stopped the group because it used this process's terminal. The
+    /// group is in the background there, so it would wait until its deadline.
+    async fn stopped_by_terminal(&self) {
+        let Some(leader) = self.0 else {
+            return std::future::pending().await;
+        };
+        let options = WaitIdOptions::STOPPED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
+        let by_terminal = [Signal::TTIN, Signal::TTOU].map(Signal::as_raw);
+
+        loop {
+            tokio::time::sleep(STOP_CHECK_INTERVAL).await;
+            if let Ok(Some(status)) = waitid(WaitId::Pid(leader), options)
+                && status
+                    .stopping_signal()
+                    .is_some_and(|signal| by_terminal.contains(&signal))
+            {
+                return;
+            }
+        }
     }
 
     /// Prevents the kill. Once the exit status is collected, another process may get the same id.

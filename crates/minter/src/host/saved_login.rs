@@ -34,7 +34,19 @@ impl CommandLine {
 pub(crate) fn is_saved_login(name: &str, line: &CommandLine) -> bool {
     let hash = CloudTool::run_by(line)
         .and_then(|tool| name.strip_prefix(tool.program())?.strip_prefix('-'));
-    hash.is_some_and(|hash| hash.len() == 16 && hash.bytes().all(|byte| byte.is_ascii_hexdigit()))
+    hash.is_some_and(is_hash)
+}
+
+/// Whether a command has a name of the form `key-PROGRAM-HASH`, which `--from-command` chooses.
+pub(crate) fn is_saved_key(name: &str) -> bool {
+    let parts = name
+        .strip_prefix("key-")
+        .and_then(|rest| rest.rsplit_once('-'));
+    parts.is_some_and(|(_program, hash)| is_hash(hash))
+}
+
+fn is_hash(text: &str) -> bool {
+    text.len() == 16 && text.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
 /// Corrects a command that 0.1.5 has saved: it has the shell's whole `PATH`, and lets gcloud copy

@@ -9,7 +9,7 @@ use super::output::UnusableOutput;
 use crate::failure::redact::Redactor;
 use crate::host::cloud_tool::CloudTool;
 use crate::host::command::{CommandLine, CommandOutput, NotRun};
-use crate::host::saved_login::is_saved_login;
+use crate::host::saved_login::{is_saved_key, is_saved_login};
 
 pub(super) const REMEDY: &str = "run the command manually on a replica and correct the error";
 
@@ -29,6 +29,8 @@ pub(super) struct CommandFailure<'a> {
     pub(super) line: &'a CommandLine,
     /// Whether it prints a plain key.
     pub(super) is_for_key: bool,
+    /// Whether the command line runs it, before it is saved.
+    pub(super) is_trial: bool,
 }
 
 impl CommandFailure<'_> {
@@ -50,6 +52,11 @@ impl CommandFailure<'_> {
                 FailureClass::Transient,
                 "did not exit before the deadline and was killed; it may have waited for input or for the network",
                 &self.uncertain_remedy(""),
+            ),
+            NotRun::WantsTerminal => self.failure(
+                FailureClass::Transient,
+                "asks for input at the terminal, which it does not have on a replica",
+                "unlock its secret manager or log in first, or let it ask in a window",
             ),
             NotRun::Broken(error) => {
                 let problem = format!("has output that cannot be read: {error}");
@@ -81,11 +88,14 @@ impl CommandFailure<'_> {
     /// The command succeeded, but printed `what` instead of a usable token.
     pub(super) fn printed(&self, what: UnusableOutput) -> Failure {
         let problem = format!("printed {what}");
-        self.failure(
-            FailureClass::UnknownRefusal,
-            &problem,
-            &self.uncertain_remedy(""),
-        )
+
+        // The command has worked, so neither its login nor its environment is at fault.
+        let remedy = if self.is_for_key {
+            format!("make {} print only the key", self.shown())
+        } else {
+            self.uncertain_remedy("")
+        };
+        self.failure(FailureClass::UnknownRefusal, &problem, &remedy)
     }
 
     /// The command printed the token of another account than the `expected` one.
@@ -103,6 +113,12 @@ impl CommandFailure<'_> {
 
     /// The remedy when nothing shows whether the login has ended.
     fn uncertain_remedy(&self, errors: &str) -> String {
+        if self.is_for_key && self.is_trial {
+            return "correct the command, or log in to its service; it runs in /, without a terminal, and gets \
+                    further variables such as VAULT_TOKEN or PATH only with --command-env NAME"
+                .to_owned();
+        }
+
         match CloudTool::run_by(self.line) {
             // It may need a program that is not in its restricted `PATH`.
             Some(tool) if is_saved_login(self.name, self.line) => format!(
@@ -120,12 +136,42 @@ impl CommandFailure<'_> {
                 tool.login_command(self.line, errors)
             ),
             None if self.is_for_key => format!(
-                "run {} yourself on the replica's machine, and correct the error; if a secret manager \
-                 often has to be unlocked, update the provider with --interval off",
-                self.line.command.first().map_or("", String::as_str),
+                "run {} yourself{}, and correct the error; if a secret manager often has to be \
+                 unlocked, update the provider with --interval off",
+                self.shown(),
+                if is_saved_key(self.name) {
+                    ""
+                } else {
+                    " on a replica's machine"
+                },
             ),
-            None => REMEDY.to_owned(),
+            None => format!(
+                "run {} on a replica's machine, and correct the error",
+                self.shown()
+            ),
         }
+    }
+
+    /// The command as its user can find it again. The arguments of an admin's command are not for
+    /// the readers of a workspace, so it goes by its name.
+    fn shown(&self) -> String {
+        if !self.is_trial && !is_saved_key(self.name) {
+            return format!("the command {} of the replicas' settings", self.name);
+        }
+
+        let words = self.line.command.iter().map(String::as_str);
+        let line = shlex::try_join(words).unwrap_or_default();
+        let mut redactor = Redactor::default();
+        // The path of a program is no secret, although it can look like one.
+        for argument in self.line.command.iter().skip(1) {
+            for word in argument
+                .split(is_separator)
+                .filter(|word| could_be_token(word))
+            {
+                redactor.add(word.as_bytes());
+            }
+        }
+        format!("`{}`", redactor.clean(&line))
     }
 
     /// The line of the error output that says the most, without secrets.
@@ -158,7 +204,6 @@ impl CommandFailure<'_> {
             }
         }
 
-        let is_separator = |c: char| c.is_whitespace() || "\"'`,;:=()[]{}<>".contains(c);
         for word in line.split(is_separator).filter(|word| could_be_token(word)) {
             redactor.add(word.as_bytes());
         }
@@ -186,6 +231,10 @@ impl CommandFailure<'_> {
     }
 }
 
+fn is_separator(c: char) -> bool {
+    c.is_whitespace() || "\"'`,;:=()[]{}<>".contains(c)
+}
+
 fn could_be_token(word: &str) -> bool {
     word.len() >= TOKEN_LENGTH_MIN
         && word.contains(|c: char| c.is_ascii_digit())
@@ -204,6 +253,7 @@ mod tests {
             name: "key",
             line: &CommandLine::default(),
             is_for_key: true,
+            is_trial: false,
         };
         let result = CommandOutput {
             status: ExitStatus::default(),

@@ -113,7 +113,13 @@ impl CredentialRefresher for Exec {
             .material
             .get(FORMAT)
             .and_then(|text| text.parse().ok());
-        let printed = get_token(name, &line, format, &*attempt.deadline).await?;
+        let failure = CommandFailure {
+            name,
+            line: &line,
+            is_for_key: format.is_some(),
+            is_trial: false,
+        };
+        let printed = get_token(&line, format, &*attempt.deadline, &failure).await?;
         Ok(printed.minted)
     }
 }
@@ -138,7 +144,13 @@ pub async fn try_command(
     format: Option<PlainFormat>,
     timeout: Duration,
 ) -> Result<TriedCommand, Failure> {
-    let printed = get_token(name, line, format, &*FixedDeadline::after(timeout)).await?;
+    let failure = CommandFailure {
+        name,
+        line,
+        is_for_key: format.is_some(),
+        is_trial: true,
+    };
+    let printed = get_token(line, format, &*FixedDeadline::after(timeout), &failure).await?;
     Ok(TriedCommand {
         owner: printed.owner,
         outputs: printed.minted.extra_outputs.into_keys().collect(),
@@ -146,16 +158,11 @@ pub async fn try_command(
 }
 
 async fn get_token(
-    name: &str,
     line: &CommandLine,
     format: Option<PlainFormat>,
     deadline: &dyn MintDeadline,
+    failure: &CommandFailure<'_>,
 ) -> Result<PrintedToken, Failure> {
-    let failure = CommandFailure {
-        name,
-        line,
-        is_for_key: format.is_some(),
-    };
     // Interpreters load code from their working directory, which could be a project.
     let directory = format.is_some().then_some(Path::new("/"));
 
