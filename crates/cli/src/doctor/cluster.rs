@@ -38,7 +38,8 @@ pub async fn check(client: &ClientContext, findings: &mut CheckResults) -> bool 
     let survey = Survey::complete(first, &client.gateways, request, FURTHER_REPLICA_TIMEOUT).await;
     let status = &survey.majority.status;
     check_view(status, client.gateways.count(), findings);
-    check_quorum(status, findings);
+    let is_personal = client.gateways.personal_replica().is_some();
+    check_quorum(status, is_personal, findings);
     check_clocks(status, survey.majority.asked, findings);
 
     for gateway in &survey.silent {
@@ -84,7 +85,11 @@ fn check_view(status: &v1::GetClusterStatusResponse, gateways: usize, findings: 
 
 /// Reports how many voters may fail, and the replicas that are unhealthy, with the remedy that fits
 /// the cause.
-fn check_quorum(status: &v1::GetClusterStatusResponse, findings: &mut CheckResults) {
+fn check_quorum(
+    status: &v1::GetClusterStatusResponse,
+    is_personal: bool,
+    findings: &mut CheckResults,
+) {
     let voters = status.replicas.iter().filter(|r| r.voter).count();
     let unstable: Vec<_> = status
         .replicas
@@ -156,6 +161,7 @@ fn check_quorum(status: &v1::GetClusterStatusResponse, findings: &mut CheckResul
                 hint!("cluster remove REPLICA")
             ),
         ),
+        (_, Some(0)) if is_personal => findings.ok("quorum", "the personal replica runs alone"),
         (_, Some(0)) => findings.warning(
             "quorum",
             "the cluster has one voter: if its disk is lost, so are the newest writes",
@@ -314,7 +320,7 @@ mod tests {
         });
 
         let mut findings = CheckResults::default();
-        check_quorum(&status, &mut findings);
+        check_quorum(&status, false, &mut findings);
 
         let quorum = serde_json::to_string(&findings.0[0]).unwrap();
         assert!(quorum.contains("its disk is full"), "{quorum}");
@@ -339,7 +345,7 @@ mod tests {
             ),
         ] {
             assert_eq!(
-                CheckResults::worst_of(|found| check_quorum(&status, found)),
+                CheckResults::worst_of(|found| check_quorum(&status, false, found)),
                 Some(level),
                 "{status:?}"
             );
