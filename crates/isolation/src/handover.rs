@@ -29,6 +29,7 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncWriteExt as _, Interest};
 use tokio::net::{TcpListener, UnixListener, UnixStream};
 
+use crate::claude_code::KeyApproval;
 use crate::error::Error;
 use crate::{Warn, failed, kernel};
 use evermint_agent::{Agent, Signals};
@@ -46,6 +47,7 @@ pub(crate) struct Instructions {
     pub(crate) redirects: Vec<(PathBuf, PathBuf)>,
     /// Files to create in the command's home, unless they exist.
     pub(crate) home_files: Vec<(PathBuf, String)>,
+    pub(crate) key_approval: Option<KeyApproval>,
     /// The command line of the *connector*, a helper in the sandbox that connects to published
     /// ports for the agent. Empty if no port is published.
     pub(crate) connector: Vec<String>,
@@ -193,6 +195,12 @@ fn prepare(
         if let Ok(mut file) = File::create_new(path) {
             file.write_all(content.as_bytes())?;
         }
+    }
+
+    if let Some(Err(error)) = instructions.key_approval.as_ref().map(KeyApproval::write) {
+        warn(&format!(
+            "Claude Code may ask about its API key, because ~/.claude.json cannot be changed: {error}"
+        ));
     }
 
     let mut stream = BlockingStream::connect(socket_in(&File::open(dir)?))?;

@@ -12,6 +12,7 @@
 
 mod browser;
 mod bubblewrap;
+mod claude_code;
 mod clone;
 mod error;
 mod git;

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::bubblewrap::FirstProgram;
+use crate::claude_code::KeyApproval;
 use crate::clone::{PrivateClone, store};
 use crate::error::Error;
 use crate::git::{self, ActiveSetting, Git};
@@ -97,13 +98,7 @@ impl Plan {
             &mut mounts,
             &mut instructions,
         )?;
-        if !mounts.shows(&mounts.home)
-            && let Some(state) = claude_code_state(&instructions.variables, program)
-        {
-            instructions
-                .home_files
-                .push((mounts.home.join(".claude.json"), state));
-        }
+        instructions.key_approval = KeyApproval::plan(&mounts, &instructions.variables, program);
 
         hide_tool_secrets(&tool_secrets, &project, files, &mut mounts)?;
         hide_own_files(options, agent, &project, &mut mounts)?;
@@ -223,25 +218,6 @@ fn configure_git(
             .push((mounts.home.join(".gitconfig"), preferences));
     }
     Ok(())
-}
-
-/// The first `~/.claude.json`, if Claude Code is installed and gets an API key.
-///
-/// In an empty home, Claude Code exits unless it can reach Anthropic's own hosts, and then advises
-/// against using the key.
-fn claude_code_state(variables: &BTreeMap<String, String>, program: &str) -> Option<String> {
-    if !Path::new(program).ends_with("claude") {
-        tools::find("claude", variables.get("PATH")?).next()?;
-    }
-
-    // It recognizes a key by its last 20 characters.
-    let key = variables.get("ANTHROPIC_API_KEY")?;
-    let approved = key.get(key.len().saturating_sub(20)..)?;
-    let state = serde_json::json!({
-        "hasCompletedOnboarding": true,
-        "customApiKeyResponses": { "approved": [approved], "rejected": [] },
-    });
-    Some(state.to_string())
 }
 
 /// Hides the settings of installed tools that may hold tokens, unless they are in a path that the
