@@ -120,6 +120,8 @@ config:
     env_vars: [GOOGLE_CLOUD_QUOTA_PROJECT]
 endpoints:
   - {host: "*.googleapis.com", port: 443, protocol: rest}
+  # Artifact Registry. Its hosts name a location and a format, and the customer is in the path.
+  - {host: "*.pkg.dev", port: 443, protocol: rest}
 discovery:
   credentials: [access_token]
   files:

@@ -16,6 +16,7 @@ config:
 endpoints:
   - {host: huggingface.co, port: 443, protocol: rest}
   - {host: router.huggingface.co, port: 443, protocol: rest}
+  - {host: datasets-server.huggingface.co, port: 443, protocol: rest}
 discovery:
   credentials: [api_key]
 inference:

@@ -15,6 +15,12 @@ config:
     format: url
 endpoints:
   - {host: openrouter.ai, port: 443, protocol: rest}
+  - {host: eu.openrouter.ai, port: 443, protocol: rest}
+  - {host: us.openrouter.ai, port: 443, protocol: rest}
+servers:
+  # Whoever has named a region wants the prompts to stay there.
+  - when: {url: [eu.openrouter.ai, us.openrouter.ai]}
+    replaces: [openrouter.ai]
 discovery:
   credentials: [api_key]
 inference:
@@ -24,4 +30,6 @@ inference:
 annotations:
   documentation: https://openrouter.ai/docs/api/reference/authentication
   verified: vendor
-  sources: pypi:openrouter@1.3.277
+  sources: |-
+    pypi:openrouter@1.3.277
+    https://openrouter.ai/docs/guides/features/in-region-routing

@@ -118,6 +118,9 @@ impl Server<'_> {
                 valid.push(endpoint.clone());
             } else if self.has_own_hosts() {
                 valid.extend(self.without_wildcard(endpoint));
+            } else if self.rule.when.contains_key("url") && self.hosts.contains(&endpoint.host) {
+                // A rule that was chosen for an address does not take that address away.
+                valid.push(endpoint.clone());
             }
         }
         valid
