@@ -56,7 +56,7 @@ impl World {
         self.perform(vec![command], 1);
     }
 
-    /// G3 and G17 when a lent ticket is committed: the token goes to the derived credential, and to
+    /// G3 and G17 when a parent's ticket is committed: the token goes to the derived credential, and to
     /// no other.
     pub(crate) fn check_lent(&mut self, was: &Credential, is: &Credential, after: &State) {
         let Some(ticket) = was.open_ticket().filter(|t| t.derived.is_some()) else {
@@ -68,7 +68,8 @@ impl World {
         }
         self.issuer.mark(ticket.id, Fate::Committed);
         if matches!(was.phase, Phase::InDoubt(_)) {
-            self.coverage.note("lent tickets that were committed late");
+            self.coverage
+                .note("parents' tickets that were committed late");
         }
         let given = self.issuer.tokens.get(&ticket.id);
         let given = given.map(|number| format!("at-{number}").into_bytes());
@@ -78,7 +79,9 @@ impl World {
         };
         let subject = ticket.subject(&was.id);
         match after.credentials.values().find(has_it) {
-            Some(holder) if holder.id == subject => self.coverage.note("mints under a lent ticket"),
+            Some(holder) if holder.id == subject => {
+                self.coverage.note("mints under a parent's ticket")
+            }
             Some(holder) => self.broken("G17", format!("{} has the token of {subject}", holder.id)),
             None if after.credentials.contains_key(&subject) => {
                 self.coverage.note("narrowed tokens that were withheld");

@@ -83,7 +83,7 @@ pub(crate) struct Chain {
 pub(crate) struct Request {
     /// The credential that the mint is for.
     pub credential: CredentialId,
-    /// The key of the credential that gets the token: another one under a lent ticket.
+    /// The key of the credential that gets the token: another one under a parent's ticket.
     pub subject: CredentialKey,
     /// Identifies the mint.
     pub ticket: TicketId,

@@ -250,7 +250,7 @@ impl Tx<'_> {
         let config = refresh
             .trial()
             .map_or(&refresh.config, |t| &t.refresh.config);
-        if self.state.holder_of(&[token], config, id).is_some() {
+        if self.state.find_known_token(&[token], config, id).is_some() {
             return Err(Refusal::TokenKnown);
         }
 

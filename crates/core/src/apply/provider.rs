@@ -246,16 +246,17 @@ impl Tx<'_> {
         provider.touched = self.stamp.position;
 
         // A server that waits for a mint is out of date now, unless it is that of the awaited value.
-        let holders = self.state.credentials_of(&provider);
-        for holder in Vec::from_iter(holders.filter(|c| c.waiting().is_some()).cloned()) {
-            let mut changed = Credential::clone(&holder);
+        let own_credentials = self.state.credentials_of(&provider);
+        for credential in Vec::from_iter(own_credentials.filter(|c| c.waiting().is_some()).cloned())
+        {
+            let mut changed = Credential::clone(&credential);
             let waiting = changed.changes_mut().and_then(|c| c.waiting.as_mut());
             for (_, edit) in waiting.into_iter().flat_map(|waiting| &mut waiting.edits) {
                 if let Command::SetServers(earlier) = edit {
                     let is_newer = |key: &CredentialKey| command.servers.contains_key(key);
                     earlier
                         .servers
-                        .retain(|key, _| *key == holder.id.key || !is_newer(key));
+                        .retain(|key, _| *key == credential.id.key || !is_newer(key));
                 }
             }
             self.put_credential(changed);

@@ -6,7 +6,7 @@
 //! only a mint whose ticket names the amendment sends its secrets. This module has the stored types
 //! and their queries; `apply/refresh/amendment.rs` runs the test.
 //!
-//! The *client source* is the credential that stores the amendments, and the *tester* is the
+//! The *client source* is the credential that stores the amendments, and the *canary* is the
 //! credential whose mints test them. For a plain provider, both are the same credential. For a
 //! connector, they are its template and a user's connection.
 
@@ -34,13 +34,14 @@ pub struct Pending {
     /// The oldest is tested first. A provider has only one.
     pub queue: Vec<Amendment>,
     /// The providers or connections whose mints may run the test, in order of preference.
-    pub testers: Vec<ProviderId>,
-    /// Whether the current tester's next ticket uses the amendment or the stored material.
+    #[serde(rename = "testers")]
+    pub canaries: Vec<ProviderId>,
+    /// Whether the current canary's next ticket uses the amendment or the stored material.
     #[serde(rename = "attempts")]
     pub turn: Turn,
     /// How often the stored material has minted after the amendment failed without a clear refusal.
     pub misses: u32,
-    /// The issuer's refusal of the amendment, if the tester's own grant may be the cause. The next
+    /// The issuer's refusal of the amendment, if the canary's own grant may be the cause. The next
     /// mint with the stored material shows which of the two is at fault.
     pub refusal: Option<Failure>,
     /// Whether the issuer refuses the stored material. All mints use the amendment then.
@@ -50,14 +51,14 @@ pub struct Pending {
 }
 
 impl Pending {
-    /// Resets the progress of the test, so that another tester can start it.
+    /// Resets the progress of the test, so that another canary can start it.
     pub(crate) fn restart(&mut self) {
         self.turn = Turn::FIRST;
         self.refusal = None;
     }
 }
 
-/// A tester alternates between the amendment and the stored material, so that neither can keep the
+/// A canary alternates between the amendment and the stored material, so that neither can keep the
 /// other from minting. A round consists of one ticket for each. It is stored as the number of
 /// tickets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -76,7 +77,7 @@ pub enum Turn {
 }
 
 impl Turn {
-    /// The tester has had no ticket yet.
+    /// The canary has had no ticket yet.
     pub const FIRST: Self = Self::Amendment { rounds: 0 };
 
     /// The turn after a ticket.
@@ -215,18 +216,18 @@ impl State {
             .pending()
     }
 
-    /// The credential whose mints test the amendments in `client_source`: the first listed tester
+    /// The credential whose mints test the amendments in `client_source`: the first listed canary
     /// that still exists and, if it is a connection, has a grant that the issuer accepts.
-    pub fn tester_of(&self, client_source: &CredentialId) -> Option<&Arc<Credential>> {
+    pub fn canary_of(&self, client_source: &CredentialId) -> Option<&Arc<Credential>> {
         self.pending_of(client_source)?
-            .testers
+            .canaries
             .iter()
             .find_map(|provider| {
-                let tester = self.credentials.get(&CredentialId {
+                let canary = self.credentials.get(&CredentialId {
                     provider: *provider,
                     key: client_source.key.clone(),
                 })?;
-                (!tester.is_connection() || tester.has_accepted_grant()).then_some(tester)
+                (!canary.is_connection() || canary.has_accepted_grant()).then_some(canary)
             })
     }
 }

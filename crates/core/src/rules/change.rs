@@ -183,7 +183,7 @@ impl RefreshChanges {
     pub(crate) fn finish_amendment(&mut self) -> Option<Amendment> {
         let Pending {
             queue,
-            testers,
+            canaries,
             is_needed,
             ..
         } = *self.take_pending()?;
@@ -192,7 +192,7 @@ impl RefreshChanges {
         if !rest.is_empty() {
             self.begin_amendments(Pending {
                 queue: rest.to_vec(),
-                testers,
+                canaries,
                 is_needed,
                 ..Pending::default()
             });

@@ -60,7 +60,7 @@ impl GraceWindow {
 /// The issuer's grace period, if retries are fitted into it.
 fn grace_ms(state: &State, refresh: &Refresh) -> Option<u64> {
     // Material that no mint uses up needs no window, and replicas below level 3 know none.
-    if !refresh.config.strategy.consumes_material() || !state.has(Feature::DoubtProspects) {
+    if !refresh.config.strategy.consumes_material() || !state.has(Feature::DoubtRecovery) {
         return None;
     }
 

@@ -141,13 +141,13 @@ impl RetiredTokens {
 
 /// Who has or had a refresh token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Holder<'s> {
+pub enum KnownToken<'s> {
     /// This credential is going to use the token.
-    Unused(&'s Credential),
+    StoredIn(&'s Credential),
     /// This credential has spent the token.
-    Spent(&'s Credential),
+    SpentBy(&'s Credential),
     /// A deleted refresh of this workspace has spent the token.
-    Deleted(&'s Workspace),
+    DeletedFrom(&'s Workspace),
 }
 
 /// An index of all known tokens, which rules out an unknown token without scanning the credentials.
@@ -236,12 +236,12 @@ impl State {
     /// Finds who, other than `except`, has or had the token with these fingerprints, for the client
     /// and the token endpoint of `config`. Returns `None` if `config` says that tokens are
     /// reusable. A match in the index leads to a scan of all credentials.
-    pub fn holder_of(
+    pub fn find_known_token(
         &self,
         fingerprints: &[Fingerprint],
         config: &RefreshConfig,
         except: &CredentialId,
-    ) -> Option<Holder<'_>> {
+    ) -> Option<KnownToken<'_>> {
         let keys = fingerprints.iter().map(|token| index_key(*token, config));
         let keys: Vec<_> = keys
             .filter(|key| self.spent.tokens.contains_key(&upper_half(*key)))
@@ -256,14 +256,14 @@ impl State {
                 tokens(other).find(|(token, config)| keys.contains(&index_key(*token, config)))?;
             let refresh = other.refresh.as_ref()?;
             if refresh.has_spent(token) {
-                return Some(Holder::Spent(other));
+                return Some(KnownToken::SpentBy(other));
             }
 
             // A credential whose grant the issuer has refused will not send its token again.
             let has_ended = refresh.health.verdict == Verdict::NeedsReauthorization
                 && !refresh.is_restored()
                 && refresh.trial().is_none();
-            (!has_ended).then_some(Holder::Unused(other))
+            (!has_ended).then_some(KnownToken::StoredIn(other))
         });
 
         live.or_else(|| {
@@ -273,7 +273,7 @@ impl State {
                 .iter()
                 .filter(|((until, _), _)| self.meta.clock < *until);
             let (_, found) = retired.find(|(_, r)| r.keys.iter().any(|key| keys.contains(key)))?;
-            Some(Holder::Deleted(&found.workspace))
+            Some(KnownToken::DeletedFrom(&found.workspace))
         })
     }
 }

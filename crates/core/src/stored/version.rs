@@ -62,7 +62,7 @@ pub enum Feature {
     Connectors,
     /// A mint in doubt records whether a journal may still supply the response, and is retried
     /// within the issuer's grace period.
-    DoubtProspects,
+    DoubtRecovery,
     /// A replica settles its mints before it is removed.
     Draining,
     /// A credential moves to another replica when its owner cannot mint it.
@@ -178,7 +178,7 @@ impl Feature {
             | Self::Attachments
             | Self::ClientReads
             | Self::Connectors
-            | Self::DoubtProspects
+            | Self::DoubtRecovery
             | Self::Draining
             | Self::ForgottenAnswers
             | Self::GrantTrials

@@ -2,7 +2,7 @@
 //!
 //! A mistyped client secret would cut off all of its users. So the change is normally queued as an
 //! *amendment* in the connector's *template*, the credential that stores the client. The
-//! connections of a few users, the *testers*, then try it in their next mints.
+//! connections of a few users, the *canaries*, then try it in their next mints.
 //! `apply/refresh/amendment.rs` evaluates those mints, and calls `apply_connector_amendment` when
 //! it accepts the amendment.
 
@@ -18,17 +18,17 @@ use crate::credential::Credential;
 use crate::id::CredentialId;
 use crate::shared_grant::GrantToken;
 
-/// The number of connections that are chosen when all testers have left. With several, one user's
+/// The number of connections that are chosen when all canaries have left. With several, one user's
 /// revoked grant cannot decide the test.
-const REPLACEMENT_TESTERS: usize = 3;
+const REPLACEMENT_CANARIES: usize = 3;
 
 impl Tx<'_> {
-    /// Queues the change as an amendment if the command names testers, and otherwise applies it
+    /// Queues the change as an amendment if the command names canaries, and otherwise applies it
     /// immediately.
     pub(crate) fn amend_connector(&mut self, command: &AmendConnector) -> Outcome {
         // Refuse now what could not be applied after its test.
         self.dry_run(|tx| tx.replace_client(command))?;
-        let Rollout::TestedBy(testers) = &command.rollout else {
+        let Rollout::TestedBy(canaries) = &command.rollout else {
             return self.replace_client(command);
         };
 
@@ -53,7 +53,7 @@ impl Tx<'_> {
 
         let refresh = template.refresh.as_mut().ok_or(Refusal::NoRefresh)?;
         let mut pending = refresh.pending().cloned().unwrap_or_default();
-        pending.testers.clone_from(testers);
+        pending.canaries.clone_from(canaries);
         pending.restart();
         pending.queue.push(Amendment {
             asked: self.stamp.position,
@@ -78,37 +78,37 @@ impl Tx<'_> {
             self.audit_change("resume-connector", &name);
             self.reschedule_connections(update, false);
         }
-        self.wake_tester(&template_id);
-        self.replace_lost_testers(&template_id);
+        self.wake_canary(&template_id);
+        self.replace_lost_canaries(&template_id);
         Ok(Done::Version(connector.version))
     }
 
-    /// Hands the test of a pending amendment to other users if all of its testers have left. The
+    /// Hands the test of a pending amendment to other users if all of its canaries have left. The
     /// amendment would otherwise stay pending for as long as the stored client works.
-    pub(crate) fn replace_lost_testers(&mut self, template_id: &CredentialId) {
+    pub(crate) fn replace_lost_canaries(&mut self, template_id: &CredentialId) {
         if self.state.pending_of(template_id).is_none()
-            || self.state.tester_of(template_id).is_some()
+            || self.state.canary_of(template_id).is_some()
         {
             return;
         }
 
-        let testers: Vec<_> = self
+        let canaries: Vec<_> = self
             .state
             .connections_of(template_id.provider, "")
             .filter_map(|connection| self.state.sole_credential(connection))
             .filter(|credential| self.can_test(credential))
             .map(|credential| credential.id.provider)
-            .take(REPLACEMENT_TESTERS)
+            .take(REPLACEMENT_CANARIES)
             .collect();
-        if testers.is_empty() {
+        if canaries.is_empty() {
             return;
         }
 
         self.update_pending(template_id, |pending| {
-            pending.testers = testers;
+            pending.canaries = canaries;
             pending.restart();
         });
-        self.wake_tester(template_id);
+        self.wake_canary(template_id);
     }
 
     /// Whether the next mint of a connection sends a refresh token to the issuer, with the

@@ -150,7 +150,7 @@ impl Tx<'_> {
             let (workspace, name, count) = (&connector.workspace, &connector.name, users.len());
             let object = format_args!("{workspace}/{name} users={count}");
             self.audit_change("import-connections", object);
-            self.replace_lost_testers(&template_id);
+            self.replace_lost_canaries(&template_id);
         }
 
         let count = u32::try_from(users.len()).unwrap_or(u32::MAX);
@@ -171,10 +171,10 @@ impl Tx<'_> {
         let credential = self.sole_credential(&provider)?;
         let template = self.template_config(&self.connector(connection.connector)?)?;
         let template_id = credential.client_source();
-        let was_tester = self
+        let was_canary = self
             .state
-            .tester_of(&template_id)
-            .is_some_and(|tester| tester.id == credential.id);
+            .canary_of(&template_id)
+            .is_some_and(|canary| canary.id == credential.id);
 
         self.revoke_connection(&credential, &template, command)?;
         self.require_log_purge();
@@ -192,10 +192,10 @@ impl Tx<'_> {
 
         // This connection was testing a pending change of the connector, so another one has to take
         // over.
-        if was_tester {
+        if was_canary {
             self.update_pending(&template_id, Pending::restart);
-            self.wake_tester(&template_id);
-            self.replace_lost_testers(&template_id);
+            self.wake_canary(&template_id);
+            self.replace_lost_canaries(&template_id);
         }
         changed(true)
     }

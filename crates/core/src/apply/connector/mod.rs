@@ -65,7 +65,7 @@ impl Tx<'_> {
             });
         }
         if command.resume {
-            self.wake_tester(&template);
+            self.wake_canary(&template);
         }
         Ok(done)
     }

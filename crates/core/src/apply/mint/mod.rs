@@ -113,7 +113,7 @@ impl Tx<'_> {
             TicketStatus::Voided(_) | TicketStatus::ForChild(_) | TicketStatus::Regular(_)
                 if is_response_lost && is_in_doubt =>
             {
-                if self.state.has(Feature::DoubtProspects) {
+                if self.state.has(Feature::DoubtRecovery) {
                     self.give_up_journal(credential, Some(failure));
                 }
                 Ok(Done::Settled)

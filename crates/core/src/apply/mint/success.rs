@@ -56,7 +56,7 @@ impl Tx<'_> {
         self.apply_waiting(id);
         self.continue_test(id);
         if let Some(template_id) = connector_of_login {
-            self.replace_lost_testers(&template_id);
+            self.replace_lost_canaries(&template_id);
         }
         Ok(Done::Committed(generation))
     }

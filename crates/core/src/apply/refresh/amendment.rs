@@ -5,9 +5,9 @@
 //! configuration until a mint has succeeded with it.
 //!
 //! The *client source* is the credential that stores the OAuth client and its amendments, and the
-//! *tester* is the credential whose mints try them. For a plain provider, they are the same. For a
+//! *canary* is the credential whose mints try them. For a plain provider, they are the same. For a
 //! connector, they are its template and one user's connection. The ticket of each mint records
-//! whether it uses the amendment. The tester's tickets alternate between the amendment and the
+//! whether it uses the amendment. The canary's tickets alternate between the amendment and the
 //! stored material, and comparing the results shows which of the two is at fault.
 //!
 //! The mint's handlers call `assign_amendment` when they grant a ticket, `update_amendment_test`
@@ -47,7 +47,7 @@ impl Tx<'_> {
         let is_healthy = refresh.failures == 0 && !refresh.health.is_final;
         let pending = Pending {
             queue: vec![amendment],
-            testers: vec![command.credential.provider],
+            canaries: vec![command.credential.provider],
             former_due: is_healthy.then_some((refresh.due_at, refresh.due_reason)),
             ..Pending::default()
         };
@@ -81,13 +81,13 @@ impl Tx<'_> {
         }
 
         let asked = pending.queue.first()?.asked;
-        let is_tester = self.is_tester(credential);
+        let is_canary = self.is_canary(credential);
 
         // `is_needed` means that the issuer refuses the stored client, so all mints use the
         // amendment.
         let uses_amendment =
-            pending.is_needed || (is_tester && matches!(pending.turn, Turn::Amendment { .. }));
-        if is_tester {
+            pending.is_needed || (is_canary && matches!(pending.turn, Turn::Amendment { .. }));
+        if is_canary {
             self.update_pending(&client_source, |pending| pending.turn = pending.turn.next());
         }
 
@@ -124,21 +124,21 @@ impl Tx<'_> {
         let pending = self.state.pending_of(&client_source)?;
 
         // A connection without a refresh token returns the access token of its login, and sends
-        // nothing to the issuer. It cannot test anything, so remove it from the testers.
+        // nothing to the issuer. It cannot test anything, so remove it from the canaries.
         let token = mint.granted.as_ref().and_then(|granted| granted.token);
         let is_login = credential.refresh_of(ticket.epoch)?.is_logging_in();
         if credential.is_connection() && !is_login && matches!(token, Some(GrantToken::Access(_))) {
             return self.update_pending(&client_source, |pending| {
                 pending
-                    .testers
-                    .retain(|tester| *tester != credential.id.provider)
+                    .canaries
+                    .retain(|canary| *canary != credential.id.provider)
             });
         }
 
         if ticket.amendment == Some(pending.queue.first()?.asked) {
             return self.accept_amendment(&client_source);
         }
-        if !self.is_tester(credential) || pending.turn == Turn::FIRST {
+        if !self.is_canary(credential) || pending.turn == Turn::FIRST {
             return None;
         }
 
@@ -223,15 +223,15 @@ impl Tx<'_> {
             self.update_pending(&client_source, |pending| pending.is_needed = true);
             return again;
         }
-        if !self.is_tester(credential) {
+        if !self.is_canary(credential) {
             return None;
         }
 
         // The refusal may be due to this user's grant. Try the other material, and dismiss the
-        // tester once both have been refused.
+        // canary once both have been refused.
         match pending.refusal {
-            _ if used_amendment && pending.is_needed => self.dismiss_tester(credential, failure),
-            Some(refusal) if !used_amendment => self.dismiss_tester(credential, &refusal),
+            _ if used_amendment && pending.is_needed => self.dismiss_canary(credential, failure),
+            Some(refusal) if !used_amendment => self.dismiss_canary(credential, &refusal),
             _ => {
                 self.update_pending(&client_source, |pending| {
                     pending.refusal = used_amendment.then(|| failure.clone())
@@ -264,26 +264,26 @@ impl Tx<'_> {
         Ok(Done::Settled)
     }
 
-    /// Makes the tester due, unless a restore forbids sending its refresh token.
-    pub(crate) fn wake_tester(&mut self, client_source: &CredentialId) -> Option<()> {
-        let mut tester = Credential::clone(self.state.tester_of(client_source)?);
-        let refresh = tester
+    /// Makes the canary due, unless a restore forbids sending its refresh token.
+    pub(crate) fn wake_canary(&mut self, client_source: &CredentialId) -> Option<()> {
+        let mut canary = Credential::clone(self.state.canary_of(client_source)?);
+        let refresh = canary
             .refresh
             .as_mut()
             .filter(|refresh| !refresh.is_restored())?;
         make_due(refresh, self.stamp.at);
         refresh.is_wanted = refresh.connector().is_some();
-        self.put_credential(tester);
+        self.put_credential(canary);
         Some(())
     }
 
     /// Continues a test that a committed mint has left undecided.
     pub(crate) fn continue_test(&mut self, id: &CredentialId) -> Option<()> {
         let client_source = self.state.credentials.get(id)?.client_source();
-        let tester = self.state.tester_of(&client_source)?;
-        let is_resting = tester.phase == Phase::Idle && tester.refresh.as_ref()?.failures == 0;
+        let canary = self.state.canary_of(&client_source)?;
+        let is_resting = canary.phase == Phase::Idle && canary.refresh.as_ref()?.failures == 0;
         if is_resting {
-            self.wake_tester(&client_source)
+            self.wake_canary(&client_source)
         } else {
             None
         }
@@ -300,11 +300,11 @@ impl Tx<'_> {
         Some(())
     }
 
-    /// Whether `credential` is the current tester. The mint of a trial does not count, because it
+    /// Whether `credential` is the current canary. The mint of a trial does not count, because it
     /// tests a new grant.
-    fn is_tester(&self, credential: &Credential) -> bool {
-        let tester = self.state.tester_of(&credential.client_source());
-        !credential.is_on_trial() && tester.is_some_and(|tester| tester.id == credential.id)
+    fn is_canary(&self, credential: &Credential) -> bool {
+        let canary = self.state.canary_of(&credential.client_source());
+        !credential.is_on_trial() && canary.is_some_and(|canary| canary.id == credential.id)
     }
 
     /// Whether the credential mints with the OAuth client of its client source. False for a
@@ -314,17 +314,17 @@ impl Tx<'_> {
     }
 
     /// Passes the test on, because this user's grant works neither with the amendment nor without
-    /// it. If no tester is left, decides the test.
-    fn dismiss_tester(&mut self, tester: &Credential, refusal: &Failure) {
-        let client_source = tester.client_source();
+    /// it. If no canary is left, decides the test.
+    fn dismiss_canary(&mut self, canary: &Credential, refusal: &Failure) {
+        let client_source = canary.client_source();
         self.update_pending(&client_source, |pending| {
             pending
-                .testers
-                .retain(|provider| *provider != tester.id.provider);
+                .canaries
+                .retain(|provider| *provider != canary.id.provider);
             pending.restart();
         });
-        if self.state.tester_of(&client_source).is_some() {
-            self.wake_tester(&client_source);
+        if self.state.canary_of(&client_source).is_some() {
+            self.wake_canary(&client_source);
             return;
         }
 
@@ -332,7 +332,7 @@ impl Tx<'_> {
             .state
             .connections_of(client_source.provider, "")
             .filter_map(|connection| self.state.sole_credential(connection))
-            .any(|other| other.id != tester.id && other.has_accepted_grant());
+            .any(|other| other.id != canary.id && other.has_accepted_grant());
         if refusal.class == FailureClass::GrantRefused && !has_working_user {
             // The issuer refused only the grant, not the client, and no other user has a working
             // grant that a wrong client could cut off.

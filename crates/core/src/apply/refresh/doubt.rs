@@ -41,7 +41,7 @@ impl Tx<'_> {
     ) -> Outcome {
         let mut refresh = credential.refresh.take().ok_or(Refusal::NoRefresh)?;
         let consumes = refresh.config.strategy.consumes_material();
-        let response = if consumes && self.state.has(Feature::DoubtProspects) {
+        let response = if consumes && self.state.has(Feature::DoubtRecovery) {
             self.response_status(&ticket, failure)
         } else {
             ResponseStatus::Unknown
@@ -49,7 +49,7 @@ impl Tx<'_> {
 
         // Earlier releases counted only expired tickets as failures here, and all replicas must
         // count alike during an upgrade.
-        if failure.is_none() || self.state.has(Feature::DoubtProspects) {
+        if failure.is_none() || self.state.has(Feature::DoubtRecovery) {
             refresh.failures = refresh.failures.saturating_add(1);
         }
 

@@ -15,16 +15,16 @@ fn two_users() -> World {
 
 /// Changes the secret, and the name of the app along with it.
 fn give(w: &mut World, secret: &str) {
-    give_with_testers(w, secret, &[1, 2]);
+    give_with_canaries(w, secret, &[1, 2]);
 }
 
-fn give_with_testers(w: &mut World, secret: &str, testers: &[u128]) {
+fn give_with_canaries(w: &mut World, secret: &str, canaries: &[u128]) {
     let mut update = UpdateConnector {
         template: Some(material(&[("client_secret", secret)])),
         ..update(w)
     };
     update.connector.app_name = secret.to_owned();
-    let rollout = Rollout::TestedBy(testers.iter().copied().map(ProviderId).collect());
+    let rollout = Rollout::TestedBy(canaries.iter().copied().map(ProviderId).collect());
     w.done(Command::AmendConnector(Box::new(AmendConnector {
         update,
         changed: ["client_secret".to_owned()].into(),
@@ -110,7 +110,7 @@ fn disconnect_first_two(w: &mut World) {
 }
 
 #[test]
-fn another_user_tests_the_secret_when_all_testers_disconnect() {
+fn another_user_tests_the_secret_when_all_canaries_disconnect() {
     let mut w = with_users(&[Granted::default(), Granted::default(), Granted::default()]);
     give(&mut w, "s-2");
     disconnect_first_two(&mut w);
@@ -122,9 +122,9 @@ fn another_user_tests_the_secret_when_all_testers_disconnect() {
 
 #[test]
 fn a_user_who_connects_later_tests_the_secret_if_nobody_else_is_left() {
-    // The fixture's next login reuses the id 1, so that must not be a tester's.
+    // The fixture's next login reuses the id 1, so that must not be a canary's.
     let mut w = two_users();
-    give_with_testers(&mut w, "s-2", &[2]);
+    give_with_canaries(&mut w, "s-2", &[2]);
     disconnect_first_two(&mut w);
 
     log_in(&mut w);

@@ -11,7 +11,7 @@ use evermint_core::id::{CredentialId, ProviderId};
 use evermint_core::keys::{self, Resealed};
 use evermint_core::mint::FailureClass;
 use evermint_core::secret::{DataKeyId, Sealed};
-use evermint_core::spent::{Holder, REFRESH_TOKEN, RETIRED_FOR};
+use evermint_core::spent::{KnownToken, REFRESH_TOKEN, RETIRED_FOR};
 use evermint_core::strategy::{ReplayPolicy, Strategy};
 use evermint_core::time::millis;
 use evermint_core::version::LEVEL_4;
@@ -187,7 +187,8 @@ fn a_token_has_one_holder_until_a_month_after_its_deletion() {
     let mut other = config.clone();
     other.material.insert("client_id".into(), "other".into());
     assert_eq!(
-        w.state.holder_of(&[fingerprint("rt-0")], &other, &of(3)),
+        w.state
+            .find_known_token(&[fingerprint("rt-0")], &other, &of(3)),
         None
     );
 
@@ -195,8 +196,10 @@ fn a_token_has_one_holder_until_a_month_after_its_deletion() {
         w.done(Command::DeleteProvider(DeleteProvider { id }));
     }
     assert_eq!(create(&mut w, 3, "rt-50"), None, "it was never used");
-    let holder = w.state.holder_of(&[fingerprint("rt-0")], &config, &of(4));
-    assert!(matches!(holder, Some(Holder::Deleted(_))));
+    let holder = w
+        .state
+        .find_known_token(&[fingerprint("rt-0")], &config, &of(4));
+    assert!(matches!(holder, Some(KnownToken::DeletedFrom(_))));
     w.wait(millis(RETIRED_FOR));
     assert_eq!(create(&mut w, 4, "rt-0"), None);
 }

@@ -36,7 +36,7 @@ impl Cluster for Services {
         let replica = &self.operations.replica;
         let mut status = encode_status(&status.await?, replica);
         self.operations
-            .hasten_erasure(evermint_core::id::Position(request.erase_up_to));
+            .erase_up_to(evermint_core::id::Position(request.erase_up_to));
         if request.checks {
             status.checks = self.operations.ports.control.checks().await;
         }

@@ -18,7 +18,7 @@ const POLLED_WITHIN: Duration = Duration::from_secs(2);
 impl Operations {
     /// Asks the replicas to erase now what was deleted up to the position `asked`, or up to a very
     /// recent deletion.
-    pub(crate) fn hasten_erasure(&self, asked: Position) {
+    pub(crate) fn erase_up_to(&self, asked: Position) {
         let state = self.replica.latest();
         let now = self.replica.date();
         let mut recent = state

@@ -17,7 +17,7 @@ use self::issuer::Check;
 pub(crate) use self::outcome::PENDING;
 use self::outcome::TestOutcome;
 use super::plan::change::{Change, Subject};
-use super::plan::{self, Permissions, Planned, TESTERS_MAX};
+use super::plan::{self, CANARIES_MAX, Permissions, Planned};
 use super::{Operations, RETRY_EVERY, Written};
 use crate::auth::caller::{Call, Permit};
 use crate::auth::roles::{Role, RoleTarget};
@@ -127,7 +127,7 @@ impl Operations {
         }
 
         let mut conflicts = 0;
-        let mut testers = 1;
+        let mut canaries = 1;
         loop {
             // A dry run goes on, so that it can report the problem of each route.
             if let Some((name, error)) = planned.refused_routes.first()
@@ -150,8 +150,8 @@ impl Operations {
                 TestOutcome::Applied => {}
                 TestOutcome::Pending => planned.is_pending = true,
                 TestOutcome::Rejected(cause) => {
-                    let may_retry = testers < TESTERS_MAX
-                        && Box::pin(self.is_tester_broken(
+                    let may_retry = canaries < CANARIES_MAX
+                        && Box::pin(self.is_canary_broken(
                             call,
                             &permit,
                             &planned,
@@ -162,7 +162,7 @@ impl Operations {
                         return Err(rejection(&planned, &cause));
                     }
 
-                    testers += 1;
+                    canaries += 1;
                     planned = self.fresh_plan(call, subject, &change).await?;
                     continue;
                 }

@@ -77,7 +77,7 @@ impl Operations {
     /// Whether the connection that rejected a connector's change fails without the change too, so
     /// that another one should test it. With [`Feature::PendingAmendments`], the state machine has
     /// checked that already.
-    pub(super) async fn is_tester_broken(
+    pub(super) async fn is_canary_broken(
         &self,
         call: &Call,
         permit: &Permit,

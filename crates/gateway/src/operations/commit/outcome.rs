@@ -122,12 +122,16 @@ fn trial_outcome(credential: &Credential, asked: Position) -> Option<TestOutcome
 }
 
 /// The outcome of an amendment. `None` while waiting may still bring one.
-fn amendment_outcome(state: &State, holder: &Credential, asked: Position) -> Option<TestOutcome> {
-    if has_amendment(holder, asked) {
-        return is_stalled(state, holder).then_some(TestOutcome::Pending);
+fn amendment_outcome(
+    state: &State,
+    client_source: &Credential,
+    asked: Position,
+) -> Option<TestOutcome> {
+    if has_amendment(client_source, asked) {
+        return is_stalled(state, client_source).then_some(TestOutcome::Pending);
     }
 
-    let refresh = holder.refresh.as_ref();
+    let refresh = client_source.refresh.as_ref();
     let rejected = refresh.and_then(Refresh::rejected);
     let applied = refresh.and_then(Refresh::last_amendment);
     Some(match (rejected, applied) {
@@ -135,24 +139,24 @@ fn amendment_outcome(state: &State, holder: &Credential, asked: Position) -> Opt
             TestOutcome::Rejected(rejected.cause.clone())
         }
         // A connector applies its amendments in order, so a later one may have followed already.
-        (_, Some((last, _))) if last == asked || (last > asked && holder.is_template()) => {
+        (_, Some((last, _))) if last == asked || (last > asked && client_source.is_template()) => {
             TestOutcome::Applied
         }
         _ => TestOutcome::Rejected("a later change has replaced it".to_owned()),
     })
 }
 
-/// Whether no result can be expected soon: the tester is stopped, or a connector's issuer is down.
-fn is_stalled(state: &State, holder: &Credential) -> bool {
-    let Some(tester) = state.tester_of(&holder.id) else {
+/// Whether no result can be expected soon: the canary is stopped, or a connector's issuer is down.
+fn is_stalled(state: &State, client_source: &Credential) -> bool {
+    let Some(canary) = state.canary_of(&client_source.id) else {
         return true;
     };
 
     let was_tried = state
-        .pending_of(&holder.id)
+        .pending_of(&client_source.id)
         .is_some_and(|pending| pending.turn != Turn::FIRST && pending.refusal.is_none());
-    tester.refresh.iter().any(|refresh| {
-        let is_failing = was_tried && refresh.failures > 0 && tester.ticket().is_none();
-        refresh.is_restored() || (holder.is_template() && is_failing)
+    canary.refresh.iter().any(|refresh| {
+        let is_failing = was_tried && refresh.failures > 0 && canary.ticket().is_none();
+        refresh.is_restored() || (client_source.is_template() && is_failing)
     })
 }

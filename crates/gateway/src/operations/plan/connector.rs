@@ -19,7 +19,7 @@ use super::grant::{has_refresh_token, is_accepted};
 use super::normalize::{Removals, Unchanged};
 use super::refresh::PlannedRefresh;
 use super::stages::{Merged, Steps};
-use super::{Planner, TESTERS_MAX};
+use super::{CANARIES_MAX, Planner};
 use crate::error::{self, Error};
 
 const DAY_MS: u64 = 86_400_000;
@@ -178,24 +178,24 @@ impl Planner<'_> {
             return Ok(steps);
         };
 
-        let testers = self.testers(stored)?;
+        let canaries = self.canaries(stored)?;
         if !self.state.has(Feature::PendingAmendments) {
             command
                 .edits
                 .push(Command::UpdateConnector(Box::new(update)));
-            self.test_in_place(&testers, new, command)?;
+            self.test_in_place(&canaries, new, command)?;
             return Ok(steps);
         }
 
         let rollout = if change.is_registration {
             Rollout::Registered
-        } else if withdraws || testers.is_empty() {
+        } else if withdraws || canaries.is_empty() {
             Rollout::Untested
         } else {
             Rollout::TestedBy(
-                testers
+                canaries
                     .iter()
-                    .map(|(tester, _)| tester.id.provider)
+                    .map(|(canary, _)| canary.id.provider)
                     .collect(),
             )
         };
@@ -227,12 +227,12 @@ impl Planner<'_> {
         settings.is_some_and(|(config, connector)| {
             (config, connector) == (&update.config, &update.connector)
         }) && !update.resume
-            && self.state.tester_of(&template.id).is_some()
+            && self.state.canary_of(&template.id).is_some()
     }
 
     /// The connections that are most likely to mint, best first. Without any, a wrong secret cuts
     /// nobody off.
-    fn testers(&self, connector: &Provider) -> Result<Vec<(&Credential, &Refresh)>, Error> {
+    fn canaries(&self, connector: &Provider) -> Result<Vec<(&Credential, &Refresh)>, Error> {
         if self.change.skip_check || !self.state.has(Feature::Plans) {
             return Ok(Vec::new());
         }
@@ -260,26 +260,26 @@ impl Planner<'_> {
             )
         });
 
-        let mut testers = Vec::new();
-        while testers.len() < TESTERS_MAX
+        let mut canaries = Vec::new();
+        while canaries.len() < CANARIES_MAX
             && let Some((credential, refresh)) = candidates.pop()
         {
             if has_refresh_token(&self.sealer.open_material(credential)?) {
-                testers.push((credential, refresh));
+                canaries.push((credential, refresh));
             }
         }
-        Ok(testers)
+        Ok(canaries)
     }
 
     /// Copies the new client into one connection, which is how a cluster below feature level 5
     /// tests it.
     fn test_in_place(
         &self,
-        testers: &[(&Credential, &Refresh)],
+        canaries: &[(&Credential, &Refresh)],
         new: &PlannedRefresh,
         command: &mut ApplyPlan,
     ) -> Result<(), Error> {
-        let Some((credential, refresh)) = testers
+        let Some((credential, refresh)) = canaries
             .iter()
             .find(|(credential, refresh)| is_ready(credential, refresh))
         else {

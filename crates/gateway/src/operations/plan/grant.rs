@@ -17,7 +17,7 @@ use evermint_core::login_material::LoginMaterial;
 use evermint_core::profile::login::setting;
 use evermint_core::provider::Provider;
 use evermint_core::secret::Secret;
-use evermint_core::spent::{Fingerprint, Holder, REFRESH_TOKEN};
+use evermint_core::spent::{Fingerprint, KnownToken, REFRESH_TOKEN};
 use evermint_core::state::State;
 use evermint_core::version::Feature;
 use evermint_seal::refresh_token::{self, USER_FILE};
@@ -506,10 +506,10 @@ pub(crate) fn known_elsewhere(
     config: &RefreshConfig,
     fingerprints: &[Fingerprint],
 ) -> Option<String> {
-    let named = |holder: &Credential| {
+    let named = |other: &Credential| {
         let provider = state
             .providers
-            .get(&holder.id.provider)
+            .get(&other.id.provider)
             .filter(|p| p.workspace == *workspace)?;
         let kind = if provider.is_plain() {
             "provider"
@@ -519,16 +519,16 @@ pub(crate) fn known_elsewhere(
         Some(format!("{kind} {}", provider.name))
     };
 
-    let holder = match state.holder_of(fingerprints, config, credential)? {
-        Holder::Unused(holder) => named(holder).map(|name| format!("{name} has")),
-        Holder::Spent(holder) => named(holder).map(|name| format!("{name} has used up")),
-        Holder::Deleted(owner) => {
+    let known_to = match state.find_known_token(fingerprints, config, credential)? {
+        KnownToken::StoredIn(other) => named(other).map(|name| format!("{name} has")),
+        KnownToken::SpentBy(other) => named(other).map(|name| format!("{name} has used up")),
+        KnownToken::DeletedFrom(owner) => {
             (owner == workspace).then(|| "a deleted provider has used up".to_owned())
         }
     };
     Some(format!(
         "{} this refresh token, and a second use may revoke its grant; check the workspace, rename the provider that has the grant, or authorize again for another grant",
-        holder.as_deref().unwrap_or("the cluster knows")
+        known_to.as_deref().unwrap_or("the cluster knows")
     ))
 }
 

@@ -270,9 +270,9 @@ impl Planner<'_> {
         }
 
         let mut others = self.state.using(identity);
-        let (holder, _) =
+        let (existing, _) =
             others.find(|(_, refresh)| refresh.config.cluster_subject() == Some(&subject))?;
-        let name = &self.state.providers.get(&holder.id.provider)?.name;
+        let name = &self.state.providers.get(&existing.id.provider)?.name;
         Some(format!(
             "would have the subject {subject}, which provider {name} has kept since it was renamed; choose another name"
         ))

@@ -63,7 +63,7 @@ use crate::ports::Ports;
 use crate::validate::RequestValidator;
 
 /// Maximum number of users whose connections test one change of a connector.
-pub(crate) const TESTERS_MAX: usize = 3;
+pub(crate) const CANARIES_MAX: usize = 3;
 
 /// What the caller may do beyond maintaining the workspace.
 #[derive(Clone, Copy)]
