@@ -94,11 +94,11 @@ pub trait StateView: Send + Sync + 'static {
     /// The newest position that every replica with a recent state has applied. A value up to this
     /// position is safe for HTTP readers, who remember no position: no other replica can give them
     /// an older one afterwards.
-    fn settled(&self) -> Position;
+    fn stable_position(&self) -> Position;
 
-    /// Waits at most `bound` until `position` is [`settled`](Self::settled). Returns whether it is.
-    async fn settle(&self, position: Position, _bound: Duration) -> bool {
-        self.settled() >= position
+    /// Waits at most `bound` until `position` is [stable](Self::stable_position). Returns whether it is.
+    async fn wait_until_stable(&self, position: Position, _bound: Duration) -> bool {
+        self.stable_position() >= position
     }
 
     /// How long this process has been running without a message from a leader that has a quorum. A

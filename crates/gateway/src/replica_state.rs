@@ -12,7 +12,7 @@ use evermint_core::port::{LeaderContact, ProposeError, StateView};
 use evermint_core::state::State;
 use evermint_core::time::{CalendarMs, UnixMs};
 use evermint_failpoint::{Defect, has_defect};
-use evermint_protocol::reader::{RECENT, ReadDecision, ReadRefusal, SETTLED, admit};
+use evermint_protocol::reader::{LEASE_WAIT, RECENT, ReadDecision, ReadRefusal, admit};
 use futures::FutureExt as _;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -179,7 +179,7 @@ impl ReplicaState {
     }
 
     /// Prepares a read for a caller who does not send the position of its last read. A replica with
-    /// a [`RECENT`] state answers by itself, and [`settle`](Self::settle) keeps the caller from
+    /// a [`RECENT`] state answers by itself, and [`wait_until_stable`](Self::wait_until_stable) keeps the caller from
     /// getting an older value than before.
     pub(crate) async fn prepare_read(&self) -> Result<(), Error> {
         self.ensure_recent(LEADER_WAIT).await
@@ -195,12 +195,12 @@ impl ReplicaState {
 
     /// Waits until all replicas with a [`RECENT`] state know the value that was committed at
     /// `position`.
-    pub(crate) async fn settle(&self, position: Position) -> Result<(), Error> {
-        let bound = SETTLED + self.limits.catch_up;
-        if self.view.settle(position, bound).await {
+    pub(crate) async fn wait_until_stable(&self, position: Position) -> Result<(), Error> {
+        let bound = LEASE_WAIT + self.limits.catch_up;
+        if self.view.wait_until_stable(position, bound).await {
             Ok(())
         } else {
-            Err(error::behind(self.view.settled(), position))
+            Err(error::behind(self.view.stable_position(), position))
         }
     }
 

@@ -2,8 +2,8 @@
 //!
 //! Each confirmation that the leader sends is a lease: once its receiver has applied the position,
 //! it answers reads by itself until the confirmation is [`RECENT`](crate::reader::RECENT) old. A
-//! position is *settled* when each holder of a lease has applied it. A reader that gets only
-//! settled values never gets an older one from another replica.
+//! position is *stable* when each holder of a lease has applied it. A reader that gets only
+//! stable values never gets an older one from another replica.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use std::time::Duration;
 use evermint_core::id::{Position, ReplicaId};
 use evermint_core::time::MonoMs;
 
-use crate::reader::SETTLED;
+use crate::reader::LEASE_WAIT;
 
 /// A replica that has not applied a confirmed position after this time gets no lease, so no read
 /// waits for it.
@@ -21,7 +21,7 @@ const APPLY_WAIT: Duration = Duration::from_secs(2);
 #[derive(Clone, Debug)]
 pub struct Leases {
     /// Until this time, leases that earlier leaders granted may still be valid, so no position is
-    /// settled.
+    /// stable.
     unknown_until: MonoMs,
     holders: BTreeMap<ReplicaId, Holder>,
 }
@@ -49,14 +49,14 @@ impl Leases {
     /// The record of a replica that has become the leader at `now` or before.
     pub fn new(now: MonoMs) -> Self {
         Self {
-            unknown_until: now + SETTLED,
+            unknown_until: now + LEASE_WAIT,
             holders: BTreeMap::new(),
         }
     }
 
     /// Records a confirmation for `replica`. A quorum has confirmed the leader at `as_of`.
     /// `position` contains everything that was committed then, and is at least each earlier result
-    /// of [`settled`](Self::settled).
+    /// of [`stable_position`](Self::stable_position).
     pub fn grant(
         &mut self,
         replica: ReplicaId,
@@ -74,8 +74,8 @@ impl Leases {
         let mut age = now.since(as_of);
         match holder.owed {
             // The replica learns that it is behind, but the confirmation is too old for a lease.
-            Some((_, since)) if now.since(since) > APPLY_WAIT => age += SETTLED,
-            Some(_) | None => holder.until = holder.until.max(as_of + SETTLED),
+            Some((_, since)) if now.since(since) > APPLY_WAIT => age += LEASE_WAIT,
+            Some(_) | None => holder.until = holder.until.max(as_of + LEASE_WAIT),
         }
         Grant { position, age }
     }
@@ -87,8 +87,8 @@ impl Leases {
         holder.owed.take_if(|(owed, _)| *owed <= position);
     }
 
-    /// The newest settled position, if the leader has applied `own`.
-    pub fn settled(&self, own: Position, now: MonoMs) -> Position {
+    /// The newest stable position, if the leader has applied `own`.
+    pub fn stable_position(&self, own: Position, now: MonoMs) -> Position {
         if now < self.unknown_until {
             return Position(0);
         }
@@ -117,26 +117,32 @@ mod tests {
     }
 
     #[test]
-    fn a_position_settles_when_each_holder_has_applied_it_or_has_lost_its_lease() {
+    fn a_position_is_stable_when_each_holder_has_applied_it_or_has_lost_its_lease() {
         let mut leases = Leases::new(MonoMs(0));
         for replica in [A, B] {
             grant(&mut leases, replica, 7, 5_000);
             leases.applied(replica, Position(7));
         }
-        let settled = |leases: &Leases, now| leases.settled(Position(8), MonoMs(now)).0;
-        assert_eq!(settled(&leases, 5_001), 7);
+        let stable = |leases: &Leases, now| leases.stable_position(Position(8), MonoMs(now)).0;
+        assert_eq!(stable(&leases, 5_001), 7);
         leases.applied(A, Position(8));
         assert_eq!(leases.lacking(Position(8), MonoMs(5_002)), [B]);
-        assert_eq!((settled(&leases, 6_199), settled(&leases, 6_200)), (7, 8));
+        assert_eq!((stable(&leases, 6_199), stable(&leases, 6_200)), (7, 8));
         leases.applied(B, Position(9));
-        assert_eq!(settled(&leases, 5_003), 8);
+        assert_eq!(stable(&leases, 5_003), 8);
     }
 
     #[test]
     fn a_new_leader_waits_for_the_leases_of_the_one_before() {
         let leases = Leases::new(MonoMs(1_000));
-        assert_eq!(leases.settled(Position(8), MonoMs(2_199)), Position(0));
-        assert_eq!(leases.settled(Position(8), MonoMs(2_200)), Position(8));
+        assert_eq!(
+            leases.stable_position(Position(8), MonoMs(2_199)),
+            Position(0)
+        );
+        assert_eq!(
+            leases.stable_position(Position(8), MonoMs(2_200)),
+            Position(8)
+        );
     }
 
     #[test]
@@ -144,10 +150,16 @@ mod tests {
         let mut leases = Leases::new(MonoMs(0));
         assert_eq!(grant(&mut leases, A, 7, 5_000).age, Duration::ZERO);
         assert!(grant(&mut leases, A, 8, 7_001).age > RECENT);
-        assert_eq!(leases.settled(Position(9), MonoMs(7_002)), Position(9));
+        assert_eq!(
+            leases.stable_position(Position(9), MonoMs(7_002)),
+            Position(9)
+        );
         leases.applied(A, Position(7));
         assert_eq!(grant(&mut leases, A, 9, 7_100).age, Duration::ZERO);
-        assert_eq!(leases.settled(Position(9), MonoMs(7_101)), Position(7));
+        assert_eq!(
+            leases.stable_position(Position(9), MonoMs(7_101)),
+            Position(7)
+        );
     }
 
     #[test]

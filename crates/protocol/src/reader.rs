@@ -8,7 +8,7 @@
 //!
 //! A reader must never go back to an older token. Sandboxes ensure that by sending the newest
 //! position that they have seen. HTTP clients remember none, so they get only values that are
-//! *settled*: applied by every replica that may answer reads by itself.
+//! *stable*: applied by every replica that may answer reads by itself.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -26,7 +26,7 @@ pub const RECENT: Duration = Duration::from_secs(1);
 /// A value that this replica has had for this time is known to all replicas with a [`RECENT`]
 /// state, so no reader gets an older one from them. The margin over `RECENT` allows for clocks of
 /// different speed. Usually the leader can confirm this earlier: see [`leases`](crate::leases).
-pub const SETTLED: Duration = Duration::from_millis(1_200);
+pub const LEASE_WAIT: Duration = Duration::from_millis(1_200);
 
 /// A longer time between two calls of `Freshness::applied` means that the process was paused.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -46,7 +46,7 @@ pub struct Freshness {
     /// was answered.
     contact: Option<(MonoMs, MonoMs)>,
     /// Positions that were applied here, each with its time. The first is the newest one older than
-    /// [`SETTLED`].
+    /// [`LEASE_WAIT`].
     applied: VecDeque<(MonoMs, Position)>,
     /// Confirmations whose positions are not applied yet, oldest first.
     pending: VecDeque<Pending>,
@@ -163,24 +163,18 @@ impl Freshness {
     pub fn applied(&mut self, position: Position, now: MonoMs) {
         self.awake = Some((now - self.awake_for(now), now));
         self.applied.push_back((now, position));
-        while self
-            .applied
-            .get(1)
-            .is_some_and(|next| is_settled(next, now))
-        {
+        while self.applied.get(1).is_some_and(|next| is_stable(next, now)) {
             self.applied.pop_front();
         }
     }
 
-    /// The newest position that has been applied here for at least [`SETTLED`].
-    pub fn settled(&self, now: MonoMs) -> Position {
-        let settled = self
+    /// The newest position that has been applied here for at least [`LEASE_WAIT`].
+    pub fn stable_position(&self, now: MonoMs) -> Position {
+        let stable = self
             .applied
             .iter()
-            .take_while(|entry| is_settled(entry, now));
-        settled
-            .last()
-            .map_or(Position(0), |(_, position)| *position)
+            .take_while(|entry| is_stable(entry, now));
+        stable.last().map_or(Position(0), |(_, position)| *position)
     }
 
     fn is_near(&self, last: MonoMs, now: MonoMs) -> bool {
@@ -188,8 +182,8 @@ impl Freshness {
     }
 }
 
-fn is_settled((at, _): &(MonoMs, Position), now: MonoMs) -> bool {
-    now.since(*at) >= SETTLED
+fn is_stable((at, _): &(MonoMs, Position), now: MonoMs) -> bool {
+    now.since(*at) >= LEASE_WAIT
 }
 
 /// The decision about a read.
@@ -310,17 +304,21 @@ mod tests {
     }
 
     #[test]
-    fn a_position_settles_after_its_time() {
+    fn a_position_is_stable_after_its_time() {
         let mut freshness = Freshness::new(MINUTE);
-        assert_eq!(freshness.settled(MonoMs(5_000)), Position(0));
+        assert_eq!(freshness.stable_position(MonoMs(5_000)), Position(0));
         for (at, position) in [(100, 3), (1_000, 4), (1_299, 9), (1_300, 10)] {
             freshness.applied(Position(position), MonoMs(at));
         }
-        for (now, settled) in [(1_299, 0), (1_300, 3), (2_199, 3), (2_200, 4), (9_000, 10)] {
-            assert_eq!(freshness.settled(MonoMs(now)), Position(settled), "{now}");
+        for (now, stable) in [(1_299, 0), (1_300, 3), (2_199, 3), (2_200, 4), (9_000, 10)] {
+            assert_eq!(
+                freshness.stable_position(MonoMs(now)),
+                Position(stable),
+                "{now}"
+            );
         }
         freshness.applied(Position(11), MonoMs(9_000));
-        assert_eq!(freshness.settled(MonoMs(9_000)), Position(10));
+        assert_eq!(freshness.stable_position(MonoMs(9_000)), Position(10));
     }
 
     /// Ticks five times a second.

@@ -6,8 +6,8 @@
 //! - A *confirmation* is the leader's statement that a log position includes everything that was
 //!   committed at a certain time. A replica that has applied that position is *caught up* as of
 //!   that time, and may answer reads for a short while: it holds a *read lease*.
-//! - A position is *settled* once every holder of a read lease has applied it. HTTP readers, who
-//!   remember no position, get only settled values, so that they never go back to an older token.
+//! - A position is *stable* once every holder of a read lease has applied it. HTTP readers, who
+//!   remember no position, get only stable values, so that they never go back to an older token.
 //!
 //! `docs/internals/cluster.md` explains the design.
 
@@ -78,9 +78,9 @@ pub(crate) struct Local {
     /// Notified when a confirmation arrives whose position is not applied yet.
     pub(crate) awaits_entries: Notify,
     pub(crate) leases: Arc<LeaseBook>,
-    /// The newest settled position.
-    pub(crate) settled: watch::Sender<Position>,
-    /// The newest position for which a reader is waiting until it is settled.
+    /// The newest stable position.
+    pub(crate) stable: watch::Sender<Position>,
+    /// The newest position for which a reader is waiting until it is stable.
     pub(crate) wanted: watch::Sender<Position>,
     /// When the last append arrived, or on the leader, when a quorum last confirmed it. In boot
     /// time.
@@ -168,7 +168,7 @@ impl Local {
             freshness: Mutex::new(Freshness::new(timing.lost_after)),
             awaits_entries: Notify::new(),
             leases,
-            settled: watch::Sender::new(Position(0)),
+            stable: watch::Sender::new(Position(0)),
             wanted: watch::Sender::new(Position(0)),
             appended: Mutex::default(),
             reported: Mutex::default(),
@@ -384,7 +384,7 @@ impl Local {
         let now = self.clock.boot();
         let as_of = after.min(now) - Duration::from_millis(confirmed.age_ms);
         lock(&self.freshness).confirmed(Position(confirmed.position), as_of, now);
-        self.settle(Position(confirmed.settled));
+        self.mark_stable(Position(confirmed.settled));
         if self.note_applied() {
             self.awaits_entries.notify_one();
         }
@@ -427,20 +427,20 @@ impl Local {
         freshness.is_waiting()
     }
 
-    /// Records that this process runs, and settles the positions that it has known for long enough.
+    /// Records that this process runs, and marks the positions that it has known for long enough as stable.
     pub(crate) fn tick(&self) {
         let (applied, now) = (self.views.state().meta.position, self.clock.boot());
         let by_time = {
             let mut freshness = lock(&self.freshness);
             freshness.applied(applied, now);
-            freshness.settled(now)
+            freshness.stable_position(now)
         };
-        self.settle(by_time.max(self.leases.settled()));
+        self.mark_stable(by_time.max(self.leases.stable_position()));
     }
 
-    /// Records that `position` is settled.
-    pub(crate) fn settle(&self, position: Position) {
-        raise(&self.settled, position);
+    /// Records that `position` is stable.
+    pub(crate) fn mark_stable(&self, position: Position) {
+        raise(&self.stable, position);
     }
 
     pub(crate) fn staleness(&self) -> Option<Duration> {

@@ -43,7 +43,7 @@ use crate::network::raft::Network;
 use crate::network::security::{ClusterDate, Security};
 use crate::network::server::ServerState;
 use crate::network::transport::Listener;
-use crate::network::{heartbeat, search, server, settle};
+use crate::network::{heartbeat, search, server, stable_position};
 use crate::raft::instance::{self, Raft};
 use crate::raft::{leader_tasks, leadership, propose};
 use crate::status;
@@ -259,7 +259,7 @@ impl Node {
 
         // The remaining background tasks run until the replica stops.
         node.spawn("heartbeats", heartbeat::run);
-        node.spawn("read leases", settle::run);
+        node.spawn("read leases", stable_position::run);
         node.spawn("disk probe", move |local| {
             progress::probe_disk(local, config.data_dir.clone())
         });
@@ -557,12 +557,12 @@ impl StateView for Node {
         self.0.local.staleness()
     }
 
-    fn settled(&self) -> Position {
-        *self.0.local.settled.borrow()
+    fn stable_position(&self) -> Position {
+        *self.0.local.stable.borrow()
     }
 
-    async fn settle(&self, position: Position, bound: Duration) -> bool {
-        settle::wait(&self.0.local, position, bound).await
+    async fn wait_until_stable(&self, position: Position, bound: Duration) -> bool {
+        stable_position::wait(&self.0.local, position, bound).await
     }
 
     fn without_leader(&self) -> Duration {

@@ -236,7 +236,9 @@ impl World {
             incarnation,
             as_of: as_of - grant.age,
             position: grant.position,
-            settled: leader.leases.settled(leader.state.meta.position, boot),
+            settled: leader
+                .leases
+                .stable_position(leader.state.meta.position, boot),
             clock,
             clock_right_at: leader.clock_right_at,
             walls: others.chain([own]).collect(),

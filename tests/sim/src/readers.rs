@@ -85,9 +85,9 @@ impl World {
         }
         let settled = match self.mutant {
             Some(Mutant::ServeUnsettled) => replica.state.meta.position,
-            _ => replica.freshness.settled(now).max(replica.settled),
+            _ => replica.freshness.stable_position(now).max(replica.settled),
         };
-        if settled > replica.freshness.settled(now) {
+        if settled > replica.freshness.stable_position(now) {
             self.coverage
                 .note("tokens released before the end of all leases");
         }

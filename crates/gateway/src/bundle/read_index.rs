@@ -97,7 +97,7 @@ mod tests {
         fn staleness(&self) -> Option<Duration> {
             None
         }
-        fn settled(&self) -> Position {
+        fn stable_position(&self) -> Position {
             Position(0)
         }
         fn contact_duration(&self) -> Duration {

@@ -2,7 +2,7 @@
 //!
 //! Every replica records the newest leader that a message has *announced*. The leader also records
 //! its last contact with each follower, and the *read leases* that it has granted. A lease lets a
-//! follower answer reads by itself for a short time. A position is *settled* once all lease holders
+//! follower answer reads by itself for a short time. A position is *stable* once all lease holders
 //! have applied it. The rules are in `evermint_protocol::leases`.
 //!
 //! A follower's response to an append has a *receipt* with a reading of its own clock. The next
@@ -135,7 +135,7 @@ impl LeaseBook {
         Some(wire::Confirmed {
             position: grant.position.0,
             age_ms: millis(grant.age),
-            settled: leases.settled(own, now).0,
+            settled: leases.stable_position(own, now).0,
         })
     }
 
@@ -198,11 +198,11 @@ impl LeaseBook {
 
     /// The newest position that each holder of a lease has applied; 0 if this replica does not
     /// lead.
-    pub(crate) fn settled(&self) -> Position {
+    pub(crate) fn stable_position(&self) -> Position {
         let term = lock(&self.term);
         term.as_ref().map_or(Position(0), |term| {
             let own = self.views.state().meta.position;
-            term.leases.settled(own, self.clock.boot())
+            term.leases.stable_position(own, self.clock.boot())
         })
     }
 

@@ -10,6 +10,6 @@ pub(crate) mod raft;
 pub(crate) mod search;
 pub(crate) mod security;
 pub(crate) mod server;
-pub(crate) mod settle;
 pub(crate) mod share;
+pub(crate) mod stable_position;
 pub(crate) mod transport;

@@ -425,7 +425,7 @@ impl StateView for FakeCluster {
         }
     }
 
-    fn settled(&self) -> Position {
+    fn stable_position(&self) -> Position {
         let inner = self.lock();
         if inner.others_know {
             inner.visible.meta.position
@@ -434,13 +434,13 @@ impl StateView for FakeCluster {
         }
     }
 
-    async fn settle(&self, position: Position, bound: Duration) -> bool {
-        let _waiting = (self.settled() < position).then(|| WaitingCall::begin(&self.0));
+    async fn wait_until_stable(&self, position: Position, bound: Duration) -> bool {
+        let _waiting = (self.stable_position() < position).then(|| WaitingCall::begin(&self.0));
         let until = Instant::now() + bound;
-        while self.settled() < position && Instant::now() < until {
+        while self.stable_position() < position && Instant::now() < until {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
-        self.settled() >= position
+        self.stable_position() >= position
     }
 
     fn without_leader(&self) -> Duration {

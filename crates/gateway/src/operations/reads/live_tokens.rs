@@ -2,7 +2,7 @@
 //!
 //! The caller of these operations has to call
 //! [`ReplicaState::prepare_read`](crate::replica_state::ReplicaState::prepare_read) first. Together
-//! with [`ReplicaState::settle`](crate::replica_state::ReplicaState::settle), no client gets an
+//! with [`ReplicaState::wait_until_stable`](crate::replica_state::ReplicaState::wait_until_stable), no client gets an
 //! older token when it moves between replicas. Login and access are checked again after each wait.
 
 use std::collections::BTreeMap;
@@ -131,8 +131,8 @@ impl Operations {
     ) -> Result<LiveToken, Error> {
         // No replica has an older token of a derived credential than its first one.
         let is_first = found.credential.is_derived() && found.credential.generation.0 == 1;
-        if found.position() > self.replica.view.settled() && !is_first && !found.is_only {
-            found = Box::pin(self.await_settled(call, name, found)).await?;
+        if found.position() > self.replica.view.stable_position() && !is_first && !found.is_only {
+            found = Box::pin(self.await_stable(call, name, found)).await?;
         }
         let token = self.open_token(&found)?;
         self.finish_read(call, permit, &found).await?;
@@ -143,7 +143,7 @@ impl Operations {
     }
 
     /// Waits until no replica answers with an older value than the returned one.
-    async fn await_settled(
+    async fn await_stable(
         &self,
         call: &Call,
         name: &TokenName,
@@ -151,10 +151,10 @@ impl Operations {
     ) -> Result<ReadableCredential, Error> {
         let mut replacements = 0;
         loop {
-            self.replica.settle(found.position()).await?;
+            self.replica.wait_until_stable(found.position()).await?;
             self.replica.prepare_read().await?;
             let current = self.check_again(call, name, &found)?;
-            if current.position() <= self.replica.view.settled() {
+            if current.position() <= self.replica.view.stable_position() {
                 return Ok(current);
             }
             if replacements == REPLACEMENTS_MAX {

@@ -115,7 +115,7 @@ impl StateView for StateCopy {
         Some(Duration::ZERO)
     }
 
-    fn settled(&self) -> Position {
+    fn stable_position(&self) -> Position {
         self.state().meta.position
     }
 

@@ -16,7 +16,7 @@ use evermint_proto::replica::v1 as wire;
 use evermint_proto::replica::v1::install_snapshot_request::Part;
 use evermint_proto::replica::v1::read_index_response::Result as ReadAt;
 use evermint_proto::replica::v1::replica_server::Replica;
-use evermint_protocol::reader::SETTLED;
+use evermint_protocol::reader::LEASE_WAIT;
 use futures::stream::{self, BoxStream, StreamExt as _};
 use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest};
 use tokio::sync::oneshot;
@@ -27,7 +27,7 @@ use super::authorize::{MessageKind, conflicting_history};
 use crate::local::Local;
 use crate::membership::survey;
 use crate::network::appends::{self, STREAM_AGE};
-use crate::network::{heartbeat, quorum_read, settle};
+use crate::network::{heartbeat, quorum_read, stable_position};
 use crate::raft::stored::{
     Members, UnreadableBytes, from_wire, to_wire, vote_from_wire, vote_to_wire,
 };
@@ -213,7 +213,7 @@ impl Replica for ServerState {
         let local = self.authorize(&extensions, request.envelope.as_ref(), MessageKind::Call)?;
         local
             .views
-            .reached(Position(request.position), SETTLED)
+            .reached(Position(request.position), LEASE_WAIT)
             .await;
         let applied = local.views.state().meta.position.0;
         Ok(Response::new(wire::AwaitAppliedResponse { applied }))
@@ -225,8 +225,12 @@ impl Replica for ServerState {
     ) -> Result<Response<wire::AwaitSettledResponse>, Status> {
         let (_, extensions, request) = request.into_parts();
         let local = self.authorize(&extensions, request.envelope.as_ref(), MessageKind::Call)?;
-        let settled = settle::as_leader(local, Position(request.position)).await.0;
-        Ok(Response::new(wire::AwaitSettledResponse { settled }))
+        let stable = stable_position::as_leader(local, Position(request.position))
+            .await
+            .0;
+        Ok(Response::new(wire::AwaitSettledResponse {
+            settled: stable,
+        }))
     }
 
     async fn get_log_end(

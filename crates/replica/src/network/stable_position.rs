@@ -2,11 +2,11 @@
 //! clients.
 //!
 //! Such a reader must not get a new token from one replica and then the old one from another. So
-//! the value's log position has to be *settled* first: applied by every replica that holds a *read
+//! the value's log position has to be *stable* first: applied by every replica that holds a *read
 //! lease*, the right to answer reads by itself.
 //!
 //! A read that waits makes this replica ask the leader, which asks each lease holder. Without a
-//! response, the position is settled once this replica has had it for longer than a lease lasts
+//! response, the position is stable once this replica has had it for longer than a lease lasts
 //! (see `Local::tick`).
 
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use evermint_core::id::{Position, ReplicaId};
 use evermint_proto::replica::v1 as wire;
-use evermint_protocol::reader::SETTLED;
+use evermint_protocol::reader::LEASE_WAIT;
 use futures::future::join_all;
 use tokio::time::{sleep, timeout};
 
@@ -26,29 +26,29 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Delay before a leader that could not help is asked again.
 const RETRY: Duration = Duration::from_millis(50);
 
-/// Waits at most `bound` until `position` is settled.
+/// Waits at most `bound` until `position` is stable.
 pub(crate) async fn wait(local: &Local, position: Position, bound: Duration) -> bool {
     raise(&local.wanted, position);
-    let mut settled = local.settled.subscribe();
-    let settled = timeout(bound, settled.wait_for(|settled| *settled >= position)).await;
-    matches!(settled, Ok(Ok(_)))
+    let mut stable = local.stable.subscribe();
+    let stable = timeout(bound, stable.wait_for(|stable| *stable >= position)).await;
+    matches!(stable, Ok(Ok(_)))
 }
 
-/// Asks the leader to settle the newest position for which a read is waiting, until the replica
+/// Asks the leader to make stable the newest position for which a read is waiting, until the replica
 /// stops.
 pub(crate) async fn run(local: Arc<Local>) {
-    let (mut wanted, mut settled) = (local.wanted.subscribe(), local.settled.subscribe());
+    let (mut wanted, mut stable) = (local.wanted.subscribe(), local.stable.subscribe());
     loop {
         let position = *wanted.borrow_and_update();
         let asking = async {
             loop {
-                local.settle(ask(&local, position).await.unwrap_or_default());
+                local.mark_stable(ask(&local, position).await.unwrap_or_default());
                 sleep(RETRY).await;
             }
         };
         tokio::select! {
             biased;
-            _ = settled.wait_for(|settled| *settled >= position) => {}
+            _ = stable.wait_for(|stable| *stable >= position) => {}
             () = asking => {}
         }
         if wanted.changed().await.is_err() {
@@ -67,24 +67,24 @@ async fn ask(local: &Local, position: Position) -> Option<Position> {
     Some(Position(response.ok()?.into_inner().settled))
 }
 
-/// On the leader, waits at most [`SETTLED`] until `position` is settled. Returns the newest
+/// On the leader, waits at most [`LEASE_WAIT`] until `position` is stable. Returns the newest
 /// position that is.
 pub(crate) async fn as_leader(local: &Local, position: Position) -> Position {
     let asked = async {
         let holders = local.leases.lacking(position).into_iter();
         let holders = join_all(holders.map(|holder| await_applied(local, holder, position)));
-        tokio::join!(holders, local.views.reached(position, SETTLED));
+        tokio::join!(holders, local.views.reached(position, LEASE_WAIT));
         poll(local, position).await;
     };
     tokio::select! {
         () = asked => {}
-        _ = timeout(SETTLED, poll(local, position)) => {}
+        _ = timeout(LEASE_WAIT, poll(local, position)) => {}
     }
-    local.leases.settled()
+    local.leases.stable_position()
 }
 
 async fn poll(local: &Local, position: Position) {
-    while local.leads() && local.leases.settled() < position {
+    while local.leads() && local.leases.stable_position() < position {
         sleep(POLL_INTERVAL).await;
     }
 }
