@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use evermint_core::port::{Change, Touched};
+use evermint_core::port::{StateUpdate, Touched};
 use evermint_runtime::catch_panic;
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
@@ -14,7 +14,7 @@ use crate::app::AppState;
 /// result is dropped.
 pub(crate) fn start(
     app: &Arc<AppState>,
-    deliver: impl Fn(&AppState, Change) + Send + Sync + 'static,
+    deliver: impl Fn(&AppState, StateUpdate) + Send + Sync + 'static,
 ) -> AbortOnDropHandle<()> {
     let app = Arc::clone(app);
     let mut first_subscription = Some(subscribe(&app, &deliver));
@@ -36,11 +36,14 @@ pub(crate) fn start(
     }))
 }
 
-fn subscribe(app: &AppState, deliver: &impl Fn(&AppState, Change)) -> BoxStream<'static, Change> {
+fn subscribe(
+    app: &AppState,
+    deliver: &impl Fn(&AppState, StateUpdate),
+) -> BoxStream<'static, StateUpdate> {
     let changes = app.view.changes();
 
     // This covers the entries that were applied before the subscription.
-    let everything = Change {
+    let everything = StateUpdate {
         state: app.view.state(),
         touched: Touched::Everything,
     };

@@ -14,7 +14,7 @@ use std::time::Duration;
 use evermint_core::credential::Credential;
 use evermint_core::id::{CredentialId, ShardId};
 use evermint_core::placement::shard_of;
-use evermint_core::port::{Change, Touched};
+use evermint_core::port::{StateUpdate, Touched};
 use evermint_core::record::Key;
 use evermint_core::state::State;
 use evermint_core::time::millis;
@@ -36,7 +36,7 @@ pub(crate) struct PlacementActor;
 
 pub(crate) enum PlacementMsg {
     /// Entries were applied.
-    Changed(Change),
+    Changed(StateUpdate),
     /// Compare the cluster clock with the timers.
     CheckClock,
     /// Start the actors of connections that are due soon.
@@ -158,7 +158,7 @@ impl PlacementState {
     async fn changed(
         &mut self,
         myself: &ActorRef<PlacementMsg>,
-        change: Change,
+        change: StateUpdate,
     ) -> Result<(), ActorProcessingErr> {
         let state = &change.state;
         let Touched::Keys(keys) = change.touched else {

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use evermint_core::command::{AbandonTicket, Command, CommitMint, Done, Refusal};
 use evermint_core::id::CredentialId;
-use evermint_core::port::{Change, Touched};
+use evermint_core::port::{StateUpdate, Touched};
 use evermint_core::record::Key;
 use evermint_protocol::recovery::{self, Recovery};
 use futures::StreamExt as _;
@@ -99,7 +99,7 @@ impl Actor for RecoveryActor {
 
 /// The changed credentials that have a ticket of an earlier session, a journal entry, or a stored
 /// response.
-fn affected(app: &AppState, change: &Change) -> Vec<CredentialId> {
+fn affected(app: &AppState, change: &StateUpdate) -> Vec<CredentialId> {
     let is_affected = |id: &&CredentialId| {
         let earlier = change.state.credentials.get(*id).is_some_and(|credential| {
             let open = credential.open_ticket();

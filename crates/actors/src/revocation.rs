@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use evermint_core::id::{Name, Workspace};
-use evermint_core::port::{Change, Touched};
+use evermint_core::port::{StateUpdate, Touched};
 use evermint_core::record::Key;
 use evermint_core::revocation::RevocationId;
 use evermint_protocol::revoker::{RevocationFacts, Revoker, RevokerAction, RevokerEvent};
@@ -32,7 +32,7 @@ pub(crate) struct RevocationActor;
 
 pub(crate) enum RevocationMsg {
     /// The state changed.
-    Check(Change),
+    Check(StateUpdate),
     /// An event for one revocation.
     Event(RevocationId, RevokerEvent),
 }
@@ -109,7 +109,7 @@ impl Actor for RevocationActor {
 }
 
 /// Whether a change affects revocations.
-fn affects_revocations(change: &Change) -> bool {
+fn affects_revocations(change: &StateUpdate) -> bool {
     change
         .touched
         .any(|key| matches!(key, Key::Revocation(_) | Key::Shard(_)))
@@ -118,7 +118,7 @@ fn affects_revocations(change: &Change) -> bool {
 impl RevocationState {
     /// Steps the revocations that changed. If a shard has moved, it steps all of them, because any
     /// may have a new owner.
-    fn check(&mut self, myself: &ActorRef<RevocationMsg>, change: &Change) {
+    fn check(&mut self, myself: &ActorRef<RevocationMsg>, change: &StateUpdate) {
         let moved = change.touched.any(|key| matches!(key, Key::Shard(_)));
         let ids: BTreeSet<RevocationId> = match &change.touched {
             Touched::Keys(keys) if !moved => {

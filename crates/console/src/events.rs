@@ -9,7 +9,7 @@ use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse as _, Response};
-use evermint_core::port::Change;
+use evermint_core::port::StateUpdate;
 use futures::stream::BoxStream;
 use futures::{FutureExt as _, Stream, StreamExt as _};
 
@@ -40,7 +40,7 @@ pub(crate) async fn stream(State(site): State<Site>, request: Parts) -> Result<R
 }
 
 fn updates(
-    changes: BoxStream<'static, Change>,
+    changes: BoxStream<'static, StateUpdate>,
 ) -> impl Stream<Item = Result<Event, Infallible>> + Send {
     futures::stream::unfold(changes, async |mut changes| {
         tokio::time::sleep(UPDATE_MIN).await;

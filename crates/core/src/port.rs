@@ -75,7 +75,7 @@ pub trait StateView: Send + Sync + 'static {
 
     /// A stream of changes. If the reader is slow, missed changes are merged into one with
     /// [`Touched::Everything`].
-    fn changes(&self) -> BoxStream<'static, Change>;
+    fn changes(&self) -> BoxStream<'static, StateUpdate>;
 
     /// Waits at most `bound` until `position` is applied here. Returns whether it is.
     async fn reached(&self, position: Position, bound: Duration) -> bool;
@@ -166,7 +166,7 @@ pub trait StateView: Send + Sync + 'static {
 
 /// The effect of some applied entries.
 #[derive(Clone, Debug)]
-pub struct Change {
+pub struct StateUpdate {
     /// The state after the entries.
     pub state: Arc<State>,
     /// The changed objects.

@@ -14,7 +14,7 @@ use async_trait::async_trait;
 use evermint_core::audit::Origin;
 use evermint_core::command::{Answer, ChooseVoters, Command, Done, Kind, Refusal, RemoveReplica};
 use evermint_core::id::{Position, ReplicaId, SessionId, TicketId};
-use evermint_core::port::{Change, LeaderContact, ProposeError, Proposer, StateView};
+use evermint_core::port::{LeaderContact, ProposeError, Proposer, StateUpdate, StateView};
 use evermint_core::state::State;
 use evermint_core::time::{CalendarMs, UnixMs};
 use evermint_core::version::Feature;
@@ -541,7 +541,7 @@ impl StateView for Node {
         self.0.local.views.state()
     }
 
-    fn changes(&self) -> BoxStream<'static, Change> {
+    fn changes(&self) -> BoxStream<'static, StateUpdate> {
         self.0.local.views.changes()
     }
 

@@ -37,7 +37,7 @@ use self::files::{Files, Kind, ObjectName};
 use self::prune::Obsolete;
 use self::prune::Pruning;
 use self::send::{Sender, is_change};
-use self::view::{Change, Changed, Report};
+use self::view::{Changed, Effect, Report};
 use crate::common::context::ClientContext;
 use crate::common::hints::{self, hint};
 use crate::common::output_file::OutputFile;
@@ -219,7 +219,7 @@ impl ApplyArgs {
         let awaits_connector = self.wait.is_some() && is_pending(Kind::Connector);
         let has_mints = changes
             .iter()
-            .any(|c| c.object.kind == Kind::Provider && c.action != Change::Delete);
+            .any(|c| c.object.kind == Kind::Provider && c.action != Effect::Delete);
         client.out.show(&Report {
             set: set.clone(),
             applied: true,
@@ -342,8 +342,8 @@ fn describe_change(
     result: &v1::ResourceResult,
 ) -> Option<Changed> {
     let action = match action {
-        Action::Create => Change::Create,
-        Action::Update => Change::Update,
+        Action::Create => Effect::Create,
+        Action::Update => Effect::Update,
         _ => return None,
     };
     Some(Changed {
@@ -356,7 +356,7 @@ fn describe_change(
 fn describe_deletion(name: &ObjectName, obsolete: &Obsolete) -> Changed {
     Changed {
         has_grant: obsolete[name],
-        ..Changed::new(name, Change::Delete)
+        ..Changed::new(name, Effect::Delete)
     }
 }
 

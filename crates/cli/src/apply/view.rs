@@ -13,7 +13,7 @@ use crate::common::out::Render;
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub(super) enum Change {
+pub(super) enum Effect {
     Create,
     Update,
     Delete,
@@ -24,7 +24,7 @@ pub(super) enum Change {
 pub(super) struct Changed {
     #[serde(flatten)]
     pub(super) object: ObjectName,
-    pub(super) action: Change,
+    pub(super) action: Effect,
     pub(super) fields: Vec<v1::ResourceChange>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) destinations: Vec<v1::DestinationChange>,
@@ -41,7 +41,7 @@ pub(super) struct Changed {
 }
 
 impl Changed {
-    pub(super) fn new(object: &ObjectName, action: Change) -> Self {
+    pub(super) fn new(object: &ObjectName, action: Effect) -> Self {
         Self {
             object: object.clone(),
             action,
@@ -71,9 +71,9 @@ impl Render for Report {
     fn render(&self, page: &mut Page) {
         for changed in &self.changes {
             let (sign, tone) = match changed.action {
-                Change::Create => ('+', Tone::Good),
-                Change::Update => ('~', Tone::Warn),
-                Change::Delete => ('-', Tone::Bad),
+                Effect::Create => ('+', Tone::Good),
+                Effect::Update => ('~', Tone::Warn),
+                Effect::Delete => ('-', Tone::Bad),
             };
             let remark = if changed.has_grant {
                 ", with its grant"
@@ -130,9 +130,9 @@ impl Render for Report {
                 .count()
         };
         let (new, updated, deleted) = (
-            count(Change::Create),
-            count(Change::Update),
-            count(Change::Delete),
+            count(Effect::Create),
+            count(Effect::Update),
+            count(Effect::Delete),
         );
         let unchanged = self.unchanged;
         let pending = match self.changes.iter().filter(|change| change.pending).count() {

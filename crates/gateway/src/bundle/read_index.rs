@@ -63,7 +63,7 @@ mod tests {
 
     use async_trait::async_trait;
     use evermint_core::id::{ReplicaId, SessionId};
-    use evermint_core::port::Change;
+    use evermint_core::port::StateUpdate;
     use evermint_core::state::State;
     use evermint_core::time::UnixMs;
     use futures::stream::BoxStream;
@@ -83,7 +83,7 @@ mod tests {
         fn state(&self) -> Arc<State> {
             Arc::default()
         }
-        fn changes(&self) -> BoxStream<'static, Change> {
+        fn changes(&self) -> BoxStream<'static, StateUpdate> {
             Box::pin(futures::stream::empty())
         }
         async fn reached(&self, _: Position, _: Duration) -> bool {

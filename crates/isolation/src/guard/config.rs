@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use super::Scope;
-use super::config_changes::{Changes, list};
+use super::config_changes::{ChangedKeys, list};
 use crate::git::Git;
 use crate::git::settings::Setting;
 use crate::mounts::{Mount, Mounts};
@@ -147,7 +147,7 @@ impl Configs {
         }
         let before = self.git.parse(&copy.content_at_start)?;
         let after = self.git.parse(&content)?;
-        let changes = Changes::between(&before, &after, &copy.original, scope);
+        let changes = ChangedKeys::between(&before, &after, &copy.original, scope);
         let kept = changes.harmless;
         let dropped = [changes.commands, changes.redirects, changes.unknown].concat();
 
@@ -245,7 +245,7 @@ impl Configs {
 
         let before = self.git.parse(accepted)?;
         let after = self.git.parse(&content)?;
-        let changes = Changes::between(&before, &after, path, scope);
+        let changes = ChangedKeys::between(&before, &after, path, scope);
         let required = required_filters(&changes.commands, &before);
         let required_keys = Vec::from_iter(required.iter().map(String::as_str));
         let mut reported = [changes.redirects, changes.unknown].concat();
@@ -269,7 +269,7 @@ impl Configs {
 
             // The text may end in a way that changes the meaning of the lines that were appended.
             let restored = self.git.parse(&review.content)?;
-            if !Changes::between(&before, &restored, path, scope)
+            if !ChangedKeys::between(&before, &restored, path, scope)
                 .commands
                 .is_empty()
             {

@@ -10,7 +10,7 @@ use crate::paths::resolve;
 
 /// The keys that were added, changed or removed.
 #[derive(Default)]
-pub(super) struct Changes<'a> {
+pub(super) struct ChangedKeys<'a> {
     pub(super) harmless: Vec<&'a str>,
     /// They make git run a program, or read files that the command may have written.
     pub(super) commands: Vec<&'a str>,
@@ -20,7 +20,7 @@ pub(super) struct Changes<'a> {
     pub(super) unknown: Vec<&'a str>,
 }
 
-impl<'a> Changes<'a> {
+impl<'a> ChangedKeys<'a> {
     /// Compares two versions of the file at `path`.
     pub(super) fn between(
         before: &'a [Setting],

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use evermint_core::id::Position;
-use evermint_core::port::{Change, Touched};
+use evermint_core::port::{StateUpdate, Touched};
 use evermint_core::record::Key;
 use evermint_core::state::State;
 use futures::stream::{self, BoxStream, StreamExt};
@@ -33,7 +33,7 @@ pub(crate) struct Views {
     /// The same state as in `applied`, or briefly the next one. Each request reads it several
     /// times, so it can be read without a lock.
     state: ArcSwap<State>,
-    changes: broadcast::Sender<Change>,
+    changes: broadcast::Sender<StateUpdate>,
     digests: Mutex<Digests>,
 }
 
@@ -83,7 +83,7 @@ impl Views {
         });
 
         // There may be no reader.
-        let _ = self.changes.send(Change { state, touched });
+        let _ = self.changes.send(StateUpdate { state, touched });
     }
 
     /// Handles a jump of the cluster clock: readers have to check everything that depends on the
@@ -92,7 +92,7 @@ impl Views {
         if by > CLOCK_JUMP {
             let state = self.state();
             let touched = Touched::Everything;
-            let _ = self.changes.send(Change { state, touched });
+            let _ = self.changes.send(StateUpdate { state, touched });
         }
     }
 
@@ -105,7 +105,7 @@ impl Views {
     }
 
     /// Returns every change from now on; changes that the reader has not received yet are merged.
-    pub(crate) fn changes(&self) -> BoxStream<'static, Change> {
+    pub(crate) fn changes(&self) -> BoxStream<'static, StateUpdate> {
         let reader = Reader {
             changes: self.changes.subscribe(),
             applied: self.applied.subscribe(),
@@ -135,14 +135,14 @@ impl Views {
 
 /// One reader of the changes.
 struct Reader {
-    changes: broadcast::Receiver<Change>,
+    changes: broadcast::Receiver<StateUpdate>,
     applied: watch::Receiver<Applied>,
     /// The newest state that this reader received.
     newest: Position,
 }
 
 impl Reader {
-    async fn next(&mut self) -> Option<Change> {
+    async fn next(&mut self) -> Option<StateUpdate> {
         let mut merged = match self.changes.recv().await {
             Ok(change) => change,
             Err(broadcast::error::RecvError::Lagged(_)) => self.start_over(),
@@ -165,16 +165,16 @@ impl Reader {
     }
 
     /// Skips the waiting changes, and continues with the newest state.
-    fn start_over(&mut self) -> Change {
+    fn start_over(&mut self) -> StateUpdate {
         self.changes = self.changes.resubscribe();
         let state = self.applied.borrow().state.clone();
         let touched = Touched::Everything;
-        Change { state, touched }
+        StateUpdate { state, touched }
     }
 }
 
 /// Adds `next` to the changes before it.
-fn merge(merged: &mut Change, next: Change) {
+fn merge(merged: &mut StateUpdate, next: StateUpdate) {
     if next.state.meta.position >= merged.state.meta.position {
         merged.state = next.state;
     }

@@ -16,7 +16,9 @@ use evermint_core::id::{
     ShardId, Workspace,
 };
 use evermint_core::invariant;
-use evermint_core::port::{self, Change, Clock as _, ProposeError, Proposer, StateView, Touched};
+use evermint_core::port::{
+    self, Clock as _, ProposeError, Proposer, StateUpdate, StateView, Touched,
+};
 use evermint_core::record::Key;
 use evermint_core::settings::Settings;
 use evermint_core::state::State;
@@ -40,7 +42,7 @@ pub struct FakeCluster(Arc<Cluster>);
 
 struct Cluster {
     inner: Mutex<Inner>,
-    changes: broadcast::Sender<Change>,
+    changes: broadcast::Sender<StateUpdate>,
     applied: watch::Sender<Position>,
     /// The number of calls that wait for entries to be applied or to reach other replicas.
     waiting: watch::Sender<usize>,
@@ -180,7 +182,7 @@ impl FakeCluster {
     pub fn touch_everything(&self) {
         let (state, touched) = (self.state(), Touched::Everything);
         // There may be no receiver.
-        let _ = self.0.changes.send(Change { state, touched });
+        let _ = self.0.changes.send(StateUpdate { state, touched });
     }
 
     /// Waits until the state satisfies `holds`; also checks the present one.
@@ -329,7 +331,7 @@ impl FakeCluster {
         self.0.keyring.load(data_keys).expect("the KEK is the same");
         let position = state.meta.position;
         inner.visible = Arc::clone(&state);
-        let change = Change {
+        let change = StateUpdate {
             state,
             touched: Touched::Keys(keys),
         };
@@ -387,11 +389,11 @@ impl StateView for FakeCluster {
         Arc::clone(&self.lock().visible)
     }
 
-    fn changes(&self) -> BoxStream<'static, Change> {
+    fn changes(&self) -> BoxStream<'static, StateUpdate> {
         let cluster = self.clone();
         BroadcastStream::new(self.0.changes.subscribe())
             .map(move |change| {
-                change.unwrap_or_else(|_| Change {
+                change.unwrap_or_else(|_| StateUpdate {
                     state: cluster.state(),
                     touched: Touched::Everything,
                 })

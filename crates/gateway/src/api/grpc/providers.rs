@@ -1,7 +1,7 @@
 //! The service `evermint.v1.Providers`.
 //!
 //! These handlers only decode requests and encode responses. A request to create or update a
-//! provider becomes a [`Change`], which the operations layer plans, authorizes and commits.
+//! provider becomes a [`ProviderChange`], which the operations layer plans, authorizes and commits.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ use crate::error;
 use crate::operations::Written;
 use crate::operations::commit::{PENDING, Probe, Verification, Wait};
 use crate::operations::plan::Planned;
-use crate::operations::plan::change::{Change, Mode, PlainValue, SecretSource, Subject};
+use crate::operations::plan::change::{Mode, PlainValue, ProviderChange, SecretSource, Subject};
 use crate::reason::Reason;
 use crate::validate::{RequestValidator, entry};
 
@@ -193,7 +193,7 @@ impl Services {
 pub(super) fn new_provider(
     fields: &mut RequestValidator,
     request: v1::CreateProviderRequest,
-) -> Option<(Subject, Change)> {
+) -> Option<(Subject, ProviderChange)> {
     let workspace = fields.workspace(&request.workspace);
     let name = fields.parse("name", &request.name);
     let kind = fields.parse("type", &request.r#type);
@@ -202,7 +202,7 @@ pub(super) fn new_provider(
     let refresh = request.refresh.map(|r| refresh_request(fields, r));
     fields.labels(&request.labels);
 
-    let change = Change {
+    let change = ProviderChange {
         mode: Mode::Create,
         kind: Some(kind?),
         labels: request
@@ -215,7 +215,7 @@ pub(super) fn new_provider(
         refreshes: Vec::from_iter(refresh),
         allow_long_lived: request.allow_long_lived,
         skip_check: request.skip_check,
-        ..Change::default()
+        ..ProviderChange::default()
     };
     Some((Subject::new(workspace?, name?), change))
 }
@@ -224,7 +224,7 @@ pub(super) fn new_provider(
 fn provider_update(
     fields: &mut RequestValidator,
     request: v1::UpdateProviderRequest,
-) -> Option<(Subject, Change)> {
+) -> Option<(Subject, ProviderChange)> {
     let workspace = fields.workspace(&request.workspace);
     let name = fields.parse("name", &request.name);
     fields.map("config", &request.config, limit::CONFIG);
@@ -234,7 +234,7 @@ fn provider_update(
     let new_name = fields.optional("new_name", &request.new_name).flatten();
     let refresh = request.refresh.map(|r| refresh_request(fields, r));
 
-    let change = Change {
+    let change = ProviderChange {
         mode: if refresh.is_some() {
             Mode::Configure
         } else {
@@ -251,7 +251,7 @@ fn provider_update(
         expires_at: expiry_changes(fields, &request.expires_at_ms),
         allow_long_lived: request.allow_long_lived,
         skip_check: request.skip_check,
-        ..Change::default()
+        ..ProviderChange::default()
     };
     Some((Subject::new(workspace?, new_name.or(name)?), change))
 }

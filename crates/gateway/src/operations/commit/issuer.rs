@@ -18,7 +18,7 @@ use super::{Probe, Verification};
 use crate::error::{self, Error};
 use crate::operations::Operations;
 use crate::operations::plan::Planned;
-use crate::operations::plan::change::Change;
+use crate::operations::plan::change::ProviderChange;
 use crate::operations::plan::grant::Token;
 use crate::operations::plan::refresh::PlannedRefresh;
 use crate::operations::refresh::dry_run::DryRunDeadline;
@@ -44,7 +44,7 @@ impl Operations {
     /// Probes new material, and exchanges the code of a login if the material has one.
     pub(super) async fn check_with_issuer(
         &self,
-        change: &mut Change,
+        change: &mut ProviderChange,
         planned: &Planned,
         verification: Verification,
     ) -> Result<Check, Error> {
@@ -65,7 +65,7 @@ impl Operations {
 
     async fn probe_new_material(
         &self,
-        change: &mut Change,
+        change: &mut ProviderChange,
         planned: &Planned,
         verification: Verification,
     ) -> Result<Check, Error> {
@@ -99,7 +99,11 @@ impl Operations {
         Ok(check)
     }
 
-    async fn exchange_code(&self, change: &mut Change, planned: &Planned) -> Result<Check, Error> {
+    async fn exchange_code(
+        &self,
+        change: &mut ProviderChange,
+        planned: &Planned,
+    ) -> Result<Check, Error> {
         let refresh = planned.login_refresh()?;
         let may_be_code = refresh.token == Token::New
             && refresh.plan.config.strategy.consumes_material()

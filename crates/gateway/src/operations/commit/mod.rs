@@ -16,7 +16,7 @@ use uuid::Uuid;
 use self::issuer::Check;
 pub(crate) use self::outcome::PENDING;
 use self::outcome::TestOutcome;
-use super::plan::change::{Change, Subject};
+use super::plan::change::{ProviderChange, Subject};
 use super::plan::{self, CANARIES_MAX, Permissions, Planned};
 use super::{Operations, RETRY_EVERY, Written};
 use crate::auth::caller::{Call, Permit};
@@ -84,7 +84,7 @@ impl Operations {
         &self,
         call: &Call,
         subject: &Subject,
-        change: &Change,
+        change: &ProviderChange,
     ) -> Result<Planned, Error> {
         call.require(Role::Maintainer, &subject.workspace)?;
         let permissions = Permissions {
@@ -111,7 +111,7 @@ impl Operations {
         &self,
         call: &Call,
         subject: &Subject,
-        mut change: Change,
+        mut change: ProviderChange,
         verification: Verification,
     ) -> Result<Written<Planned>, Error> {
         let permit = call.require(Role::Maintainer, &subject.workspace)?;
@@ -194,7 +194,7 @@ impl Operations {
         &self,
         call: &Call,
         subject: &Subject,
-        change: &Change,
+        change: &ProviderChange,
         verification: Verification,
     ) -> Result<Planned, Error> {
         self.replica.read(false).await?;
@@ -211,7 +211,7 @@ impl Operations {
         &self,
         call: &Call,
         subject: &Subject,
-        change: &Change,
+        change: &ProviderChange,
     ) -> Result<Planned, Error> {
         self.replica.read(true).await?;
         self.plan(call, subject, change)

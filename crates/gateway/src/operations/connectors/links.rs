@@ -28,7 +28,7 @@ use crate::operations::commit::{Probe, Verification, Wait};
 use crate::operations::login::address::without_query;
 use crate::operations::login::steps::{Link, LinkChoices, Pending, StartPage, Target};
 use crate::operations::plan::Planned;
-use crate::operations::plan::change::{Change, ConnectorChange, Mode, Subject};
+use crate::operations::plan::change::{ConnectorChange, Mode, ProviderChange, Subject};
 use crate::operations::plan::grant::has_refresh_token;
 use crate::operations::{Operations, RETRY_EVERY, Written};
 use crate::reason::Reason;
@@ -183,13 +183,13 @@ impl Operations {
             ..call.clone()
         };
         let subject = Subject::new(connector.workspace.clone(), connector.name.clone());
-        let change = Change {
+        let change = ProviderChange {
             mode: Mode::BeginLogin,
             connector: Some(ConnectorChange {
                 tenant,
                 ..ConnectorChange::default()
             }),
-            ..Change::default()
+            ..ProviderChange::default()
         };
         let planned = self.plan(&configurer, &subject, &change);
 
@@ -210,13 +210,13 @@ impl Operations {
         url: &Url,
     ) -> Result<(), Error> {
         let subject = Subject::new(connector.workspace.clone(), connector.name.clone());
-        let change = Change {
+        let change = ProviderChange {
             expected_version: Some(connector.version),
             connector: Some(ConnectorChange {
                 add_return_to: vec![without_query(url)],
                 ..ConnectorChange::default()
             }),
-            ..Change::default()
+            ..ProviderChange::default()
         };
 
         let verification = Verification::new(Probe::Never, Wait::Never);

@@ -18,7 +18,9 @@ use crate::auth::caller::{Call, Caller, Permit};
 use crate::error::{self, Error};
 use crate::operations::Operations;
 use crate::operations::commit::issuer::order;
-use crate::operations::plan::change::{Change, ConnectorChange, PlainValue, SecretSource, Subject};
+use crate::operations::plan::change::{
+    ConnectorChange, PlainValue, ProviderChange, SecretSource, Subject,
+};
 use crate::reason::Reason;
 
 /// Maximum wait for the issuer to confirm that the client is gone.
@@ -118,8 +120,8 @@ fn is_client_refused(state: &State, connector: &Provider, user: &UserId) -> bool
 }
 
 /// The change that gives a connector the newly registered client.
-fn replacement(connector: &Provider, client: NewClient) -> Change {
-    let mut change = Change {
+fn replacement(connector: &Provider, client: NewClient) -> ProviderChange {
+    let mut change = ProviderChange {
         expected_version: Some(connector.version),
         config: BTreeMap::from([("client_id".to_owned(), client.id)]),
         connector: Some(ConnectorChange {
@@ -127,7 +129,7 @@ fn replacement(connector: &Provider, client: NewClient) -> Change {
             ..ConnectorChange::default()
         }),
         skip_check: true,
-        ..Change::default()
+        ..ProviderChange::default()
     };
 
     if let Some((method, secret)) = client.authentication {

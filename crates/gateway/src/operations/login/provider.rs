@@ -18,7 +18,7 @@ use crate::auth::roles::Role;
 use crate::error::{self, Error};
 use crate::operations::commit::{Probe, Verification, Wait};
 use crate::operations::plan::Planned;
-use crate::operations::plan::change::{Change, Mode, PlainValue, SecretSource, Subject};
+use crate::operations::plan::change::{Mode, PlainValue, ProviderChange, SecretSource, Subject};
 use crate::operations::{Operations, Written};
 use crate::reason::Reason;
 
@@ -36,7 +36,7 @@ impl Operations {
         &self,
         call: &Call,
         subject: &Subject,
-        mut change: Change,
+        mut change: ProviderChange,
     ) -> Result<Written<Planned>, Error> {
         self.replica.catch_up().await?;
         let days = self.plan(call, subject, &change)?.login.lifetime_days;
@@ -56,7 +56,7 @@ impl Operations {
     pub(crate) async fn create_provider_link(
         &self,
         call: &Call,
-        (subject, change): (Subject, Change),
+        (subject, change): (Subject, ProviderChange),
         encoded: Vec<u8>,
         return_to: Option<ReturnTo>,
         ttl: Option<Duration>,
@@ -96,7 +96,7 @@ impl Operations {
         workspace: &Workspace,
         name: &Name,
         confirmation: &str,
-        decode: impl Fn(&[u8]) -> Result<(Subject, Change), Error>,
+        decode: impl Fn(&[u8]) -> Result<(Subject, ProviderChange), Error>,
     ) -> Result<Written<(Planned, bool)>, Error> {
         let permit = call.require(Role::Maintainer, workspace)?;
         let is_expected = |target: &Target| matches!(target, Target::Provider { .. });

@@ -54,7 +54,7 @@ pub(crate) enum Mode {
 
 /// A change of a provider or a connector.
 #[derive(Default)]
-pub(crate) struct Change {
+pub(crate) struct ProviderChange {
     pub(crate) mode: Mode,
     /// The id or an alias of a profile; required for a new provider.
     pub(crate) kind: Option<ProviderType>,
@@ -122,7 +122,7 @@ impl PlainValue {
     }
 }
 
-impl Change {
+impl ProviderChange {
     /// Turns a decoded request into a declaration. On the wire, an empty secret stands for the
     /// stored one.
     pub(crate) fn into_declaration(mut self) -> Self {

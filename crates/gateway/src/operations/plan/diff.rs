@@ -14,13 +14,13 @@ const SECRET: &str = "(secret)";
 
 /// The fields and destinations that differ, and the warnings.
 #[derive(Default)]
-pub(crate) struct Changes {
+pub(crate) struct Diff {
     pub(crate) fields: Vec<v1::ResourceChange>,
     pub(crate) warnings: Vec<String>,
     pub(crate) destinations: Vec<v1::DestinationChange>,
 }
 
-impl Changes {
+impl Diff {
     pub(crate) fn add(&mut self, field: impl Into<String>, from: &str, to: &str) {
         let field = field.into();
         self.fields.push(v1::ResourceChange {

@@ -23,7 +23,7 @@ use evermint_core::version::Feature;
 use evermint_seal::refresh_token::{self, USER_FILE};
 
 use super::Planner;
-use super::diff::Changes;
+use super::diff::Diff;
 use super::normalize::{Omitted, Unchanged};
 use super::refresh::PlannedRefresh;
 use crate::error::{self, Error};
@@ -103,7 +103,7 @@ impl Planner<'_> {
         provider: &Provider,
         new: &mut PlannedRefresh,
         command: &mut ApplyPlan,
-        changes: &mut Changes,
+        changes: &mut Diff,
     ) -> Result<Option<Position>, Error> {
         let known = self.state.credentials.get(&new.id);
         let Some((credential, old)) = known.and_then(|c| Some((c, c.refresh.as_ref()?))) else {
@@ -217,7 +217,7 @@ impl Planner<'_> {
         &self,
         credential: &Credential,
         new: &PlannedRefresh,
-        changes: &mut Changes,
+        changes: &mut Diff,
     ) -> bool {
         let config = &new.plan.config;
         let is_declared_otherwise = self.intent.omitted == Omitted::Removed
@@ -394,7 +394,7 @@ impl Planner<'_> {
         &self,
         old: &Refresh,
         new: &PlannedRefresh,
-        changes: &mut Changes,
+        changes: &mut Diff,
     ) -> BTreeSet<String> {
         let field = format!("refresh.{}", new.id.key);
         let given = &new.plan.secrets;

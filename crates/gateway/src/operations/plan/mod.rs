@@ -1,4 +1,4 @@
-//! The planner, which turns a requested [`Change`] of a provider or a connector into a [`Planned`]
+//! The planner, which turns a requested [`ProviderChange`] of a provider or a connector into a [`Planned`]
 //! command or a refusal.
 //!
 //! Planning is pure: it reads no clock, sends nothing and writes nothing. [`commit`](super::commit)
@@ -48,8 +48,8 @@ use evermint_core::state::State;
 use evermint_core::suggest;
 use evermint_core::time::CalendarMs;
 
-use self::change::{Change, Subject};
-use self::diff::{Changes, difference};
+use self::change::{ProviderChange, Subject};
+use self::diff::{Diff, difference};
 use self::normalize::{Intent, LoginStep, Removals, Target, Unchanged};
 use self::refresh::PlannedRefresh;
 use self::refresh::StoredClient;
@@ -93,7 +93,7 @@ pub(crate) struct Planned {
     pub(crate) login: PlannedLogin,
     pub(crate) command: ApplyPlan,
     /// The fields that differ, and the warnings.
-    pub(crate) changes: Changes,
+    pub(crate) changes: Diff,
     /// The position of an identical change that is still being tested.
     pub(crate) repeats: Option<Position>,
     /// Set after the commit if the change still waits for its test.
@@ -126,7 +126,7 @@ struct Planner<'a> {
     state: &'a State,
     ports: &'a Ports,
     sealer: Sealer<'a>,
-    change: &'a Change,
+    change: &'a ProviderChange,
     intent: Intent,
     stored: Option<&'a Provider>,
     found: Option<&'a CatalogEntry>,
@@ -139,7 +139,7 @@ pub(crate) fn plan(
     state: &State,
     ports: &Ports,
     subject: &Subject,
-    change: &Change,
+    change: &ProviderChange,
     permissions: Permissions,
 ) -> Result<Planned, Error> {
     let intent = Intent::for_mode(change.mode);
@@ -203,7 +203,7 @@ pub(crate) fn plan(
 fn find<'s>(
     state: &'s State,
     subject: &Subject,
-    change: &Change,
+    change: &ProviderChange,
     target: Target,
 ) -> Result<Option<&'s Provider>, Error> {
     let named = |name| state.provider_named(&subject.workspace, name);
@@ -256,7 +256,7 @@ impl<'a> Planner<'a> {
         // Before the user has logged in, there is nothing to store.
         let is_preview = self.intent.login == Some(LoginStep::Begin);
         let changes = if is_preview {
-            Changes::default()
+            Diff::default()
         } else {
             self.review(&draft, &added.destinations)?
         };
@@ -356,7 +356,7 @@ impl<'a> Planner<'a> {
 
     /// Makes the checks that need the complete object. Returns the warnings, and for a declaration
     /// the changed settings and labels.
-    fn review(&self, draft: &Draft, added_destinations: &[Binding]) -> Result<Changes, Error> {
+    fn review(&self, draft: &Draft, added_destinations: &[Binding]) -> Result<Diff, Error> {
         let unknown_settings = self.check_unknown_settings(&draft.provider, &draft.refreshes)?;
         self.check_host_selection(draft)?;
         self.check_narrowings(draft)?;
@@ -374,9 +374,9 @@ impl<'a> Planner<'a> {
             ));
         }
 
-        let mut changes = Changes {
+        let mut changes = Diff {
             warnings,
-            ..Changes::default()
+            ..Diff::default()
         };
         if let Some(stored) = self.stored
             && self.intent.unchanged == Unchanged::Skipped

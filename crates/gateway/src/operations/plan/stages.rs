@@ -7,7 +7,7 @@ use evermint_core::id::Position;
 use evermint_core::profile::login::ConnectionValue;
 use evermint_core::provider::Provider;
 
-use super::diff::Changes;
+use super::diff::Diff;
 use super::refresh::PlannedRefresh;
 
 /// The stored object with the operator's input.
@@ -59,14 +59,14 @@ pub(super) struct Steps {
     /// Their tokens have been compared with the stored ones.
     pub(super) refreshes: Vec<PlannedRefresh>,
     pub(super) command: ApplyPlan,
-    pub(super) changes: Changes,
+    pub(super) changes: Diff,
     /// The position of an identical change that is still being tested.
     pub(super) repeats: Option<Position>,
 }
 
 impl Steps {
     /// No command yet.
-    pub(super) fn new(refreshes: Vec<PlannedRefresh>, changes: Changes) -> Self {
+    pub(super) fn new(refreshes: Vec<PlannedRefresh>, changes: Diff) -> Self {
         Self {
             refreshes,
             command: ApplyPlan::default(),

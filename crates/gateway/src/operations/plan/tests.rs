@@ -54,9 +54,9 @@ impl Fixture {
     /// Plans a request. Its words are settings, `#labels`, `!secrets`, and a few fields by name.
     fn plan(&self, permissions: Permissions, mode: Mode, request: &str) -> Result<Planned, Error> {
         let mut name = "crm";
-        let mut change = Change {
+        let mut change = ProviderChange {
             mode,
-            ..Change::default()
+            ..ProviderChange::default()
         };
         for (key, value) in request.split(' ').filter_map(|word| word.split_once('=')) {
             match (key, key.split_at(1)) {

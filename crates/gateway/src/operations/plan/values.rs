@@ -14,7 +14,7 @@ use evermint_seal::Context;
 
 use super::Planner;
 use super::change::{PlainValue, SecretSource};
-use super::diff::{Changes, difference};
+use super::diff::{Diff, difference};
 use super::grant::has_grant;
 use super::long_lived::{LongLived, public_text};
 use super::normalize::{Removals, Unchanged};
@@ -131,7 +131,7 @@ impl Planner<'_> {
     pub(super) fn changed_values(
         &self,
         provider: &Provider,
-        changes: &mut Changes,
+        changes: &mut Diff,
         values: StaticValues,
     ) -> Result<BTreeMap<CredentialKey, StaticValue>, Error> {
         let mut changed = BTreeMap::new();

@@ -15,7 +15,7 @@ use crate::auth::caller::Call;
 use crate::auth::roles::Role;
 use crate::error::{self, Error};
 use crate::operations::Operations;
-use crate::operations::plan::diff::Changes;
+use crate::operations::plan::diff::Diff;
 use crate::operations::profiles::{ProfileFinding, ProfileText};
 
 impl Operations {
@@ -27,9 +27,9 @@ impl Operations {
         set: &Set,
         scope: Scope,
         text: ProfileText,
-    ) -> Result<(bool, Changes), Error> {
+    ) -> Result<(bool, Diff), Error> {
         let texts = [text];
-        let mut changes = Changes::default();
+        let mut changes = Diff::default();
         let reviewed = self.review(call, &scope, &texts, false);
         changes.warnings.extend(
             reviewed

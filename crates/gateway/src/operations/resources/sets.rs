@@ -18,7 +18,7 @@ use crate::auth::caller::Call;
 use crate::auth::roles::Role;
 use crate::error::{self, Error};
 use crate::operations::Operations;
-use crate::operations::plan::diff::Changes;
+use crate::operations::plan::diff::Diff;
 use crate::reason::Reason;
 
 /// The set of files that one run of `evermint apply` applies.
@@ -34,7 +34,7 @@ impl Set {
     pub(crate) fn claim(
         &self,
         stored: Stored<'_>,
-        changes: &mut Changes,
+        changes: &mut Diff,
     ) -> Result<Option<AssignSet>, Error> {
         let own = self.name.as_str();
         let other = stored.set();

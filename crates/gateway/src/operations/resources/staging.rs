@@ -11,7 +11,7 @@ use evermint_core::apply::apply;
 use evermint_core::audit::Origin;
 use evermint_core::command::{Answer, ApplyPlan, Command, Done, Proposal, Refusal};
 use evermint_core::id::{Position, ReplicaId, RequestId, SessionId};
-use evermint_core::port::{Change, ProposeError, Proposer, StateView};
+use evermint_core::port::{ProposeError, Proposer, StateUpdate, StateView};
 use evermint_core::state::State;
 use evermint_core::time::UnixMs;
 use futures::stream::{self, BoxStream, StreamExt as _};
@@ -99,7 +99,7 @@ impl StateView for StateCopy {
         Arc::clone(&self.state.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    fn changes(&self) -> BoxStream<'static, Change> {
+    fn changes(&self) -> BoxStream<'static, StateUpdate> {
         stream::empty().boxed()
     }
 

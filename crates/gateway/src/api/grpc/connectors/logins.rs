@@ -18,7 +18,7 @@ use crate::auth::roles::{Role, RoleTarget};
 use crate::error::{self, Error};
 use crate::operations::login::address::{any_web_address, web_address};
 use crate::operations::login::provider::ReturnTo;
-use crate::operations::plan::change::{Change, Mode, Subject};
+use crate::operations::plan::change::{Mode, ProviderChange, Subject};
 use crate::validate::RequestValidator;
 
 #[tonic::async_trait]
@@ -129,7 +129,7 @@ pub(super) async fn uninterrupted<T: Send + 'static>(
 }
 
 /// Decodes the request that was stored with a login, when the login is confirmed.
-fn stored_request(encoded: &[u8]) -> Result<(Subject, Change), Error> {
+fn stored_request(encoded: &[u8]) -> Result<(Subject, ProviderChange), Error> {
     let request = v1::CreateProviderLinkRequest::decode(encoded);
     let request =
         request.map_err(|_| error::internal("the request of a stored login cannot be read"))?;
@@ -140,7 +140,7 @@ fn stored_request(encoded: &[u8]) -> Result<(Subject, Change), Error> {
 fn provider_login(
     mut fields: RequestValidator,
     mut request: v1::CreateProviderLinkRequest,
-) -> Result<(Subject, Change), Error> {
+) -> Result<(Subject, ProviderChange), Error> {
     let workspace = fields.workspace(&request.workspace);
     let name = fields.parse("provider", &request.provider);
     let kind = fields.optional("type", &request.r#type);
@@ -153,7 +153,7 @@ fn provider_login(
     let credentials = values(&mut fields, request.credentials);
     let refresh = refresh_request(&mut fields, refresh);
     fields.count("delete_config", request.delete_config.len(), limit::CONFIG);
-    let change = Change {
+    let change = ProviderChange {
         mode: Mode::BeginLogin,
         is_hosted: true,
         kind: kind.flatten(),
@@ -161,7 +161,7 @@ fn provider_login(
         delete_config: request.delete_config,
         credentials,
         refreshes: vec![refresh],
-        ..Change::default()
+        ..ProviderChange::default()
     };
     fields.finish(|| Some((Subject::new(workspace?, name?), change)))
 }

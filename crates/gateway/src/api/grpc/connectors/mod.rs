@@ -25,7 +25,7 @@ use crate::operations::connectors::ConnectionPolicy;
 use crate::operations::connectors::links::LinkRequest;
 use crate::operations::login::address::web_address;
 use crate::operations::page::PageRequest;
-use crate::operations::plan::change::{Change, Subject};
+use crate::operations::plan::change::{ProviderChange, Subject};
 use crate::operations::refresh::refreshes::RotationOutcome;
 use crate::validate::RequestValidator;
 
@@ -305,7 +305,7 @@ impl Services {
         &self,
         call: &Call,
         subject: &Subject,
-        change: Change,
+        change: ProviderChange,
     ) -> Result<v1::UpdateConnectorResponse, Error> {
         let written = self
             .operations

@@ -12,7 +12,7 @@ use super::decode;
 use crate::api::grpc::providers::{new_provider, values};
 use crate::error::Error;
 use crate::operations::login::address::web_address;
-use crate::operations::plan::change::{Change, ConnectorChange, Subject};
+use crate::operations::plan::change::{ConnectorChange, ProviderChange, Subject};
 use crate::validate::RequestValidator;
 
 /// Maximum length of the name of an app, in bytes.
@@ -23,7 +23,7 @@ const KEEP_ALIVE_MS: RangeInclusive<u64> = 1_000..=365 * 86_400_000;
 
 pub(crate) fn new_connector(
     mut request: v1::CreateConnectorRequest,
-) -> Result<(Subject, Change), Error> {
+) -> Result<(Subject, ProviderChange), Error> {
     let mut fields = RequestValidator::default();
     decode::scopes(&mut fields, &request.scopes, &mut request.config);
     let connector = Some(ConnectorChange {
@@ -51,14 +51,16 @@ pub(crate) fn new_connector(
     let (subject, change) = fields.finish(|| new)?;
     Ok((
         subject,
-        Change {
+        ProviderChange {
             connector,
             ..change
         },
     ))
 }
 
-pub(super) fn update(mut request: v1::UpdateConnectorRequest) -> Result<(Subject, Change), Error> {
+pub(super) fn update(
+    mut request: v1::UpdateConnectorRequest,
+) -> Result<(Subject, ProviderChange), Error> {
     let mut fields = RequestValidator::default();
     let workspace = fields.workspace(&request.workspace);
     let name = fields.parse("name", &request.name);
@@ -87,7 +89,7 @@ pub(super) fn update(mut request: v1::UpdateConnectorRequest) -> Result<(Subject
         ..ConnectorChange::default()
     };
 
-    let change = Change {
+    let change = ProviderChange {
         expected_version: request.expected_version,
         config: request.config,
         credentials: values(&mut fields, request.credentials),
@@ -95,7 +97,7 @@ pub(super) fn update(mut request: v1::UpdateConnectorRequest) -> Result<(Subject
         delete_credentials: request.delete_credentials,
         connector: Some(connector),
         skip_check: request.skip_check,
-        ..Change::default()
+        ..ProviderChange::default()
     };
 
     let subject = fields.finish(|| Some(Subject::new(workspace?, name?)))?;

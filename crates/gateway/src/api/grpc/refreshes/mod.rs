@@ -23,7 +23,7 @@ use tonic::{Request, Response, Status};
 use super::{Services, duration, encode, expiry, split_request};
 use crate::error::Error;
 use crate::operations::commit::{Probe, Verification, Wait};
-use crate::operations::plan::change::{Change, Mode, Subject};
+use crate::operations::plan::change::{Mode, ProviderChange, Subject};
 use crate::operations::refresh::dry_run::{DryRun, DryRunOutcome, DryRunStep};
 use crate::operations::refresh::namesakes;
 use crate::operations::refresh::refreshes::{CredentialName, RotateRequest, RotationOutcome};
@@ -53,11 +53,11 @@ impl Refreshes for Services {
         let ((workspace, provider), problems) = fields.hand_over(workspace.zip(provider))?;
 
         let subject = Subject::new(workspace, provider);
-        let change = Change {
+        let change = ProviderChange {
             mode: Mode::Configure,
             refreshes: vec![refresh],
             problems,
-            ..Change::default()
+            ..ProviderChange::default()
         };
         let written = self
             .operations

@@ -30,8 +30,8 @@ use crate::auth::policy;
 use crate::auth::roles::Role;
 use crate::error::{self, Error};
 use crate::operations::commit::{PENDING, Probe, Verification, Wait};
-use crate::operations::plan::change::{Change, Subject};
-use crate::operations::plan::diff::Changes;
+use crate::operations::plan::change::{ProviderChange, Subject};
+use crate::operations::plan::diff::Diff;
 use crate::operations::profiles::ProfileText;
 use crate::operations::resources::Stored;
 use crate::operations::resources::sets::Set;
@@ -149,7 +149,7 @@ fn allow<M: Method>(call: &Call) -> Result<(), Error> {
     policy::check(method, &call.caller)
 }
 
-fn result(is_new: bool, changes: Changes) -> v1::ResourceResult {
+fn result(is_new: bool, changes: Diff) -> v1::ResourceResult {
     let action = match (is_new, changes.fields.is_empty()) {
         (true, _) => Action::Create,
         (false, true) => Action::Unchanged,
@@ -283,13 +283,13 @@ impl Run<'_> {
     /// Applies a provider or a connector.
     async fn provider(
         self,
-        decoded: Result<(Subject, Change), Error>,
+        decoded: Result<(Subject, ProviderChange), Error>,
     ) -> Result<v1::ResourceResult, Status> {
         let operations = &self.services.operations;
         let (subject, change) = decoded?;
         let mut change = change.into_declaration();
 
-        let mut changes = Changes::default();
+        let mut changes = Diff::default();
         let adoption = {
             let state = operations.replica.latest();
             let mut names = std::iter::once(&subject.name).chain(&change.former_name);
@@ -359,7 +359,7 @@ impl Run<'_> {
 fn declared_provider(
     workspace: String,
     given: v1::DeclaredProvider,
-) -> Result<(Subject, Change), Error> {
+) -> Result<(Subject, ProviderChange), Error> {
     let mut fields = RequestValidator::default();
     fields.count("refreshes", given.refreshes.len(), REFRESHES_MAX);
     let mut refreshes = given.refreshes.into_iter().take(REFRESHES_MAX);
@@ -384,7 +384,7 @@ fn declared_provider(
     change.refreshes.extend(further);
     Ok((
         subject,
-        Change {
+        ProviderChange {
             former_name,
             ..change
         },

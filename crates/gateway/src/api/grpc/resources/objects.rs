@@ -23,7 +23,7 @@ use super::{Run, allow, export, result};
 use crate::api::grpc::{Services, backends, named, webhooks};
 use crate::auth::roles::Role;
 use crate::error;
-use crate::operations::plan::diff::Changes;
+use crate::operations::plan::diff::Diff;
 use crate::operations::resources::Stored;
 use crate::operations::sandboxes::rule_warnings::rule_warnings;
 use crate::operations::webhooks::WebhookChanges;
@@ -50,7 +50,7 @@ pub(super) trait Declared: Clone + Send + Sync {
     fn grants(&self) -> Value;
 
     /// Adds what its fields do not show about a change from `stored`.
-    fn describe(&self, _stored: &Self, _: &mut Changes) {}
+    fn describe(&self, _stored: &Self, _: &mut Diff) {}
 
     /// Waits for what an issuer has to accept after the write, and takes the write back if it does
     /// not.
@@ -92,7 +92,7 @@ pub(super) async fn apply<D: Declared>(
     declared: D,
 ) -> Result<v1::ResourceResult, Status> {
     let real = &run.services.operations;
-    let mut changes = Changes::default();
+    let mut changes = Diff::default();
     let services = &Services {
         operations: Arc::new(real.on_copy()),
     };
@@ -182,7 +182,7 @@ impl Declared for v1::DeclaredSandbox {
         json!({ "providers": Vec::from_iter(self.attachments.iter().map(|a| &a.provider)) })
     }
 
-    fn describe(&self, stored: &Self, changes: &mut Changes) {
+    fn describe(&self, stored: &Self, changes: &mut Diff) {
         // Rules without an access level allow only their own requests, so any level adds to them.
         for old in &stored.attachments {
             if old.access.is_empty() && !old.rules.is_empty() {
@@ -385,7 +385,7 @@ impl Declared for v1::CreateClientRequest {
         })
     }
 
-    fn describe(&self, stored: &Self, changes: &mut Changes) {
+    fn describe(&self, stored: &Self, changes: &mut Diff) {
         // Fewer labels select more providers, and none selects none.
         let (labels, stored_labels) = (selector(self), selector(stored));
         let selects_more =
@@ -480,7 +480,7 @@ impl Declared for v1::CreateWebhookRequest {
         json!({ "url": self.url.split('?').next() })
     }
 
-    fn describe(&self, stored: &Self, changes: &mut Changes) {
+    fn describe(&self, stored: &Self, changes: &mut Diff) {
         let [was, is] =
             [stored, self].map(|webhook| webhook.url.split_once('?').map(|(_, query)| query));
         if was != is {

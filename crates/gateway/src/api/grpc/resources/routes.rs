@@ -19,8 +19,8 @@ use crate::api::grpc::inference::{new_route, route_name};
 use crate::error::Error;
 use crate::operations::commit::refused_with_route;
 use crate::operations::plan::Planned;
-use crate::operations::plan::change::{Change, Subject};
-use crate::operations::plan::diff::Changes;
+use crate::operations::plan::change::{ProviderChange, Subject};
+use crate::operations::plan::diff::Diff;
 use crate::operations::resources::Stored;
 use crate::operations::route_plan::NewRoute;
 
@@ -117,7 +117,7 @@ impl Run<'_> {
     pub(super) fn routes_of(
         self,
         subject: &Subject,
-        change: &Change,
+        change: &ProviderChange,
     ) -> Result<Vec<NewRoute>, Error> {
         let operations = &self.services.operations;
         let state = operations.replica.latest();
@@ -155,7 +155,7 @@ impl Run<'_> {
 
         if let Some(stored) = self.stored_route(&self.routes.before, &new.name) {
             self.set
-                .claim(Stored::Route(stored), &mut Changes::default())?;
+                .claim(Stored::Route(stored), &mut Diff::default())?;
         }
         Ok(new)
     }
@@ -170,7 +170,7 @@ impl Run<'_> {
         let new = self.admit(declared)?;
         let name = new.name.clone();
 
-        let mut changes = Changes::default();
+        let mut changes = Diff::default();
         match fate {
             Some(Fate::Stopped(result)) => return Ok(*result),
             Some(Fate::Committed) => {}
