@@ -16,6 +16,7 @@ use evermint_core::id::Workspace;
 use evermint_core::port::StateView;
 use evermint_core::suggestion::Target;
 use evermint_gateway::{Caller, LocalChannel, LocalClient, LocalLogin};
+use evermint_proto::reason::Reason;
 use evermint_proto::{Method, v1};
 use evermint_report::page::{Cell, Page, Tone};
 use tonic::client::Grpc;
@@ -115,11 +116,12 @@ impl Visit {
     }
 
     fn complete_error(&self, status: &Status) -> Status {
-        let reason = status.metadata().get("evermint-reason");
-        let reason = reason.and_then(|r| r.to_str().ok()).unwrap_or_default();
+        if Reason::from_status(status).is_some_and(Reason::quotes_issuer) {
+            return status.clone();
+        }
         Status::with_details_and_metadata(
             status.code(),
-            self.target().complete_error(reason, status.message()),
+            self.target().complete(status.message()),
             status.details().to_vec().into(),
             status.metadata().clone(),
         )

@@ -13,12 +13,12 @@ use evermint_core::mint::Failure;
 use evermint_core::port::ProposeError;
 use evermint_core::suggest;
 use evermint_core::suggestion::{inert, name_credential};
+use evermint_proto::reason::Reason;
 use evermint_proto::v1::LoginRequired;
 use evermint_protocol::reader::ReadRefusal;
 use tonic::Code;
 
 use crate::ports::ControlError;
-use crate::reason::Reason;
 
 /// Retry delay while the cluster has no leader.
 const RETRY_LEADER: Duration = Duration::from_millis(500);

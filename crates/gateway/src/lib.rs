@@ -26,13 +26,14 @@ mod api;
 mod auth;
 mod bundle;
 mod error;
+#[cfg(test)]
+mod error_reference;
 mod limits;
 mod login_advice;
 mod metrics;
 mod names;
 mod operations;
 mod ports;
-mod reason;
 mod replica_state;
 mod server;
 #[cfg(any(test, feature = "testing"))]

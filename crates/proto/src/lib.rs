@@ -6,9 +6,12 @@
 //! `docs/concepts/README.md` defines the product's terms.
 
 pub mod json;
+pub mod reason;
 
 /// Keys of gRPC metadata, which `common.proto` describes.
 pub mod metadata {
+    /// In an error: its [`Reason`](crate::reason::Reason).
+    pub const REASON: &str = "evermint-reason";
     /// In a request: the replica tries to catch up with the leader first.
     pub const CATCH_UP: &str = "evermint-catch-up";
     /// In a request: the replica answers only from this position on.

@@ -12,6 +12,7 @@ use evermint_client::choice::{Probed, STALE_WAIT, find_current};
 use evermint_core::network::is_loopback;
 use evermint_core::secret::Secret;
 use evermint_process::exit::{advised, usage};
+use evermint_proto::reason::Reason;
 use jiff::Timestamp;
 use reqwest::header::{ACCEPT, AUTHORIZATION, ETAG, HeaderValue, IF_NONE_MATCH};
 use reqwest::{RequestBuilder, Response, StatusCode, Url};
@@ -178,7 +179,7 @@ impl TokenReadError {
 
     fn advice(&self) -> String {
         match self.status {
-            Some(StatusCode::CONFLICT) if self.reason == "login-required" => {
+            Some(StatusCode::CONFLICT) if self.reason == Reason::LoginRequired.as_str() => {
                 format!(
                     "let the user log in: {}",
                     hint!("connector link CONNECTOR --user ID")
@@ -404,7 +405,11 @@ impl TokenReader {
             .request_token(last, Duration::ZERO, ATTEMPT_TIMEOUT)
             .await
         {
-            Err(failure) if !failure.is_refusal() && failure.reason != "no-live-token" => response,
+            Err(failure)
+                if !failure.is_refusal() && failure.reason != Reason::NoLiveToken.as_str() =>
+            {
+                response
+            }
             better => better,
         }
     }

@@ -7,21 +7,16 @@
 
 use std::time::Duration;
 
+pub(crate) use evermint_proto::metadata::REASON;
+use evermint_proto::reason::Reason;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
 
 use crate::error::PermanentError;
 
-/// The metadata key of the gateway's reason.
-pub(crate) const REASON: &str = "evermint-reason";
 /// The metadata key of the retry delay
 /// ([gRFC A6](https://github.com/grpc/proposal/blob/master/A6-client-retries.md)).
 pub(crate) const RETRY: &str = "grpc-retry-pushback-ms";
-/// The gateway's reason code for an expired token.
-const TOKEN_EXPIRED: &str = "token-expired";
-/// Reasons that prove that the sandbox was deleted or its token revoked. A replica that lags behind
-/// never gives them by mistake.
-const ACCESS_ENDED_REASONS: [&str; 2] = ["token-revoked", "token-unknown"];
 /// Upper limit of the retry delay that a server can set.
 const RETRY_MAX: Duration = Duration::from_secs(60);
 
@@ -85,7 +80,7 @@ impl CallFailure {
             message: status.message().to_owned(),
         };
         let kind = match status.code() {
-            Code::NotFound if reason.as_deref() == Some("not-found") => {
+            Code::NotFound if Reason::from_status(status) == Some(Reason::NotFound) => {
                 CallFailureKind::SandboxNotFound(refusal())
             }
             Code::Unauthenticated
@@ -133,8 +128,12 @@ impl CallFailureKind {
     pub(crate) fn end_of_access(&self) -> Option<&PermanentError> {
         match self {
             Self::SandboxNotFound(refusal) => Some(refusal),
-            _ => self.refused_login().filter(|r| {
-                ACCESS_ENDED_REASONS.contains(&r.reason.as_deref().unwrap_or_default())
+            // A replica that lags behind never gives these reasons by mistake.
+            _ => self.refused_login().filter(|refusal| {
+                matches!(
+                    known_reason(refusal),
+                    Some(Reason::TokenRevoked | Reason::TokenUnknown)
+                )
             }),
         }
     }
@@ -152,9 +151,13 @@ impl CallFailureKind {
     pub(crate) fn is_end_of_token(&self) -> bool {
         self.refusal().is_some_and(|refusal| {
             refusal.code == Code::Unauthenticated
-                && refusal.reason.as_deref() == Some(TOKEN_EXPIRED)
+                && known_reason(refusal) == Some(Reason::TokenExpired)
         })
     }
+}
+
+fn known_reason(refusal: &PermanentError) -> Option<Reason> {
+    Reason::parse(refusal.reason.as_deref()?)
 }
 
 fn reason(metadata: &MetadataMap) -> Option<String> {

@@ -4,9 +4,6 @@ use std::borrow::Cow;
 
 use super::command::{Scope, Suggestion};
 
-/// The reasons of the API's errors whose message quotes an issuer.
-const QUOTES_ISSUER: [&str; 2] = ["login-failed", "material-refused"];
-
 /// How the reader of a message reaches the cluster that it is about. The default adds nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Target {
@@ -81,15 +78,6 @@ impl Target {
             rest = &rest[start + length..];
         }
         completed + rest
-    }
-
-    /// [Completes](Self::complete) the message of an API error, unless it quotes an issuer.
-    pub fn complete_error(&self, reason: &str, message: &str) -> String {
-        if QUOTES_ISSUER.contains(&reason) {
-            message.to_owned()
-        } else {
-            self.complete(message)
-        }
     }
 }
 

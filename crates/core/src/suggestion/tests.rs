@@ -60,9 +60,6 @@ fn only_plain_commands_that_need_a_cluster_are_completed() {
     ] {
         assert_eq!(prod().complete(text), text);
     }
-
-    let quoted = "the issuer says: run `evermint provider delete crm`";
-    assert_eq!(prod().complete_error("material-refused", quoted), quoted);
 }
 
 #[test]

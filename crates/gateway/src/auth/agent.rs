@@ -6,6 +6,7 @@
 use axum::http::HeaderMap;
 use evermint_core::provider::SANDBOX_SECRET_PREFIX;
 use evermint_core::secret::Secret;
+use evermint_proto::reason::Reason;
 use evermint_seal::sandbox_secret;
 use tonic::Code;
 
@@ -16,7 +17,6 @@ use crate::auth::client_session::ClientSession;
 use crate::auth::identity::workload::Wanted;
 use crate::auth::sandbox_token::{self, SandboxClaims};
 use crate::error::{self, Error};
-use crate::reason::Reason;
 
 /// The header with the agent's client id.
 const CLIENT_ID_HEADER: &str = "evermint-agent-id";

@@ -9,6 +9,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use evermint_core::id::Workspace;
 use evermint_core::secret::Secret;
+use evermint_proto::reason::Reason;
 use evermint_seal::Keyring;
 use evermint_tls::network;
 use tonic::Code;
@@ -25,7 +26,6 @@ use crate::auth::login_throttle::{LoginThrottle, TooMany};
 use crate::auth::roles::{Role, RoleRule, RoleTarget, Roles};
 use crate::auth::sandbox_token::{self, SandboxClaims, TokenError};
 use crate::error::{self, Error};
-use crate::reason::Reason;
 use crate::replica_state::ReplicaState;
 
 /// Credentials that a client presents.

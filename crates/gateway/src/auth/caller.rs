@@ -13,6 +13,7 @@ use evermint_core::port::StateView;
 use evermint_core::state::State;
 use evermint_core::time::CalendarMs;
 use evermint_core::version::Feature;
+use evermint_proto::reason::Reason;
 
 use crate::auth::admin_token::AdminLogin;
 use crate::auth::certificate;
@@ -20,7 +21,6 @@ use crate::auth::client_session::ClientSession;
 use crate::auth::roles::{Role, RoleRule, RoleTarget, Roles};
 use crate::auth::sandbox_token::{SandboxClaims, TokenError};
 use crate::error::{self, Error};
-use crate::reason::Reason;
 
 /// How often a stream or a wait checks that its login was not revoked. Thousands of watches wake at
 /// this interval.

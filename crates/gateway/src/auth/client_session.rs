@@ -12,10 +12,10 @@ use evermint_core::id::ClientId;
 use evermint_core::port::StateView;
 use evermint_core::suggest;
 use evermint_core::time::{CalendarMs, UnixMs};
+use evermint_proto::reason::Reason;
 
 use crate::auth::token_error::TokenError;
 use crate::error::{self, Error};
-use crate::reason::Reason;
 
 /// An OAuth client that has logged in.
 #[derive(Clone, Debug, PartialEq, Eq)]

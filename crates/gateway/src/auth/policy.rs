@@ -8,12 +8,12 @@
 use std::fmt;
 
 use evermint_core::id::Workspace;
+use evermint_proto::reason::Reason;
 
 use crate::auth::caller::{Caller, client_denied, role_missing};
 pub use crate::auth::methods::METHODS;
 use crate::auth::roles::{Role, RoleTarget};
 use crate::error::{self, Error};
-use crate::reason::Reason;
 
 /// The callers that a method allows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,7 +1,8 @@
 //! The ends of a login.
 
+use evermint_proto::reason::Reason;
+
 use crate::error::{self, Error};
-use crate::reason::Reason;
 
 /// Why a token or a certificate is not valid any more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

@@ -8,10 +8,10 @@ use evermint_core::command::{Command, ConfigureRefresh, CreateProvider};
 use evermint_core::id::{ProviderId, Workspace};
 use evermint_core::provider::Provider;
 use evermint_core::state::State;
+use evermint_proto::reason::Reason;
 
 use crate::error::{self, Error};
 use crate::limits::bounds::Bounds;
-use crate::reason::Reason;
 
 /// Checks that the workspace has room for the objects that a command adds.
 ///

@@ -12,12 +12,12 @@ use evermint_core::profile::{Profile, Scope};
 use evermint_core::provider::{Provider, Route};
 use evermint_core::state::State;
 use evermint_core::version::Feature;
+use evermint_proto::reason::Reason;
 use evermint_proto::{Method as _, v1};
 
 use super::{Operations, Written};
 use crate::auth::caller::{Call, Permit};
 use crate::error::{self, Error};
-use crate::reason::Reason;
 
 /// Maximum number of credentials that the response to a change of profiles lists.
 const LISTED_MAX: usize = 100;

@@ -10,13 +10,13 @@ use evermint_core::command::{Answer, ClaimIdempotencyKey, Command, Done, SettleI
 use evermint_core::idempotency::{ANSWER_MAX, CallEnd, IdempotencyId, KeyUse};
 use evermint_core::secret::Secret;
 use evermint_core::version::Feature;
+use evermint_proto::reason::Reason;
 use evermint_seal::KeyedRequest;
 use uuid::Uuid;
 
 use super::Operations;
 use crate::auth::caller::Call;
 use crate::error::{self, Error};
-use crate::reason::Reason;
 
 /// Maximum duration of a call. If its key is still unsettled after this time, its replica has
 /// failed.

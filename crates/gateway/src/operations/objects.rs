@@ -9,13 +9,13 @@ use evermint_core::kind::ProviderKind;
 use evermint_core::provider::{Provider, Sandbox};
 use evermint_core::state::State;
 use evermint_core::suggest;
+use evermint_proto::reason::Reason;
 
 use super::page::{Age, List, PageRequest, by_age};
 use super::{Operations, Written};
 use crate::auth::caller::{Call, Permit};
 use crate::auth::roles::{Role, RoleTarget};
 use crate::error::{self, Error};
-use crate::reason::Reason;
 
 /// An object that belongs to a workspace and has a name.
 pub(crate) trait Object: Sized + 'static {

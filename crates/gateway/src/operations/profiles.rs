@@ -11,6 +11,7 @@ use evermint_core::provider::Provider;
 use evermint_core::secret::Secret;
 use evermint_profiles::lint::refresh_specs;
 use evermint_profiles::{Finding, Severity, read_and_check};
+use evermint_proto::reason::Reason;
 use evermint_proto::v1;
 
 use super::destinations::Moves;
@@ -19,7 +20,6 @@ use super::{Operations, Written};
 use crate::auth::caller::Call;
 use crate::auth::roles::Role;
 use crate::error::{self, Error};
-use crate::reason::Reason;
 
 /// Maximum number of effects that are reported for one profile.
 const EFFECTS_MAX: usize = 16;

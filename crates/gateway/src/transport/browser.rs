@@ -8,9 +8,9 @@ use std::net::IpAddr;
 use axum::extract::Request;
 use axum::http::header;
 use axum::http::uri::Authority;
+use evermint_proto::reason::Reason;
 
 use crate::error::{self, Error};
-use crate::reason::Reason;
 
 /// Refuses what a page of another origin has caused. Browsers send `Origin` with each `POST` and
 /// each request whose answer a script can read, and `Sec-Fetch-Site` with the others

@@ -11,13 +11,13 @@ use std::time::Duration;
 use evermint_core::audit::{Origin, REFUSED_MAX, RefusedCalls};
 use evermint_core::time::UnixMs;
 use evermint_metrics::IntCounterVec;
+use evermint_proto::reason::Reason;
 use evermint_protocol::denied_calls::DeniedCallGroups;
 use tokio::time::Instant;
 use tonic::Code;
 
 use crate::metrics::Metrics;
 use crate::operations::Operations;
-use crate::reason::Reason;
 
 /// How often collected records are written.
 const RECORD_EVERY: Duration = Duration::from_secs(2);

@@ -4,6 +4,8 @@ use std::sync::Arc;
 
 use evermint_core::field::FieldError;
 use evermint_process::exit::advised;
+use evermint_proto::metadata::REASON;
+use evermint_proto::reason::Reason;
 use evermint_report::words::text_or;
 use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
@@ -11,8 +13,8 @@ use tonic_types::StatusExt as _;
 use crate::common::hints::{self, hint};
 use crate::personal;
 
-/// Metadata key of a gateway's error reason, which is stable.
-pub(super) const REASON: &str = "evermint-reason";
+const BROKEN_CONNECTION: &str =
+    "check the state before you retry: the connection to the gateway broke during the call";
 
 /// The advice for a change that the cluster refuses while a mint is running.
 pub const AFTER_THE_MINT: &str = "repeat the command when the running mint has finished; by default, that takes at most \
@@ -20,14 +22,11 @@ pub const AFTER_THE_MINT: &str = "repeat the command when the running mint has f
 
 /// Converts the error of a gateway, and adds a remedy.
 pub fn explain(url: &str, status: &Status) -> anyhow::Error {
-    let reason = status.metadata().get(REASON);
-    let reason = reason.and_then(|r| r.to_str().ok()).unwrap_or_default();
     let message = text_or(status.message(), status.code().description());
+    let quotes_issuer = Reason::from_status(status).is_some_and(Reason::quotes_issuer);
     let problem = match field_errors(status).as_slice() {
-        [] => format!(
-            "{} (gateway {url})",
-            hints::target().complete_error(reason, message)
-        ),
+        [] if quotes_issuer => format!("{message} (gateway {url})"),
+        [] => format!("{} (gateway {url})", hints::target().complete(message)),
         [problem] => format!("{problem} (gateway {url})"),
         problems => {
             let lines: String = problems.iter().map(|p| format!("\n  {p}")).collect();
@@ -35,55 +34,58 @@ pub fn explain(url: &str, status: &Status) -> anyhow::Error {
         }
     };
 
-    match remedy(url, status.code(), reason) {
+    match remedy(url, status) {
         Some(advice) => advised(problem, advice),
         None => anyhow::anyhow!(problem),
     }
 }
 
 /// What the operator can do about an error, chosen by its gRPC code and the gateway's reason.
-fn remedy(url: &str, code: Code, reason: &str) -> Option<String> {
-    let advice: &str = match (code, reason) {
+fn remedy(url: &str, status: &Status) -> Option<String> {
+    // Without any reason, the error is from the connection and not from a gateway.
+    let has_reason = status.metadata().contains_key(REASON);
+
+    let advice: &str = match (status.code(), Reason::from_status(status)) {
         (Code::NotFound, _) => {
             "check the name and the --workspace; `list` shows the existing names"
         }
         (Code::AlreadyExists, _) => "choose another name, or `update` the existing object",
-        (_, "version-mismatch") => "read it again, then repeat the change with its current version",
-        (_, "in-use") => "detach it from its sandboxes and clients, and delete its routes first",
-        (_, "refresh-managed") => &format!(
+        (_, Some(Reason::VersionMismatch)) => {
+            "read it again, then repeat the change with its current version"
+        }
+        (_, Some(Reason::InUse)) => {
+            "detach it from its sandboxes and clients, and delete its routes first"
+        }
+        (_, Some(Reason::RefreshManaged)) => &format!(
             "{} first, or reconfigure the refresh",
             hint!("provider refresh delete PROVIDER --credential-key KEY")
         ),
-        (_, "material-refused") => {
+        (_, Some(Reason::MaterialRefused)) => {
             "correct that and run the command again; an issuer may take two minutes to \
              recognize a new secret or role"
         }
-        (_, "ticket-outstanding") => AFTER_THE_MINT,
-        (_, "login-failed") => "run the command again, and log in",
-        (_, "link-invalid" | "wrong-user") => "create a new link, and log in with it",
-        (_, "no-public-url") => {
+        (_, Some(Reason::TicketOutstanding)) => AFTER_THE_MINT,
+        (_, Some(Reason::LoginFailed)) => "run the command again, and log in",
+        (_, Some(Reason::LinkInvalid | Reason::WrongUser)) => {
+            "create a new link, and log in with it"
+        }
+        (_, Some(Reason::NoPublicUrl)) => {
             "set login.public_url on each replica to the HTTPS address at which browsers reach the cluster"
         }
-        (_, "no-refresh") => &format!(
+        (_, Some(Reason::NoRefresh)) => &format!(
             "{} shows how to add a refresh to a credential",
             hint!("provider refresh configure --help")
         ),
-        (_, "stopped") => &format!(
-            "{} says what has to be corrected; reconfigure it then",
-            hint!("provider refresh status")
-        ),
-        (_, "in-doubt") => &format!(
-            "no action is needed; {} shows when the mint is retried",
-            hint!("provider refresh status")
-        ),
-        (_, "not-revocable") => {
+        (_, Some(Reason::NotRevocable)) => {
             "configure the refresh with --revoke-url and new secret material, or leave out --revoke and revoke at the issuer yourself"
         }
-        (_, "grant-at-stake") => &format!(
+        (_, Some(Reason::GrantAtStake)) => &format!(
             "rotate without --revoke: the old token will expire; {} revokes the whole grant",
             hint!("provider refresh delete PROVIDER --credential-key KEY --revoke")
         ),
-        (_, "outcome-unknown" | "done-elsewhere") => "check the state before you retry",
+        (_, Some(Reason::OutcomeUnknown | Reason::DoneElsewhere)) => {
+            "check the state before you retry"
+        }
         (Code::InvalidArgument, _) => &format!(
             "correct the named fields; see --help for options, and {} for the inputs of a \
                  provider type",
@@ -93,10 +95,9 @@ fn remedy(url: &str, code: Code, reason: &str) -> Option<String> {
             "give a valid token with --admin-token-file, or a certificate with --client-cert and --client-key"
         }
         (Code::PermissionDenied, _) => "use a token that is allowed to do this",
-        (Code::Unavailable | Code::Unknown, _) | (Code::Internal, "") => {
-            "check the state before you retry: the connection to the gateway broke during the call"
-        }
-        (Code::Cancelled, "") if url.starts_with("http:") => {
+        (Code::Unavailable | Code::Unknown, _) => BROKEN_CONNECTION,
+        (Code::Internal, _) if !has_reason => BROKEN_CONNECTION,
+        (Code::Cancelled, _) if !has_reason && url.starts_with("http:") => {
             "use https:// if this gateway speaks TLS; else check the state before you retry"
         }
         (Code::DeadlineExceeded | Code::Cancelled, _) => {
@@ -205,5 +206,21 @@ mod tests {
         let error = explain("http://127.0.0.1:7443", &status);
         assert!(error.to_string().starts_with("provider was modified"));
         assert!(exit::advice(&error).unwrap().contains("read it again"));
+    }
+
+    #[test]
+    fn the_text_of_an_issuer_is_not_completed_like_a_suggestion() {
+        let quoted = "the issuer says: run `evermint provider delete crm`";
+        let mut status = Status::failed_precondition(quoted);
+        status
+            .metadata_mut()
+            .insert(REASON, "material-refused".parse().unwrap());
+
+        assert!(Reason::from_status(&status).is_some_and(Reason::quotes_issuer));
+        assert!(
+            explain("http://replica", &status)
+                .to_string()
+                .starts_with(quoted)
+        );
     }
 }

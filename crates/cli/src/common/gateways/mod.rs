@@ -19,6 +19,8 @@ use anyhow::{Context, Result};
 use evermint_client::choice::{Probed, choose};
 use evermint_core::field::FieldError;
 use evermint_process::exit::usage;
+use evermint_proto::metadata::REASON;
+use evermint_proto::reason::Reason;
 use evermint_proto::{Method, metadata};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::client::Grpc;
@@ -34,7 +36,7 @@ use self::args::refuse_conflicts;
 pub use self::args::{ClientArgs, Conflict, absolute};
 use self::connection::{CONNECT_TIMEOUT, Gateway, is_private, parse_gateway};
 pub use self::errors::{AFTER_THE_MINT, explain};
-use self::errors::{REASON, field_errors, no_gateway_error};
+use self::errors::{field_errors, no_gateway_error};
 use crate::common::rotation::Rotation;
 use crate::personal;
 
@@ -371,10 +373,10 @@ impl Gateways {
             };
             attempts += failures.len();
 
-            if has_reason(&failures, "behind") && attempts < self.count() + BEHIND_RETRIES {
+            if has_reason(&failures, Reason::Behind) && attempts < self.count() + BEHIND_RETRIES {
                 continue;
             }
-            if !has_reason(&failures, "no-leader") || Instant::now() >= give_up_at {
+            if !has_reason(&failures, Reason::NoLeader) || Instant::now() >= give_up_at {
                 return Err(self.explain_failures(failures));
             }
             sleep(LEADER_RETRY_INTERVAL).await;
@@ -468,13 +470,10 @@ impl Gateways {
 }
 
 /// Whether any gateway has given this reason.
-fn has_reason(failures: &Failures, reason: &str) -> bool {
-    failures.iter().any(|(_, status)| {
-        status
-            .metadata()
-            .get(REASON)
-            .is_some_and(|given| given == reason)
-    })
+fn has_reason(failures: &Failures, reason: Reason) -> bool {
+    failures
+        .iter()
+        .any(|(_, status)| Reason::from_status(status) == Some(reason))
 }
 
 /// Whether the method at this path deletes an object or withdraws access.

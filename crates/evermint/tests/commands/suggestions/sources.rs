@@ -8,7 +8,7 @@ use evermint_core::suggestion::{Suggestion, Target, name_credential};
 /// Texts that mention a command without suggesting it: a file, and a part of the text.
 const NOT_SUGGESTIONS: [(&str, &str); 9] = [
     // Documentation.
-    ("gateway/src/reason.rs", ""),
+    ("proto/src/reason.rs", ""),
     ("cli/src/apply/schema_types.rs", ""),
     // Names and markers in files.
     ("agent/src/proxy/ca.rs", "evermint agent"),

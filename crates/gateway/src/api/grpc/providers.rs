@@ -10,6 +10,7 @@ use evermint_core::labels::has_all;
 use evermint_core::provider::{Provider, limit};
 use evermint_core::secret::Secret;
 use evermint_core::time::CalendarMs;
+use evermint_proto::reason::Reason;
 use evermint_proto::v1;
 use evermint_proto::v1::providers_server::Providers;
 use tonic::{Request, Response, Status};
@@ -21,7 +22,6 @@ use crate::operations::Written;
 use crate::operations::commit::{PENDING, Probe, Verification, Wait};
 use crate::operations::plan::Planned;
 use crate::operations::plan::change::{Mode, PlainValue, ProviderChange, SecretSource, Subject};
-use crate::reason::Reason;
 use crate::validate::{RequestValidator, entry};
 
 #[tonic::async_trait]

@@ -9,8 +9,7 @@ use tonic_types::{ErrorDetails, FieldViolation, StatusExt as _};
 
 use crate::error::Error;
 
-/// The metadata key of the reason.
-pub const REASON: &str = "evermint-reason";
+pub use evermint_proto::metadata::REASON;
 
 /// The metadata key of the retry delay in milliseconds
 /// ([gRFC A6](https://github.com/grpc/proposal/blob/master/A6-client-retries.md)).

@@ -11,6 +11,7 @@ use axum::response::Response;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use evermint_core::connector::login::{LOGIN_TIME, LoginId};
+use evermint_proto::reason::Reason;
 use tokio::time::Instant;
 use tonic::Code;
 use url::form_urlencoded;
@@ -23,7 +24,6 @@ use crate::operations::login::app::App;
 use crate::operations::login::browser::{Ending, Opening, Redirect};
 use crate::operations::login::steps::{StartPage, StepToken, random};
 use crate::operations::login::{CALLBACK, PAGES};
-use crate::reason::Reason;
 use crate::transport::http::HttpServer;
 
 /// How long a page waits for a leader before it asks the browser to try again.

@@ -7,6 +7,7 @@ use axum::http::{HeaderName, HeaderValue, StatusCode, header};
 use axum::response::Response;
 use evermint_core::id::Name;
 use evermint_core::secret::Secret;
+use evermint_proto::reason::Reason;
 use tonic::Code;
 use url::Url;
 
@@ -14,7 +15,6 @@ use super::response;
 use crate::error::Error;
 use crate::operations::login::app::App;
 use crate::operations::login::browser::Invitation;
-use crate::reason::Reason;
 
 const STYLE: &str = include_str!("login_view.css");
 

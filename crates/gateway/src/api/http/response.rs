@@ -9,6 +9,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use evermint_core::secret::Secret;
 use evermint_core::suggestion::quoted;
+use evermint_proto::reason::Reason;
 use serde::Serialize;
 use tonic::Code;
 
@@ -93,7 +94,7 @@ pub(crate) fn refuse(error: &Error, status: StatusCode, oauth_error: &str) -> Re
 /// The answer to a path that does not exist.
 pub(crate) fn not_found() -> Response {
     let body = ErrorBody {
-        error: "not-found",
+        error: Reason::NotFound.as_str(),
         error_description: "unknown path; /openapi.json lists the paths of this server".to_owned(),
         login: None,
     };

@@ -7,6 +7,7 @@ use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::Response;
 use bytes::{Buf as _, BytesMut};
 use evermint_proto::metadata::POSITION;
+use evermint_proto::reason::Reason;
 use http_body_util::BodyExt as _;
 use prost_reflect::{DynamicMessage, FieldDescriptor, SerializeOptions};
 use serde_json::{Value as Json, json};
@@ -16,7 +17,6 @@ use super::binding::Binding;
 use crate::api::grpc::status::{REASON, RETRY, field_errors};
 use crate::api::http::response;
 use crate::error;
-use crate::reason::Reason;
 use crate::transport::message::PREFIX_LENGTH;
 
 /// Marks the answer to a request whose idempotency key was used before.

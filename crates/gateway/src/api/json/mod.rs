@@ -19,13 +19,13 @@ use axum::http::uri::PathAndQuery;
 use axum::http::{HeaderValue, StatusCode, Uri, Version, header};
 use axum::response::Response;
 use evermint_core::time::millis;
+use evermint_proto::reason::Reason;
 use futures::future::BoxFuture;
 use prost::Message as _;
 use prost_reflect::Value;
 use tonic::Status;
 
 use crate::error::{self, Error};
-use crate::reason::Reason;
 use crate::transport::http::HttpServer;
 use crate::transport::message::{self, Transcoder};
 use binding::{BINDINGS, Binding};

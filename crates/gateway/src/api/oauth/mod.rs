@@ -11,6 +11,7 @@ use std::sync::Arc;
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::Response;
+use evermint_proto::reason::Reason;
 use serde::Serialize;
 use serde_json::json;
 
@@ -19,7 +20,6 @@ use crate::api::oauth::request::{Form, TokenRequest};
 use crate::auth::client::TOKEN_PATH;
 use crate::error::{self, Error};
 use crate::operations::reads::live_tokens::LiveToken;
-use crate::reason::Reason;
 use crate::transport::http::{Exchange, HttpServer};
 
 pub(crate) const METADATA_PATH: &str = "/.well-known/oauth-authorization-server";

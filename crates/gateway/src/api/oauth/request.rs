@@ -7,13 +7,13 @@ use std::borrow::Cow;
 use axum::http::{HeaderMap, header};
 use evermint_core::connector::UserId;
 use evermint_core::secret::Secret;
+use evermint_proto::reason::Reason;
 use url::form_urlencoded;
 
 use crate::auth::authenticate::Credentials;
 use crate::auth::client::ClientLogin;
 use crate::error::{self, Error, invalid_field};
 use crate::operations::reads::readable::TokenName;
-use crate::reason::Reason;
 use crate::validate::RequestValidator;
 
 pub(super) const CLIENT_CREDENTIALS: &str = "client_credentials";

@@ -16,11 +16,11 @@ use evermint_core::network::is_loopback;
 use evermint_core::provider::Sandbox;
 use evermint_core::state::State;
 use evermint_core::time::CalendarMs;
+use evermint_proto::reason::Reason;
 use url::Url;
 
 use crate::auth::identity::overlap::{Overlap, overlap};
 use crate::error::{self, Error};
-use crate::reason::Reason;
 
 /// An identity rule, with the client or sandbox that it logs in.
 #[derive(Clone, Copy)]

@@ -6,13 +6,13 @@
 use std::time::Duration;
 
 use evermint_core::time::{CalendarMs, millis};
+use evermint_proto::reason::Reason;
 use jsonwebtoken::{Algorithm, Validation};
 use serde_json::{Map, Value};
 
 use crate::auth::identity::jwks::{Keys, NoKey, PublicKey, RETRY_AFTER, is_allowed};
 use crate::auth::sandbox_token::TokenError;
 use crate::error::{self, Error};
-use crate::reason::Reason;
 
 /// Maximum length of a token, in bytes. Longer ones are not parsed.
 const LENGTH_MAX: usize = 16 * 1024;

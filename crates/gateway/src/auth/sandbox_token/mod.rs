@@ -17,6 +17,7 @@ use evermint_core::provider::Sandbox;
 use evermint_core::secret::Secret;
 use evermint_core::state::State;
 use evermint_core::time::{CalendarMs, UnixMs};
+use evermint_proto::reason::Reason;
 use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -25,7 +26,6 @@ use crate::auth::certificate::{self, Thumbprint};
 use crate::auth::client_session::{ClientSession, Proof};
 pub(crate) use crate::auth::token_error::TokenError;
 use crate::error::{self, Error};
-use crate::reason::Reason;
 
 /// Default lifetime of a token.
 pub(crate) const LIFETIME: Duration = Duration::from_secs(3_600);

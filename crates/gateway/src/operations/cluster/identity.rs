@@ -18,6 +18,7 @@ use evermint_core::secret::Secret;
 use evermint_core::state::State;
 use evermint_core::time::UnixMs;
 use evermint_core::version::Feature;
+use evermint_proto::reason::Reason;
 use evermint_seal::Context;
 use serde_json::{Value, json};
 use uuid::Uuid;
@@ -26,7 +27,6 @@ use crate::auth::caller::{Call, Permit};
 use crate::auth::roles::{Role, RoleTarget};
 use crate::error::{self, Error};
 use crate::operations::{Operations, Written};
-use crate::reason::Reason;
 
 /// Default time between publishing a key and signing with it. Anthropic needs a key 15 minutes
 /// before its use, and other verifiers cache keys for about as long.

@@ -11,6 +11,7 @@ use evermint_core::mint::FailureKind;
 use evermint_core::mint::{Failure, FailureClass, MintOrder, Minted};
 use evermint_core::profile::ConfigKey;
 use evermint_core::strategy::Strategy;
+use evermint_proto::reason::Reason;
 use tokio::time::Instant;
 use uuid::Uuid;
 
@@ -22,7 +23,6 @@ use crate::operations::plan::change::ProviderChange;
 use crate::operations::plan::grant::Token;
 use crate::operations::plan::refresh::PlannedRefresh;
 use crate::operations::refresh::dry_run::DryRunDeadline;
-use crate::reason::Reason;
 
 /// Maximum wait for a token. After it the change is made without the issuer's answer.
 const PROBE_WAIT: Duration = Duration::from_secs(10);

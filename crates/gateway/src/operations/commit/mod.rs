@@ -10,6 +10,7 @@ use std::time::Duration;
 use evermint_core::command::{ApplyPlan, Command};
 use evermint_core::id::Position;
 use evermint_core::version::Feature;
+use evermint_proto::reason::Reason;
 use tokio::time::Instant;
 use uuid::Uuid;
 
@@ -22,7 +23,6 @@ use super::{Operations, RETRY_EVERY, Written};
 use crate::auth::caller::{Call, Permit};
 use crate::auth::roles::{Role, RoleTarget};
 use crate::error::{self, Error};
-use crate::reason::Reason;
 
 /// Maximum wait of one call for mints, within the deadline of the command line.
 pub(super) const MINT_WAIT: Duration = Duration::from_secs(25);

@@ -8,6 +8,7 @@ use evermint_core::command::{ApplyPlan, Command, Refusal, ReplaceMaterial};
 use evermint_core::id::Position;
 use evermint_core::state::State;
 use evermint_core::version::Feature;
+use evermint_proto::reason::Reason;
 use tokio::time::Instant;
 
 use super::MINT_WAIT;
@@ -17,7 +18,6 @@ use crate::error::{self, Error};
 use crate::operations::Operations;
 use crate::operations::plan::Planned;
 use crate::operations::refresh::refreshes::{RotateRequest, RotationOutcome};
-use crate::reason::Reason;
 
 impl Operations {
     /// Returns the position of the last refresh, or without one that of the last edit.

@@ -4,13 +4,13 @@ use evermint_core::amendment::Turn;
 use evermint_core::credential::{Credential, Refresh};
 use evermint_core::id::{CredentialId, Position};
 use evermint_core::state::State;
+use evermint_proto::reason::Reason;
 use tokio::time::Instant;
 
 use super::{Verification, Wait};
 use crate::error::{self, Error};
 use crate::operations::Operations;
 use crate::operations::plan::Planned;
-use crate::reason::Reason;
 
 /// Tells a caller that a change is pending.
 pub(crate) const PENDING: &str = "the issuer has not decided on the new material yet, so the change is pending; the stored configuration stays in use until the new one has minted";

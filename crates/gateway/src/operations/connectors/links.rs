@@ -14,6 +14,7 @@ use evermint_core::secret::Secret;
 use evermint_core::spent::REFRESH_TOKEN;
 use evermint_core::suggest;
 use evermint_core::version::Feature;
+use evermint_proto::reason::Reason;
 use tokio::time::Instant;
 use url::Url;
 use uuid::Uuid;
@@ -31,7 +32,6 @@ use crate::operations::plan::Planned;
 use crate::operations::plan::change::{ConnectorChange, Mode, ProviderChange, Subject};
 use crate::operations::plan::grant::has_refresh_token;
 use crate::operations::{Operations, RETRY_EVERY, Written};
-use crate::reason::Reason;
 use crate::validate::{RequestValidator, entry};
 
 /// How long a confirmation waits for another login of the same user.

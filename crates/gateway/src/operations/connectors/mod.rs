@@ -19,6 +19,7 @@ use evermint_core::connector::Connector;
 use evermint_core::id::{Name, ProviderId, Workspace};
 use evermint_core::provider::Provider;
 use evermint_core::state::State;
+use evermint_proto::reason::Reason;
 use tokio::time::Instant;
 
 use super::page::{List, PageRequest, by_age};
@@ -26,7 +27,6 @@ use super::{Operations, RETRY_EVERY, Written};
 use crate::auth::caller::{Call, Caller, Permit};
 use crate::auth::roles::{Role, RoleTarget};
 use crate::error::{self, Error};
-use crate::reason::Reason;
 
 /// How long one call deletes the connections of a connector.
 const DELETE_TIME: Duration = Duration::from_secs(10);

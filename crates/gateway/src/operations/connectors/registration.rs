@@ -12,6 +12,7 @@ use evermint_core::profile::login::setting;
 use evermint_core::provider::Provider;
 use evermint_core::state::State;
 use evermint_core::version::Feature;
+use evermint_proto::reason::Reason;
 use tokio::time::Instant;
 
 use crate::auth::caller::{Call, Caller, Permit};
@@ -21,7 +22,6 @@ use crate::operations::commit::issuer::order;
 use crate::operations::plan::change::{
     ConnectorChange, PlainValue, ProviderChange, SecretSource, Subject,
 };
-use crate::reason::Reason;
 
 /// Maximum wait for the issuer to confirm that the client is gone.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);

@@ -16,6 +16,7 @@ use evermint_core::id::Name;
 use evermint_core::login_material::LoginMaterial;
 use evermint_core::profile::connection::RefusedValue;
 use evermint_core::profile::login::{ExpectedIssuer, ValueSource};
+use evermint_proto::reason::Reason;
 use evermint_seal::LoginKey;
 use url::Url;
 use url::form_urlencoded::Serializer;
@@ -26,7 +27,6 @@ use super::steps::{Pending, StartPage, StepToken, Target, invalid};
 use super::{CALLBACK, PAGES};
 use crate::error::{self, Error};
 use crate::operations::Operations;
-use crate::reason::Reason;
 
 /// Maximum length of an authorization code, in bytes. With the other parameters, it has to fit into
 /// one item of material.

@@ -9,6 +9,7 @@ use evermint_core::id::{Name, Workspace};
 use evermint_core::secret::Secret;
 use evermint_core::spent::REFRESH_TOKEN;
 use evermint_core::version::Feature;
+use evermint_proto::reason::Reason;
 use url::Url;
 
 use super::address::{is_loopback, without_query};
@@ -20,7 +21,6 @@ use crate::operations::commit::{Probe, Verification, Wait};
 use crate::operations::plan::Planned;
 use crate::operations::plan::change::{Mode, PlainValue, ProviderChange, SecretSource, Subject};
 use crate::operations::{Operations, Written};
-use crate::reason::Reason;
 
 /// Where the login of an operator ends.
 pub(crate) struct ReturnTo {

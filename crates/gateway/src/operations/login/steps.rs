@@ -22,6 +22,7 @@ use evermint_core::profile::login::{ExpectedIssuer, setting};
 use evermint_core::provider::Provider;
 use evermint_core::state::State;
 use evermint_core::time::{CalendarMs, UnixMs};
+use evermint_proto::reason::Reason;
 use evermint_seal::LoginKey;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -34,7 +35,6 @@ use crate::auth::caller::Permit;
 use crate::error::{self, Error};
 use crate::operations::Operations;
 use crate::operations::plan::Planned;
-use crate::reason::Reason;
 use crate::validate::entry;
 
 /// How long a link can be opened, unless the request says otherwise.

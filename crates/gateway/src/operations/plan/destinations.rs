@@ -10,12 +10,12 @@ use evermint_core::profile::binding::Binding;
 use evermint_core::provider::{Provider, Route};
 use evermint_core::suggest;
 use evermint_core::upstream::RouteUpstream;
+use evermint_proto::reason::Reason;
 
 use super::Planner;
 use super::stages::Steps;
 use crate::error::{self, Error};
 use crate::operations::route_plan::set_route_command;
-use crate::reason::Reason;
 use crate::validate::entry;
 
 /// What the stored credentials gain with other settings.

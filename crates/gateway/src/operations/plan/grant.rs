@@ -20,6 +20,7 @@ use evermint_core::secret::Secret;
 use evermint_core::spent::{Fingerprint, KnownToken, REFRESH_TOKEN};
 use evermint_core::state::State;
 use evermint_core::version::Feature;
+use evermint_proto::reason::Reason;
 use evermint_seal::refresh_token::{self, USER_FILE};
 
 use super::Planner;
@@ -28,7 +29,6 @@ use super::normalize::{Omitted, Unchanged};
 use super::refresh::PlannedRefresh;
 use crate::error::{self, Error};
 use crate::operations::secrets::Secrets;
-use crate::reason::Reason;
 
 /// How the refresh token of a plan relates to the stored one.
 #[derive(Clone, Copy, PartialEq, Eq)]

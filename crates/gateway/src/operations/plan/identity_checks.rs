@@ -11,13 +11,13 @@
 use evermint_core::derived;
 use evermint_core::identity::Identity;
 use evermint_core::strategy::Strategy;
+use evermint_proto::reason::Reason;
 use uuid::Uuid;
 
 use super::Planner;
 use super::refresh::PlannedRefresh;
 use super::stages::Draft;
 use crate::error::{self, Error};
-use crate::reason::Reason;
 use crate::validate::entry;
 
 /// The names of the material that makes a host act as a narrower identity. A profile maps its

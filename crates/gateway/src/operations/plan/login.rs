@@ -14,6 +14,7 @@ use evermint_core::spent::REFRESH_TOKEN;
 use evermint_core::strategy::Strategy::OAuth2RefreshToken;
 use evermint_core::suggest;
 use evermint_core::version::Feature;
+use evermint_proto::reason::Reason;
 
 use super::Planner;
 use super::grant::has_refresh_token;
@@ -23,7 +24,6 @@ use super::refresh::PlannedRefresh;
 use super::stages::{Draft, LoginLookups, Merged, PlannedLogin, Requested};
 use crate::error::{self, Error};
 use crate::operations::login::address::web_address;
-use crate::reason::Reason;
 use crate::validate::entry;
 
 /// The settings for the login page: that of the browser flow, and that of the device flow.

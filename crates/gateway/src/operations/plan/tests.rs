@@ -6,11 +6,11 @@ use evermint_core::command::RaiseFeatureLevel;
 use evermint_core::id::Workspace;
 use evermint_core::profile::refresh::RefreshRequest;
 use evermint_core::version::FEATURE_LEVEL;
+use evermint_proto::reason::Reason;
 
 use super::change::Mode::{Create, Declare, Update};
 use super::change::{Mode, PlainValue, SecretSource};
 use super::*;
-use crate::reason::Reason;
 use crate::testing::{FakeCluster, WantMaterial};
 
 const EDITOR: Permissions = Permissions {

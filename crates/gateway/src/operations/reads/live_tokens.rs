@@ -15,6 +15,7 @@ use evermint_core::id::{CredentialKey, Generation, Name, Position};
 use evermint_core::secret::Secret;
 use evermint_core::suggest;
 use evermint_core::time::CalendarMs;
+use evermint_proto::reason::Reason;
 use evermint_seal::Context;
 use evermint_tls::network;
 use tokio::time::Instant;
@@ -26,7 +27,6 @@ use crate::auth::caller::{Call, Caller, Permit};
 use crate::auth::client_session::Proof;
 use crate::error::{self, Error};
 use crate::operations::Operations;
-use crate::reason::Reason;
 
 /// How often a read waits for a newer value because the one that it waited for was replaced
 /// meanwhile.

@@ -11,6 +11,7 @@ use evermint_core::id::{CredentialKey, Name, Position, Workspace};
 use evermint_core::provider::Provider;
 use evermint_core::state::State;
 use evermint_core::suggest;
+use evermint_proto::reason::Reason;
 
 use crate::auth::caller::{Call, Caller, Permit};
 use crate::auth::roles::Role;
@@ -18,7 +19,6 @@ use crate::auth::sandbox_token::TokenError;
 use crate::bundle::{access, encode};
 use crate::error::{self, Error};
 use crate::operations::Operations;
-use crate::reason::Reason;
 
 /// The credential in a request. Without a name, the caller gets the only one that it may read.
 #[derive(Clone, Debug, Default)]

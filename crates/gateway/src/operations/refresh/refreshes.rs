@@ -117,7 +117,7 @@ impl Operations {
         {
             let message = "the credential has no refresh token; log in again to get a new token";
             return Err(error::new(
-                crate::reason::Reason::FailedPrecondition,
+                evermint_proto::reason::Reason::FailedPrecondition,
                 message,
             ));
         }

@@ -12,6 +12,7 @@ use evermint_core::port::{ProposeError, Proposer};
 use evermint_core::profile::Scope;
 use evermint_core::record::Key;
 use evermint_core::version::Feature;
+use evermint_proto::reason::Reason;
 
 use super::Stored;
 use crate::auth::caller::Call;
@@ -19,7 +20,6 @@ use crate::auth::roles::Role;
 use crate::error::{self, Error};
 use crate::operations::Operations;
 use crate::operations::plan::diff::Diff;
-use crate::reason::Reason;
 
 /// The set of files that one run of `evermint apply` applies.
 pub(crate) struct Set {

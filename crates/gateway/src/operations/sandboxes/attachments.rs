@@ -19,6 +19,7 @@ use evermint_core::id::{CredentialKey, Name, ProviderId, SandboxId};
 use evermint_core::provider::{Provider, Sandbox};
 use evermint_core::state::State;
 use evermint_core::suggestion::inert;
+use evermint_proto::reason::Reason;
 use evermint_seal::Context;
 use tokio::time::Instant;
 
@@ -28,7 +29,6 @@ use crate::auth::caller::Call;
 use crate::auth::roles::Role;
 use crate::error::{self, Error};
 use crate::operations::{Operations, Written};
-use crate::reason::Reason;
 use crate::validate::entry;
 
 /// The key of `--narrow` that selects the method of narrowing, among those that the profile allows.

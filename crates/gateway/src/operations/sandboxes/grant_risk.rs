@@ -10,12 +10,12 @@ use evermint_core::id::{CredentialId, ProviderId};
 use evermint_core::provider::Provider;
 use evermint_core::state::State;
 use evermint_core::suggestion::inert;
+use evermint_proto::reason::Reason;
 use tokio::time::Instant;
 
 use crate::error::{self, Error};
 use crate::operations::Operations;
 use crate::operations::resources::Stored;
-use crate::reason::Reason;
 
 impl Operations {
     /// Returns a warning if this is the first narrowing that uses a provider's refresh token, and

@@ -13,6 +13,7 @@ use evermint_core::provider::Sandbox;
 use evermint_core::renewal::Renewal;
 use evermint_core::secret::Secret;
 use evermint_core::signing;
+use evermint_proto::reason::Reason;
 use evermint_seal::{Context, sandbox_secret};
 use uuid::Uuid;
 
@@ -23,7 +24,6 @@ use crate::auth::sandbox_token::{self, LIFETIME, RenewalChain, SignedToken, Toke
 use crate::error::{self, Error};
 use crate::names;
 use crate::operations::{Operations, Written};
-use crate::reason::Reason;
 
 /// Attempts to create the first signing key while other replicas do the same.
 const FIRST_KEY_ATTEMPTS: usize = 3;

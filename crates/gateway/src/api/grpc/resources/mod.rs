@@ -13,6 +13,7 @@ use evermint_core::profile::Scope;
 use evermint_core::spent::index_key;
 use evermint_core::strategy::ReplayPolicy;
 use evermint_core::version::Feature;
+use evermint_proto::reason::Reason;
 use evermint_proto::v1::resource_result::Action;
 use evermint_proto::v1::resources_server::Resources;
 use evermint_proto::{Method, v1};
@@ -35,7 +36,6 @@ use crate::operations::plan::diff::Diff;
 use crate::operations::profiles::ProfileText;
 use crate::operations::resources::Stored;
 use crate::operations::resources::sets::Set;
-use crate::reason::Reason;
 use crate::validate::RequestValidator;
 
 /// Maximum number of objects in one request.

@@ -12,6 +12,7 @@ use evermint_core::id::{Name, Workspace};
 use evermint_core::labels::{Labels, has_all};
 use evermint_core::profile::catalog::Catalog;
 use evermint_core::state::State;
+use evermint_proto::reason::Reason;
 use evermint_proto::v1;
 use evermint_proto::v1::clients_server::Clients as _;
 use evermint_proto::v1::sandboxes_server::Sandboxes as _;
@@ -27,7 +28,6 @@ use crate::operations::plan::diff::Diff;
 use crate::operations::resources::Stored;
 use crate::operations::sandboxes::rule_warnings::rule_warnings;
 use crate::operations::webhooks::WebhookChanges;
-use crate::reason::Reason;
 use crate::validate::RequestValidator;
 
 /// A declaration of a sandbox, a client or a webhook.

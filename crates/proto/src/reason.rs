@@ -1,19 +1,29 @@
 //! The reasons of errors: stable words for programs. `docs/reference/errors.md` is generated from
 //! them.
 
-use tonic::Code;
+use tonic::{Code, Status};
+
+use crate::metadata::REASON;
 
 macro_rules! reasons {
     ($($name:ident $text:literal $code:ident: $meaning:literal, $remedy:literal;)*) => {
         /// The reason of an error.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        pub(crate) enum Reason {
+        pub enum Reason {
             $(#[doc = $meaning] $name,)*
         }
 
         impl Reason {
+            /// The reason with this word. `None` for the reason of a later release.
+            pub fn parse(word: &str) -> Option<Self> {
+                match word {
+                    $($text => Some(Self::$name),)*
+                    _ => None,
+                }
+            }
+
             /// The word for programs.
-            pub(crate) fn as_str(self) -> &'static str {
+            pub fn as_str(self) -> &'static str {
                 match self {
                     $(Self::$name => $text,)*
                 }
@@ -21,7 +31,7 @@ macro_rules! reasons {
 
             /// The caller's next step
             /// ([gRPC status codes](https://grpc.io/docs/guides/status-codes/)).
-            pub(crate) fn code(self) -> Code {
+            pub fn code(self) -> Code {
                 match self {
                     $(Self::$name => Code::$code,)*
                 }
@@ -29,8 +39,7 @@ macro_rules! reasons {
         }
 
         /// All reasons, with the meaning and the remedy for people.
-        #[cfg(test)]
-        const REFERENCE: &[(Reason, &str, &str)] = &[$((Reason::$name, $meaning, $remedy)),*];
+        pub const REFERENCE: &[(Reason, &str, &str)] = &[$((Reason::$name, $meaning, $remedy)),*];
     };
 }
 
@@ -245,8 +254,19 @@ reasons! {
 }
 
 impl Reason {
+    /// The reason in an error of a gateway. `None` if the error has none that this release knows.
+    pub fn from_status(status: &Status) -> Option<Self> {
+        Self::parse(status.metadata().get(REASON)?.to_str().ok()?)
+    }
+
+    /// Whether the message of such an error quotes an issuer. No part of it may then be taken for
+    /// a command that Evermint suggests.
+    pub fn quotes_issuer(self) -> bool {
+        matches!(self, Self::LoginFailed | Self::MaterialRefused)
+    }
+
     /// The reason of an error that tonic made.
-    pub(crate) fn from_code(code: Code) -> Self {
+    pub fn from_code(code: Code) -> Self {
         match code {
             Code::Cancelled => Self::Cancelled,
             Code::InvalidArgument => Self::InvalidArgument,
@@ -264,62 +284,5 @@ impl Reason {
             Code::Unauthenticated => Self::Unauthenticated,
             Code::Ok | Code::Unknown | Code::Internal | Code::DataLoss => Self::Internal,
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::fmt::Write as _;
-
-    use super::*;
-    use crate::api::http::response;
-
-    /// The name of a code in the API, such as `NOT_FOUND`.
-    fn constant(code: Code) -> String {
-        let mut name = String::new();
-        for c in format!("{code:?}").chars() {
-            if c.is_uppercase() && !name.is_empty() {
-                name.push('_');
-            }
-            name.push(c.to_ascii_uppercase());
-        }
-        name
-    }
-
-    /// `docs/reference/errors.md` holds this between its marks.
-    fn table() -> String {
-        let mut table = "| reason | gRPC | HTTP | meaning | remedy |\n".to_owned();
-        table.push_str("| --- | --- | --- | --- | --- |\n");
-        for (reason, meaning, remedy) in REFERENCE {
-            let (word, code) = (reason.as_str(), reason.code());
-            let (name, status) = (constant(code), response::status(code).as_u16());
-            writeln!(
-                table,
-                "| `{word}` | `{name}` | {status} | {meaning} | {remedy} |"
-            )
-            .unwrap();
-        }
-        table
-    }
-
-    #[test]
-    fn the_page_about_errors_lists_each_reason() {
-        let path = concat!(
-            env!("CARGO_MANIFEST_DIR"),
-            "/../../docs/reference/errors.md"
-        );
-        let page = std::fs::read_to_string(path).unwrap();
-        let (begin, end) = ("<!-- table: errors -->\n", "<!-- end -->");
-        let (before, rest) = page.split_once(begin).expect("a place for the table");
-        let (told, after) = rest.split_once(end).expect("an end of the table");
-        let table = table();
-        if std::env::var_os("UPDATE_DOCS").is_some() {
-            std::fs::write(path, format!("{before}{begin}{table}{end}{after}")).unwrap();
-            return;
-        }
-        assert!(
-            told == table,
-            "UPDATE_DOCS=1 writes docs/reference/errors.md anew"
-        );
     }
 }
