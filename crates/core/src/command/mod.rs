@@ -4,6 +4,7 @@
 //! [`Stamp`](crate::time::Stamp). Each proposal has a [`RequestId`]; a repeated proposal returns
 //! the first outcome.
 
+mod codec;
 mod connector;
 mod features;
 mod late_read;

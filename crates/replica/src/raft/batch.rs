@@ -9,7 +9,6 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use evermint_core::command::{Answer, Batch, Command, Proposal};
-use evermint_core::encoding::encoded_len;
 use evermint_core::id::{ReplicaId, RequestId};
 use evermint_core::state::State;
 use evermint_runtime::catch_panic;
@@ -152,7 +151,7 @@ impl Batcher {
     ) -> Result<Answer, SubmitError> {
         self.check_space(&proposal.command)?;
 
-        let bytes = encoded_len(&proposal);
+        let bytes = proposal.encoded_len();
         if bytes > PROPOSAL_BYTES_MAX {
             let problem = format!("{bytes} bytes in one command; at most {PROPOSAL_BYTES_MAX} fit");
             return Err(SubmitError::NotTaken(problem));

@@ -12,7 +12,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use evermint_core::audit::Origin;
 use evermint_core::command::{Answer, Command, Proposal, Refusal};
-use evermint_core::encoding::{decode, encode};
 use evermint_core::forwarding;
 use evermint_core::id::{Position, ReplicaId, RequestId};
 use evermint_core::port::ProposeError;
@@ -207,7 +206,7 @@ pub(crate) async fn receive(
 
     let outcomes = proposals.iter().map(|proposal| async move {
         let result = Some(match submit_for(local, sender, proposal).await {
-            Ok(answer) => Proposed::Answer(encode(&answer).into()),
+            Ok(answer) => Proposed::Answer(answer.encode().into()),
             Err(SubmitError::NotLeader) => Proposed::NotLeader(wire::Empty {}),
             Err(SubmitError::NotTaken(problem)) => Proposed::Refused(problem),
             Err(SubmitError::Unknown(problem)) => Proposed::Unknown(problem),
@@ -219,7 +218,7 @@ pub(crate) async fn receive(
 
 async fn submit_for(local: &Local, sender: ReplicaId, bytes: &[u8]) -> Result<Answer, SubmitError> {
     let unreadable = |_| SubmitError::NotTaken("the leader cannot read the proposal".to_owned());
-    let proposal = decode(bytes).map_err(unreadable)?;
+    let proposal = Proposal::decode(bytes).map_err(unreadable)?;
     let proposal = forwarding::admit(&local.views.state(), sender, proposal)
         .map_err(|e| SubmitError::NotTaken(e.to_string()))?;
     local.batcher.submit(proposal).await
@@ -234,7 +233,7 @@ async fn forward(local: &Local, leader: ReplicaId, proposal: &Proposal) -> Attem
         leader,
         client,
         envelope: local.peer_status.envelope(leader),
-        proposal: encode(proposal).into(),
+        proposal: proposal.encode().into(),
     };
 
     let outcome = match local.forwarder.send(forwarded).await {
@@ -243,7 +242,7 @@ async fn forward(local: &Local, leader: ReplicaId, proposal: &Proposal) -> Attem
     };
 
     match outcome.result {
-        Some(Proposed::Answer(answer)) => match decode(&answer) {
+        Some(Proposed::Answer(answer)) => match Answer::decode(&answer) {
             Ok(answer) => AttemptOutcome::Done(answer),
             Err(_) => AttemptOutcome::Unknown("the leader's answer cannot be read".to_owned()),
         },

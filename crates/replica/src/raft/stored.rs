@@ -196,7 +196,7 @@ impl EncodedBatch {
     pub(crate) fn new(batch: &Batch, level: u32) -> Self {
         let mut head = vec![BATCH];
         head.extend_from_slice(&level.to_be_bytes());
-        Self(encode_after(head, batch).into())
+        Self(batch.encode_after(head).into())
     }
 
     /// Returns a batch followed by zeros, with a length that a test chooses.
@@ -212,7 +212,7 @@ impl EncodedBatch {
         let (head, batch) = self.0.split_at_checked(BATCH_HEAD).ok_or(damaged)?;
         let level = head[1..].try_into().map_or(0, u32::from_be_bytes);
         version::check(level)?;
-        decode(batch).map_err(|_| damaged)
+        Batch::decode(batch).map_err(|_| damaged)
     }
 }
 

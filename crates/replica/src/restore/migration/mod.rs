@@ -240,7 +240,9 @@ impl Migration {
             _ => {}
         }
         if has_effect {
-            apply(&mut self.state, &convert(&proposal, name)?, at);
+            let converted = Proposal::decode(&encode(&proposal));
+            let converted = converted.map_err(|error| not_convertible(name, &error))?;
+            apply(&mut self.state, &converted, at);
         } else {
             // The command still takes its position, because later commands refer to positions.
             self.state.meta.position = Position(self.state.meta.position.0 + 1);

@@ -1,0 +1,59 @@
+//! Encodes and decodes the large types of the log.
+//!
+//! A generic function is compiled again in each crate that calls it, and a [`Command`](super::Command) contains
+//! nearly all stored types. These functions are not generic, so only this crate compiles their
+//! serializers. Other crates call them instead of [`encoding`].
+
+use super::{Answer, Batch, Proposal};
+use crate::encoding::{self, Unreadable};
+
+impl Batch {
+    /// `head`, followed by the bytes of the batch.
+    #[inline(never)]
+    pub fn encode_after(&self, head: Vec<u8>) -> Vec<u8> {
+        encoding::encode_after(head, self)
+    }
+
+    /// # Errors
+    /// If `bytes` are no batch that this release knows.
+    #[inline(never)]
+    pub fn decode(bytes: &[u8]) -> Result<Self, Unreadable> {
+        encoding::decode(bytes)
+    }
+}
+
+impl Proposal {
+    /// The form in which a follower forwards it.
+    #[inline(never)]
+    pub fn encode(&self) -> Vec<u8> {
+        encoding::encode(self)
+    }
+
+    /// How many bytes [`encode`](Self::encode) gives.
+    #[inline(never)]
+    pub fn encoded_len(&self) -> usize {
+        encoding::encoded_len(self)
+    }
+
+    /// # Errors
+    /// If `bytes` are no proposal that this release knows.
+    #[inline(never)]
+    pub fn decode(bytes: &[u8]) -> Result<Self, Unreadable> {
+        encoding::decode(bytes)
+    }
+}
+
+impl Answer {
+    /// The form in which the leader returns it to a follower.
+    #[inline(never)]
+    pub fn encode(&self) -> Vec<u8> {
+        encoding::encode(self)
+    }
+
+    /// # Errors
+    /// If `bytes` are no answer that this release knows.
+    #[inline(never)]
+    pub fn decode(bytes: &[u8]) -> Result<Self, Unreadable> {
+        encoding::decode(bytes)
+    }
+}
