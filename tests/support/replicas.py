@@ -79,11 +79,16 @@ def gateways(size):
 class Cluster:
     """Replicas with a login. Their ports are fixed, so they need a network namespace."""
 
-    def __init__(self, program, directory, options, size=3):
+    def __init__(self, program, directory, options, size=3, first_port=7100, tls_ca=None):
+        """With `tls_ca`, the options have to give the API a certificate for 127.0.0.1."""
         self.program, self.directory, self.options = program, directory, options.split()
-        self.gateways, self.processes = gateways(size), {}
-        self.replicas = [Replica(program, directory / f"replica-{n}", range(7100 + n, 7400, 100)) for n in range(size)]
+        ports = [range(first_port + n, first_port + 300, 100) for n in range(size)]
+        self.replicas = [Replica(program, directory / f"replica-{n}", ports[n]) for n in range(size)]
+        self.gateways = [f"{'https' if tls_ca else 'http'}://{replica.api}" for replica in self.replicas]
+        self.processes = {}
         self.login = {"EVERMINT_ADMIN_TOKEN_FILE": str(directory / "admin-token")}
+        if tls_ca:
+            self.login["EVERMINT_TLS_CA"] = str(tls_ca)
         self.run("cluster", "init", "--data-dir=replica-0", "--kek-out=kek", "--admin-token-out=admin-token")
         self.admin_token = (directory / "admin-token").read_text().strip()
         self.repair()

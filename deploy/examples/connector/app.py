@@ -1,19 +1,20 @@
-"""An app whose users connect their own accounts. The tutorial is docs/guides/connectors.md."""
+"""An app that runs tasks with its users' accounts, and never has a token. The tutorial is docs/guides/connectors.md."""
 
 import os
 import secrets
+import subprocess
 
 import evermint
-import evermint.httpx
-import httpx
 from flask import Flask, abort, redirect, render_template_string, request, session
 from flask.typing import ResponseReturnValue
 from standardwebhooks import Webhook, WebhookVerificationError
 
 CONNECTOR = "calendar"
 API = os.environ.get("API_URL", "http://127.0.0.1:9400/me")
-GATEWAYS = os.environ.get("EVERMINT_GATEWAY", "http://127.0.0.1:7443").split(",")
-LOGIN = (os.environ["EVERMINT_CLIENT_ID"], os.environ["EVERMINT_CLIENT_SECRET"])
+AGENT = os.environ.get("AGENT_URL", "http://127.0.0.1:7480")
+AGENT_FILES = os.environ.get("AGENT_FILES")
+# In place of your AI agent. The variable has a placeholder, which the Evermint agent replaces.
+TASK = ["sh", "-c", 'curl --silent --show-error --noproxy "" --oauth2-bearer "$CALENDAR_TOKEN" "$0"', API]
 PAGE = """<!doctype html><html lang="en"><title>Example app</title><h1>{{ user or "Sign in" }}</h1>
 {% if not user %}<form method="post"><label>Your name <input name="user" required></label> <button>Sign in</button></form>
 {% elif login %}<p>Your grant is {{ login.grant }}. <a href="/connect">Connect your account</a></p>
@@ -22,23 +23,15 @@ PAGE = """<!doctype html><html lang="en"><title>Example app</title><h1>{{ user o
 
 app = Flask(__name__)
 app.config.update(SECRET_KEY=secrets.token_bytes(32), SESSION_COOKIE_SAMESITE="Lax")
+backend = evermint.Backend()
 webhook = Webhook(os.environ["WEBHOOK_SECRET"])
 # By user and by the id of the webhook, because one can arrive twice.
 events: dict[str, dict[str, str]] = {}
 
 
-def call(method: str, body: dict[str, str]) -> httpx.Response:
-    """Calls the first replica that can answer."""
-    for gateway in GATEWAYS:
-        try:
-            response = httpx.post(f"{gateway}/v1/connectors/{CONNECTOR}/{method}", json=body, auth=LOGIN, timeout=30)
-        except httpx.TransportError:
-            continue
-        if response.is_client_error:
-            abort(response.status_code, response.json()["error_description"])
-        if response.is_success:
-            return response
-    abort(503, "No replica of Evermint answers. Load this page again.")
+@app.errorhandler(evermint.RefusedError)
+def refused(refusal: evermint.RefusedError) -> ResponseReturnValue:
+    return str(refusal), 403, {"content-type": "text/plain"}
 
 
 def signed_in_user() -> str:
@@ -56,18 +49,21 @@ def sign_in() -> ResponseReturnValue:
 def home() -> str:
     if not (user := session.get("user")):
         return render_template_string(PAGE)
-    auth = evermint.httpx.Auth(evermint.TokenSource(CONNECTOR, user=user))
     own_events = list(events.get(user, {}).values())
-    try:
-        return render_template_string(PAGE, user=user, events=own_events, answer=httpx.get(API, auth=auth).text)
-    except evermint.LoginRequiredError as login:
-        return render_template_string(PAGE, user=user, events=own_events, login=login)
+
+    with backend.sandbox([CONNECTOR], user=user, agent_url=AGENT, files=AGENT_FILES, ttl=120, allowed_hosts=[]) as task:
+        if task.logins_required:
+            return render_template_string(PAGE, user=user, events=own_events, login=task.logins_required[0])
+
+        # A real app passes these variables to a container. The task must not inherit the app's own secret.
+        variables = {"PATH": os.environ["PATH"], **task.environment}
+        answer = subprocess.check_output(TASK, env=variables, text=True, timeout=100)
+    return render_template_string(PAGE, user=user, events=own_events, answer=answer)
 
 
 @app.get("/connect")
 def connect() -> ResponseReturnValue:
-    link = call("links", {"user": signed_in_user(), "return_to": f"{request.url_root}done"})
-    return redirect(link.json()["url"], 303)
+    return redirect(backend.link(CONNECTOR, signed_in_user(), return_to=f"{request.url_root}done"), 303)
 
 
 @app.get("/done")
@@ -75,7 +71,7 @@ def done() -> ResponseReturnValue:
     if "error" in request.args:
         abort(400, f"The login failed: {request.args['error']}")
     # The user comes from the session, never from the URL. So a forwarded link connects nobody.
-    call("links:confirm", {"user": signed_in_user(), "confirmation": request.args["confirmation"]})
+    backend.confirm(CONNECTOR, signed_in_user(), request.args["confirmation"])
     return redirect("/", 303)
 
 

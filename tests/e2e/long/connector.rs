@@ -53,8 +53,45 @@ impl Operator {
     }
 }
 
+/// Starts the shared agent for the app's tasks, and returns it with its URL.
+async fn start_shared_agent(operator: &Operator, dir: &Path) -> (Process, String) {
+    let (state, port) = (dir.join("agent"), free_port());
+    let state = state.display();
+    operator
+        .json(&format!("agent init --state-dir {state}"))
+        .await;
+    let client = operator
+        .json(&format!(
+            "client create agents --agent --out {state}/secret"
+        ))
+        .await;
+
+    let line = format!(
+        "agent serve --all-sandboxes --listen 127.0.0.1:{port} --local-listen 127.0.0.1:0 --state-dir {state} \
+         --ca-file {state}/ca.pem --client-id {} --client-secret-file {state}/secret",
+        client["client_id"].as_str().unwrap()
+    );
+    let mut command = std::process::Command::new(evermint());
+    command
+        .args(line.split_whitespace())
+        .env("EVERMINT_GATEWAY", &operator.gateways);
+    let agent = Process::spawn(&mut command, &dir.join("shared-agent.log"));
+    eventually("the shared agent listens", BOUND, async || {
+        let connected = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await;
+        connected.map_err(|_| agent.tail())
+    })
+    .await;
+    (agent, format!("http://127.0.0.1:{port}"))
+}
+
 /// Follows the tutorial, and returns the running app with its URL.
-async fn start_app(operator: &Operator, idp: &Idp, python: &Path, dir: &Path) -> (Process, String) {
+async fn start_app(
+    operator: &Operator,
+    idp: &Idp,
+    agent: &str,
+    python: &Path,
+    dir: &Path,
+) -> (Process, String) {
     let (example, port) = (format!("{ROOT}/deploy/examples/connector"), free_port());
     let (url, issuer) = (format!("http://127.0.0.1:{port}/"), idp.issuer());
     let profile = std::fs::read_to_string(format!("{example}/profile.yaml")).unwrap();
@@ -72,7 +109,7 @@ async fn start_app(operator: &Operator, idp: &Idp, python: &Path, dir: &Path) ->
         format!("connector create calendar --type test-idp --discover {issuer} --scope openid");
     operator.json(&format!("{create} {addresses}")).await;
     let client = operator
-        .json("client create app --connector calendar")
+        .json("client create app --backend --connector calendar")
         .await;
     let webhook = operator
         .json(&format!("webhook create app --url {url}webhook"))
@@ -84,6 +121,7 @@ async fn start_app(operator: &Operator, idp: &Idp, python: &Path, dir: &Path) ->
         .args(["run", "--port", &port.to_string()])
         .env("PYTHONPATH", format!("{ROOT}/sdk/python/src"))
         .env("NO_PROXY", "*")
+        .env("AGENT_URL", agent)
         .env("API_URL", format!("{issuer}/me"))
         .env("EVERMINT_GATEWAY", &operator.gateways)
         .env("EVERMINT_CLIENT_ID", client["client_id"].as_str().unwrap())
@@ -197,7 +235,8 @@ async fn a_user_connects_through_a_failover_and_again_after_a_revocation() {
         gateways,
         login: cluster.login(),
     };
-    let (_app, url) = start_app(&operator, &idp, &python, &cluster.logs()).await;
+    let (_shared, shared_url) = start_shared_agent(&operator, &cluster.logs()).await;
+    let (_app, url) = start_app(&operator, &idp, &shared_url, &python, &cluster.logs()).await;
 
     let mut agent = RunningAgent::start(&operator, &format!("{}/me", idp.issuer()));
     let refusal = agent.call().await;

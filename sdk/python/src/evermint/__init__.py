@@ -4,12 +4,14 @@ The adapters are modules named after their libraries: `evermint.httpx`, `evermin
 `evermint.azure`, `evermint.boto3`, `evermint.openai` and `evermint.anthropic`.
 """
 
+from ._backend import Backend
 from ._errors import ConfigurationError, EvermintError, LoginRequiredError, RefusedError, UnavailableError
 from ._sandbox import Sandbox
 from ._source import TokenSource
 from ._token import Token
 
 __all__ = [
+    "Backend",
     "ConfigurationError",
     "EvermintError",
     "LoginRequiredError",

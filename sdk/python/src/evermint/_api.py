@@ -29,7 +29,9 @@ class Api:
     workspace: str
     timeout: float
 
-    def request(self, method: str, path: str, body: dict[str, Any] | None = None) -> dict[str, Any]:
+    def request(
+        self, method: str, path: str, body: dict[str, Any] | None = None, *, query: dict[str, str] | None = None
+    ) -> dict[str, Any]:
         """Sends a request to one replica after the other until one serves or refuses it. It may run more than once."""
         deadline = time.monotonic() + self.timeout
         problems: dict[str, str] = {}
@@ -40,7 +42,7 @@ class Api:
             url = self.replicas.urls[index]
             try:
                 self._check(url, left, is_first_round=attempts < len(self.replicas.urls))
-                return self._attempt(method, url + path, body, min(left, ATTEMPT_TIMEOUT))
+                return self._attempt(method, url + path, body, query or {}, min(left, ATTEMPT_TIMEOUT))
             except (httpx.HTTPError, UnavailableError) as error:
                 problems[url] = str(error) or type(error).__name__
 
@@ -61,12 +63,15 @@ class Api:
         if probe_contact(url, self.tls.context(), timeout) < Contact.CURRENT and is_first_round:
             raise UnavailableError("the replica has no leader")
 
-    def _attempt(self, method: str, url: str, body: dict[str, Any] | None, timeout: float) -> dict[str, Any]:
-        workspace = {"workspace": self.workspace}
+    def _attempt(
+        self, method: str, url: str, body: dict[str, Any] | None, query: dict[str, str], timeout: float
+    ) -> dict[str, Any]:
+        # Without a name, a backend gets its own workspace, and an operator the default one.
+        workspace = {"workspace": self.workspace} if self.workspace else {}
         response = httpx.request(
             method,
             url,
-            params=workspace if body is None else None,
+            params=query | workspace if body is None else None,
             json=None if body is None else body | workspace,
             # A replica that has only just been cut off then notices that before it forwards the write.
             headers={"evermint-catch-up": "1", **self.login.headers()},

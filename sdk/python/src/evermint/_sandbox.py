@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import contextvars
+import dataclasses
 import os
 import secrets
 from collections.abc import Callable, Mapping, Sequence
@@ -34,12 +35,36 @@ def _in_own_thread(work: Callable[[], T]) -> "asyncio.Future[T]":
         executor.shutdown(wait=False)
 
 
+def _choose_login(given: _config.Login, *, has_certificate: bool) -> tuple[_config.Login, bool]:
+    """Returns the login, and whether it is a client from the environment, which need not be a backend.
+
+    A program can have both an editor's login and the variables of a client that reads tokens, so the editor comes first.
+    """
+    if given.token is not None and given.token_file is not None:
+        raise ConfigurationError("give only one of token and token_file")
+    if given.has_secret() or given.token is not None or given.token_file is not None:
+        return given.or_environment(), False
+
+    token_file = _config.variable("ADMIN_TOKEN_FILE") or _config.variable("TOKEN_FILE")
+    is_operator = token_file or has_certificate or _config.variable("CLIENT_CERT")
+    client = _config.Login(
+        given.client_id or _config.variable("CLIENT_ID"),
+        _config.variable("CLIENT_SECRET"),
+        _config.variable("CLIENT_SECRET_FILE"),
+        None,
+        None,
+    )
+    if client.client_id and client.has_secret() and (given.client_id or not is_operator):
+        return client, not given.client_id
+    return _config.Login(None, None, None, None, token_file), False
+
+
 @final
 class Sandbox:
     """Creates a sandbox, provides the variables for its programs, and deletes it afterwards.
 
-    Use it with `with` or `async with`. It needs the token or certificate of an editor. The arguments for the connection
-    are those of `TokenSource`, and come from the same environment variables.
+    Use it with `with` or `async with`. It needs the secret of a backend, or the token or certificate of an editor. The
+    arguments for the connection are those of `TokenSource`, and come from the same environment variables.
 
     Args:
         providers: The names of providers or connectors. To restrict one, give a mapping with the fields of the API's
@@ -65,6 +90,9 @@ class Sandbox:
         allowed_hosts: Sequence[str] | None = None,
         gateways: str | Sequence[str] | None = None,
         workspace: str | None = None,
+        client_id: str | None = None,
+        client_secret: str | None = None,
+        client_secret_file: File | None = None,
         token: str | None = None,
         token_file: File | None = None,
         tls_ca: File | None = None,
@@ -101,18 +129,15 @@ class Sandbox:
             # For the API, an empty list means that there is no limit.
             self._settings["allowed_hosts"] = list(allowed_hosts) or ["none"]
 
-        # OAuth clients cannot manage sandboxes, so their variables do not count here.
-        if token is not None and token_file is not None:
-            raise ConfigurationError("give only one of token and token_file")
-        if token is None and token_file is None:
-            token_file = _config.variable("ADMIN_TOKEN_FILE") or _config.variable("TOKEN_FILE")
+        given = _config.Login(client_id, client_secret, client_secret_file, token, token_file)
+        login, self._may_be_reader = _choose_login(given, has_certificate=bool(client_cert))
 
         urls = _config.gateways(gateways, allow_plain_http)
         self._api = Api(
             replicas=_replicas.replicas(tuple(urls)),
-            login=_config.Login(None, None, None, token, token_file),
+            login=login,
             tls=_config.Tls(urls, tls_ca, client_cert, client_key),
-            workspace=workspace or _config.variable("WORKSPACE") or "default",
+            workspace=workspace or _config.variable("WORKSPACE") or "",
             timeout=timeout,
         )
 
@@ -125,7 +150,7 @@ class Sandbox:
         self._was_entered = True
 
         try:
-            self._api.request("POST", "/v1/sandboxes", self._settings)
+            self._create()
         except RefusedError as refusal:
             # Nobody else knows the random name, so an attempt whose response was lost has created the sandbox.
             if refusal.reason != "already-exists":
@@ -160,6 +185,20 @@ class Sandbox:
 
     async def __aexit__(self, *_: object) -> None:
         await asyncio.shield(_in_own_thread(self._delete))
+
+    def _create(self) -> None:
+        try:
+            self._api.request("POST", "/v1/sandboxes", self._settings)
+        except RefusedError as refusal:
+            if refusal.reason != "unauthenticated" or not self._may_be_reader:
+                raise
+
+            # The variables may be meant for a TokenSource, and a replica without authentication needs no login.
+            self._api = dataclasses.replace(self._api, login=_config.Login(None, None, None, None, None))
+            try:
+                self._api.request("POST", "/v1/sandboxes", self._settings)
+            except RefusedError as again:
+                raise (refusal if again.reason == "unauthenticated" else again) from None
 
     def _delete(self) -> None:
         """A failure must not replace the result or the exception of the task."""

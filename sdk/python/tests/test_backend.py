@@ -1,0 +1,77 @@
+"""The choice of a login, and the requests of a backend. tests/e2e/real-clients/test_backend.py uses a real cluster."""
+
+import base64
+
+import pytest
+from conftest import Server, error
+
+import evermint
+
+BASIC = "Basic " + base64.b64encode(b"app:made-up").decode()
+
+
+class Cluster(Server):
+    def __init__(self):
+        super().__init__()
+        self.answers = []
+
+    def answer(self, request):
+        return self.answers.pop(0) if self.answers else (200, {}, {"variables": {}})
+
+    def logins(self):
+        return [request.headers["Authorization"] for request in self.requests]
+
+
+@pytest.fixture
+def cluster(monkeypatch):
+    cluster = Cluster()
+    for name, value in {"GATEWAY": cluster.url, "CLIENT_ID": "app", "CLIENT_SECRET": "made-up"}.items():
+        monkeypatch.setenv(f"EVERMINT_{name}", value)
+    yield cluster
+    cluster.stop()
+
+
+def run_task():
+    with evermint.Sandbox(agent_url="http://agent:7480"):
+        pass
+
+
+def test_a_sandbox_uses_the_client_of_the_environment(cluster):
+    run_task()
+    assert cluster.logins() == [BASIC] * 3
+
+
+def test_an_editors_token_comes_before_that_client(cluster, monkeypatch, tmp_path):
+    (tmp_path / "token").write_text("editor")
+    monkeypatch.setenv("EVERMINT_ADMIN_TOKEN_FILE", str(tmp_path / "token"))
+    run_task()
+    assert cluster.logins() == ["Bearer editor"] * 3
+
+
+def test_a_client_that_only_reads_does_not_keep_a_sandbox_from_a_replica_without_authentication(cluster):
+    cluster.answers = [error(401, "unauthenticated")]
+    run_task()
+    assert cluster.logins() == [BASIC, None, None, None]
+
+
+@pytest.mark.parametrize("refusal", [error(401, "unauthenticated"), error(403, "permission-denied")])
+def test_a_backend_never_goes_on_without_its_login(cluster, refusal):
+    cluster.answers = [refusal]
+    with pytest.raises(evermint.RefusedError), evermint.Backend().sandbox(agent_url="http://agent:7480"):
+        pass
+    assert cluster.logins() == [BASIC]
+
+
+@pytest.mark.parametrize(("user", "segment"), [("..", "%2E%2E"), ("a/b?c#d", "a%2Fb%3Fc%23d")])
+def test_the_id_of_a_user_stays_one_segment_of_the_path(cluster, user, segment):
+    evermint.Backend().disconnect("calendar", user)
+    assert cluster.requests[0].path == f"/v1/connectors/calendar/connections/{segment}"
+
+
+def test_a_list_has_all_pages_and_only_the_wanted_user(cluster):
+    cluster.answers = [
+        (200, {}, {"sandboxes": [{"name": "a", "user": "ann"}, {"name": "b"}], "next_page_token": "1.2"}),
+        (200, {}, {"sandboxes": [{"name": "c", "user": "ann"}]}),
+    ]
+    assert [sandbox["name"] for sandbox in evermint.Backend().sandboxes("ann")] == ["a", "c"]
+    assert cluster.requests[1].path == "/v1/sandboxes?user=ann&page_token=1.2"
