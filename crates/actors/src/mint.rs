@@ -400,14 +400,31 @@ fn cap_repeated_token(
             .refresh
             .iter()
             .any(|r| r.config.is_key_command() && r.config.timing.max_lifetime_ms.is_none());
-    if !has_no_expiry
-        && is_repeated(app, credential, &minted)
-        && let Some(end) = value.expires_at
-    {
-        let left = end.since(granted_at);
-        minted.lifetime = Some(minted.lifetime.map_or(left, |lifetime| lifetime.min(left)));
+    let Some(end) = value.expires_at.filter(|_| !has_no_expiry) else {
+        return minted;
+    };
+    if !is_repeated(app, credential, &minted) || is_token_of_login(app, credential) {
+        return minted;
     }
+
+    // Without a stated lifetime, the expiry was our own assumption. If the issuer still gives the
+    // token after that, the assumption was wrong.
+    let left = end.since(granted_at);
+    if left.is_zero() && minted.lifetime.is_none() && !credential.has_key_command() {
+        return minted;
+    }
+
+    minted.lifetime = Some(minted.lifetime.map_or(left, |lifetime| lifetime.min(left)));
     minted
+}
+
+/// Whether the credential serves the access token of a login that gave no refresh token. Each mint
+/// returns that token, with the time that it really has left.
+fn is_token_of_login(app: &AppState, credential: &Credential) -> bool {
+    let stored = secrets(app, credential).ok();
+    stored
+        .and_then(|material| refresh_token::from_material(&material))
+        .is_some_and(|token| matches!(LoginMaterial::parse(&token), LoginMaterial::AccessToken(_)))
 }
 
 /// Hides the stored key in the error of its command. The minter does not know that key.

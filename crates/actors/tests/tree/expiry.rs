@@ -103,6 +103,25 @@ async fn a_repeated_token_keeps_its_expiry() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_token_without_a_lifetime_that_the_issuer_still_repeats_outlasts_the_assumed_hour() {
+    let w = world_at_level(FEATURE_LEVEL, [repeats(None)]);
+    let id = w.grant(1);
+    let assumed = expiry_after_mint(&w, &id, Replica::Current).await;
+
+    let tree = w.tree().await;
+    tokio::time::sleep(Duration::from_secs(3_600 + 600)).await;
+    assert!(tree.shutdown(Duration::from_secs(60)).await);
+
+    let credential = &w.cluster.state().credentials[&id];
+    let expires_at = credential.value.as_ref().unwrap().expires_at.unwrap();
+    assert!(
+        expires_at >= assumed + Duration::from_secs(3_600),
+        "{expires_at:?}"
+    );
+    assert!(credential.generation.0 < 20, "{:?}", credential.generation);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_repeated_narrowed_token_keeps_its_expiry() {
     for replica in [Replica::Current, Replica::Behind] {
         for by in [NarrowBy::TokenExchange, NarrowBy::Grant] {
