@@ -159,7 +159,7 @@ impl Planner<'_> {
             };
 
             if old.as_ref().map(Secret::expose) != Some(secret.expose()) {
-                self.check_is_one_line(&id.key, &secret)?;
+                self.check_header_value(&id.key, &secret, changes)?;
                 changes.secret(&field, old.is_some(), true);
             } else if old_end == expires_at {
                 continue;
@@ -171,22 +171,43 @@ impl Planner<'_> {
         Ok(changed)
     }
 
-    /// Refuses a value with a line break if the profile sends it in a header, where no call could
-    /// use it. Other values, such as certificates, may have several lines.
-    fn check_is_one_line(&self, key: &CredentialKey, value: &Secret) -> Result<(), Error> {
+    /// Checks a new value that the profile sends in a header. Other values, such as certificates,
+    /// can have any form.
+    fn check_header_value(
+        &self,
+        key: &CredentialKey,
+        value: &Secret,
+        changes: &mut Diff,
+    ) -> Result<(), Error> {
         let declared = self.profile.and_then(|profile| profile.credential_for(key));
         let is_header = declared.is_some_and(|declared| {
             matches!(declared.auth, Auth::Bearer { .. } | Auth::Header { .. })
         });
-        let has_second_line = value.expose().trim_ascii().contains(&b'\n');
-
         // Whoever serves a key file on purpose reads it with a program of their own.
-        if is_header && has_second_line && !self.change.allow_long_lived {
+        if !is_header || self.change.allow_long_lived {
+            return Ok(());
+        }
+
+        let value = value.expose().trim_ascii();
+        if value.contains(&b'\n') {
             let field = format!("{}.value", entry("credentials", key.as_str()));
             let problem = "has several lines, but is sent in a header, which has only one; if the \
                            key is the first line, pass it through `head -n 1`. To store it \
                            anyway: --allow-long-lived";
             return Err(error::invalid_field(&field, problem));
+        }
+
+        // These can be sent, and a server without authentication accepts them.
+        if value.starts_with(b"op://") {
+            changes.warnings.push(format!(
+                "{key} is a reference to 1Password, and not the key itself; to read the key from \
+                 there, use --from-command 'op read REFERENCE'"
+            ));
+        } else if value.contains(&b' ') || value.first().is_some_and(|c| b"[{<\"'".contains(c)) {
+            changes.warnings.push(format!(
+                "{key} has a space, or begins with a bracket or a quote, so it may be a message \
+                 and not the key; check what you have stored"
+            ));
         }
         Ok(())
     }
