@@ -86,15 +86,17 @@ impl CommandFailure<'_> {
     }
 
     /// The command succeeded, but printed `what` instead of a usable token.
-    pub(super) fn printed(&self, what: UnusableOutput) -> Failure {
-        let problem = format!("printed {what}");
+    pub(super) fn printed(&self, what: UnusableOutput, result: &CommandOutput) -> Failure {
+        let mut problem = format!("printed {what}");
+        let mut remedy = self.uncertain_remedy("");
 
-        // The command has worked, so neither its login nor its environment is at fault.
-        let remedy = if self.is_for_key {
-            format!("make {} print only the key", self.shown())
-        } else {
-            self.uncertain_remedy("")
-        };
+        if self.is_for_key && !result.errors.trim().is_empty() {
+            // A pipe has the status of its last program, so an earlier one may have failed.
+            problem = format!("{problem}; its error was: {}", self.error_line(result));
+        } else if self.is_for_key {
+            // The command has worked, so neither its login nor its environment is at fault.
+            remedy = format!("make {} print only the key", self.shown());
+        }
         self.failure(FailureClass::UnknownRefusal, &problem, &remedy)
     }
 
@@ -135,15 +137,16 @@ impl CommandFailure<'_> {
                 tool.program(),
                 tool.login_command(self.line, errors)
             ),
-            None if self.is_for_key => format!(
-                "run {} yourself{}, and correct the error; if a secret manager often has to be \
+            None if is_saved_key(self.name) => format!(
+                "run {} yourself, and correct the error; if it works there, save it again with \
+                 --from-command and its --command-env options; if a secret manager often has to be \
                  unlocked, update the provider with --interval off",
                 self.shown(),
-                if is_saved_key(self.name) {
-                    ""
-                } else {
-                    " on a replica's machine"
-                },
+            ),
+            None if self.is_for_key => format!(
+                "run {} on a replica's machine, and correct the error; if a secret manager often \
+                 has to be unlocked, update the provider with --interval off",
+                self.shown(),
             ),
             None => format!(
                 "run {} on a replica's machine, and correct the error",

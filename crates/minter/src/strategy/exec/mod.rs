@@ -174,12 +174,13 @@ async fn get_token(
 
     let text = result
         .output
-        .ok_or_else(|| failure.printed(UnusableOutput::TooLong))?;
+        .as_ref()
+        .ok_or_else(|| failure.printed(UnusableOutput::TooLong, &result))?;
     let printed = match format {
-        Some(format) => plain::parse(&text, format),
-        None => output::parse(&text, line),
+        Some(format) => plain::parse(text, format),
+        None => output::parse(text, line),
     };
-    let printed = printed.map_err(|problem| failure.printed(problem))?;
+    let printed = printed.map_err(|problem| failure.printed(problem, &result))?;
 
     match &line.account {
         Some(expected) if printed.owner.account.as_ref() != Some(expected) => {
