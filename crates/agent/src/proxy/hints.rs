@@ -23,6 +23,9 @@ const BLOCKED_MAX: usize = 32;
 /// The longest DNS name with a port, in bytes.
 const ENDPOINT_MAX: usize = 260;
 
+/// The variable and the setting with the region of a provider at AWS.
+const REGION_SETTING: &str = "AWS_REGION";
+
 /// What kept a program from reaching a host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum BlockedBy {
@@ -83,8 +86,9 @@ impl Hints {
     /// Warns once about a tunnel to a host that seems to belong to an attached service. The
     /// program may be sending a placeholder there, which the agent cannot see or replace.
     pub(crate) fn tunnelled(&self, snapshot: &Snapshot, endpoint: &ProxyTarget, target: &Target) {
-        let Some(hint) =
-            withheld(snapshot, endpoint, target).or_else(|| related(snapshot, &endpoint.host))
+        let Some(hint) = withheld(snapshot, endpoint, target)
+            .or_else(|| other_region(snapshot, &endpoint.host, target))
+            .or_else(|| related(snapshot, &endpoint.host))
         else {
             return;
         };
@@ -144,6 +148,44 @@ pub(crate) fn withheld(
     ))
 }
 
+/// Explains why a host gets no token, if it is an endpoint of a provider in another region.
+fn other_region(snapshot: &Snapshot, host: &str, target: &Target) -> Option<String> {
+    let mut regions = snapshot.plain().iter().filter(|v| v.key == REGION_SETTING);
+    let (credential, ours, theirs) = regions.find_map(|region| {
+        snapshot.credentials().find_map(|credential| {
+            let mut endpoints = credential.endpoints().iter();
+            let theirs = endpoints.find_map(|e| replaced_label(&e.host, &region.value, host))?;
+            Some((credential, &region.value, theirs))
+        })
+    })?;
+
+    let provider = credential.provider();
+    let remedy = suggest!(
+        "provider update {} --config {}={}",
+        provider,
+        REGION_SETTING,
+        theirs
+    );
+    Some(format!(
+        "{host} gets no token for the placeholder of {}: provider {provider} is for the region \
+         {ours}; to use {theirs}, run {}",
+        credential.key(),
+        target.aim(remedy)
+    ))
+}
+
+/// The label that `host` has in the place of `label` in `endpoint`, if they are otherwise equal.
+fn replaced_label<'h>(endpoint: &str, label: &str, host: &'h str) -> Option<&'h str> {
+    let (before, after) = endpoint.split_once(&format!(".{label}."))?;
+    let other = host.strip_prefix(before)?.strip_suffix(after)?;
+    let other = other.strip_prefix('.')?.strip_suffix('.')?;
+
+    let is_label = other
+        .bytes()
+        .all(|b| b.is_ascii_alphanumeric() || b == b'-');
+    is_label.then_some(other)
+}
+
 /// Explains why a host whose name resembles that of an endpoint gets no token.
 fn related(snapshot: &Snapshot, host: &str) -> Option<String> {
     let credential = snapshot
@@ -179,6 +221,15 @@ fn is_related(bound: &str, host: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_host_that_differs_in_its_region_is_one_of_another_region() {
+        let other = |host| replaced_label("bedrock.us-east-1.amazonaws.com", "us-east-1", host);
+        assert_eq!(other("bedrock.us-west-2.amazonaws.com"), Some("us-west-2"));
+        assert_eq!(other("s3.us-west-2.amazonaws.com"), None);
+        assert_eq!(other("bedrock.a.b.amazonaws.com"), None);
+        assert_eq!(other("bedrock.amazonaws.com"), None);
+    }
 
     #[test]
     fn hosts_are_related_by_the_name_of_their_service() {
