@@ -103,7 +103,7 @@ pub struct ClientCertificates {
 #[derive(Debug, thiserror::Error)]
 pub enum ServerError {
     /// The certificate or its key is invalid.
-    #[error("TLS: {0}")]
+    #[error(transparent)]
     Tls(#[from] evermint_tls::Error),
     /// The descriptors of the API are invalid.
     #[error("reflection cannot be served: {0}")]

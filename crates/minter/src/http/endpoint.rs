@@ -52,7 +52,9 @@ pub enum EndpointProblem {
     )]
     NotAllowed { host: String },
     /// The settings do not list this URL, and it is of a kind that no profile can allow.
-    #[error("is not allowed: list {host:?} in issuers.allow_endpoints of the replicas")]
+    #[error(
+        "is not allowed: list {host:?} in issuers.allow_endpoints of the replicas (their option --issuers-allow-endpoints)"
+    )]
     NotListed { host: String },
 }
 
