@@ -60,6 +60,11 @@ impl UnrecordedReads {
         self.lock().front().cloned()
     }
 
+    /// The last attempt at a shutdown can overlap with a retry, which may have removed `read` already.
+    fn remove(&self, read: &Arc<OperatorRead>) {
+        self.lock().pop_front_if(|oldest| Arc::ptr_eq(oldest, read));
+    }
+
     fn lock(&self) -> MutexGuard<'_, VecDeque<Arc<OperatorRead>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -99,7 +104,7 @@ impl Operations {
 
     /// Makes a last attempt before the replica stops.
     pub(crate) async fn flush_operator_reads(&self) {
-        // The reads that remain are already in the log.
+        // The reads that remain are already in the process's log.
         let _ = tokio::time::timeout(RETRY_INTERVAL, self.write_operator_reads()).await;
     }
 
@@ -121,7 +126,7 @@ impl Operations {
             if let Err(refusal) = answer.outcome {
                 read.log(&refusal.to_string());
             }
-            self.unrecorded_reads.lock().pop_front();
+            self.unrecorded_reads.remove(&read);
         }
     }
 }
