@@ -8,9 +8,6 @@
 //! - [`AmendRefresh`] keeps the grant, and changes its client, request or timing. A change of the
 //!   client or the request is stored as an *amendment*, which `amendment.rs` tests.
 //!
-//! A mint stays in doubt until the journal of the replica that sent it supplies the response, or
-//! the mint is retried.
-//!
 //! The API server decrypts the stored material to prepare these commands. Each names the
 //! [revision](Refresh::revision) that it saw, and is refused as stale for another one.
 
@@ -24,7 +21,8 @@ use crate::audit::MintEnd;
 use crate::change::{RefreshChanges, Rejected, TRIES_MAX, Trial};
 use crate::command::{AmendRefresh, ConfigureRefresh, Done, Outcome, Refusal, ReplaceGrant};
 use crate::credential::{
-    Credential, Phase, Reason, Refresh, ResponseStatus, Settled, Ticket, TicketEnd, Verdict,
+    Credential, Phase, Reason, Refresh, RefreshConfig, ResponseStatus, Settled, Ticket, TicketEnd,
+    Verdict,
 };
 use crate::doubt::served;
 use crate::encoding::is_default;
@@ -33,6 +31,8 @@ use crate::id::Position;
 use crate::mint::{Failure, FailureClass, SealedMint};
 use crate::provider::limit;
 use crate::refresh;
+use crate::secret::Sealed;
+use crate::small_map::SmallMap;
 use crate::spent::REFRESH_TOKEN;
 use crate::time::millis;
 use crate::version::Feature;
@@ -67,6 +67,19 @@ pub(crate) enum Testing {
     Always,
 }
 
+/// What an [`AmendRefresh`] would do to the stored refresh.
+#[derive(Clone, Copy)]
+struct AmendEffect {
+    /// The request to the issuer differs, so only a mint can show whether it works.
+    changes_request: bool,
+    /// Anything differs, including the timing.
+    is_changed: bool,
+    /// The next mint becomes due now.
+    mints: bool,
+    /// The stored refresh is worth keeping, in case the issuer rejects the change.
+    has_fallback: bool,
+}
+
 impl Tx<'_> {
     /// Starts a trial of the new grant, or configures it directly if there is no working grant to
     /// protect.
@@ -98,18 +111,21 @@ impl Tx<'_> {
             return Err(Refusal::TicketOutstanding);
         }
 
-        let is_tested = testing == Testing::Always;
-        if !(is_tested || credential.has_working_grant()) {
+        let must_test = testing == Testing::Always;
+        if !(must_test || credential.has_working_grant()) {
             return self.configure_refresh(configure);
         }
 
         let ConfigureRefresh {
             config, material, ..
         } = configure;
-        // Pushed values have no mint, and the names of further outputs could be taken before the
-        // trial ends.
-        let has_outputs = is_tested && refresh.is_some_and(|r| r.config.outputs == config.outputs);
-        if config.strategy.is_pushed() || !(config.outputs.is_empty() || has_outputs) {
+
+        // These grants cannot have a trial, so the operator has to delete the working refresh first.
+        // Pushed values have no mint. And another credential could take the name of a further
+        // output before the trial ends, unless the stored refresh reserves the same names.
+        let keeps_outputs =
+            must_test && refresh.is_some_and(|r| r.config.outputs == config.outputs);
+        if config.strategy.is_pushed() || !(config.outputs.is_empty() || keeps_outputs) {
             return Err(Refusal::RefreshManaged(id.key.clone()));
         }
         let entries = config.material.len() + material.len();
@@ -168,42 +184,53 @@ impl Tx<'_> {
         let is_changed =
             changes_request || *old != *config || command.expires_at.is_some() || command.withdraws;
         let retries = command.retries && refresh.failures > 0;
-        // A key gets its expiry and its next run from a run. Only turning the interval off needs none.
-        let retimes_key = config.is_key_command()
-            && (old.timing != config.timing
-                || config
-                    .key_interval()
-                    .is_some_and(|new| old.key_interval() != Some(new)));
-        let mints = (changes_request || retries || retimes_key) && !refresh.is_restored();
+        // After a restore, the refresh token may be spent, so only an operator resumes the mints.
+        let mints = (changes_request || retries || retimes_key_command(&old, config))
+            && !refresh.is_restored();
         if !is_changed && !mints && refresh.rejected().is_none() {
             return changed(false);
         }
 
-        // Whether the stored refresh is worth keeping as a fallback, in case the issuer rejects the
-        // change.
-        let has_fallback = testing == Testing::Always
-            || (is_working && refresh.health.verdict != Verdict::Misconfigured);
+        let effect = AmendEffect {
+            changes_request,
+            is_changed,
+            mints,
+            has_fallback: testing == Testing::Always
+                || (is_working && refresh.health.verdict != Verdict::Misconfigured),
+        };
 
         // An undo from before the upgrade means that the stored material is itself untested.
-        let has_undo = refresh.legacy_undo().is_some();
-        if changes_request
-            && has_fallback
-            && !has_undo
-            && self.state.has(Feature::PendingAmendments)
-        {
-            self.stage_amendment(&mut refresh, command);
-            if let (Some(value), Some(end)) = (&mut credential.value, command.expires_at) {
-                self.expire_by_date(value, end.time());
-                credential.touched = self.stamp.position;
-            }
-            credential.refresh = Some(refresh);
-            self.put_credential(credential);
-            self.record_amendment(id)?;
-            return changed(true);
+        let is_staged = changes_request
+            && effect.has_fallback
+            && refresh.legacy_undo().is_none()
+            && self.state.has(Feature::PendingAmendments);
+        if !is_staged {
+            return self.amend_in_place(command, credential, refresh, material, effect);
         }
 
-        // From here on, the change is applied in place.
-        if changes_request || command.withdraws {
+        self.stage_amendment(&mut refresh, command);
+        self.set_given_expiry(&mut credential, command);
+        credential.refresh = Some(refresh);
+        self.put_credential(credential);
+        self.record_amendment(id)?;
+        changed(true)
+    }
+
+    /// Gives `refresh` the command's configuration and the merged `material` without a test, and
+    /// stores it in `credential`.
+    fn amend_in_place(
+        &mut self,
+        command: &AmendRefresh,
+        mut credential: Credential,
+        mut refresh: Refresh,
+        material: SmallMap<String, Sealed>,
+        effect: AmendEffect,
+    ) -> Outcome {
+        let config = &command.config;
+        let old = refresh.config.clone();
+
+        // Pending amendments were prepared for the old request. A new timing only carries over.
+        if effect.changes_request || command.withdraws {
             self.cancel_amendments(&mut refresh);
         } else if let Some(pending) = refresh.pending_mut()
             && *old != *config
@@ -215,8 +242,8 @@ impl Tx<'_> {
 
         // Before amendments existed, a change was tested in place and undone on failure; see
         // `earlier_releases.rs`.
-        if changes_request {
-            self.keep_undo(&credential, &mut refresh, has_fallback);
+        if effect.changes_request {
+            self.keep_undo(&credential, &mut refresh, effect.has_fallback);
         } else {
             retime_undo(&mut refresh, config);
         }
@@ -229,14 +256,11 @@ impl Tx<'_> {
         refresh.config = config.clone().interned();
         let expiries = &mut refresh.learned_expiries;
         expiries.retain(|name, _| !command.material.contains_key(name));
-        if let (Some(value), Some(end)) = (&mut credential.value, command.expires_at) {
-            self.expire_by_date(value, end.time());
-            credential.touched = self.stamp.position;
-        }
+        self.set_given_expiry(&mut credential, command);
 
-        if mints {
+        if effect.mints {
             make_due(&mut refresh, self.stamp.at);
-        } else if is_changed && refresh.due_reason == Reason::Due {
+        } else if effect.is_changed && refresh.due_reason == Reason::Due {
             self.reschedule(&credential, &mut refresh);
         }
 
@@ -245,10 +269,18 @@ impl Tx<'_> {
             self.reconsider_doubt(&mut credential);
         }
         self.put_credential(credential);
-        if is_changed || mints {
-            self.record_amendment(id)?;
+        if effect.is_changed || effect.mints {
+            self.record_amendment(&command.credential)?;
         }
-        changed(is_changed)
+        changed(effect.is_changed)
+    }
+
+    /// Gives the current value the expiry that the operator has stated, if any.
+    fn set_given_expiry(&mut self, credential: &mut Credential, command: &AmendRefresh) {
+        if let (Some(value), Some(end)) = (&mut credential.value, command.expires_at) {
+            self.expire_by_date(value, end.time());
+            credential.touched = self.stamp.position;
+        }
     }
 
     /// Increments the provider's version, and writes the audit record of a changed refresh.
@@ -410,6 +442,7 @@ impl Tx<'_> {
     /// Deletes the trial of `refresh`, and returns it.
     pub(crate) fn reject_trial(&mut self, refresh: &mut Refresh, cause: String) -> Option<Trial> {
         let trial = refresh.changes.as_mut()?.end_trial()?;
+        // A trial's epoch is the position of the command that started it.
         self.reject(refresh, Position(trial.refresh.epoch.0), cause);
         Some(*trial)
     }
@@ -423,6 +456,16 @@ impl Tx<'_> {
             .record_rejection(Rejected { asked, at, cause });
         self.require_log_purge();
     }
+}
+
+/// Whether the timing of a [command that prints an API key](crate::key_command) changes. Only a run
+/// of the command calculates the key's expiry and the next run, so such a change needs one. Turning
+/// the interval off does not.
+fn retimes_key_command(old: &RefreshConfig, new: &RefreshConfig) -> bool {
+    let has_new_interval = new
+        .key_interval()
+        .is_some_and(|interval| old.key_interval() != Some(interval));
+    new.is_key_command() && (old.timing != new.timing || has_new_interval)
 }
 
 /// The refusal of a command that was prepared from an outdated state.

@@ -81,7 +81,7 @@ impl Tx<'_> {
         refresh: &mut Refresh,
         outcome: Result<&SealedMint, &Failure>,
     ) {
-        let is_known = refresh.shrinks();
+        let was_known_to_shrink = refresh.shrinks();
         let Some(NarrowedGrant::Unchecked(omitted) | NarrowedGrant::Shrunk(omitted)) =
             refresh.narrowed.as_deref()
         else {
@@ -90,12 +90,19 @@ impl Tx<'_> {
 
         let mut lost = omitted.clone();
         match outcome {
-            // An operator can accept the loss, by asking for the remaining scopes.
-            Ok(mint) => lost.retain(|scope| {
-                response_scopes(mint).is_some_and(|has| !has.covers(scope))
-                    && Scopes::new(&refresh.config.scopes)
-                        .is_none_or(|asked| !is_known || asked.covers(scope))
-            }),
+            Ok(mint) => {
+                // A response that names no scopes has granted those of the request (RFC 6749 §5.1).
+                let is_missing =
+                    |scope: &str| response_scopes(mint).is_some_and(|has| !has.covers(scope));
+
+                // Once the loss has been reported, an operator can accept it by asking for only the
+                // remaining scopes. The first check always reports it.
+                let asked = Scopes::new(&refresh.config.scopes);
+                let is_accepted = |scope: &str| {
+                    was_known_to_shrink && asked.as_ref().is_some_and(|asked| !asked.covers(scope))
+                };
+                lost.retain(|scope| is_missing(scope) && !is_accepted(scope));
+            }
             // The issuer refuses the full set of scopes, so all that were left out count as lost.
             Err(f)
                 if f.class == FailureClass::ConfigRefused
@@ -109,10 +116,12 @@ impl Tx<'_> {
                 lost.join(" ")
             );
             refresh.health = self.health(Verdict::NeedsReauthorization, cause, REMEDY.to_owned());
+            // If the issuer still gives a token with fewer scopes, the refresh goes on.
             refresh.health.is_final = outcome.is_err();
         }
 
-        let shrinks = is_known || !lost.is_empty();
+        // With an empty list, `Shrunk` records that the issuer shrinks grants, but that this one is whole.
+        let shrinks = was_known_to_shrink || !lost.is_empty();
         refresh.narrowed = Some(Box::new(if shrinks {
             NarrowedGrant::Shrunk(lost)
         } else {

@@ -1,4 +1,9 @@
 //! Chooses the credential of a route for which the operator has named none.
+//!
+//! A provider can hold keys for several servers. The *vendor* is the service that the profile
+//! describes, such as OpenAI. A *resource* is one customer's own host there, as at Azure. In this
+//! module, a *gateway* is a third party's model gateway, such as LiteLLM, which imitates the vendor
+//! and has keys of its own. The provider *withholds* such a key from the vendor.
 
 use super::{ModelApi, ProviderDestinations};
 use crate::id::CredentialKey;
@@ -41,7 +46,17 @@ pub(super) enum Ownership {
 }
 
 impl<'a> ProviderDestinations<'a> {
-    /// Chooses the credential for `new`, which replaces any route of its name.
+    /// Chooses the credential for `new`, which replaces any route of its name. The first rule that
+    /// applies decides:
+    ///
+    /// 1. An edited route keeps its credential if it stays at that credential's server.
+    /// 2. If an omitted URL takes an edited route away from its resource, the operator should choose.
+    /// 3. The default credential is evident if it is the only one, or is known to belong here.
+    /// 4. Another credential is evident if it is known to belong here.
+    /// 5. The default is evident if the vendor expects a key of its name.
+    /// 6. The operator should choose if the default is known to belong elsewhere, or if an edit would
+    ///    exchange the route's credential.
+    /// 7. Otherwise the default is a guess.
     ///
     /// # Errors
     /// If none fits.
@@ -67,7 +82,9 @@ impl<'a> ProviderDestinations<'a> {
         let ownership = self.ownership(&default, new);
         let is_expected =
             ownership == Ownership::Unknown && self.is_expected_by_vendor(&default, new);
-        // A gateway's key often has the vendor's name, so that name counts less than another key's routes.
+
+        // A gateway's key is often stored as `OPENAI_API_KEY` too. If it is withheld from the vendor,
+        // its name therefore counts only after the other keys have been considered (rule 5).
         let is_vendors = is_expected && !self.withholds(&default);
         if others.is_empty() || ownership == Ownership::Here || is_vendors {
             return Ok(Choice::Evident(default));
@@ -164,7 +181,8 @@ impl<'a> ProviderDestinations<'a> {
             && self.ownership(key, new) == Ownership::Elsewhere
     }
 
-    /// That credential, if the route stays at its server or its gateway has only moved.
+    /// The [current credential](Self::current_credential), if the route stays at its server, or if its
+    /// gateway has only got another address.
     fn kept_credential(&self, new: &Route) -> Option<&'a CredentialKey> {
         let old = self.route(&new.name)?;
         let key = self.current_credential(new)?;
@@ -177,6 +195,10 @@ impl<'a> ProviderDestinations<'a> {
 
         let is_valid_there = to.is_among(&from.addresses)
             || (from.is_gateway == to.is_gateway && self.ownership(key, new) == Ownership::Here);
+
+        // A route from one gateway to another may be meant for another key. One without a known
+        // server is a candidate if the vendor does not expect its name, or if the provider's base URL
+        // leads to the new gateway.
         let could_be_meant = |other: &CredentialKey| match self.ownership(other, new) {
             Ownership::Here => true,
             Ownership::Elsewhere => false,
@@ -190,6 +212,8 @@ impl<'a> ProviderDestinations<'a> {
         (is_valid_there || has_moved).then_some(key)
     }
 
+    /// Whether `route` leads to a server that was named for `key`, by its routes or its setting.
+    /// `Unknown` if none was named, or if the route has no address.
     pub(super) fn ownership(&self, key: &CredentialKey, route: &Route) -> Ownership {
         let own = Vec::from_iter(self.own_apis(key).into_iter().flat_map(|api| api.addresses));
         match self.api_of(route, key) {
@@ -231,6 +255,7 @@ impl<'a> ProviderDestinations<'a> {
     }
 
     fn can_be_token(&self, key: &CredentialKey, route: &Route) -> bool {
+        // The first key of a route is its token, and any further ones are in its headers.
         let is_in_header = route.has_in_header(key)
             || self
                 .routes_with(key)

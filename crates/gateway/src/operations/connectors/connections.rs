@@ -132,7 +132,7 @@ impl Operations {
         let template = credential_of(&state, &connector)?;
         let mut fields = RequestValidator::default();
         let mut imported = Vec::new();
-        let mut users = BTreeMap::new();
+        let mut users_by_token = BTreeMap::new();
         let mut plan = ApplyPlan::default();
         let found = self.profile_of(&connector);
         let rules = UserSettings::for_connector(
@@ -170,7 +170,7 @@ impl Operations {
                 .and_then(|known| state.sole_credential(known));
             let problem = if matches!(LoginMaterial::parse(token), LoginMaterial::Code(_)) {
                 Some("is not a valid refresh token".to_owned())
-            } else if users
+            } else if users_by_token
                 .insert(fingerprints[0].0, grant.user.clone())
                 .is_some_and(|u| u != grant.user)
             {

@@ -107,7 +107,10 @@ impl Planner<'_> {
             .retain(|name, _| !plan.placed.contains(name) || policy.takes(strategy, name));
 
         // Only built-in profiles and those of the platform can allow endpoints.
-        if !self.found.is_some_and(CatalogEntry::is_platform_wide) {
+        if !self
+            .catalog_entry
+            .is_some_and(CatalogEntry::is_platform_wide)
+        {
             plan.config.fixed_urls.clear();
         }
 

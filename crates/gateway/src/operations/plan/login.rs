@@ -62,7 +62,7 @@ impl Planner<'_> {
             return Err(error::invalid_field("type", &problem));
         }
 
-        // Nobody should look for a client before learning that it cannot log in.
+        // Without a page, the login cannot work. Say so before the user registers an OAuth client.
         if let Some(spec) = spec
             && self.stored.is_none()
             && self.intent.login.is_some()
@@ -117,19 +117,22 @@ impl Planner<'_> {
             mut provider,
             mut refreshes,
         } = merged;
-        let Some((found, new)) = self.found.zip(refreshes.first_mut()) else {
+        let Some((catalog_entry, new)) = self.catalog_entry.zip(refreshes.first_mut()) else {
             return Ok(Requested {
                 provider,
                 refreshes,
                 lookups: LoginLookups::default(),
             });
         };
-        let lookups = self.lookups(found, &provider, new);
+        let lookups = self.lookups(catalog_entry, &provider, new);
 
         let known = self.state.credentials.get(&new.id);
         let needs_refresh_token =
             known.is_some_and(|c| c.has_accepted_grant()) && has_refresh_token(&new.stored);
         let plan = &mut new.plan;
+
+        // The code of a hosted login is stored, and the first mint exchanges it. That of any other
+        // login has been exchanged before this plan.
         if let Some(deferred) = &self.change.deferred {
             deferred.add_to(&mut plan.config, &mut plan.secrets, needs_refresh_token);
         }
@@ -149,7 +152,7 @@ impl Planner<'_> {
                     .connection
                     .get(&wanted.setting)
                     .map_or(&[][..], Vec::as_slice);
-                let value = found
+                let value = catalog_entry
                     .profile()
                     .connection_setting(wanted, values, &provider.config)
                     .map_err(|why| login_failed(&why.to_string()))?;
@@ -174,10 +177,12 @@ impl Planner<'_> {
     /// operator has given.
     fn lookups(
         &self,
-        found: &CatalogEntry,
+        catalog_entry: &CatalogEntry,
         provider: &Provider,
         new: &PlannedRefresh,
     ) -> LoginLookups {
+        // A provider's stored values may come from its previous login, and are looked up again. A
+        // connector stores only what the operator has given.
         let given = if provider.is_plain() {
             &self.change.config
         } else {
@@ -192,9 +197,9 @@ impl Planner<'_> {
 
         let mut api_urls = Vec::new();
         for wanted in &wanted {
-            if found.is_platform_wide()
+            if catalog_entry.is_platform_wide()
                 && let ValueSource::Api(url) = &wanted.source
-                && !found.profile().can_select_api_host(&wanted.setting)
+                && !catalog_entry.profile().can_select_api_host(&wanted.setting)
             {
                 api_urls.push(url.clone());
             }
@@ -222,6 +227,8 @@ impl Planner<'_> {
 
         let change = self.change;
         let old_url = &old.config.token_url;
+
+        // A login replaces the stored grant, even if it names another credential.
         let new = refreshes
             .iter()
             .find(|new| new.id == credential.id || self.intent.login.is_some())
@@ -255,10 +262,11 @@ impl Planner<'_> {
             );
         }
 
-        // A file names both in each run, so that says nothing.
-        let names_both =
+        // A login that gives the token URL confirms that it belongs to the page. `evermint apply`
+        // sends both in every run, so there they confirm nothing.
+        let is_confirmed =
             self.intent.login.is_some() && change.refreshes.iter().any(|r| !r.token_url.is_empty());
-        if names_both || (change.skip_check && stored.is_connector()) {
+        if is_confirmed || (change.skip_check && stored.is_connector()) {
             return Ok(stale);
         }
 
@@ -266,8 +274,9 @@ impl Planner<'_> {
             let Some(page) = change.config.get(name) else {
                 continue;
             };
-            let is_left = has_moved && is_same_origin(page, old_url);
-            if is_left || !(has_moved || old_pages.is_empty() || is_old(page)) {
+            let only_endpoint_moves = has_moved && is_same_origin(page, old_url);
+            let only_page_moves = !has_moved && !old_pages.is_empty() && !is_old(page);
+            if only_endpoint_moves || only_page_moves {
                 let remedy = if provider.is_plain() {
                     "log in with both it and --token-url"
                 } else {

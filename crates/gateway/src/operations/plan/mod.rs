@@ -129,7 +129,8 @@ struct Planner<'a> {
     change: &'a ProviderChange,
     intent: Intent,
     stored: Option<&'a Provider>,
-    found: Option<&'a CatalogEntry>,
+    /// The provider's profile, with the scope in which it was found.
+    catalog_entry: Option<&'a CatalogEntry>,
     profile: Option<&'a Profile>,
     permissions: Permissions,
 }
@@ -192,7 +193,7 @@ pub(crate) fn plan(
         intent,
         change,
         stored,
-        found: found.as_ref(),
+        catalog_entry: found.as_ref(),
         profile: found.as_ref().map(CatalogEntry::profile),
         permissions,
     };

@@ -237,7 +237,8 @@ impl Transport {
         }
 
         drop(revoke);
-        // Once the right is revoked, a request that has not been written never will be.
+        // Once the right is revoked, a request that has not been written never will be. Revoking it
+        // again only reads the result.
         let delivery = if right.revoke() {
             Delivery::Unsent
         } else {
