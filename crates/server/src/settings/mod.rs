@@ -458,7 +458,8 @@ impl Settings {
     /// A usage error for a file that cannot be read or that has unknown or malformed settings.
     pub fn load(flags: Layer, file: Option<&Path>) -> Result<Self> {
         let file = file.map(read).transpose()?.unwrap_or_default();
-        former::complete(flags.renamed().over(file.renamed()).resolve())
+        let settings = former::complete(flags.renamed().over(file.renamed()).resolve())?;
+        Ok(settings.with_bare_peer_addresses())
     }
 
     /// The settings in the text of a file, over the defaults.
@@ -466,7 +467,19 @@ impl Settings {
     /// # Errors
     /// As [`load`](Self::load).
     pub fn from_toml(text: &str) -> Result<Self> {
-        former::complete(parse(text)?.renamed().resolve())
+        let settings = former::complete(parse(text)?.renamed().resolve())?;
+        Ok(settings.with_bare_peer_addresses())
+    }
+
+    /// Peers are addressed as `HOST:PORT`. The API's address beside them is a URL, so people write
+    /// them as URLs too.
+    fn with_bare_peer_addresses(mut self) -> Self {
+        for address in self.peers.iter_mut().chain(&mut self.peer_advertise) {
+            if let Some(("http" | "https", rest)) = address.split_once("://") {
+                *address = rest.trim_end_matches('/').to_owned();
+            }
+        }
+        self
     }
 
     /// Checks that the settings fit together, and that they are safe.
