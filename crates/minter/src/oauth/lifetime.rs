@@ -46,8 +46,21 @@ pub(crate) fn from_field(value: &Value, now: SystemTime) -> Option<Duration> {
 
 /// The lifetime in a JWT, without checking its signature: the issuer sent it either way. Uses the
 /// shorter of the times since `iat` and since the issuer's `date`. `None` if the text is not a JWT
-/// or has no plausible expiry; zero if it expired.
+/// or has no plausible expiry.
+///
+/// The token was just issued, so if `date` says that it has expired, `date` is more likely wrong
+/// than `iat`. The result is then zero only if there is no `iat`.
 pub(crate) fn from_jwt(token: &str, date: Option<SystemTime>) -> Option<Duration> {
+    earliest(jwt_lifetimes(token, date)?)
+}
+
+/// Like [`from_jwt`], for a token that may have been issued long ago. Zero if it has expired.
+pub(crate) fn left_in_jwt(token: &str, now: SystemTime) -> Option<Duration> {
+    jwt_lifetimes(token, Some(now))?.into_iter().flatten().min()
+}
+
+/// The times from `date` and from `iat` until the expiry of a JWT.
+fn jwt_lifetimes(token: &str, date: Option<SystemTime>) -> Option<[Option<Duration>; 2]> {
     #[derive(Deserialize)]
     struct Claims {
         exp: f64,
@@ -65,7 +78,7 @@ pub(crate) fn from_jwt(token: &str, date: Option<SystemTime>) -> Option<Duration
     let now = date.and_then(|date| date.duration_since(SystemTime::UNIX_EPOCH).ok());
     let by_date = now.and_then(|now| plausible(claims.exp - now.as_secs_f64()));
     let by_issue = claims.iat.and_then(|iat| plausible(claims.exp - iat));
-    earliest([by_date, by_issue])
+    Some([by_date, by_issue])
 }
 
 /// The time from `now` until `end`, in seconds since 1970, if it is plausible.
@@ -161,6 +174,13 @@ mod tests {
 
     fn at(unix: u64) -> Option<SystemTime> {
         Some(SystemTime::UNIX_EPOCH + Duration::from_secs(unix))
+    }
+
+    #[test]
+    fn an_old_jwt_has_no_time_left() {
+        let token = jwt(json!({"exp": 1_000_600, "iat": 1_000_000}));
+        assert_eq!(left_in_jwt(&token, at(1_000_100).unwrap()), secs(500));
+        assert_eq!(left_in_jwt(&token, at(2_000_000).unwrap()), secs(0));
     }
 
     #[test]

@@ -49,7 +49,7 @@ pub(super) fn parse(output: &[u8], format: PlainFormat) -> Result<PrintedToken, 
         return Err(UnusableOutput::NotOneWord);
     }
 
-    let lifetime = lifetime::from_jwt(key, Some(SystemTime::now()));
+    let lifetime = lifetime::left_in_jwt(key, SystemTime::now());
     if lifetime == Some(Duration::ZERO) {
         return Err(UnusableOutput::Expired);
     }

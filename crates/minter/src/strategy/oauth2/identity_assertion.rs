@@ -111,7 +111,7 @@ pub(super) async fn fetch(attempt: &Attempt<'_>, url: &str) -> Result<Secret, Fa
     let mut request = ExchangeRequest::new(url.to_owned(), form, redactor);
 
     let is_valid = |token: &Secret| {
-        let left = lifetime::from_jwt(token.expose_str().unwrap_or(""), Some(SystemTime::now()));
+        let left = lifetime::left_in_jwt(token.expose_str().unwrap_or(""), SystemTime::now());
         left.is_some_and(|left| left >= ID_TOKEN_LIFETIME_MIN)
     };
     let (subject, kind) = match (material.get(ID_TOKEN_FILE), material.secret(REFRESH_TOKEN)) {
