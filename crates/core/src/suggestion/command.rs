@@ -100,7 +100,12 @@ impl Suggestion {
 
     /// Reads a [`line`](Self::line). Refuses any shell code that this type does not write.
     pub fn parse(text: &str) -> Option<Self> {
-        let (prefix, arguments) = text.split_once("evermint ")?;
+        // The name of an AWS profile may end with the same word.
+        let mut starts = text.match_indices("evermint ").map(|(at, _)| at);
+        let start = starts.find(|at| *at == 0 || text[..*at].ends_with(' '))?;
+        let (prefix, command) = text.split_at(start);
+        let arguments = command.strip_prefix("evermint ")?;
+
         let is_known_prefix = match prefix.strip_prefix("AWS_PROFILE=") {
             Some(name) => unquoted_parts(name.strip_suffix(' ')?)?
                 .chars()

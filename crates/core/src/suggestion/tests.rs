@@ -99,6 +99,13 @@ fn a_stored_remedy_gets_its_credential() {
         "`AWS_PROFILE='a b' evermint provider update p --from-existing --workspace w \
          --context prod`"
     );
+
+    let stored = "`AWS_PROFILE=my-evermint evermint provider update NAME --from-existing`";
+    assert_eq!(
+        prod().complete(&name_credential(stored, "w", "p", "T")),
+        "`AWS_PROFILE=my-evermint evermint provider update p --from-existing --workspace w \
+         --context prod`"
+    );
 }
 
 #[test]
