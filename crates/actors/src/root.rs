@@ -212,6 +212,9 @@ impl Actor for RootActor {
             return Ok(());
         };
         let (_, child_kind) = state.supervised.swap_remove(at);
+        if child_kind == Supervised::Placement {
+            state.placement = None;
+        }
         tracing::error!(
             ?child_kind,
             error = error.map(|e| e.to_string()),
