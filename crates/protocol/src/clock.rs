@@ -109,23 +109,30 @@ impl ClusterClock {
     /// may never be committed. Otherwise a deposed leader with a wrong wall clock would consider
     /// every token due (simulation seed 2580).
     ///
-    /// `ahead` is the recorded difference to real time. After a restart of all replicas, or a pause
-    /// that stopped their boot time, only that and the wall clocks tell how much time has passed.
+    /// `ahead` is how far the cluster clock is recorded to be ahead of real time. There are three
+    /// cases:
+    ///
+    /// - Normally, the two clocks agree. The stamp is the wall clock's time, but never less than
+    ///   [`read`](Self::read), so that time does not go back. `ahead` is left out, or it would keep
+    ///   the cluster clock ahead for ever.
+    /// - The cluster clock is clearly ahead. It then advances at the full speed of the monotonic
+    ///   clock. `read` runs slightly slow, and would let tokens be served for longer than they last.
+    /// - The cluster clock has missed time, because all replicas were restarted or paused. Only the
+    ///   wall clock plus `ahead` then tells how much time has passed.
     pub fn stamp(&self, wall: CalendarMs, ahead: Duration, mono: MonoMs) -> UnixMs {
-        // A clock that is ahead must not run slow: tokens would be served for longer than they
-        // last.
-        let steady = self.stamp + mono.since(self.seen);
+        let at_full_speed = self.stamp + mono.since(self.seen);
 
         let with_offset = wall.to_cluster_time(ahead);
-        let has_missed_time = !self.is_current || with_offset.since(steady) > TOLERANCE;
+        let has_missed_time = !self.is_current || with_offset.since(at_full_speed) > TOLERANCE;
         let by_wall_clocks = if has_missed_time {
             with_offset
         } else {
             UnixMs::from_wall_clock(wall)
         };
 
-        if steady.since(by_wall_clocks) > TOLERANCE {
-            steady
+        let is_clearly_ahead = at_full_speed.since(by_wall_clocks) > TOLERANCE;
+        if is_clearly_ahead {
+            at_full_speed
         } else {
             by_wall_clocks.max(self.read(mono))
         }

@@ -1,9 +1,12 @@
 //! Applies a *plan*: several commands that the API server prepared for one change, and that take
 //! effect atomically (guarantee G13 in `docs/internals/invariants.md`).
 //!
-//! A plan has two kinds of commands. Its `refreshes` change how a credential gets its tokens, and
-//! its `edits` change anything else. A change of the first kind may have to be tested by a mint.
-//! The edits then *wait* in that credential, and are applied when the mint is committed.
+//! A plan's `refreshes` change how a credential gets its tokens. All of its other commands are
+//! *edits*, which `ApplyPlan::deferrable` lists. Normally, all commands run at once. In two cases,
+//! the edits *wait* in a credential, and are applied when its next mint is committed:
+//!
+//! - The mint has to test the changed refresh, and the edits must not take effect if it fails.
+//! - The plan moves the credential to another server, which must not receive the current token.
 //!
 //! This module also maintains the index of [known refresh tokens](crate::spent). It holds their
 //! *fingerprints* (keyed hashes), so that a spent token is recognized when somebody submits it
@@ -50,7 +53,7 @@ impl Tx<'_> {
 
         // Whether a mint has to test the change is known only once its commands have run, so run
         // them on a copy of the state.
-        let tested = plan.awaits.iter().find(|id| {
+        let under_test = plan.awaits.iter().find(|id| {
             self.dry_run(|tx| {
                 tx.run_steps(plan, &plan.refreshes).is_ok()
                     && tx
@@ -59,9 +62,9 @@ impl Tx<'_> {
             })
         });
 
-        // With a test, only the refresh commands run now. The edits are checked on a copy, and then
-        // wait for the mint.
-        let done = if let Some(awaited) = plan.moved.as_ref().or(tested) {
+        // If the edits have to wait, only the refresh commands run now. The edits are checked on a
+        // copy, so that an invalid one still refuses the whole plan.
+        let done = if let Some(awaited) = plan.moved.as_ref().or(under_test) {
             let done = self.run_steps(plan, &plan.refreshes)?;
             self.dry_run(|tx| tx.run_steps(plan, plan.deferrable()))?;
             self.defer_edits(awaited, plan)?;
@@ -107,6 +110,7 @@ impl Tx<'_> {
         plan: &ApplyPlan,
         steps: impl IntoIterator<Item = &'c Command>,
     ) -> Outcome {
+        // A change is normally tested only if there is a working grant to protect.
         let testing = |id: &CredentialId| {
             if plan.tested.contains(id) {
                 Testing::Always
@@ -128,14 +132,20 @@ impl Tx<'_> {
         let mut credential = self.credential(awaited)?;
         let pending = credential.pending_change();
         let refresh = credential.refresh.as_mut().ok_or(Refusal::NoRefresh)?;
+
+        // Waiting edits are no change of the refresh itself, so it keeps its revision.
         let changes = refresh.change_at(refresh.revision());
 
+        // A change is identified by its position in the log. The edits wait for the change under
+        // test. Without one, they join the earlier edits, or else wait for this plan's own change.
         let earlier = changes.waiting.take();
-        let asked = pending
+        let awaited_change = pending
             .or(earlier.as_ref().map(|w| w.asked))
             .unwrap_or(self.stamp.position);
+
+        // Earlier edits that waited for another change are dropped, because that was replaced.
         let mut all = earlier
-            .filter(|w| w.asked == asked)
+            .filter(|w| w.asked == awaited_change)
             .map(|w| w.edits)
             .unwrap_or_default();
         all.retain(|(_, edit)| !edits.contains(edit));
@@ -156,7 +166,12 @@ impl Tx<'_> {
 
         all.extend(edits.iter().map(|edit| (self.by.cloned(), edit.clone())));
         check_count("changes that wait for a mint", all.len(), WAITING_MAX)?;
-        changes.waiting = (!all.is_empty()).then(|| Box::new(Waiting { asked, edits: all }));
+        changes.waiting = (!all.is_empty()).then(|| {
+            Box::new(Waiting {
+                asked: awaited_change,
+                edits: all,
+            })
+        });
         self.put_credential(credential);
         Ok(())
     }
@@ -278,10 +293,12 @@ impl Tx<'_> {
         let (index, now) = (&mut self.state.spent, self.stamp.at);
         let changes = &self.state.meta.clock_changes;
         for id in index.retired.clone().keys().take(EXPIRIES_MAX) {
-            let kept_until = id.0 + changes.jumped_since(id.0.minus(RETIRED_FOR));
+            let (expires_at, credential) = id;
+            let kept_until = *expires_at + changes.jumped_since(expires_at.minus(RETIRED_FOR));
             if kept_until <= now || index.retired.len() >= RETIRED_MAX {
                 index.set_retired(id.clone(), None);
-                self.touched.insert(Key::RetiredTokens(id.0, id.1.clone()));
+                self.touched
+                    .insert(Key::RetiredTokens(*expires_at, credential.clone()));
             }
         }
 

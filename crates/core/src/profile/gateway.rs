@@ -49,7 +49,8 @@ impl RouteUpstream {
             }
         };
 
-        // A header of the route takes precedence over those of the profile and the caller.
+        // A header of the route takes precedence over those of the profile and the caller. The
+        // names in `self.headers` and `credential_headers` are already in lower case.
         for (name, value) in &self.headers {
             upstream
                 .headers
@@ -94,9 +95,12 @@ impl RouteUpstream {
                     ApiFamily::OpenAi => OPENAI_PROTOCOLS,
                     ApiFamily::Anthropic => &["anthropic_messages"],
                 };
+
+                // If the operator has pasted the URL of a whole call, such as
+                // `https://host/llm/chat/completions`, it is known that no `/v1` has to be added.
+                let is_url_of_call = pasted.family.is_some();
                 Upstream {
-                    base_url_is_exact: pasted.family.is_some()
-                        && !has_version(path_of(&pasted.base)),
+                    base_url_is_exact: is_url_of_call && !has_version(path_of(&pasted.base)),
                     base_url: pasted.base,
                     query: pasted.query,
                     is_plain_http: url.is_plain_http(),
@@ -111,7 +115,8 @@ impl RouteUpstream {
         };
 
         // OpenAI's SDKs add no version to a base URL, but other tools do, so gateways document both
-        // forms. Use the URL as given, and fall back to the one with `/v1`.
+        // forms. If it is not known which one this is, use the URL as given (*exact*), and fall
+        // back to the one with `/v1`.
         let path = path_of(&upstream.base_url);
         let is_openai = upstream
             .protocols
@@ -142,8 +147,10 @@ impl Profile {
     pub(crate) fn given_base_url(&self, config: &BTreeMap<String, String>) -> Option<String> {
         let mut values = self.base_url_settings().filter_map(|name| {
             if self.is_given(config, name) {
+                // The profile declares the setting, and the provider may use an alias of its name.
                 self.config_value(config, name).map(|(value, _)| value)
             } else {
+                // The profile may not declare it. A default value does not count.
                 config.get(name).map(String::as_str)
             }
         });
@@ -185,8 +192,8 @@ impl Profile {
         }
     }
 
-    /// The place of the credential at an API that the operator has named. A profile can state it in
-    /// an entry that has no address of its own.
+    /// The header or parameter that carries the credential to a URL that the operator has chosen. A
+    /// profile can state it in an `inference` entry without `base_url`.
     fn auth_at_any_api(&self, key: Option<&CredentialKey>) -> Auth {
         let general = self
             .inference

@@ -45,7 +45,8 @@ pub struct Pending {
     /// mint with the stored material shows which of the two is at fault.
     pub refusal: Option<Failure>,
     /// Whether the issuer refuses the stored material. All mints use the amendment then.
-    pub is_needed: bool,
+    #[serde(rename = "is_needed")]
+    pub is_stored_client_refused: bool,
     /// The schedule to which a healthy provider returns if its amendment is rejected.
     pub former_due: Option<(UnixMs, Reason)>,
 }
@@ -80,7 +81,17 @@ impl Turn {
     /// The canary has had no ticket yet.
     pub const FIRST: Self = Self::Amendment { rounds: 0 };
 
-    /// The turn after a ticket.
+    /// Whether the canary has been granted a ticket.
+    pub fn has_started(self) -> bool {
+        self != Self::FIRST
+    }
+
+    /// Whether the canary has been granted exactly one ticket, which used the amendment.
+    pub(crate) fn has_had_one_ticket(self) -> bool {
+        self == Self::FIRST.next()
+    }
+
+    /// The turn after a ticket has been granted.
     pub(crate) fn next(self) -> Self {
         match self {
             Self::Amendment { rounds } => Self::Stored { rounds },

@@ -184,7 +184,7 @@ impl RefreshChanges {
         let Pending {
             queue,
             canaries,
-            is_needed,
+            is_stored_client_refused,
             ..
         } = *self.take_pending()?;
         let (first, rest) = queue.split_first()?;
@@ -193,7 +193,7 @@ impl RefreshChanges {
             self.begin_amendments(Pending {
                 queue: rest.to_vec(),
                 canaries,
-                is_needed,
+                is_stored_client_refused,
                 ..Pending::default()
             });
         }

@@ -1,5 +1,11 @@
-//! Stores what a change of routes or profiles means for the [servers](evermint_core::destinations)
-//! of credentials. The [planner](super::plan) does the same for a change of a provider.
+//! Works out how a change of routes or profiles affects where credentials may be sent. The
+//! [planner](super::plan) does the same for a change of a provider.
+//!
+//! Each credential stores its [*server*](evermint_core::destinations): the party that issued it,
+//! which is the vendor or a model gateway such as LiteLLM. Its *destinations* follow from that: the
+//! hosts and paths (`Binding`s) to which agents may send it. A `Draft` is a copy of a provider and
+//! its routes, on which a change is tried out. Comparing the drafts before and after the change
+//! gives the [`Moves`]: commands that store new servers, and a report for the operator.
 
 use std::collections::BTreeMap;
 
@@ -27,9 +33,10 @@ const LISTED_MAX: usize = 100;
 pub(crate) struct Moves {
     /// The commands that have to be committed with the change.
     pub(super) edits: Vec<Command>,
-    /// As in [`ApplyPlan`].
+    /// The providers that were read, so that the change is refused if one changes meanwhile.
     pub(super) based_on: Vec<(ProviderId, Position)>,
     pub(super) warnings: Vec<String>,
+    /// The destinations that each credential gains and loses.
     pub(crate) destinations: Vec<v1::DestinationChange>,
 }
 
@@ -46,12 +53,13 @@ impl Moves {
         let before = draft.clone();
         let settings = draft.change_route(name, new, state);
         self.edits.extend(settings_command(stored, settings));
-        self.store(stored, &draft);
+        self.add_server_edits(stored, &draft);
         self.describe(&before, &draft);
     }
 
-    /// Takes a stored route from its provider, unless that is also its next one.
-    pub(super) fn leave(
+    /// Removes a stored route from its provider, because the route is deleted or goes to the
+    /// provider `next`. Does nothing if it stays with the same provider.
+    pub(super) fn remove_from_old_provider(
         &mut self,
         state: &State,
         catalog: &Catalog,
@@ -66,7 +74,8 @@ impl Moves {
         }
     }
 
-    fn store(&mut self, stored: &Provider, draft: &Draft<'_>) {
+    /// Adds the command that stores the servers that `draft` has changed.
+    fn add_server_edits(&mut self, stored: &Provider, draft: &Draft<'_>) {
         if draft.stores_servers() {
             let servers = draft.changed_servers(&stored.servers);
             self.edits.extend(draft.command(servers));
@@ -91,6 +100,8 @@ impl Moves {
 
         let pairs = new.changes_since(&old);
         for pair in &pairs {
+            // Example: a provider has two keys, and a new route sends the first to a model gateway.
+            // Nothing shows whose the second key is, so it is withheld from the vendor as well.
             let key = &pair.key;
             let is_unrouted = old.for_key(key).model_apis.is_empty();
             let is_cut_off = !old.withholds(key) && new.withholds(key) && pair.added.is_empty();
@@ -136,7 +147,8 @@ pub(super) fn settings_command(
 
 impl Call {
     /// Whoever chooses a destination can receive live tokens there, and therefore needs the
-    /// permission to read them. `change` names the change in the error.
+    /// permission to read them. That is the permission to call `ResolveRoute`, which requires the
+    /// scope `sandbox:write`. `change` names the change in the error.
     pub(super) fn require_new_destination(
         &self,
         workspace: &Workspace,
@@ -211,7 +223,7 @@ impl Operations {
             let mut after = before.clone();
             after.change_profile(new);
             if after.differs_from(&provider.servers) {
-                moves.store(provider, &after);
+                moves.add_server_edits(provider, &after);
             }
 
             let pairs = moves.describe(&before, &after);

@@ -77,7 +77,7 @@ impl Operations {
         let mut moves = Moves::default();
         let mut position = state.meta.position;
         if let Some(route) = planned.route {
-            moves.leave(&state, self.catalog(), replaced.as_deref(), Some(id));
+            moves.remove_from_old_provider(&state, self.catalog(), replaced.as_deref(), Some(id));
             moves.change_route(&state, provider, draft, &new.name, Some(route.clone()));
             position = self
                 .commit_with(permit, &moves, set_route_command(route))
@@ -238,7 +238,7 @@ impl Operations {
         let state = self.state();
         let mut moves = Moves::default();
         let stored = state.routes.get(key).map(|route| &**route);
-        moves.leave(&state, self.catalog(), stored, None);
+        moves.remove_from_old_provider(&state, self.catalog(), stored, None);
 
         let (workspace, name) = key.clone();
         let command = Command::DeleteRoute(DeleteRoute { workspace, name });

@@ -42,23 +42,27 @@ pub(super) const GRANT_MATERIAL: [&str; 7] = [
     "requested_token_type",
 ];
 
-/// The canonical form of scopes, which spaces or commas separate. Without scopes of the parent, the
-/// issuer decides.
+/// Checks that the scopes in `text`, which spaces or commas separate, are among those of the parent
+/// credential, and returns them in canonical form. If the parent requests no particular scopes,
+/// there is nothing to compare with, and the issuer decides.
 pub(super) fn scope(
-    has: &[String],
+    parent_scopes: &[String],
     parent: &Material<'_>,
     text: &str,
 ) -> Result<String, NarrowingError> {
     let asked: BTreeSet<_> = split(text).collect();
-    // Without a scope, an issuer grants all of them.
+
+    // An empty list is refused, because an issuer answers a request without scopes with all of them.
     let problem = NarrowingError::ListLength {
         items: "scopes",
         max: SCOPES_MAX,
     };
     ensure((1..=SCOPES_MAX).contains(&asked.len()), problem)?;
 
-    let is_sent = !parent.has("target_audience") && !parent.has("param.scope");
-    ensure(is_sent, NarrowingError::ParentSendsNoScopes)?;
+    // The narrowed scopes would not reach the issuer: a request with `target_audience` asks for an
+    // ID token and has no scopes, and `param.scope` overrides them.
+    let sends_scopes = !parent.has("target_audience") && !parent.has("param.scope");
+    ensure(sends_scopes, NarrowingError::ParentSendsNoScopes)?;
 
     for scope in &asked {
         let is_allowed = |c: char| c.is_ascii_graphic() && !matches!(c, '"' | '\\');
@@ -70,10 +74,10 @@ pub(super) fn scope(
         }
 
         let covers = |wide: &String| wide == scope || google::includes(wide, scope);
-        if !has.is_empty() && !has.iter().any(covers) {
+        if !parent_scopes.is_empty() && !parent_scopes.iter().any(covers) {
             return Err(NarrowingError::WiderScope {
                 scope: (*scope).to_owned(),
-                parent: has.to_vec(),
+                parent: parent_scopes.to_vec(),
             });
         }
     }
@@ -118,10 +122,14 @@ pub(super) fn exchange(config: &mut RefreshConfig) {
     }
 }
 
-/// A scope or an audience beyond the narrowed ones: in the answer, or in the token if that is a JWT
+/// Describes a scope or an audience that the issuer granted although it was not requested. It can
+/// appear in the response, or in the token if that is a JWT
 /// ([RFC 9068 §2.2](https://www.rfc-editor.org/rfc/rfc9068#section-2.2)).
+///
+/// `request` is what was sent: [`apply`](super::apply) has replaced the parent's scopes and material
+/// in it with the narrowed ones.
 pub(super) fn excess(
-    config: &RefreshConfig,
+    request: &RefreshConfig,
     narrowing: &Narrowing,
     minted: &Minted,
 ) -> Option<String> {
@@ -136,7 +144,7 @@ pub(super) fn excess(
         let claimed = texts(&claims["scope"]).chain(texts(&claims["scp"]));
         let answered = minted.scopes.iter().flatten().map(String::as_str);
         let is_asked = |scope: &&str| {
-            IDENTITY_SCOPES.contains(scope) || config.scopes.iter().any(|s| s == scope)
+            IDENTITY_SCOPES.contains(scope) || request.scopes.iter().any(|s| s == scope)
         };
         if let Some(more) = answered
             .chain(claimed.flat_map(split))
@@ -149,7 +157,7 @@ pub(super) fn excess(
     if !TARGETS.iter().any(is_narrowed) {
         return None;
     }
-    let asked = TARGETS.map(|key| config.material.get(key).map(|t| t.trim_end_matches('/')));
+    let asked = TARGETS.map(|key| request.material.get(key).map(|t| t.trim_end_matches('/')));
     let more = texts(&claims["aud"])
         .find(|aud| !asked.contains(&Some(aud.trim_end_matches('/'))) && !is_userinfo(aud));
     more.map(|more| excess_cause(&format!("audience {more}")))

@@ -1,7 +1,8 @@
 //! Tests [amendments](crate::amendment), and applies or rejects them by the outcome of mints.
 //!
-//! An amendment is a change of the OAuth client or its request, such as a new client secret. A
-//! mistake in it must not stop a working credential, so it is stored beside the working
+//! In this file, the *client* is the OAuth app with which a credential authenticates to its issuer.
+//! An amendment is a change of the client or its request, such as a new client secret. A mistake
+//! in it must not stop a working credential, so it is stored beside the working
 //! configuration until a mint has succeeded with it.
 //!
 //! The *client source* is the credential that stores the OAuth client and its amendments, and the
@@ -83,10 +84,8 @@ impl Tx<'_> {
         let asked = pending.queue.first()?.asked;
         let is_canary = self.is_canary(credential);
 
-        // `is_needed` means that the issuer refuses the stored client, so all mints use the
-        // amendment.
-        let uses_amendment =
-            pending.is_needed || (is_canary && matches!(pending.turn, Turn::Amendment { .. }));
+        let uses_amendment = pending.is_stored_client_refused
+            || (is_canary && matches!(pending.turn, Turn::Amendment { .. }));
         if is_canary {
             self.update_pending(&client_source, |pending| pending.turn = pending.turn.next());
         }
@@ -138,7 +137,7 @@ impl Tx<'_> {
         if ticket.amendment == Some(pending.queue.first()?.asked) {
             return self.accept_amendment(&client_source);
         }
-        if !self.is_canary(credential) || pending.turn == Turn::FIRST {
+        if !self.is_canary(credential) || !pending.turn.has_started() {
             return None;
         }
 
@@ -209,8 +208,7 @@ impl Tx<'_> {
 
             // If this was the first ticket of the test, a healthy provider returns to its previous
             // schedule.
-            let is_undisturbed = pending.turn == Turn::FIRST.next();
-            return if is_undisturbed {
+            return if pending.turn.has_had_one_ticket() {
                 pending.former_due.or(again)
             } else {
                 again
@@ -220,26 +218,46 @@ impl Tx<'_> {
         // The issuer refuses the stored client, so the amendment may be the only secret that still
         // works.
         if blames_client {
-            self.update_pending(&client_source, |pending| pending.is_needed = true);
+            self.update_pending(&client_source, |pending| {
+                pending.is_stored_client_refused = true
+            });
             return again;
         }
         if !self.is_canary(credential) {
             return None;
         }
 
-        // The refusal may be due to this user's grant. Try the other material, and dismiss the
-        // canary once both have been refused.
-        match pending.refusal {
-            _ if used_amendment && pending.is_needed => self.dismiss_canary(credential, failure),
-            Some(refusal) if !used_amendment => self.dismiss_canary(credential, &refusal),
-            _ => {
-                self.update_pending(&client_source, |pending| {
-                    pending.refusal = used_amendment.then(|| failure.clone())
-                });
-                return again;
-            }
+        let has_other_material = self.record_canary_refusal(credential, &pending, ticket, failure);
+        again.filter(|_| has_other_material)
+    }
+
+    /// Records a refusal that may be due to the canary's own grant. Returns whether the canary
+    /// still has material to try. If not, it is dismissed.
+    fn record_canary_refusal(
+        &mut self,
+        canary: &Credential,
+        pending: &Pending,
+        ticket: &Ticket,
+        failure: &Failure,
+    ) -> bool {
+        let used_amendment = ticket.amendment.is_some();
+
+        // The issuer's refusal of the amendment, if it has now refused both kinds of material.
+        let final_refusal = if used_amendment {
+            pending.is_stored_client_refused.then_some(failure)
+        } else {
+            pending.refusal.as_ref()
+        };
+        if let Some(refusal) = final_refusal {
+            self.dismiss_canary(canary, refusal);
+            return false;
         }
-        None
+
+        // Remember a refusal of the amendment, to compare it with the outcome of the next mint.
+        self.update_pending(&canary.client_source(), |pending| {
+            pending.refusal = used_amendment.then(|| failure.clone())
+        });
+        true
     }
 
     /// Settles a refused ticket without changing the credential's status.
@@ -346,7 +364,7 @@ impl Tx<'_> {
     fn accept_amendment(&mut self, client_source: &CredentialId) -> Option<()> {
         let mut credential = self.credential(client_source).ok()?;
         let refresh = credential.refresh.as_mut()?;
-        refresh.pending_mut()?.is_needed = false;
+        refresh.pending_mut()?.is_stored_client_refused = false;
         let amendment = refresh.changes.as_mut()?.finish_amendment()?;
         refresh.change_at(self.stamp.position).results.amended =
             Some((amendment.asked, self.stamp.at));
@@ -359,6 +377,8 @@ impl Tx<'_> {
         }
         amendment.apply_to(refresh);
 
+        // The current token was minted with the old client. Keep a record of it, so that a later
+        // revocation of this credential can revoke that token too.
         let was = self.credential(client_source).ok()?;
         self.hold_token_of(&was, refresh);
         self.put_credential(credential);

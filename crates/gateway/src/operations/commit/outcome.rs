@@ -1,6 +1,5 @@
 //! Finds out what became of a committed change that a mint has to test.
 
-use evermint_core::amendment::Turn;
 use evermint_core::credential::{Credential, Refresh};
 use evermint_core::id::{CredentialId, Position};
 use evermint_core::state::State;
@@ -154,7 +153,7 @@ fn is_stalled(state: &State, client_source: &Credential) -> bool {
 
     let was_tried = state
         .pending_of(&client_source.id)
-        .is_some_and(|pending| pending.turn != Turn::FIRST && pending.refusal.is_none());
+        .is_some_and(|pending| pending.turn.has_started() && pending.refusal.is_none());
     canary.refresh.iter().any(|refresh| {
         let is_failing = was_tried && refresh.failures > 0 && canary.ticket().is_none();
         refresh.is_restored() || (client_source.is_template() && is_failing)

@@ -233,7 +233,7 @@ impl Planner<'_> {
                 .routes
                 .get(&(route.workspace.clone(), route.name.clone()));
             let stored = stored.map(|route| &**route);
-            moves.leave(
+            moves.remove_from_old_provider(
                 self.state,
                 &self.ports.catalog,
                 stored,
