@@ -33,3 +33,31 @@ pub(crate) fn rule_warnings(rules: &AccessRules) -> Vec<String> {
     }
     warnings
 }
+
+#[cfg(test)]
+mod tests {
+    use evermint_core::access::AccessLevel;
+
+    use super::*;
+
+    #[test]
+    fn a_prefixed_name_and_an_access_level_without_post_get_a_warning() {
+        let warnings = |access, tool: &str| {
+            rule_warnings(&AccessRules {
+                access,
+                deny_tools: vec![tool.parse().unwrap()],
+                ..AccessRules::default()
+            })
+        };
+
+        assert_eq!(
+            warnings(Some(AccessLevel::ReadWrite), "delete__all"),
+            [""; 0]
+        );
+        assert!(warnings(None, "mcp__notes__delete")[0].ends_with("the server calls it delete"));
+        assert!(
+            warnings(Some(AccessLevel::ReadOnly), "delete")[0]
+                .contains("refuses every MCP request")
+        );
+    }
+}
