@@ -117,6 +117,7 @@ impl Tx<'_> {
         Ok(Done::Ok)
     }
 
+    /// Records an earlier read of a secret, which could not be recorded at the time.
     pub(super) fn record_late_read(&mut self, command: &RecordLateRead) -> Outcome {
         let (name, trail) = match command.secret {
             ReadSecret::Token => ("read-token", Trail::Security),
@@ -174,8 +175,8 @@ impl Tx<'_> {
         );
     }
 
-    /// Like [`audit_change`](Self::audit_change), for a handler that knows best whose tokens it
-    /// concerns.
+    /// Like [`audit_change`](Self::audit_change), but the handler passes the providers and the user
+    /// that the record concerns.
     pub(super) fn audit_involving(
         &mut self,
         involved: Involved,
@@ -275,22 +276,22 @@ impl Tx<'_> {
     /// the maximum age.
     fn drop_old(&mut self, trail: Trail) {
         let settings = self.settings();
-        let kept = match trail {
+        let max_records = match trail {
             Trail::Security => settings.audit_retention,
             Trail::Routine => settings.audit_routine_retention,
         };
 
         // After a jump of the clock, records may be younger than their dates suggest.
         let uncertainty = self.state.meta.clock_changes.date_uncertainty();
-        let age = Duration::from_millis(settings.audit_max_age_ms) + uncertainty;
+        let max_age = Duration::from_millis(settings.audit_max_age_ms) + uncertainty;
 
         for _ in 0..DROPS_MAX {
             let count = self.state.audit_numbers(trail).len();
             let Some(oldest) = self.oldest_record(trail).cloned() else {
                 return;
             };
-            let is_old = oldest.at + age < self.date();
-            if count <= kept as usize && !is_old {
+            let is_old = oldest.at + max_age < self.date();
+            if count <= max_records as usize && !is_old {
                 return;
             }
 

@@ -4,6 +4,9 @@
 //! A client's *bindings* name the credentials that it may read. A binding can be narrowed, for
 //! example to fewer scopes. Its token is then held in a [derived credential](crate::derived), which
 //! these commands create and release together with the binding.
+//!
+//! Two kinds of client have no bindings: the login of a shared agent, and a backend, which only
+//! attaches providers to the sandboxes that it creates.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -61,7 +64,7 @@ impl Tx<'_> {
     }
 
     /// Checks the bindings of a client. The first `kept` ones are already stored, so their
-    /// credentials are not checked again.
+    /// credentials are not checked again. A `check_count` with the limit 0 refuses any entry.
     fn check_bindings(
         &self,
         workspace: &Workspace,
@@ -93,7 +96,8 @@ impl Tx<'_> {
                 return Err(Refusal::OtherWorkspace);
             }
 
-            // The client of a connector may have no other access.
+            // A client of a connector may have no other access, and a user's connection cannot be
+            // bound directly.
             let is_alone = bindings.len() == 1 && config.labels.is_empty();
             if !(provider.is_plain() || (is_alone && provider.is_connector())) {
                 let rule = "its client can have no other credentials and no labels";
@@ -150,6 +154,7 @@ impl Tx<'_> {
         }
         check_count("networks", config.networks.len(), limit::NETWORKS)?;
 
+        // The number of stored bindings that remain. New ones follow them in the list.
         let kept = match &mut config.backend {
             Some(backend) => {
                 change_backend(backend, command)?;
@@ -205,9 +210,13 @@ impl Tx<'_> {
         };
 
         let now = self.stamp.at;
-        let kept = now + Duration::from_millis(command.keep_old_ms);
+        let keep_until = now + Duration::from_millis(command.keep_old_ms);
         let newest = secrets.pop().map(|newest| ClientSecret {
-            expires_at: Some(newest.expires_at.map_or(kept, |end| end.min(kept))),
+            expires_at: Some(
+                newest
+                    .expires_at
+                    .map_or(keep_until, |end| end.min(keep_until)),
+            ),
             ..newest
         });
         *secrets = Vec::from_iter(newest.filter(|old| old.is_valid(now)));
@@ -268,6 +277,7 @@ impl Tx<'_> {
 
 /// Changes what a client may read. Returns the number of bindings that it has kept, which come first.
 fn change_bindings(config: &mut ClientConfig, command: &UpdateClient) -> Result<usize, Refusal> {
+    // A removal without a key removes all bindings to that provider.
     for (provider, key) in &command.remove_credentials {
         config
             .credentials

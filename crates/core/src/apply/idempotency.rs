@@ -12,6 +12,7 @@ use crate::record::Key;
 const FORGOTTEN_MAX: usize = 16;
 
 impl Tx<'_> {
+    /// Reserves a key for one call, and removes a few keys that have expired or exceed the limit.
     /// Changes nothing if the key is in use.
     pub(super) fn claim_idempotency_key(&mut self, command: &ClaimIdempotencyKey) -> Outcome {
         let (keys, now) = (&mut self.state.idempotency, self.stamp.at);
@@ -37,7 +38,8 @@ impl Tx<'_> {
         changed(true)
     }
 
-    /// Only the call that has claimed a key can settle it, once.
+    /// Stores the response of a call. Only the call that has claimed the key can do so, once; its
+    /// random `attempt` identifies it.
     pub(super) fn settle_idempotency_key(&mut self, command: &SettleIdempotencyKey) -> Outcome {
         let keys = &mut self.state.idempotency;
         let found = keys.get(&command.id);

@@ -1,4 +1,7 @@
 //! Derives the providers that a command concerns, for its audit records.
+//!
+//! `Tx::execute` calls `in_command` before each handler, so that the audit trail can be searched by
+//! provider. A *selection* is the set of labels by which a client chooses providers.
 
 use super::managed::changed_labels;
 use crate::client::ClientConfig;
@@ -191,6 +194,7 @@ fn profiles(state: &State, scope: &Scope, ids: &[&ProfileId]) -> Option<Involved
     Some(involved)
 }
 
+/// The providers that concern an object which files for `evermint apply` can declare.
 fn declared_object(state: &State, object: &Key) -> Option<Involved> {
     match object {
         Key::Provider(id) => provider(state, *id),

@@ -79,6 +79,8 @@ impl Tx<'_> {
     /// Assigns an object to a set. Returns the object's name for the audit trail, or `None` if it
     /// does not exist.
     fn put_set(&mut self, object: Key, set: &str) -> Option<String> {
+        // Updates one record, and formats its name from the given fields. The records have
+        // different types, so this cannot be a function.
         macro_rules! put {
             ($map:expr, $id:expr, $scope:ident, $($name:ident).+) => {{
                 let found = Arc::make_mut($map.get_mut($id)?);

@@ -121,6 +121,8 @@ fn try_apply(
     let outcome = catch_unwind(AssertUnwindSafe(|| execute(&mut tx, &proposal.command)))
         .map_err(|_| Refusal::Internal)?;
 
+    // A refused command keeps only what its handler has asked for. If that is nothing, the caller
+    // restores the state.
     if let Err(refusal) = &outcome
         && !tx.must_keep_partial_changes(&proposal.command)
     {
@@ -165,6 +167,8 @@ impl<'a> Tx<'a> {
             return false;
         }
 
+        // A request id contains the position that its replica had applied when it made the id. An
+        // earlier copy can only have been applied after that.
         let Some(made_after) = proposal.request.made_after() else {
             return false;
         };
@@ -383,21 +387,24 @@ impl Tx<'_> {
     /// revocation of a grant that was replaced.
     fn put_credential(&mut self, mut credential: Credential) {
         let id = credential.id.clone();
+
+        // Remember an earlier problem until a mint succeeds, so that webhooks can report the
+        // recovery.
         if self.state.has(Feature::ConnectionDetails)
-            && let Some(was) = self.state.credentials.get(&id)
+            && let Some(previous) = self.state.credentials.get(&id)
         {
-            credential.inherit_trouble(was);
+            credential.inherit_trouble(previous);
         }
 
         self.touched.insert(Key::Credential(id.clone()));
         self.state.tickets.update(&credential);
         let credential = Arc::new(credential);
-        let was = self.state.credentials.insert(id, Arc::clone(&credential));
+        let previous = self.state.credentials.insert(id, Arc::clone(&credential));
 
-        self.index_tokens(was.as_deref(), Some(&credential));
-        self.store_webhook_events(was.as_deref(), Some(&credential));
-        self.propagate_to_family(was.as_deref(), &credential);
-        self.track_replaced(was.as_deref(), Some(&credential));
+        self.index_tokens(previous.as_deref(), Some(&credential));
+        self.store_webhook_events(previous.as_deref(), Some(&credential));
+        self.propagate_to_family(previous.as_deref(), &credential);
+        self.track_replaced(previous.as_deref(), Some(&credential));
     }
 
     /// Removes a credential, with similar follow-ups as `put_credential`. Unused credentials that
@@ -405,11 +412,11 @@ impl Tx<'_> {
     fn remove_credential(&mut self, id: &CredentialId) {
         self.touched.insert(Key::Credential(id.clone()));
         self.state.tickets.remove(id);
-        let was = self.state.credentials.remove(id);
+        let previous = self.state.credentials.remove(id);
 
-        self.index_tokens(was.as_deref(), None);
-        self.store_webhook_events(was.as_deref(), None);
-        self.track_replaced(was.as_deref(), None);
+        self.index_tokens(previous.as_deref(), None);
+        self.store_webhook_events(previous.as_deref(), None);
+        self.track_replaced(previous.as_deref(), None);
 
         if !id.key.is_derived() {
             self.drop_unused(id, 0);

@@ -41,6 +41,7 @@ impl Tx<'_> {
             check_version(Kind::Provider, provider.version, plan.version)?;
         }
 
+        // The plan has decided the servers of keys from these providers, so they must be unchanged.
         for (id, touched) in &plan.based_on {
             let provider = self.provider(*id)?;
             if provider.touched != *touched {
@@ -144,15 +145,15 @@ impl Tx<'_> {
             .unwrap_or(self.stamp.position);
 
         // Earlier edits that waited for another change are dropped, because that was replaced.
-        let mut all = earlier
+        let mut queued = earlier
             .filter(|w| w.asked == awaited_change)
             .map(|w| w.edits)
             .unwrap_or_default();
-        all.retain(|(_, edit)| !edits.contains(edit));
+        queued.retain(|(_, edit)| !edits.contains(edit));
 
         // A later value for a credential replaces an earlier waiting one, so that applying the
         // edits changes each value at most once.
-        for (_, earlier) in &mut all {
+        for (_, earlier) in &mut queued {
             for later in &edits {
                 if let (Command::UpdateProvider(earlier), Command::UpdateProvider(later)) =
                     (&mut *earlier, later)
@@ -164,22 +165,25 @@ impl Tx<'_> {
             }
         }
 
-        all.extend(edits.iter().map(|edit| (self.by.cloned(), edit.clone())));
-        check_count("changes that wait for a mint", all.len(), WAITING_MAX)?;
-        changes.waiting = (!all.is_empty()).then(|| {
+        queued.extend(edits.iter().map(|edit| (self.by.cloned(), edit.clone())));
+        check_count("changes that wait for a mint", queued.len(), WAITING_MAX)?;
+        changes.waiting = (!queued.is_empty()).then(|| {
             Box::new(Waiting {
                 asked: awaited_change,
-                edits: all,
+                edits: queued,
             })
         });
         self.put_credential(credential);
         Ok(())
     }
 
-    /// Applies the edits that have waited for the mint that `awaited` has just committed.
+    /// Applies the edits that have waited for the mint that `awaited` has just committed. Returns
+    /// an `Option` only to use `?`.
     pub(super) fn apply_waiting(&mut self, awaited: &CredentialId) -> Option<()> {
         let known = self.state.credentials.get(awaited)?;
         let mut waiting = known.untested_edits()?.clone();
+
+        // A waiting route must not undo what somebody has done to that route meanwhile.
         if self.state.has(Feature::StoredServers) {
             let asked = waiting.asked;
             waiting
@@ -241,6 +245,9 @@ impl Tx<'_> {
             Command::SetRoute(set) => {
                 let name = (set.workspace.clone(), set.name.clone());
                 let stored = self.state.routes.get(&name).map(|route| route.touched);
+
+                // A deleted route has no record, so the newest deletion in its workspace stands in
+                // for it.
                 let marks = self.state.workspaces.get(&set.workspace);
                 stored.or(marks.map(|marks| marks.route_deleted)) > Some(asked)
             }
@@ -278,14 +285,14 @@ impl Tx<'_> {
         Ok(())
     }
 
-    /// Updates the index of known refresh tokens for the change of a credential from `was` to `is`;
-    /// `None` means that it does not exist. The tokens of a deleted refresh are remembered as
-    /// retired.
-    pub(super) fn index_tokens(&mut self, was: Option<&Credential>, is: Option<&Credential>) {
-        self.state.spent.update(was, is);
+    /// Updates the index of known refresh tokens for the change of a credential from `old` to
+    /// `new`; `None` means that it does not exist. The tokens of a deleted refresh are remembered
+    /// as retired.
+    pub(super) fn index_tokens(&mut self, old: Option<&Credential>, new: Option<&Credential>) {
+        self.state.spent.update(old, new);
 
-        let Some(was) = was else { return };
-        let Some(retired) = self.retired_tokens(was, is) else {
+        let Some(old) = old else { return };
+        let Some(retired) = self.retired_tokens(old, new) else {
             return;
         };
 
@@ -302,15 +309,18 @@ impl Tx<'_> {
             }
         }
 
-        index.set_retired((now + RETIRED_FOR, was.id.clone()), Some(retired));
+        index.set_retired((now + RETIRED_FOR, old.id.clone()), Some(retired));
         self.touched
-            .insert(Key::RetiredTokens(now + RETIRED_FOR, was.id.clone()));
+            .insert(Key::RetiredTokens(now + RETIRED_FOR, old.id.clone()));
     }
 
-    /// The tokens that the cluster must still recognize after a credential has changed from `was`
-    /// to `is`.
-    fn retired_tokens(&self, was: &Credential, is: Option<&Credential>) -> Option<RetiredTokens> {
-        let feature = if was.is_connection() {
+    /// The tokens that the cluster must still recognize after a change of a credential.
+    fn retired_tokens(
+        &self,
+        before: &Credential,
+        after: Option<&Credential>,
+    ) -> Option<RetiredTokens> {
+        let feature = if before.is_connection() {
             Feature::ConnectionCleanup
         } else {
             Feature::KnownTokens
@@ -319,11 +329,13 @@ impl Tx<'_> {
             return None;
         }
 
-        let user = || self.state.providers.get(&was.id.provider)?.user();
-        match is.and_then(|is| is.refresh.as_ref()) {
-            None => RetiredTokens::from_credential(was, user()),
-            Some(new) if new.epoch != was.refresh.as_ref()?.epoch => {
-                RetiredTokens::from_replaced_login(was, user()?)
+        let user = || self.state.providers.get(&before.id.provider)?.user();
+
+        // Either the refresh was deleted, or a user's new login has replaced it.
+        match after.and_then(|after| after.refresh.as_ref()) {
+            None => RetiredTokens::from_credential(before, user()),
+            Some(new) if new.epoch != before.refresh.as_ref()?.epoch => {
+                RetiredTokens::from_replaced_login(before, user()?)
             }
             Some(_) => None,
         }

@@ -200,12 +200,14 @@ impl Tx<'_> {
         // The variables of the resulting credentials must be unique.
         let replaced = put.iter().map(|c| &c.id.key);
         let replaced: BTreeSet<_> = replaced.chain(credentials.keys()).collect();
-        let stays = self.state.credentials_of(&provider).map(Arc::as_ref);
-        let stays = stays.filter(|c| !replaced.contains(&c.id.key));
-        let names = unique_variables(stays.chain(&put))?;
+        let unchanged = self.state.credentials_of(&provider).map(Arc::as_ref);
+        let unchanged = unchanged.filter(|c| !replaced.contains(&c.id.key));
+        let names = unique_variables(unchanged.chain(&put))?;
+
+        // The command must not name a variable that another credential supplies.
         if let Some((key, credential)) = credentials.keys().find_map(|k| {
-            let given = names.get(k).filter(|giver| *giver != k)?;
-            Some((k.clone(), given.clone()))
+            let source = names.get(k).filter(|supplier| *supplier != k)?;
+            Some((k.clone(), source.clone()))
         }) {
             return Err(Refusal::OutputOf { key, credential });
         }
@@ -239,13 +241,16 @@ impl Tx<'_> {
         Ok(Done::Version(version))
     }
 
+    /// Stores the servers of some credentials: the parties to which their values may be sent.
     /// Leaves the provider's version as it is, because a change of a route can also cause this.
     pub(super) fn set_servers(&mut self, command: &SetServers) -> Outcome {
         let mut provider = self.provider(command.provider)?;
         provider.servers = provider.servers.changed(command.servers.clone());
         provider.touched = self.stamp.position;
 
-        // A server that waits for a mint is out of date now, unless it is that of the awaited value.
+        // An earlier `SetServers` may be waiting in a credential for its next mint, and must not
+        // undo this one then, so it loses the same keys. The exception is the key of that
+        // credential itself, whose waiting server belongs to the value that the mint will bring.
         let own_credentials = self.state.credentials_of(&provider);
         for credential in Vec::from_iter(own_credentials.filter(|c| c.waiting().is_some()).cloned())
         {
@@ -273,6 +278,8 @@ impl Tx<'_> {
             return changed(false);
         };
 
+        // A suspended sandbox has expired and only waits for its deletion, so it does not count as
+        // a user. The provider is detached from it below.
         let attached = self
             .state
             .sandboxes

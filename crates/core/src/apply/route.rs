@@ -28,6 +28,9 @@ impl Tx<'_> {
 
         let key = (workspace.clone(), name.clone());
         let version = self.state.routes.get(&key).map_or(1, |r| r.version + 1);
+
+        // *Pinned* means that `pin_route_credentials` chose the credential, and not the operator.
+        // That stays true while the route keeps the credential.
         let is_pinned = self.state.routes.get(&key).is_some_and(|old| {
             old.is_pinned
                 && old.provider == command.provider
@@ -60,8 +63,9 @@ impl Tx<'_> {
         Ok(Done::Version(version))
     }
 
-    /// Keeps the routes that use a provider's first credential with that credential, before the
-    /// provider is stored as `new`.
+    /// A route that names no credential uses its provider's first one. If storing the provider as
+    /// `new` would make another one the first, this writes the old one into those routes, so that
+    /// they keep it.
     pub(super) fn pin_route_credentials(&mut self, new: &Provider) {
         let Some(old) = self.state.providers.get(&new.id) else {
             return;

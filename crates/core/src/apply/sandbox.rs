@@ -76,6 +76,7 @@ impl Tx<'_> {
             set: String::new(),
         };
 
+        // The backend that creates the sandbox has been deleted meanwhile.
         if self.state.is_orphaned(&sandbox) {
             return Err(Refusal::NotFound(Kind::Client));
         }
@@ -242,7 +243,9 @@ impl Tx<'_> {
             self.check_narrowed(provider, narrowed)?;
             self.acquire_derived(provider, narrowed)?;
 
-            // The clock of the caller's replica may be behind. The next expiry suspends it again.
+            // A suspended sandbox has expired, and its narrowed tokens are not minted. The caller's
+            // replica may still see it as running, because its clock is behind. So resume it; the
+            // next check of expiries suspends it again.
             if sandbox.is_suspended {
                 sandbox.is_suspended = false;
                 self.put_sandbox(sandbox.clone());
@@ -320,6 +323,9 @@ impl Tx<'_> {
             return Err(Refusal::OtherWorkspace);
         }
         self.state.check_backend_may_attach(sandbox, &provider)?;
+
+        // A connector needs a sandbox with a user, and a user's connection cannot be attached
+        // directly.
         if !provider.is_plain() && (sandbox.user.is_none() || !provider.is_connector()) {
             let rule = "only the sandbox of a user gets its tokens; create one with --user";
             return Err(connector::refusal(&provider, rule));

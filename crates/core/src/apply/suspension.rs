@@ -11,8 +11,8 @@ use crate::provider::Sandbox;
 use crate::version::Feature;
 
 impl Tx<'_> {
-    /// Suspends the sandboxes that have expired, and resumes those whose time was refunded. Returns
-    /// whether there were any.
+    /// Suspends the sandboxes that have expired, and resumes those whose expiry a correction of the
+    /// clock has moved back into the future. Returns whether there were any.
     pub(super) fn update_suspensions(&mut self) -> bool {
         if !self.state.has(Feature::SuspendedSandboxes) {
             return false;

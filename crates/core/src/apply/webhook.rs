@@ -153,15 +153,15 @@ impl Tx<'_> {
         deliveries.failures = deliveries.failures.saturating_add(1);
         deliveries.cause.clone_from(&failed.cause);
         let pause = backoff(Duration::from_secs(1), PAUSE_MAX, deliveries.failures, seed);
-        let asked = Duration::from_millis(failed.retry_after_ms).min(BACKOFF_MAX);
+        let retry_after = Duration::from_millis(failed.retry_after_ms).min(BACKOFF_MAX);
 
         // If the receiver refused only this event, the others need not wait, unless it asked for a
         // pause.
         deliveries.paused_until = now
             + if failed.is_of_event {
-                asked
+                retry_after
             } else {
-                pause.max(asked)
+                pause.max(retry_after)
             };
 
         deliveries.is_gone = failed.is_gone;
@@ -200,13 +200,14 @@ impl Tx<'_> {
         Ok(Done::Ok)
     }
 
-    /// Stores the events of a change of a credential. Its provider has to be in the state.
+    /// Stores the events that a change of a credential causes; `None` means that it does not exist
+    /// `before` or `after`. Its provider has to be in the state.
     pub(super) fn store_webhook_events(
         &mut self,
-        was: Option<&Credential>,
-        is: Option<&Credential>,
+        before: Option<&Credential>,
+        after: Option<&Credential>,
     ) {
-        let Some(credential) = is.or(was).filter(|c| !c.is_derived()) else {
+        let Some(credential) = after.or(before).filter(|c| !c.is_derived()) else {
             return;
         };
 
@@ -219,11 +220,12 @@ impl Tx<'_> {
             for kind in EventType::ALL {
                 if known.wants(kind)
                     && kind.happens(
-                        was,
-                        is,
+                        before,
+                        after,
                         known.announced_at,
                         self.state.has(Feature::ConnectionDetails),
                     )
+                    // Load it again, because an earlier event may have changed its counters.
                     && let Ok(mut webhook) = self.webhook(known.id)
                 {
                     self.add_event(&mut webhook, kind, credential);

@@ -1,14 +1,14 @@
 //! Encodes and decodes the large types of the log.
 //!
-//! A generic function is compiled again in each crate that calls it, and a [`Command`](super::Command) contains
-//! nearly all stored types. These functions are not generic, so only this crate compiles their
-//! serializers. Other crates call them instead of [`encoding`].
+//! A generic function is compiled again in each crate that calls it, and a
+//! [`Command`](super::Command) contains nearly all stored types. These functions are not generic,
+//! so only this crate compiles their serializers. Other crates call them instead of [`encoding`].
 
 use super::{Answer, Batch, Proposal};
 use crate::encoding::{self, Unreadable};
 
 impl Batch {
-    /// `head`, followed by the bytes of the batch.
+    /// Appends the encoded batch to `head`, and returns that buffer.
     #[inline(never)]
     pub fn encode_after(&self, head: Vec<u8>) -> Vec<u8> {
         encoding::encode_after(head, self)

@@ -2,7 +2,8 @@
 //!
 //! `crate::connector` describes how connectors are stored. A *hosted login* is the OAuth flow on
 //! the cluster's own pages by which a user creates a connection. The handlers are in
-//! `apply/connector`.
+//! `apply/connector`. A connector's *template* is the credential that stores its OAuth client, from
+//! which the connections take their configuration.
 #![allow(missing_docs, reason = "the names say it")]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -99,7 +100,7 @@ impl AdvanceLogin {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AmendConnector {
     pub update: UpdateConnector,
-    /// The names of the secrets that it adds, replaces or removes.
+    /// The names of the secrets that `update` adds, replaces or removes.
     pub changed: BTreeSet<String>,
     pub rollout: Rollout,
 }

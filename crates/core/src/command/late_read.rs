@@ -1,4 +1,8 @@
 //! The command that records an operator's read of a secret after the first attempt has failed.
+//!
+//! A replica serves an operator's read of a secret even without a leader, and cannot write the
+//! audit record then. It keeps a `RecordLateRead` instead, which includes the time of the read, and
+//! proposes that later.
 
 use serde::{Deserialize, Serialize};
 
@@ -13,9 +17,9 @@ use crate::time::CalendarMs;
 pub struct RecordLateRead {
     /// What the operator has received.
     pub secret: ReadSecret,
-    /// The object of the record.
+    /// The name of the token or the sandbox, as the audit record shows it.
     pub object: String,
-    /// Includes the time of the read.
+    /// The providers and the user whose tokens were read, and the time of the read.
     pub involved: Involved,
 }
 
@@ -33,7 +37,8 @@ pub enum ReadSecret {
 }
 
 impl RecordLateRead {
-    /// Describes the read that `command` would record in `state`. `None` if it records no read.
+    /// Builds the command that can later replace `command`, an ordinary record of a read, with the
+    /// names from `state`. `None` if `command` records no read, or its object does not exist.
     pub fn in_place_of(command: &Command, state: &State, read_at: CalendarMs) -> Option<Self> {
         let mut late = match command {
             Command::RecordTokenRead(read) => {

@@ -50,8 +50,8 @@ pub struct Batch {
     pub proposals: Vec<Proposal>,
 }
 
-/// A change of the replicated state. The names of the variants are part of the stored format.
-/// Names are stored too: a renamed variant keeps its old name for `serde` and `strum`.
+/// A change of the replicated state. The names of the variants are part of the stored format, so a
+/// renamed variant keeps its old name for `serde` and `strum`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, strum::IntoStaticStr)]
 #[strum(serialize_all = "kebab-case")]
 #[allow(missing_docs, reason = "each payload has the documentation")]
@@ -229,7 +229,8 @@ impl Command {
 pub struct CreateForSet {
     /// The name of the set.
     pub set: String,
-    /// A command that [`takes`](Self::takes) accepts.
+    /// The command that creates the object. It is refused unless [`takes`](Self::takes) is true for
+    /// it.
     pub command: Command,
 }
 

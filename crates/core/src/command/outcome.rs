@@ -4,6 +4,10 @@
 //! that a retried proposal gets the same result. These types are therefore part of the stored
 //! format. Some messages of refusals are also quoted in stored statuses; see
 //! `docs/internals/storage.md` before rewording one.
+//!
+//! An *epoch* is a version number that fences outdated commands. A refresh gets a new one when it
+//! is replaced, and a shard when it is assigned. The *placement* is the assignment of all shards to
+//! replicas.
 
 use serde::{Deserialize, Serialize};
 
@@ -28,7 +32,7 @@ pub enum Done {
     /// Whether something changed. Deleting a missing object, or attaching an attached provider,
     /// changes nothing.
     Changed(bool),
-    /// The epoch of the configuration.
+    /// A refresh was configured, and has this epoch.
     Configured(AuthorizationEpoch),
     /// The ticket or claim was granted.
     Granted {

@@ -4,6 +4,14 @@
 //! Each struct belongs to the variant of `Command` with the same name, and has a handler in
 //! `crate::apply`. Its documentation says what the command does, and when it is *refused*, which
 //! means that it changes nothing. Secrets are sealed before they are put into a command.
+//!
+//! Terms in this file:
+//! - An *epoch* is a version number that fences outdated commands. A refresh gets a new one when it
+//!   is replaced, and a shard when it is assigned.
+//! - The *revision* of a refresh is the log position of its newest change.
+//! - A *session* is one run of a replica's process, and an *installation* is its data directory.
+//! - A *data key* seals secrets, and is stored *wrapped*: encrypted with the KEK.
+//! - A connector's *template* is the credential that stores its OAuth client.
 #![allow(missing_docs, reason = "the fields' types say what they are")]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -197,7 +205,8 @@ pub struct ReplaceMaterial {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplaceGrant {
     pub configure: ConfigureRefresh,
-    /// The revision of the credential's refresh; `None` if it has none.
+    /// The revision of the refresh from which the command was prepared; `None` if there was no
+    /// refresh. The command is refused if that has changed.
     pub based_on: Option<Position>,
     /// The refresh token in the material. Refused if the credential has spent it.
     pub token: Option<Fingerprint>,
@@ -207,12 +216,14 @@ pub struct ReplaceGrant {
 }
 
 /// Changes a refresh, and keeps its refresh token, its strategy, its token endpoint and its
-/// outputs. A change of the request makes the next mint due, is refused during a mint, and is
-/// [undone](crate::stored_changes::Undo) if the issuer refuses it.
+/// outputs. A change of the request to the issuer makes the next mint due, and is refused during a
+/// mint. If the refresh works, such a change is only an [amendment](crate::amendment) until a mint
+/// has succeeded with it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AmendRefresh {
     pub credential: CredentialId,
-    /// The revision of the refresh.
+    /// The revision of the refresh from which the command was prepared. The command is refused if
+    /// that has changed.
     pub based_on: Position,
     pub config: RefreshConfig,
     /// Secret material to add or replace.
@@ -383,7 +394,8 @@ pub struct GrantTicket {
 }
 
 /// Stores the result of a successful mint. Accepted while the ticket is the current one, or the one
-/// in doubt.
+/// in doubt. After a retry has [superseded](crate::superseded) it, only a new refresh token is
+/// kept.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CommitMint {
     pub credential: CredentialId,
@@ -528,7 +540,8 @@ pub struct AddDataKey {
 /// registered since.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RewrapDataKeys {
-    /// The id of the next replica, to detect new ones.
+    /// The id that the next new replica would have got when the command was prepared. It differs if
+    /// a replica has joined since.
     pub joined: u64,
     pub keys: Vec<Rewrapped>,
 }
@@ -608,7 +621,9 @@ pub struct UseAssertion {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClaimIdempotencyKey {
     pub id: IdempotencyId,
+    /// A hash of the API method and its request.
     pub request: u128,
+    /// A random number that identifies this call. `SettleIdempotencyKey` has to repeat it.
     pub attempt: u128,
 }
 

@@ -31,9 +31,11 @@ pub struct ApplyPlan {
     /// If a mint has to test a change of one of these credentials, the `edits` [wait](Waiting) for
     /// that mint.
     pub awaits: Vec<CredentialId>,
-    /// The credentials whose change a mint has to test even if they have no working grant.
+    /// The credentials whose change a mint has to test even if they have no working grant. For all
+    /// others, a change is tested only to protect such a grant.
     pub tested: Vec<CredentialId>,
-    /// The refresh tokens that it stores. Refused if another credential has or had one.
+    /// The fingerprints (keyed hashes) of the refresh tokens that the plan stores. It is refused if
+    /// another credential has or had one of them.
     pub tokens: Vec<(CredentialId, Fingerprint)>,
     /// The refreshes that are not minted before their first login.
     pub without_login: Vec<CredentialId>,
@@ -45,8 +47,8 @@ pub struct ApplyPlan {
     /// wait for its next mint, even if that tests nothing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub moved: Option<CredentialId>,
-    /// The providers whose servers the plan has decided, each with the `touched` position that it
-    /// saw. The plan is refused if one of them has changed since.
+    /// The providers that were read to decide the servers of keys, each with the log position of
+    /// its last change (`Provider::touched`). The plan is refused if one of them has changed since.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub based_on: Vec<(ProviderId, Position)>,
 }
@@ -63,8 +65,8 @@ impl ApplyPlan {
     }
 }
 
-/// Stores the servers of some credentials. It is one step of the plan that brings their values or
-/// names their servers, and that plan's other steps appear in the audit trail.
+/// Stores the servers of some credentials. It writes no audit record, because it is part of a plan
+/// whose other steps do, such as those that set the values or the routes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetServers {
     /// The provider of the credentials.
@@ -73,11 +75,11 @@ pub struct SetServers {
     pub servers: ServerChanges,
 }
 
-/// The edits that came with new material. They apply with its first mint, and are dropped if it is
-/// rejected.
+/// The edits of a plan that wait in a credential for its next successful mint. If they came with a
+/// change that is being tested, they are dropped when that is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Waiting {
-    /// The position of the change that is being tested.
+    /// The log position of the change that the edits wait for, which identifies that change.
     pub asked: Position,
     /// Each edit with the caller who requested it, for the audit trail.
     pub edits: Vec<(Option<Origin>, Command)>,
@@ -87,10 +89,10 @@ impl Waiting {
     /// The encrypted secrets in the edits that wait in `awaited`, each with the place in the state
     /// that it will have once it is applied.
     pub(crate) fn sealed(&self, awaited: &CredentialId) -> Vec<(Place, &Sealed)> {
-        let mut all = Vec::new();
+        let mut secrets = Vec::new();
         for (_, edit) in &self.edits {
             if let Command::UpdateProvider(c) = edit {
-                all.extend(c.credentials.iter().filter_map(|(key, value)| {
+                secrets.extend(c.credentials.iter().filter_map(|(key, value)| {
                     let (credential, output) = (awaited.with_key(key.clone()), key.clone());
                     Some((Place::Value { credential, output }, &value.as_ref()?.sealed))
                 }));
@@ -98,28 +100,28 @@ impl Waiting {
                 for (name, sealed) in c.template.iter().flat_map(|t| &t.material) {
                     let (provider, key, name) = (c.id, awaited.key.clone(), name.clone());
                     let credential = CredentialId { provider, key };
-                    all.push((Place::Material { credential, name }, sealed));
+                    secrets.push((Place::Material { credential, name }, sealed));
                 }
             }
         }
-        all
+        secrets
     }
 
     /// The secrets of the edits, to seal them again.
     pub(crate) fn sealed_mut(&mut self) -> Vec<&mut Sealed> {
-        let mut all = Vec::new();
+        let mut secrets = Vec::new();
         for (_, edit) in &mut self.edits {
             match edit {
                 Command::UpdateProvider(c) => {
-                    all.extend(c.credentials.values_mut().flatten().map(|v| &mut v.sealed))
+                    secrets.extend(c.credentials.values_mut().flatten().map(|v| &mut v.sealed))
                 }
                 Command::UpdateConnector(c) => {
-                    all.extend(c.template.iter_mut().flat_map(|t| t.material.values_mut()))
+                    secrets.extend(c.template.iter_mut().flat_map(|t| t.material.values_mut()))
                 }
                 _ => {}
             }
         }
-        all
+        secrets
     }
 }
 

@@ -51,8 +51,10 @@ pub struct SettleDeliveries {
 /// An attempt that the receiver has not accepted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailedDelivery {
+    /// The number of the event.
     pub event: u64,
-    /// The failures of the event before this one.
+    /// How often the event had failed before this attempt. A repeated report no longer matches the
+    /// stored count, and is ignored.
     pub failures: u32,
     pub cause: String,
     /// The wait that the receiver has asked for.

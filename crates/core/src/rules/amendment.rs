@@ -47,7 +47,8 @@ pub struct Pending {
     /// Whether the issuer refuses the stored material. All mints use the amendment then.
     #[serde(rename = "is_needed")]
     pub is_stored_client_refused: bool,
-    /// The schedule to which a healthy provider returns if its amendment is rejected.
+    /// When and why a healthy provider was due before the test made it due immediately. It returns
+    /// to that schedule if its amendment is rejected.
     pub former_due: Option<(UnixMs, Reason)>,
 }
 
@@ -129,7 +130,7 @@ impl From<Turn> for u32 {
 /// One change that applies when it has minted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Amendment {
-    /// The position of the request, which identifies the amendment.
+    /// The log position of the command that requested the amendment, which identifies it.
     pub asked: Position,
     /// The caller who requested the change, for the audit trail.
     pub by: Option<Origin>,
@@ -165,6 +166,9 @@ impl Amendment {
             &from.config.material,
             &to.config.material,
         );
+
+        // The settings that do not appear in a request, such as the timing, are merged as one
+        // value.
         if from.config.with_timing_of(&to.config) != from.config {
             self.config = self.config.with_timing_of(&to.config);
         }
@@ -179,11 +183,12 @@ impl Amendment {
             &to.config.fixed_urls,
         );
 
-        if let (Some(own), Some(from), Some(to)) =
-            (&mut self.settings, &from.settings, &to.settings)
+        if let Some((config, connector)) = &mut self.settings
+            && let Some((from_config, from_connector)) = &from.settings
+            && let Some((to_config, to_connector)) = &to.settings
         {
-            merge_map(&mut own.0, &from.0, &to.0);
-            own.1.merge(&from.1, &to.1);
+            merge_map(config, from_config, to_config);
+            connector.merge(from_connector, to_connector);
         }
     }
 }

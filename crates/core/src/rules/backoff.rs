@@ -94,7 +94,8 @@ impl Refresh {
 }
 
 impl Credential {
-    /// The time from which a reader brings the retry of a failed mint forward.
+    /// The earliest time to which a reader may move the retry of a failed mint. During an outage,
+    /// that is not before the current token expires. `None` if readers cannot move the retry.
     pub(crate) fn retry_wanted_from(&self) -> Option<UnixMs> {
         let backoff = self.refresh.as_ref()?.backoff.as_ref()?;
 

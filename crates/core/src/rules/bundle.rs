@@ -111,9 +111,9 @@ pub fn inputs(state: &State, sandbox: SandboxId) -> Option<Inputs> {
 
     // A deleted route has no record any more, so the workspace remembers the position of the
     // deletion.
-    let marks = state.workspaces.get(workspace).map(|m| m.route_deleted);
+    let route_deleted_at = state.workspaces.get(workspace).map(|m| m.route_deleted);
     let generation = std::iter::once(sandbox.touched)
-        .chain(marks)
+        .chain(route_deleted_at)
         .chain(attached.iter().flat_map(|a| {
             std::iter::once(a.provider.touched)
                 .chain(a.profile.iter().map(|p| p.touched))
@@ -166,12 +166,12 @@ impl RouteInput {
             self.provider = with_settings_of_user(state, &self.provider, sandbox);
         }
         if let Some(narrowed) = &self.attachment.narrowed {
-            let is_parent = self
+            let uses_narrowed_credential = self
                 .credential
                 .iter()
                 .any(|c| c.id.key == narrowed.key.base());
             let child = derived::used(state, self.provider.id, narrowed);
-            self.credential = child.filter(|_| is_parent).cloned();
+            self.credential = child.filter(|_| uses_narrowed_credential).cloned();
         }
         self
     }
@@ -233,7 +233,7 @@ pub struct Affected {
 }
 
 impl Affected {
-    /// Collects the relevant keys.
+    /// Collects the objects that bundles depend on from `touched`, the keys of the changed records.
     pub fn by<'a>(touched: impl IntoIterator<Item = &'a Key>) -> Self {
         let mut affected = Self::default();
         for key in touched {
@@ -272,8 +272,8 @@ impl Affected {
         *self == Self::default()
     }
 
-    /// The changed providers and sandboxes. `None` if the changes can affect bundles with other
-    /// ones, so all bundles have to be checked.
+    /// The changed providers and sandboxes. `None` if a route or a profile has changed too, because
+    /// that can affect any bundle, so all of them have to be checked.
     pub fn objects(&self) -> Option<(&BTreeSet<ProviderId>, &BTreeSet<SandboxId>)> {
         let is_wide = !self.workspaces.is_empty() || !self.profiles.is_empty();
         (!is_wide).then_some((&self.providers, &self.sandboxes))

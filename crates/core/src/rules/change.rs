@@ -1,7 +1,8 @@
 //! Changes of a refresh that could destroy its grant (guarantee G13). Nobody can read a refresh
 //! token back, so what works stays stored until its replacement has minted.
 //!
-//! A refresh is in one state of [`Test`], and only the methods of [`RefreshChanges`] move it to another:
+//! A refresh is in one state of [`Test`], and only the methods of [`RefreshChanges`] move it to
+//! another:
 //!
 //! | From | Event | Method | To |
 //! | --- | --- | --- | --- |
@@ -15,6 +16,10 @@
 //! grant, and changes only the OAuth client or the request (see `crate::amendment`). The handlers
 //! in `apply/refresh` make these transitions. The numbered guarantees are in
 //! `docs/internals/invariants.md`.
+//!
+//! A change is identified by the log position of its command, which fields and parameters call
+//! `asked`. The *epoch* of a refresh is the position at which it was configured. A trial has its
+//! own, so the epoch in a ticket tells which of the two mints.
 
 use std::sync::Arc;
 
@@ -157,6 +162,8 @@ impl RefreshChanges {
         replaced
     }
 
+    /// Removes and returns the trial, if there is one. Any amendments that it had suspended are
+    /// tested next.
     pub(crate) fn end_trial(&mut self) -> Option<Box<Trial>> {
         match std::mem::take(&mut self.test) {
             Test::Trial { trial, suspended } => {
@@ -259,8 +266,9 @@ pub struct Rejected {
 }
 
 impl RefreshConfig {
-    /// This configuration with the settings of `other` that do not appear in a request to the
-    /// issuer.
+    /// A copy of this configuration that takes from `other` everything that does not appear in a
+    /// token request: the timing, the replay policy, the expiry of material and the settings for
+    /// revocation. So if the result equals `other`, both send the same request.
     #[must_use]
     pub fn with_timing_of(&self, other: &Self) -> Self {
         let mut material = self.material.clone();
@@ -354,8 +362,8 @@ impl Refresh {
         self.health.is_final && self.health.kind() == FailureKind::Restored
     }
 
-    /// Records that the refresh changes at `position`, and returns its `RefreshChanges` for the caller to
-    /// update.
+    /// Records that the refresh changes at `position`, and returns its `RefreshChanges` for the
+    /// caller to update.
     pub(crate) fn change_at(&mut self, position: Position) -> &mut RefreshChanges {
         let changes = self.changes.get_or_insert_default();
         changes.position = position;
@@ -415,7 +423,8 @@ impl Credential {
         both.is_some_and(|(ticket, trial)| ticket.epoch == trial.refresh.epoch)
     }
 
-    /// The doubt of its refresh, also while a trial has the ticket.
+    /// The mint in doubt of the working grant. While a trial holds the credential's ticket, that
+    /// record is kept in the trial.
     pub fn doubt(&self) -> Option<&Doubt> {
         match &self.phase {
             Phase::InDoubt(doubt) => Some(doubt),
@@ -423,7 +432,7 @@ impl Credential {
         }
     }
 
-    /// Its refresh or its trial, by epoch.
+    /// The credential's refresh or that of its trial, whichever has this epoch.
     pub fn refresh_of(&self, epoch: AuthorizationEpoch) -> Option<&Refresh> {
         let tried = self.trial().map(|trial| &trial.refresh);
         self.refresh.iter().chain(tried).find(|r| r.epoch == epoch)

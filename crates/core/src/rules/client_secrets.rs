@@ -13,8 +13,9 @@ pub const NEXT: &str = "client_secret_next";
 /// Records which of the two the issuer accepted last. Only mints write it.
 pub const IN_USE: &str = "client_secret_in_use";
 
-/// Removes the second secret from the material of a request that tests a change of the first one
-/// alone. A success with the second secret would hide a mistake in the first.
+/// Removes the second secret from `tested`, the material of a request that tests a change, if only
+/// the first secret differs from the `stored` material. A success with the second secret would hide
+/// a mistake in the first.
 pub fn remove_fallback(tested: &mut BTreeMap<String, Secret>, stored: &BTreeMap<String, Secret>) {
     let is_changed =
         |name: &str| tested.get(name).map(Secret::expose) != stored.get(name).map(Secret::expose);

@@ -70,7 +70,8 @@ impl ClockChanges {
         self.jumped_since(start) - self.undone_since(start)
     }
 
-    /// The most by which today's date can be too late, compared with any earlier date.
+    /// The most by which the difference between today's date and any earlier date can be too large,
+    /// because of jumps that may still turn out to be wrong.
     pub fn date_uncertainty(&self) -> Duration {
         let just_before = |change: &ClockChange| change.at.minus(Duration::from_millis(1));
         let starts = self.0.iter().map(just_before);
@@ -100,6 +101,7 @@ impl ClockChanges {
 
     /// Forgets the changes that have become final by `now`.
     pub(crate) fn forget_confirmed(&mut self, now: UnixMs) {
+        // Later jumps do not count as time for which the cluster has run.
         while let Some(oldest) = self.0.first()
             && oldest.at + CONFIRMATION_TIME + self.jumped_since(oldest.at) <= now
         {
@@ -115,6 +117,8 @@ impl ClockChanges {
 
 impl State {
     /// The time from which the lifetime of a sandbox is certainly over, so that it may be deleted.
+    /// An *orphaned* sandbox, whose backend was deleted, may be deleted immediately. `None` if the
+    /// sandbox does not expire.
     pub fn deletable_from(&self, sandbox: &Sandbox) -> Option<UnixMs> {
         if self.is_orphaned(sandbox) {
             return Some(UnixMs(0));
@@ -123,7 +127,8 @@ impl State {
         Some(sandbox.expires_at? + uncertain)
     }
 
-    /// The time from which the expiry of a sandbox needs a command: to suspend it, or to delete it.
+    /// The time from which the expiry of a sandbox needs a command. It is first *suspended*, which
+    /// stops the mints of its narrowed tokens, and deleted once the expiry is certain.
     pub fn expiry_due_at(&self, sandbox: &Sandbox) -> Option<UnixMs> {
         let needs_suspension = self.has(Feature::SuspendedSandboxes) && !sandbox.is_suspended;
         if needs_suspension && !self.is_orphaned(sandbox) {

@@ -5,6 +5,9 @@
 //!
 //! If its mints send a refresh token, it has no tickets of its own either. Such a *borrower* is minted
 //! under its parent's ticket, so that only one mint at a time uses the refresh token.
+//!
+//! Some issuers *shrink* a grant: asked for a token with fewer scopes, they also return a refresh
+//! token with fewer scopes. `apply/refresh/shrinking.rs` detects that.
 
 use std::sync::Arc;
 
@@ -78,7 +81,8 @@ impl Refresh {
 }
 
 impl Credential {
-    /// See [`Refresh::is_unused`].
+    /// Whether it is a derived credential that no client or running sandbox uses. It is not minted,
+    /// but its token is kept for the next one.
     pub fn is_unused(&self) -> bool {
         self.refresh
             .as_ref()
@@ -120,6 +124,7 @@ pub fn children<'a>(
     state: &'a State,
     parent: &'a CredentialId,
 ) -> impl Iterator<Item = &'a Arc<Credential>> {
+    // The keys of the children share a prefix, so they are adjacent in the map.
     let first = parent.with_key(parent.key.derived(Position(0)));
     let rest = state.credentials.range(first..).map(|(_, child)| child);
     rest.take_while(move |child| {
@@ -135,7 +140,8 @@ pub fn borrowers<'a>(
     children(state, parent).filter(|child| child.borrows_tickets() && !child.is_unused())
 }
 
-/// Whether a sandbox or a client has no token until `parent` mints one for it.
+/// Whether a borrower in use has no valid token, so that a sandbox or a client waits for `parent`
+/// to mint one. A misconfigured borrower does not count.
 pub fn has_waiting_borrower(state: &State, parent: &CredentialId, now: UnixMs) -> bool {
     borrowers(state, parent).any(|child| {
         child.value.iter().all(|value| value.is_expired(now))
@@ -171,8 +177,8 @@ pub fn blocking_parent<'a>(state: &'a State, child: &Credential) -> Option<&'a A
     is_blocked.then_some(parent)
 }
 
-/// The credentials that a user of `provider` gets: the derived one alone, or without a narrowing
-/// those of the provider.
+/// The credentials that a sandbox or a client gets from `provider`: with a narrowing only the
+/// derived one, and otherwise all that the provider lists.
 pub fn granted(
     state: &State,
     provider: &Provider,
@@ -184,7 +190,8 @@ pub fn granted(
     }
 }
 
-/// The derived credential that a stored attachment or binding refers to.
+/// The derived credential that the narrowing of a stored attachment or client refers to. Never the
+/// parent, whose key a `Narrowed` has while it is part of a command.
 pub fn used<'a>(
     state: &'a State,
     provider: ProviderId,
@@ -225,7 +232,7 @@ fn sandboxes_of<'a>(
     state: &'a State,
     id: &'a CredentialId,
 ) -> impl Iterator<Item = &'a Arc<Sandbox>> {
-    let is_it = |a: &Attachment| a.narrowed.as_ref().is_some_and(|n| n.key == id.key);
+    let refers_to_id = |a: &Attachment| a.narrowed.as_ref().is_some_and(|n| n.key == id.key);
     let sandboxes = state.sandboxes.values();
-    sandboxes.filter(move |s| s.attachments.get(&id.provider).is_some_and(is_it))
+    sandboxes.filter(move |s| s.attachments.get(&id.provider).is_some_and(refers_to_id))
 }

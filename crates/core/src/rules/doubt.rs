@@ -163,8 +163,9 @@ pub fn last_resort(state: &State, credential: &Credential, doubt: &Doubt) -> Uni
         return earliest;
     }
 
-    // Derived credentials that mint under this credential's tickets are blocked too, so their
-    // tokens also limit the wait.
+    // A new token is needed shortly before the old one expires (`mandatory_from`). Derived
+    // credentials that mint under this credential's tickets are blocked too, so their tokens also
+    // limit the wait.
     let first_needed_at = derived::borrowers(state, &credential.id)
         .filter_map(|child| served(child))
         .filter(|token| token.expires_at > doubt.since)
@@ -174,8 +175,9 @@ pub fn last_resort(state: &State, credential: &Credential, doubt: &Doubt) -> Uni
     first_needed_at.map_or(earliest, |needed_at| needed_at.max(earliest))
 }
 
-/// The credential whose retry in doubt would be brought forward if somebody needed a new token of
-/// `id`: that one, or the parent whose tickets it borrows.
+/// Finds the mint in doubt that keeps `id` from getting a new token, and returns its credential:
+/// `id` itself, or the parent under whose tickets it is minted. `None` if there is no such doubt,
+/// or if it is already recorded that somebody waits for the retry.
 pub fn deferred_retry<'a>(state: &'a State, id: &CredentialId) -> Option<&'a Credential> {
     // Replicas below this level do not record that somebody waits for a retry.
     if !state.has(Feature::FairQueues) {

@@ -151,8 +151,8 @@ pub fn environment(inputs: &Inputs, catalog: &Catalog) -> Environment {
     builder.environment
 }
 
-/// Whether a variable name is reserved because it looks like a revision or a handle in a
-/// placeholder.
+/// Whether a variable name is reserved, because it begins like a name within a placeholder: with a
+/// revision such as `v12_`, or with `s`, a handle and `_`.
 pub fn is_reserved(key: &str) -> bool {
     let is_number = |text: &str| !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit());
     let is_hex = |text: &str| text.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
@@ -187,6 +187,8 @@ impl<'a> EnvironmentBuilder<'a> {
                 .insert(route.name.clone(), destinations.upstream(route));
         }
 
+        // A connector may have no endpoint until a user's login names the tenant. That is no
+        // problem.
         let bindings = destinations.possible_endpoints();
         let tenants = tenant_bindings(profile, attached).unwrap_or_default();
         if destinations.has_no_endpoint() && tenants.is_empty() && !attached.credentials.is_empty()
@@ -205,7 +207,7 @@ impl<'a> EnvironmentBuilder<'a> {
         // Handles do not depend on routes, so running programs keep their placeholders when a route
         // changes.
         let built_in = profile.filter(|_| attached.profile.is_none());
-        let in_handles = built_in.map_or_else(
+        let handle_bindings = built_in.map_or_else(
             || bindings.to_vec(),
             |profile| profile.bindings_without(&provider.config, ADDED_HOSTS),
         );
@@ -219,23 +221,25 @@ impl<'a> EnvironmentBuilder<'a> {
                     let auth = profile
                         .map(|profile| profile.auth(&key))
                         .unwrap_or_default();
-                    variable(inputs.sandbox.id, credential, &name, &in_handles, auth)
+                    variable(inputs.sandbox.id, credential, &name, &handle_bindings, auth)
                 })
                 .collect();
             variables.sort_by(|a, b| a.key.cmp(&b.key));
 
-            let mut own = destinations.for_key(&credential.id.key);
-            own.withheld.extend_from_slice(&tenants);
+            let mut key_destinations = destinations.for_key(&credential.id.key);
+            key_destinations.withheld.extend_from_slice(&tenants);
             self.environment.secrets.push(SecretPart {
                 provider: Arc::clone(provider),
                 credential: Arc::clone(credential),
                 variables,
-                bindings: own.endpoints.into(),
-                withheld: own.withheld,
+                bindings: key_destinations.endpoints.into(),
+                withheld: key_destinations.withheld,
                 attachment: attached.attachment.clone(),
             });
         }
 
+        // Plain variables come from the provider's settings, and from the public material of its
+        // refreshes.
         let plain = profile.map(|profile| profile.environment(&provider.config));
         let credentials = attached.credentials.iter();
         let material = credentials.filter_map(|c| Some(profile?.material_environment(c)));
@@ -359,6 +363,9 @@ fn handle(
     bindings: &[Binding],
 ) -> Option<String> {
     let refresh = credential.refresh.as_ref()?;
+
+    // Only a connector's template and its connections have a `usage`. The epoch changes whenever
+    // the refresh is replaced.
     let (provider, epoch, bindings) = match (&refresh.usage, refresh.connector()) {
         (Some(_), connector) => (connector.unwrap_or(credential.id.provider), 0, &[][..]),
         (None, _) => (credential.id.provider, refresh.epoch.0, bindings),

@@ -28,8 +28,8 @@ const ROUND_PAUSE_MAX: Duration = Duration::from_secs(600);
 /// has failed.
 const RETURN_DELAY: Duration = Duration::from_secs(120);
 
-/// The same if the issuer has refused that owner again after a return. Each refusal reaches
-/// webhooks and readers, so the owner is tested rarely.
+/// Replaces `RETURN_DELAY` if the issuer has refused the home shard's owner again after a return.
+/// Each refusal reaches webhooks and readers, so that owner is tested rarely.
 const BLOCKED_RETURN_DELAY: Duration = Duration::from_secs(86_400);
 
 /// The failover state of a credential. It is removed when the owner of the home shard mints again.
@@ -151,19 +151,20 @@ impl Credential {
             return;
         };
 
+        // If no failure of the home shard's owner remains on record, the failover is over.
         let mut failed = failover.failed;
         failed.retain(|id, _| *id != replica && state.replicas.contains_key(id));
-        let Some(at_home) = owner_of(state, home).and_then(|owner| failed.get(&owner)) else {
+        let Some(home_failure) = owner_of(state, home).and_then(|owner| failed.get(&owner)) else {
             self.shard = home;
             return;
         };
 
-        let delay = if at_home.is_blocked {
+        let delay = if home_failure.is_blocked {
             BLOCKED_RETURN_DELAY
         } else {
             RETURN_DELAY
         };
-        if now.since(at_home.at) >= delay {
+        if now.since(home_failure.at) >= delay {
             self.shard = home;
         }
         self.failover = Some(Box::new(Failover {

@@ -161,8 +161,8 @@ impl Command {
     }
 }
 
-/// Checks a proposal that `sender` forwarded. The callers that it names must have called `sender`;
-/// a change that names no caller is recorded as made by `sender`.
+/// Checks a proposal that `sender` forwarded. Each audit origin in it has to name `sender` as the
+/// replica that took the call. A caller's command without an origin gets `sender` as its author.
 ///
 /// # Errors
 /// [`NotAdmitted`].

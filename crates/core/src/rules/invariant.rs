@@ -2,6 +2,8 @@
 //! after every step, and replicas check them in debug builds.
 //!
 //! Names such as G1 refer to the numbered guarantees in `docs/internals/invariants.md`.
+//!
+//! In the checks of a step, `was` and `is` are the same record before and after the command.
 
 use std::collections::BTreeSet;
 
@@ -264,7 +266,7 @@ fn revocations_are_bounded(state: &State) -> Result<(), Violation> {
 
 /// Within a provider and within a sandbox, each variable name belongs to one credential.
 fn variable_names_are_unique(state: &State) -> Result<(), Violation> {
-    let once = |providers: &[ProviderId], sandbox: Option<&Sandbox>, whose: String| {
+    let check_unique = |providers: &[ProviderId], sandbox: Option<&Sandbox>, whose: String| {
         let mut seen = BTreeSet::new();
         let known = providers.iter().filter_map(|id| state.providers.get(id));
         for provider in known {
@@ -280,10 +282,10 @@ fn variable_names_are_unique(state: &State) -> Result<(), Violation> {
     };
 
     for id in state.providers.keys() {
-        once(&[*id], None, format!("provider {id}"))?;
+        check_unique(&[*id], None, format!("provider {id}"))?;
     }
     for sandbox in state.sandboxes.values() {
-        once(
+        check_unique(
             &sandbox.providers,
             Some(sandbox.as_ref()),
             format!("sandbox {}", sandbox.id),
@@ -356,18 +358,22 @@ fn g1_g3_tickets_are_fenced(was: &Credential, is: &Credential) -> Result<(), Vio
         return violated("G1 one ticket", format!("{}: ticket replaced", is.id));
     }
 
-    let is_ended = is.refresh.is_none() || is.is_derived() || is.is_connection();
-    let revoked = is.value.is_none() && is_ended && was.refresh.is_some();
-    let same = is_same_value(was.value.as_ref(), is.value.as_ref());
-    if is.generation == was.generation && !same && !revoked {
+    // A value may disappear without a new generation: when its refresh or its parent's is revoked,
+    // or when the token of a connection is dropped.
+    let may_lose_value = is.refresh.is_none() || is.is_derived() || is.is_connection();
+    let is_dropped = is.value.is_none() && may_lose_value && was.refresh.is_some();
+    let is_unchanged = is_same_value(was.value.as_ref(), is.value.as_ref());
+    if is.generation == was.generation && !is_unchanged && !is_dropped {
         return violated("G3 fenced results", format!("{}: value changed", is.id));
     }
 
-    let mints = |c: &Credential| {
+    // Static and pushed values need no ticket, and a credential that borrows tickets has none of
+    // its own.
+    let is_mintable = |c: &Credential| {
         let mut refreshes = c.refresh.iter();
         refreshes.any(|r| !r.config.strategy.is_pushed())
     };
-    let minted = is.generation > was.generation && mints(was);
+    let minted = is.generation > was.generation && is_mintable(was);
     if minted && matches!(was.phase, Phase::Idle) && !was.borrows_tickets() {
         return violated("G3 fenced results", format!("{}: no ticket", is.id));
     }
@@ -470,6 +476,7 @@ fn revocations_are_claimed(was: &Revocation, is: &Revocation) -> Result<(), Viol
         (None, _) => was == is,
         (Some(_), None) => true,
         (Some(was), Some(is)) => match (&was.claim, &is.claim) {
+            // The count stays the same unless a new claim is made, which increases it by one.
             (_, None) | (Some(_), Some(_)) if is.tries == was.tries => true,
             (_, Some(_)) => is.tries == was.tries + 1,
             (_, None) => false,
@@ -496,7 +503,7 @@ fn is_same_value(was: Option<&Value>, is: Option<&Value>) -> bool {
 }
 
 /// All fields of a value except for the sealed outputs, which a key rotation changes.
-fn described(value: &Value) -> impl PartialEq + use<> {
+fn without_secrets(value: &Value) -> impl PartialEq + use<> {
     let Value {
         outputs,
         issued_at,
@@ -526,6 +533,8 @@ fn g10_the_audit_trail_is_one_chain(before: &State, after: &State) -> Result<(),
         if end != after.meta.head(trail) {
             return violated(promise, format!("the trail ends at {}", end.number));
         }
+
+        // The anchor is the last removed record, so the oldest remaining one has to follow it.
         let anchor = after.meta.anchor(trail);
         let goes_on = match numbers.get_min() {
             Some(oldest) => {
@@ -537,6 +546,8 @@ fn g10_the_audit_trail_is_one_chain(before: &State, after: &State) -> Result<(),
             return violated(promise, format!("records after {} are gone", anchor.number));
         }
     }
+
+    // Both chains share one sequence of numbers, which has no gaps.
     let newest = |state: &State| {
         let meta = &state.meta;
         meta.audit_head.number.max(meta.routine_head.number)
@@ -573,24 +584,26 @@ fn g6_bundles_never_grow_older(before: &State, after: &State) -> Result<(), Viol
         if is.generation < was.generation {
             return violated("G6 no time travel", format!("sandbox {id}"));
         }
-        let seen = |inputs: &bundle::Inputs| {
+
+        // The parts of the inputs that a sandbox can observe.
+        let content = |inputs: &bundle::Inputs| {
             let attached = inputs.attached.iter().map(|a| {
                 let credentials = a.credentials.iter().map(|c| {
                     let epoch = c.refresh.as_ref().map(|r| r.epoch);
-                    (c.id.clone(), c.value.as_ref().map(described), epoch)
+                    (c.id.clone(), c.value.as_ref().map(without_secrets), epoch)
                 });
                 let credentials: Vec<_> = credentials.collect();
                 (a.provider.config.clone(), a.profile.clone(), credentials)
             });
             let routes = inputs.routes.iter().map(|r| {
                 let value = r.credential.as_ref().and_then(|c| c.value.as_ref());
-                let value = value.map(described);
+                let value = value.map(without_secrets);
                 let config = r.provider.config.clone();
                 (r.route.clone(), config, r.profile.clone(), value)
             });
             (attached.collect::<Vec<_>>(), routes.collect::<Vec<_>>())
         };
-        if is.generation == was.generation && seen(&was) != seen(&is) {
+        if is.generation == was.generation && content(&was) != content(&is) {
             return violated(
                 "G6 no time travel",
                 format!("sandbox {id}: content changed within a generation"),

@@ -112,6 +112,8 @@ impl History {
         differences.min_by_key(|fork| fork.last_common)
     }
 
+    /// The tenure that wrote `position`, with the position at which it began. `None` if it is no
+    /// longer remembered.
     fn writer_of(&self, position: Position) -> Option<(&Position, &Tenure)> {
         self.lineage.0.range(..=position).next_back()
     }

@@ -40,22 +40,25 @@ pub(crate) fn learn(
     known
         .retain(|name, _| lifetimes_ms.contains_key(name) || !mint.new_material.contains_key(name));
 
-    let between = last_mint_at.map_or(Duration::ZERO, |last| sent_at.since(last));
+    let since_last_mint = last_mint_at.map_or(Duration::ZERO, |last| sent_at.since(last));
     for (name, ms) in lifetimes_ms {
         let at = sent_at + Duration::from_millis(*ms);
 
         // If the expiry moved by less than half of the time since the last mint, mints do not
         // extend it.
         let is_fixed = match known.get(name) {
-            Some(was) if between > Duration::ZERO => at.since(was.at) < between / 2,
-            Some(was) => was.is_fixed,
+            Some(earlier) if since_last_mint > Duration::ZERO => {
+                at.since(earlier.at) < since_last_mint / 2
+            }
+            Some(earlier) => earlier.is_fixed,
             None => false,
         };
         known.insert(name.clone(), LearnedExpiry { at, is_fixed });
     }
 }
 
-/// The expiry of all material: the issuer's value, or the operator's.
+/// The expiry of each item of material: as the issuer has reported it, or else as it is known from
+/// the login or the configuration.
 pub fn expiries(refresh: &Refresh) -> BTreeMap<String, CalendarMs> {
     let learned = refresh.learned_expiries.iter();
     let learned = learned.map(|(name, expiry)| (name.clone(), expiry.at));
@@ -74,11 +77,12 @@ pub fn deadlines(refresh: &Refresh) -> BTreeMap<String, CalendarMs> {
     let learned = &refresh.learned_expiries;
     deadlines.retain(|name, _| learned.get(name).is_none_or(|expiry| expiry.is_fixed));
 
-    let beside = refresh.material.keys().filter_map(|next| {
+    let pairs = refresh.material.keys().filter_map(|next| {
         let name = next.strip_suffix(NEXT)?;
         refresh.material.contains_key(name).then_some((name, next))
     });
-    for (name, next) in beside {
+    for (name, next) in pairs {
+        // If only one of the two has a deadline, the other one outlasts it, so neither is listed.
         let ends = (deadlines.remove(name), deadlines.remove(next));
         if let (Some(end), Some(next_end)) = ends {
             let later = if end < next_end { next.as_str() } else { name };

@@ -4,6 +4,9 @@
 //! A refusal proves nothing. Some APIs respond with 401 to a good key that lacks a permission, and
 //! the report comes from a sandbox. So it only causes a warning and a run of the command, and the
 //! key is still served. Reports beyond the limits below change nothing, and are never proposed.
+//!
+//! A *run* is a mint of a key that has a command: the command is executed again, and may print a
+//! newer key.
 
 use std::time::Duration;
 
@@ -69,7 +72,8 @@ impl KeyRefusal {
         (RUN_GAP * (2_u32.saturating_pow(self.earlier) - 1)).min(PAUSE_MAX)
     }
 
-    /// The refusal that a report starts after `last`, if it starts one.
+    /// Starts a new refusal for a report. `None` if `last`, the previous refusal of this value, has
+    /// not ended yet, or its pause is not over.
     fn begin(last: Option<&Self>, host: &str, now: UnixMs) -> Option<Self> {
         let earlier = match last.map(|last| (last, last.stage)) {
             None => 0,
@@ -146,6 +150,7 @@ impl Credential {
 
         match outcome {
             KeyOutcome::Accepted => {
+                // A success matters only while there is a warning to end.
                 self.key_refusal()?;
                 stored.as_mut()?.stage = RefusalStage::Ended { at: stamp.at };
             }
@@ -180,13 +185,16 @@ impl Credential {
     }
 }
 
-/// Makes a key's command due, if it has one and the limits allow it.
+/// Makes a key's command due, if it has one and the limits allow it. Returns whether it did. `last`
+/// is the previous refusal of the current value.
 fn request_run(
     state: &State,
     refresh: &mut Refresh,
     last: Option<&KeyRefusal>,
     now: UnixMs,
 ) -> bool {
+    // `early_from` is the next time at which a report may cause a run. The first report about a
+    // value may come somewhat earlier.
     let lead = if last.is_none() {
         RUN_GAP * RUN_BURST
     } else {

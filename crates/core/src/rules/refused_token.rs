@@ -31,6 +31,7 @@ impl Refresh {
         self.is_refused_by_api() && reason != Reason::Rotate
     }
 
+    /// The time of the report that waits for its confirmation, unless it is too old to count.
     fn first_refusal(&self, now: UnixMs) -> Option<UnixMs> {
         self.granted
             .as_ref()?
@@ -77,7 +78,9 @@ impl Credential {
             since: stamp.at,
             is_final,
         };
-        self.value.take_if(|_| is_final);
+        if is_final {
+            self.value = None;
+        }
         self.touched = stamp.position;
     }
 }

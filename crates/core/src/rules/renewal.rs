@@ -41,14 +41,15 @@ pub struct ChainEnd {
 /// Records a renewal in `ends`, the ends of all chains of a sandbox with the newest last. Returns
 /// whether the renewal reveals a second holder that has not been reported yet.
 pub(crate) fn record(ends: &mut Vec<ChainEnd>, renewal: &Renewal) -> bool {
-    let at = ends.iter().position(|end| end.token == renewal.old);
+    // The tokens of one chain have the same `issued` date.
+    let old_index = ends.iter().position(|end| end.token == renewal.old);
     let of_chain = |end: &&ChainEnd| end.issued == renewal.issued;
-    let newer = at.map_or(&[][..], |at| &ends[at + 1..]);
-    let is_shared = newer.iter().any(|end| of_chain(&end));
+    let newer_ends = old_index.map_or(&[][..], |old_index| &ends[old_index + 1..]);
+    let is_shared = newer_ends.iter().any(|end| of_chain(&end));
     let was_reported = ends.iter().filter(of_chain).any(|end| end.is_reported);
 
-    if let Some(at) = at {
-        ends.remove(at);
+    if let Some(old_index) = old_index {
+        ends.remove(old_index);
     }
     ends.push(ChainEnd {
         issued: renewal.issued,

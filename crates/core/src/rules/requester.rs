@@ -1,4 +1,8 @@
-//! Tells the circuit breakers whose failures say something about a mint.
+//! Identifies the credential behind a request to an issuer, for the minter's queues and circuit
+//! breakers.
+//!
+//! There are breakers for each OAuth app and each workspace, so that one failing app does not block
+//! the other users of its issuer.
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
@@ -13,7 +17,8 @@ pub struct Requester {
     pub workspace: Workspace,
     /// A hash of the token endpoint and the OAuth client.
     pub app: u64,
-    /// Whether its last mint failed in a way that its own material may have caused.
+    /// Whether its last mint failed in a way that its own material may have caused. Such
+    /// credentials have separate breakers, so that their retries do not hold back the others.
     pub is_suspect: bool,
 }
 

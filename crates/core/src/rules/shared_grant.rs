@@ -67,6 +67,7 @@ impl State {
         let indexed = marks(work.account.as_deref(), work.token)
             .flat_map(|mark| self.spent.holders.range((mark, 0)..=(mark, u32::MAX)))
             .flat_map(|((_, prefix), _)| {
+                // The index has only the prefix of a provider's id, so take all that match.
                 let first = u128::from(*prefix) << ID_SUFFIX_BITS;
                 self.providers
                     .range(ProviderId(first)..=ProviderId(first | ((1 << ID_SUFFIX_BITS) - 1)))
@@ -83,6 +84,8 @@ impl State {
             .flat_map(|provider| self.credentials_of(provider))
             .map(AsRef::as_ref)
             .find(|other: &&Credential| {
+                // A credential whose refresh has stopped without a working grant has nothing to
+                // lose.
                 let is_alive = other.has_working_grant()
                     || other.refresh.iter().any(|refresh| !refresh.health.is_final);
                 is_alive && Some(&other.id) != leaving && self.depends_on(other, revocation)
@@ -101,6 +104,8 @@ impl State {
             return true;
         }
 
+        // The profile's *reach* says whether the issuer revokes one login, or all that the account
+        // has granted to the app. It is `None` if that is unknown.
         let reach = work.config.revocation.reach;
         if reach == Some(Reach::Login) {
             return false;

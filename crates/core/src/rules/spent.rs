@@ -116,6 +116,8 @@ impl RetiredTokens {
         })
     }
 
+    /// The tokens to remember when the refresh of `credential` is deleted; `None` if there are
+    /// none. `user` is set for a connection.
     pub(crate) fn from_credential(credential: &Credential, user: Option<&UserId>) -> Option<Self> {
         let refresh = credential.refresh.as_ref()?;
         let spent = tokens(credential).filter(|(token, _)| refresh.has_spent(*token));
@@ -123,7 +125,8 @@ impl RetiredTokens {
             .map(|(token, config)| index_key(token, config))
             .collect();
 
-        // An old import file may contain any of these. A later token can only come from a
+        // Also remember the tokens with which a user connected, so that importing an old file does
+        // not connect them again. A token that the issuer returned later can only come from a
         // deliberate export.
         if let Some((connector, user)) = refresh.connector().zip(user) {
             let given = refresh.spent.iter().flat_map(|spent| &spent.given).copied();
@@ -166,32 +169,34 @@ pub struct SpentIndex {
 }
 
 impl SpentIndex {
-    /// Updates the indices for the change of a credential from `was` to `is`.
-    pub(crate) fn update(&mut self, was: Option<&Credential>, is: Option<&Credential>) {
+    /// Updates the indices for the change of a credential from `old` to `new`.
+    pub(crate) fn update(&mut self, old: Option<&Credential>, new: Option<&Credential>) {
         let keys = |credential: Option<&Credential>| {
-            let all = credential.into_iter().flat_map(tokens);
-            all.map(|(token, config)| upper_half(index_key(token, config)))
+            let known = credential.into_iter().flat_map(tokens);
+            known
+                .map(|(token, config)| upper_half(index_key(token, config)))
                 .collect()
         };
-        let place = |credential: &Credential| {
+        let issuer_and_workspace = |credential: &Credential| {
             let (_, config) = tokens(credential).next()?;
             Some((issuer_hash(config), Some(credential.workspace.clone())))
         };
 
-        recount(&mut self.tokens, keys(was), keys(is));
+        recount(&mut self.tokens, keys(old), keys(new));
         recount(
             &mut self.holders,
-            shared_grant::index_entries(was),
-            shared_grant::index_entries(is),
+            shared_grant::index_entries(old),
+            shared_grant::index_entries(new),
         );
-        let [was, is] = [was, is].map(|credential| Vec::from_iter(credential.and_then(place)));
-        recount(&mut self.workspaces, was, is);
+        let [old, new] =
+            [old, new].map(|credential| Vec::from_iter(credential.and_then(issuer_and_workspace)));
+        recount(&mut self.workspaces, old, new);
     }
 
-    /// Stores a record, or with `None` removes it.
-    pub(crate) fn set_retired(&mut self, id: (UnixMs, CredentialId), is: Option<RetiredTokens>) {
-        let (was, is) = (self.retired.remove(&id), is.map(Arc::new));
-        let [(old_keys, old_places), (keys, places)] = [&was, &is].map(|record| {
+    /// Stores the retired tokens under `id`, or with `None` removes them, and updates the indices.
+    pub(crate) fn set_retired(&mut self, id: (UnixMs, CredentialId), new: Option<RetiredTokens>) {
+        let (old, new) = (self.retired.remove(&id), new.map(Arc::new));
+        let [(old_keys, old_places), (keys, places)] = [&old, &new].map(|record| {
             let keys = record
                 .iter()
                 .flat_map(|r| &r.keys)
@@ -201,7 +206,7 @@ impl SpentIndex {
         });
         recount(&mut self.tokens, old_keys, keys);
         recount(&mut self.workspaces, old_places, places);
-        self.retired.extend(is.map(|is| (id, is)));
+        self.retired.extend(new.map(|new| (id, new)));
     }
 
     /// The workspaces with tokens of this token endpoint. Fingerprints from below feature level 4
@@ -281,28 +286,30 @@ impl State {
 /// All tokens that a credential has or had, each with its configuration.
 fn tokens(credential: &Credential) -> impl Iterator<Item = (Fingerprint, &RefreshConfig)> {
     credential.refresh.iter().flat_map(|refresh| {
-        let own = refresh
+        let stored = refresh
             .spent
             .iter()
             .flat_map(|s| s.given.iter().chain(&s.issued).chain(&s.unused));
-        let tried = refresh
+        let on_trial = refresh
             .trial()
             .and_then(|t| Some((t.token?, &*t.refresh.config)));
-        own.map(|token| (*token, &*refresh.config)).chain(tried)
+        stored
+            .map(|token| (*token, &*refresh.config))
+            .chain(on_trial)
     })
 }
 
-/// Decrements the counts of the keys in `was`, and increments those in `is`. Keys in both are
+/// Decrements the counts of the keys in `old`, and increments those in `new`. Keys in both are
 /// skipped, because each write copies a part of the persistent map.
-fn recount<K: Ord + Clone>(counts: &mut OrdMap<K, u32>, was: Vec<K>, mut is: Vec<K>) {
-    for key in was {
-        if let Some(at) = is.iter().position(|other| *other == key) {
-            is.remove(at);
+fn recount<K: Ord + Clone>(counts: &mut OrdMap<K, u32>, old: Vec<K>, mut new: Vec<K>) {
+    for key in old {
+        if let Some(at) = new.iter().position(|other| *other == key) {
+            new.remove(at);
         } else if let Some(count @ 2..) = counts.remove(&key) {
             counts.insert(key, count - 1);
         }
     }
-    for key in is {
+    for key in new {
         *counts.entry(key).or_default() += 1;
     }
 }

@@ -97,6 +97,7 @@ impl Tx<'_> {
                 continue;
             };
 
+            // Move both the time limit, and the expiry after which no request would be sent.
             work.until = work.until + jump;
             work.needless_from = work.needless_from.map(|expiry| expiry + jump);
             self.put_revocation(revocation);
@@ -204,8 +205,8 @@ impl Refund {
         undone.saturating_sub(self.before.undone_since(start))
     }
 
-    /// Moves a deadline whose start is unknown. If a jump has passed the deadline, its lifetime
-    /// began before that jump.
+    /// Moves a deadline whose start is unknown. Only the changes after the deadline count, because
+    /// its lifetime has certainly begun before those.
     fn moved(&self, deadline: UnixMs) -> UnixMs {
         deadline + self.since(deadline)
     }

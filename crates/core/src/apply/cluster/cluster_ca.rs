@@ -1,5 +1,9 @@
 //! Applies the commands for the [cluster CA](crate::cluster_ca), which signs the certificates of
 //! replicas, and for the single-use join tokens with which new replicas get one.
+//!
+//! The CA is replaced in three steps, so that replicas trust each other throughout: the new CA is
+//! trusted too (`CaStep::Next`), then it signs while the old one is still trusted
+//! (`CaStep::Former`), and then the old one is deleted.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,7 +51,8 @@ impl Tx<'_> {
         Ok(Done::Ok)
     }
 
-    /// Does the next step of the change to another CA. `position` is that of the step before.
+    /// Does the next step of the change to another CA. The command names the log position of the
+    /// previous step, so a duplicate changes nothing.
     pub(crate) fn advance_cluster_ca(&mut self, command: &AdvanceClusterCa) -> Outcome {
         let position = command.position;
         let cluster_ca = self.state.cluster_ca.as_deref().cloned();
@@ -106,11 +111,14 @@ impl Tx<'_> {
         let valid = tokens.values().filter(|token| now < token.expires_at);
         check_count("join tokens", valid.count() + 1, JOIN_TOKENS_MAX)?;
 
+        // A token that only a jump of the clock has expired stays, because the jump may be undone.
         let changes = &self.state.meta.clock_changes;
-        let is_over = |end: UnixMs| end + changes.uncertain_since(end) <= now;
-        let over = tokens.iter().filter(|(_, token)| is_over(token.expires_at));
-        let over: Vec<JoinTokenId> = over.map(|(id, _)| *id).collect();
-        for id in over {
+        let has_certainly_expired = |end: UnixMs| end + changes.uncertain_since(end) <= now;
+        let expired = tokens
+            .iter()
+            .filter(|(_, token)| has_certainly_expired(token.expires_at));
+        let expired: Vec<JoinTokenId> = expired.map(|(id, _)| *id).collect();
+        for id in expired {
             self.state.join_tokens.remove(&id);
             self.touched.insert(Key::JoinToken(id));
         }
@@ -136,6 +144,9 @@ impl Tx<'_> {
         if token.expires_at <= self.stamp.at {
             return bad(BadJoinToken::Expired);
         }
+
+        // A used token admits only the same data directory (`installation`) with the same key
+        // again.
         if let Some(used) = token.used {
             let is_same = used.installation == installation && used.key == key;
             if !is_same || !self.state.replicas.contains_key(&used.replica) {

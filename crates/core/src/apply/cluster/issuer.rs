@@ -21,11 +21,12 @@ const WORKSPACES_MAX: usize = 1024;
 impl Tx<'_> {
     pub(crate) fn change_issuer(&mut self, command: &ChangeIssuer) -> Outcome {
         let now = self.stamp.at;
-        let signing = |key: &IssuerKey, signs_from| IssuerKey {
+        let signing_from = |key: &IssuerKey, signs_from| IssuerKey {
             signs_from,
             ..key.clone()
         };
 
+        // Only a `Set` with a URL and a first key can create the issuer.
         let mut issuer = match (self.state.issuer.as_deref(), command) {
             (Some(issuer), _) => issuer.clone(),
             (
@@ -40,15 +41,17 @@ impl Tx<'_> {
                 workspaces: BTreeSet::new(),
                 is_exported: false,
                 unexported: None,
-                keys: vec![signing(key, Some(now))],
+                keys: vec![signing_from(key, Some(now))],
             },
             (None, _) => return Err(Refusal::BadSetting("issuer is missing".to_owned())),
         };
 
         // Drop the keys that are no longer published.
         issuer.keys = issuer.published(now).to_vec();
-        let next = issuer.next(now).map(|key| key.id);
-        let waiting = issuer.keys.last_mut().filter(|_| next.is_some());
+
+        // The next key is published, but does not sign yet. It is always the last one.
+        let next_key_id = issuer.next(now).map(|key| key.id);
+        let next_key = issuer.keys.last_mut().filter(|_| next_key_id.is_some());
 
         let (name, object) = match command {
             ChangeIssuer::Set {
@@ -63,10 +66,15 @@ impl Tx<'_> {
                 check_count("workspaces", issuer.workspaces.len(), WORKSPACES_MAX)?;
 
                 issuer.is_exported = is_exported.unwrap_or(issuer.is_exported);
+
+                // Giving this option confirms that the keys have been exported, or need not be.
                 if is_exported.is_some() {
                     issuer.unexported = None;
                 }
-                if let Some(key) = waiting.filter(|_| issuer.is_exported) {
+
+                // Relying parties do not fetch exported keys, so the next key waits for an
+                // operator.
+                if let Some(key) = next_key.filter(|_| issuer.is_exported) {
                     key.signs_from = None;
                 }
 
@@ -78,23 +86,25 @@ impl Tx<'_> {
                     ),
                 )
             }
-            ChangeIssuer::Publish { .. } if next.is_some() => return Ok(Done::Ok),
+
+            // A rotation is already under way.
+            ChangeIssuer::Publish { .. } if next_key_id.is_some() => return Ok(Done::Ok),
             ChangeIssuer::Publish { key, grace_ms } => {
                 check_count("published keys", issuer.keys.len() + 1, KEYS_MAX)?;
                 let from = (!issuer.is_exported).then(|| now + Duration::from_millis(*grace_ms));
-                issuer.keys.push(signing(key, from));
+                issuer.keys.push(signing_from(key, from));
                 if issuer.is_exported && self.state.has(Feature::KeyExports) {
                     issuer.unexported = Some(key.id);
                 }
                 ("publish-identity-key", format!("key {}", key.id))
             }
             ChangeIssuer::Activate(id) => {
-                let key = waiting.filter(|key| key.id == *id);
+                let key = next_key.filter(|key| key.id == *id);
                 key.ok_or(Refusal::SigningKeyReplaced)?.signs_from = Some(now);
                 ("activate-identity-key", format!("key {id}"))
             }
             ChangeIssuer::Revoke(key) => {
-                issuer.keys = vec![signing(key, Some(now))];
+                issuer.keys = vec![signing_from(key, Some(now))];
                 ("revoke-identity-keys", format!("all before key {}", key.id))
             }
         };

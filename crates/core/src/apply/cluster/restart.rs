@@ -86,6 +86,9 @@ pub fn restart(state: &mut State, restart: &Restart, now: CalendarMs) -> Restart
     state.meta.clock = stamp.at;
 
     let mut tx = Tx::new(state, stamp, None);
+
+    // No monotonic clock has measured the time since the state was saved, so it counts as a jump,
+    // which deletes nothing yet.
     tx.note_clock_jump(saved_at);
     let replica = tx.replace_replicas(restart);
 
@@ -201,6 +204,7 @@ impl Tx<'_> {
         }
 
         // Sending a spent single-use refresh token can make the issuer revoke the whole grant.
+        // Derived credentials and the templates of connectors have no refresh token of their own.
         let may_be_spent = credential.refresh.as_mut().filter(|refresh| {
             refresh.has_single_use_token()
                 && refresh.config.narrowing.is_none()

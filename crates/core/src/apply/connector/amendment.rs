@@ -148,7 +148,8 @@ impl Tx<'_> {
     }
 
     /// Applies an accepted amendment to the connector, and thereby to all its users. If it
-    /// conflicts with a later change, it is recorded as rejected.
+    /// conflicts with a later change, it is recorded as rejected. Returns an `Option` only to use
+    /// `?`.
     pub(crate) fn apply_connector_amendment(
         &mut self,
         template_id: &CredentialId,

@@ -72,6 +72,8 @@ impl Tx<'_> {
                     .start_trial(next, None);
             }
             None => {
+                // The new refresh must still recognize the refresh tokens that the old one has
+                // spent.
                 if self.state.has(Feature::ConnectionCleanup) {
                     let spent = credential
                         .refresh

@@ -107,15 +107,16 @@ impl Tx<'_> {
             .connector()
             .and_then(|id| self.state.providers.get(&id));
         let connector = provider.and_then(|provider| provider.connector.as_ref());
-        let usual = connector.map_or(0, |connector| connector.keep_alive_ms);
+        let interval_ms = connector.map_or(0, |connector| connector.keep_alive_ms);
 
         let date = self.state.date(used_at);
-        let sliding = refresh.learned_expiries.values();
-        let sliding = sliding.filter(|expiry| !expiry.is_fixed && expiry.at > date);
-        let lifetimes = sliding.map(|expiry| millis(expiry.at.since(date)) / 4 * 3);
-        let least = lifetimes.fold(usual, u64::min);
+        let extended_by_mints = refresh.learned_expiries.values();
+        let extended_by_mints =
+            extended_by_mints.filter(|expiry| !expiry.is_fixed && expiry.at > date);
+        let lifetimes = extended_by_mints.map(|expiry| millis(expiry.at.since(date)) / 4 * 3);
+        let shortest_ms = lifetimes.fold(interval_ms, u64::min);
 
-        let after = keep_alive_after_ms(&credential.id, credential.generation, least);
+        let after = keep_alive_after_ms(&credential.id, credential.generation, shortest_ms);
         used_at + Duration::from_millis(after)
     }
 

@@ -56,8 +56,8 @@ impl Tx<'_> {
         Ok(Done::Ok)
     }
 
-    /// Moves a login on from the stage `from`, or removes it if no stage follows. Each step
-    /// therefore succeeds only once.
+    /// Moves a login on from the stage `from`. Removes it if no stage follows, or if the command
+    /// has no content for the next one. Each step therefore succeeds only once.
     pub(crate) fn advance_login(&mut self, command: &AdvanceLogin) -> Outcome {
         let AdvanceLogin { id, from, .. } = *command;
         let login = self.state.logins.get(&id).cloned();

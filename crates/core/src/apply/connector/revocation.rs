@@ -56,6 +56,7 @@ impl Tx<'_> {
             }
         }
 
+        // If a request can be sent, the grants that earlier logins replaced are revoked too.
         if opened
             .iter()
             .filter_map(Revocation::work)
@@ -72,13 +73,15 @@ impl Tx<'_> {
         opened.extend(known.filter(|r| r.is_running()).cloned());
 
         for mut revocation in opened {
-            // These secrets are sealed for this connection, and the list can include grants of
-            // earlier holders.
+            // The command's secrets are sealed for this connection only. The list can also have
+            // revocations of other credentials, which were waiting for this holder of their grant.
             if revocation.id.credential == credential.id
                 && let Some(work) = revocation.work_mut()
             {
                 work.material.extend(command.material.clone());
             }
+
+            // It may instead be ended or deferred, for example if another user shares the grant.
             if !self.withhold_revocation(&revocation, Some(&credential.id))? {
                 self.put_revocation(revocation);
             }
@@ -89,17 +92,17 @@ impl Tx<'_> {
     /// Builds the revocation for a new login whose code is being exchanged at this moment. It waits
     /// for the result of that mint.
     fn running_login_revocation(&self, credential: &Credential) -> Option<Revocation> {
-        let (trial, ticket) = (
-            credential.trial()?,
-            credential.ticket().filter(|_| credential.is_on_trial())?,
-        );
+        let trial = credential.trial()?;
+        let ticket = credential.ticket().filter(|_| credential.is_on_trial())?;
 
         // The new login is stored beside the working grant, as a *trial*. Its revocation needs an
         // id of its own, so it uses the log position of that login.
         let mut revocation = self.revocation_of(&credential.with_trial(trial))?;
-        (revocation.id.asked, revocation.resumed) =
-            (trial.refresh.revision(), Some(self.stamp.position));
+        revocation.id.asked = trial.refresh.revision();
+        revocation.resumed = Some(self.stamp.position);
 
+        // The current token belongs to the old grant. The tokens to revoke arrive with the result
+        // of the mint, so the first attempt waits for at most the lifetime of its ticket.
         let work = revocation.work_mut()?;
         work.tokens.clear();
         (work.awaits, work.lacks_token, work.token_ends_at) = (Some(ticket.id), false, None);
@@ -126,8 +129,9 @@ impl Tx<'_> {
         // The issuer revokes all of the account's grants for this app, so look for another
         // connection that would lose its grant.
         let names = self.state.provider_names.iter();
-        let mut own = names.filter(|((workspace, _), _)| *workspace == revocation.workspace);
-        own.find_map(|((_, name), connector)| {
+        let mut in_workspace =
+            names.filter(|((workspace, _), _)| *workspace == revocation.workspace);
+        in_workspace.find_map(|((_, name), connector)| {
             let other = self
                 .state
                 .sole_credential(self.state.connection(*connector, user)?)?;

@@ -13,7 +13,8 @@ use crate::time::UnixMs;
 use crate::version::Feature;
 use crate::{legacy_causes, refresh};
 
-/// This many failures in a row each get an audit record. See `repeats` for the later ones.
+/// This many failures in a row each get an audit record. See `is_unaudited_repeat` for the later
+/// ones.
 const FAILURES_RECORDED: u32 = 8;
 
 impl Tx<'_> {
@@ -27,6 +28,7 @@ impl Tx<'_> {
         let mut credential = self.credential(id)?;
         let mut refresh = credential.refresh.take().ok_or(Refusal::NoRefresh)?;
 
+        // The outcome is known now, even if the mint had been recorded as lost.
         forget_loss(&mut refresh, ticket);
         let mut is_repeated = false;
 
@@ -35,11 +37,14 @@ impl Tx<'_> {
         let is_rolled_back = self.undo_amendment(&mut refresh, ticket, failure);
         if !is_rolled_back {
             refresh.failures = refresh.failures.saturating_add(1);
-            is_repeated = repeats(&refresh, failure);
+            is_repeated = is_unaudited_repeat(&refresh, failure);
             self.record_failure(&credential, &mut refresh, failure);
         }
 
         settle(&mut credential, ticket.id, TicketEnd::Failed);
+
+        // If this run of a key's command was to replace a key that an API refuses, warn about that
+        // key.
         credential.confirm_refusal(self.stamp);
         if is_repeated {
             refresh.unrecorded += 1;
@@ -56,7 +61,11 @@ impl Tx<'_> {
     /// Sets the time of the retry, and the health that operators see until then.
     fn record_failure(&self, credential: &Credential, refresh: &mut Refresh, failure: &Failure) {
         refresh.due_at = self.retry_at(&self.settings(), credential, refresh, failure);
+
+        // After a lost mint, the retry has to respect the issuer's grace period.
         self.keep_to_grace(credential, refresh);
+
+        // An operator's request to rotate keeps its reason.
         if refresh.due_reason != Reason::Rotate {
             refresh.due_reason = Reason::Retry;
         }
@@ -68,11 +77,15 @@ impl Tx<'_> {
         if self.state.has(Feature::RetriedRefusals) {
             self.start_backoff(credential, refresh, failure, former_health);
         }
+
+        // A key's command has longer pauses of its own, because each run may open a dialog.
         if self.state.has(Feature::RareCommandRuns)
             && let Some(pause) = credential.pause_after_failure(refresh)
         {
             refresh.due_at = self.stamp.at + pause;
         }
+
+        // A refused scope can show that a narrowed mint has taken scopes away from the grant.
         self.check_shrinking(refresh, Err(failure));
     }
 
@@ -193,7 +206,7 @@ impl Tx<'_> {
 
 /// Whether a failed mint gets no audit record: after [`FAILURES_RECORDED`] equal failures, a record
 /// is written only each time their number doubles.
-fn repeats(refresh: &Refresh, failure: &Failure) -> bool {
+fn is_unaudited_repeat(refresh: &Refresh, failure: &Failure) -> bool {
     refresh.failures > FAILURES_RECORDED
         && !refresh.failures.is_power_of_two()
         && refresh.health.cause == failure.cause

@@ -1,5 +1,8 @@
 //! Grants the ticket for a mint, if its owner asks from a current state and no other mint of the
 //! credential can still be running.
+//!
+//! The [parent module](super) describes the protocol, and explains *trial*, *amendment* and
+//! *epoch*.
 
 use crate::apply::Tx;
 use crate::command::{Done, GrantTicket, Outcome, Refusal};
@@ -68,6 +71,7 @@ impl Tx<'_> {
             return Err(Refusal::SettingsChanged);
         }
 
+        // The token is for a derived credential that uses this one's refresh token.
         if let Some(key) = &command.derived {
             self.admit_child(&credential, key)?;
         }
@@ -94,6 +98,9 @@ impl Tx<'_> {
 
         let attempt = credential.attempt;
         self.put_credential(credential);
+
+        // If a change of the OAuth client is pending, record in the ticket whether this mint tests
+        // it.
         self.assign_amendment(id);
         Ok(Done::Granted { attempt })
     }
@@ -139,6 +146,7 @@ impl Tx<'_> {
             Phase::Idle => {}
         }
 
+        // A mint for a derived credential does not affect this credential's own schedule.
         if command.derived.is_none() {
             if refresh.health.is_final {
                 return Err(Refusal::Stopped);

@@ -24,6 +24,8 @@ impl Tx<'_> {
         let id = &credential.id.clone();
         let mut refresh = credential.refresh.take().ok_or(Refusal::NoRefresh)?;
 
+        // A mint has to deliver exactly the configured variables, such as all three of an AWS
+        // session.
         let declared: BTreeSet<_> = refresh.config.outputs.values().chain([&id.key]).collect();
         if !mint.outputs.keys().eq(declared) {
             return Err(Refusal::WrongOutputs);
@@ -31,6 +33,8 @@ impl Tx<'_> {
 
         let is_login = refresh.is_logging_in();
         refresh.material.extend(mint.new_material.clone());
+
+        // Remember the refresh token that this mint has spent.
         self.after_commit(&mut refresh, ticket, mint);
 
         if refresh.config.is_key_command() {
@@ -41,6 +45,8 @@ impl Tx<'_> {
         let generation = credential.generation;
         settle(&mut credential, ticket.id, TicketEnd::Committed(generation));
 
+        // Record what the response says about the grant. A login also stores its settings, and a
+        // connection is next due at its keep-alive.
         refresh.learn_granted(mint.granted.as_deref());
         self.finish_login(&credential, &mut refresh, mint);
         self.schedule_keep_alive(&credential, &mut refresh, ticket.granted_at);
@@ -75,6 +81,8 @@ impl Tx<'_> {
         let sent_at = self.state.date(ticket.granted_at);
         let last_mint_at = refresh.last_mint_at.map(|at| self.state.date(at));
         material_expiry::learn(&mut refresh.learned_expiries, sent_at, last_mint_at, mint);
+
+        // After `rotate --revoke`, the replaced token is revoked.
         self.revoke_superseded(credential, refresh, old);
 
         // A rotation that was requested during this mint stays due.
@@ -130,6 +138,8 @@ impl Tx<'_> {
         refresh.is_wanted &= refresh.connector().is_some();
         refresh.last_mint_at = Some(self.stamp.at);
 
+        // If APIs refuse a token that cannot be refreshed, only an operator's rotation clears that
+        // status.
         if !refresh.stays_refused(ticket.reason) {
             refresh.health = self.health(Verdict::Fresh, String::new(), String::new());
         }

@@ -34,6 +34,7 @@ impl Tx<'_> {
     pub(super) fn stage_amendment(&mut self, refresh: &mut Refresh, command: &AmendRefresh) {
         self.cancel_amendments(refresh);
 
+        // An amendment keeps the grant.
         let mut removed = command.removed.clone();
         removed.remove(REFRESH_TOKEN);
         let amendment = Amendment {
@@ -176,7 +177,7 @@ impl Tx<'_> {
             .get(&client_source)?
             .refresh
             .as_ref()?;
-        let again = Some((self.stamp.at, Reason::Rotate));
+        let retry_now = Some((self.stamp.at, Reason::Rotate));
 
         // Another user's mint may have decided the test while this request was in flight. The
         // refusal is then about outdated material.
@@ -191,7 +192,7 @@ impl Tx<'_> {
             }
         };
         if is_outdated {
-            return again;
+            return retry_now;
         }
 
         // One user's refusal says nothing about a connector if it may be due to that user's grant
@@ -209,9 +210,9 @@ impl Tx<'_> {
             // If this was the first ticket of the test, a healthy provider returns to its previous
             // schedule.
             return if pending.turn.has_had_one_ticket() {
-                pending.former_due.or(again)
+                pending.former_due.or(retry_now)
             } else {
-                again
+                retry_now
             };
         }
 
@@ -221,14 +222,14 @@ impl Tx<'_> {
             self.update_pending(&client_source, |pending| {
                 pending.is_stored_client_refused = true
             });
-            return again;
+            return retry_now;
         }
         if !self.is_canary(credential) {
             return None;
         }
 
         let has_other_material = self.record_canary_refusal(credential, &pending, ticket, failure);
-        again.filter(|_| has_other_material)
+        retry_now.filter(|_| has_other_material)
     }
 
     /// Records a refusal that may be due to the canary's own grant. Returns whether the canary
@@ -379,10 +380,10 @@ impl Tx<'_> {
 
         // The current token was minted with the old client. Keep a record of it, so that a later
         // revocation of this credential can revoke that token too.
-        let was = self.credential(client_source).ok()?;
-        self.hold_token_of(&was, refresh);
+        let before = self.credential(client_source).ok()?;
+        self.hold_token_of(&before, refresh);
         self.put_credential(credential);
-        self.renew_derived(&was);
+        self.renew_derived(&before);
         Some(())
     }
 

@@ -56,7 +56,9 @@ impl Tx<'_> {
             ) => BackoffCause::Unavailable,
         };
 
-        let is_prompt = self.state.has(Feature::PromptRefusals);
+        // From this feature on, webhooks report the first refusal, and a rate limit is respected
+        // after one.
+        let has_prompt_refusals = self.state.has(Feature::PromptRefusals);
         let mut earliest_retry = self.earliest_retry(refresh, cause, failure);
         if let BackoffCause::Refused { since } = cause {
             let ordinary_retry = refresh.due_at;
@@ -64,7 +66,7 @@ impl Tx<'_> {
 
             // Readers do not shorten the pause of a rate limit. That pause ends at the backoff cap,
             // so that one 429 does not keep a repaired grant from its readers for a day.
-            if is_prompt && failure.class == FailureClass::Throttled {
+            if has_prompt_refusals && failure.class == FailureClass::Throttled {
                 let cap = self.stamp.at + Duration::from_millis(self.settings().backoff_cap_ms);
                 refresh.due_at = refresh.due_at.max(ordinary_retry);
                 earliest_retry = earliest_retry.max(refresh.due_at.min(cap));
@@ -86,7 +88,7 @@ impl Tx<'_> {
         refresh.backoff = Some(Box::new(Backoff {
             earliest_retry,
             cause,
-            is_announced: is_prompt && matches!(cause, BackoffCause::Refused { .. }),
+            is_announced: has_prompt_refusals && matches!(cause, BackoffCause::Refused { .. }),
         }));
     }
 

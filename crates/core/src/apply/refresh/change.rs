@@ -10,6 +10,9 @@
 //!
 //! The API server decrypts the stored material to prepare these commands. Each names the
 //! [revision](Refresh::revision) that it saw, and is refused as stale for another one.
+//!
+//! A *revision* is the log position of the refresh's newest change. An *epoch* is the position at
+//! which a refresh or a trial was configured.
 
 use std::time::Duration;
 
@@ -40,7 +43,8 @@ use crate::version::Feature;
 /// Longest `Retry-After` for which a trial waits, in milliseconds.
 const RETRY_AFTER_MAX_MS: u64 = 15_000;
 
-/// How long a mint in doubt waits for its journal after the mint of a trial.
+/// After the mint of a trial, the retry of a mint in doubt waits this long for a journal to supply
+/// the lost response.
 const JOURNAL_WAIT: Duration = Duration::from_secs(10);
 
 /// The first mint after this time removes the record of a rejected change.
@@ -91,6 +95,8 @@ impl Tx<'_> {
             is_stored_token,
         } = *command;
         let id = &configure.credential;
+
+        // A new credential has no grant to protect.
         let Ok(mut credential) = self.credential(id) else {
             return match based_on {
                 None => self.configure_refresh(configure),
@@ -170,6 +176,8 @@ impl Tx<'_> {
         }
 
         let mut material = refresh.material.clone();
+
+        // The refresh token is the grant, so it cannot be removed.
         material.retain(|name, _| name == REFRESH_TOKEN || !command.removed.contains(name));
         material.extend(command.material.clone());
         let entries = config.material.len() + material.len();
@@ -297,12 +305,16 @@ impl Tx<'_> {
         let Some(value) = served(credential) else {
             return;
         };
+
+        // The next mint has to come before the token or any of the material expires.
         let issued = self.state.date(value.issued_at);
         let expiries = refresh.learned_expiries.values();
         let lifetimes = expiries.map(|expiry| expiry.at.since(issued));
-        let least = lifetimes.fold(value.expires_at.since(value.issued_at), Duration::min);
+        let shortest_lifetime =
+            lifetimes.fold(value.expires_at.since(value.issued_at), Duration::min);
         let (id, generation) = (&credential.id, credential.generation);
-        let after = refresh::due_after_ms(&refresh.config, id, generation, millis(least));
+        let after =
+            refresh::due_after_ms(&refresh.config, id, generation, millis(shortest_lifetime));
         let interval = refresh.config.key_interval().unwrap_or(Duration::MAX);
         refresh.due_at = value.issued_at + Duration::from_millis(after).min(interval);
     }

@@ -119,6 +119,7 @@ impl Tx<'_> {
             // A suspended sandbox may still be resumed.
             self.set_unused(&child, true);
         } else if self.state.has(Feature::ReusedNarrowings) && is_reusable(&child, self.stamp.at) {
+            // Make room among the unused tokens of the family, and keep this one.
             self.drop_unused(&child.id.with_key(child.id.key.base()), UNUSED_MAX - 1);
             self.set_unused(&child, true);
         } else {
@@ -127,9 +128,9 @@ impl Tx<'_> {
         }
     }
 
-    /// Like [`release_derived`](Self::release_derived). The token of a sandbox whose login was
-    /// revoked may have leaked, so no later task gets it. A `token_epoch` above 1 means that the
-    /// sandbox's login has been revoked at some time.
+    /// Like [`release_derived`](Self::release_derived), for a sandbox. If the sandbox's own tokens
+    /// were ever revoked (`token_epoch` above 1), its narrowed token may have leaked too, so that
+    /// is not kept for a later sandbox.
     pub(crate) fn release_attachment(
         &mut self,
         provider: ProviderId,
@@ -183,8 +184,8 @@ impl Tx<'_> {
         unused.retain(|child| !attached.contains(&child.id));
         unused.sort_by_key(|child| std::cmp::Reverse(child.touched));
 
-        for (newer, child) in unused.iter().enumerate() {
-            if newer >= kept || !is_reusable(child, self.stamp.at) {
+        for (newer_count, child) in unused.iter().enumerate() {
+            if newer_count >= kept || !is_reusable(child, self.stamp.at) {
                 self.remove_credential(&child.id);
             }
         }
@@ -204,34 +205,37 @@ impl Tx<'_> {
         }
     }
 
-    /// Propagates the change of a credential from `was` to `is` to the other members of its family.
-    pub(crate) fn propagate_to_family(&mut self, was: Option<&Credential>, is: &Credential) {
-        if is.borrows_tickets() {
+    /// Propagates the change of a credential to the other members of its family. `before` is `None`
+    /// for a new credential.
+    pub(crate) fn propagate_to_family(&mut self, before: Option<&Credential>, after: &Credential) {
+        if after.borrows_tickets() {
             // The parent's actor mints it.
-            let parent = is.id.parent();
+            let parent = after.id.parent();
             self.touched.extend(parent.map(Key::Credential));
         }
 
-        let Some(was) = was.filter(|_| !is.is_derived()) else {
+        let Some(before) = before.filter(|_| !after.is_derived()) else {
             return;
         };
 
-        let (old, new) = (was.refresh.as_ref(), is.refresh.as_ref());
+        let (old, new) = (before.refresh.as_ref(), after.refresh.as_ref());
         let is_same_grant = old.map(|r| r.epoch) == new.map(|r| r.epoch);
+
+        // Unused tokens were minted with the old configuration, so no later sandbox may get them.
         if !is_same_grant || old.map(|r| &r.config) != new.map(|r| &r.config) {
-            self.drop_unused(&is.id, 0);
-            for child in self.children(&is.id) {
+            self.drop_unused(&after.id, 0);
+            for child in self.children(&after.id) {
                 self.follow_parent(child, new, is_same_grant);
             }
         }
 
-        if is.generation > was.generation {
-            self.drop_unused(&is.id, UNUSED_MAX);
-            self.retry_children(is);
+        if after.generation > before.generation {
+            self.drop_unused(&after.id, UNUSED_MAX);
+            self.retry_children(after);
         }
 
         if new.is_some_and(Refresh::shrinks) {
-            self.stop_borrowers(&is.id);
+            self.stop_borrowers(&after.id);
         }
     }
 
@@ -268,6 +272,7 @@ impl Tx<'_> {
 
         match config {
             Some(config) if is_same_grant => {
+                // A change of the request needs a new token, but a change of the timing does not.
                 if refresh.config.with_timing_of(&config) != config {
                     make_due(refresh, self.stamp.at);
                 }
@@ -367,6 +372,8 @@ impl Tx<'_> {
 
         let id = parent.id.clone();
         self.settle_parent(parent, refresh, ticket, TicketEnd::Committed);
+
+        // The parent's new refresh token has to stay, even if the commit for the child is refused.
         self.keep_changes();
 
         let Some(credential) =

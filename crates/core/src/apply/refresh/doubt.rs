@@ -40,8 +40,8 @@ impl Tx<'_> {
         failure: Option<&Failure>,
     ) -> Outcome {
         let mut refresh = credential.refresh.take().ok_or(Refusal::NoRefresh)?;
-        let consumes = refresh.config.strategy.consumes_material();
-        let response = if consumes && self.state.has(Feature::DoubtRecovery) {
+        let consumes_material = refresh.config.strategy.consumes_material();
+        let response = if consumes_material && self.state.has(Feature::DoubtRecovery) {
             self.response_status(&ticket, failure)
         } else {
             ResponseStatus::Unknown
@@ -63,7 +63,7 @@ impl Tx<'_> {
         };
 
         // Retries in doubt use the same material, so the first lost mint is the relevant one.
-        if consumes {
+        if consumes_material {
             refresh.lost.get_or_insert_with(|| Box::new(doubt.lost()));
         }
         if refresh.due_reason != Reason::Rotate {
@@ -71,6 +71,7 @@ impl Tx<'_> {
         }
         self.plan_retry(&credential, &mut refresh, &mut doubt);
 
+        // The status is `InDoubt` only if the retry has to wait, because it could harm the grant.
         let expired = "the mint did not end before its ticket expired";
         let (cause, remedy) = failure.map_or((expired, ""), |f| (&f.cause, &f.remedy));
         refresh.health = if doubt.waits() {
@@ -183,13 +184,16 @@ impl Tx<'_> {
             return;
         };
 
-        let consumes = refresh.config.strategy.consumes_material();
+        let consumes_material = refresh.config.strategy.consumes_material();
+
+        // While a trial, the test of a new grant, holds the ticket, the doubt is kept in that
+        // trial.
         let trial = refresh.trial_mut();
         let doubt = match &mut credential.phase {
             Phase::InDoubt(doubt) => Some(doubt.as_mut()),
             Phase::Idle | Phase::Ticketed(_) => trial.and_then(|trial| trial.doubt.as_mut()),
         };
-        let Some(doubt) = doubt.filter(|doubt| consumes && !doubt.is_lost()) else {
+        let Some(doubt) = doubt.filter(|doubt| consumes_material && !doubt.is_lost()) else {
             return;
         };
 

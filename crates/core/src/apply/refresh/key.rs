@@ -1,5 +1,8 @@
 //! Stores the keys that [commands](crate::key_command) print, and applies the reports about
 //! [refused keys](crate::refused_key).
+//!
+//! Such a command, for example `op read`, takes the place of an issuer: each mint is one *run* of
+//! it. A run often prints the same key as before.
 
 use std::time::Duration;
 
@@ -11,6 +14,7 @@ use crate::refresh::{LIFETIME_MAX_MS, due_after_ms};
 use crate::refused_key::KeyOutcome;
 
 impl Tx<'_> {
+    /// Records that an API has refused or accepted a key. Ignores a report about an older value.
     pub(crate) fn report_key(&mut self, command: &ReportKey) -> Outcome {
         let ReportKey {
             credential: id,
@@ -49,7 +53,9 @@ impl Tx<'_> {
             .chain(refresh.config.timing.max_lifetime_ms);
         let lifetime_ms = stated.min().map(|ms| ms.min(LIFETIME_MAX_MS));
 
-        // The first value of a configuration always counts as new: it proves that this works.
+        // The same key needs no new value, unless it has gained or lost an expiry. The first value
+        // of a configuration (`epoch` is the position of that) always counts as new: it proves that
+        // this works.
         let is_stored = mint.is_unchanged
             && credential.value.as_ref().is_some_and(|value| {
                 value.position.0 > refresh.epoch.0
@@ -57,6 +63,8 @@ impl Tx<'_> {
             });
         if !is_stored {
             let old = self.replace_value(credential, ticket, mint, lifetime_ms);
+
+            // It is still the key that an API has refused, if any did.
             if mint.is_unchanged
                 && let Some(value) = &mut credential.value
             {
@@ -69,6 +77,8 @@ impl Tx<'_> {
         if is_reported || refresh.due_reason == Reason::Rotate {
             return;
         }
+
+        // If a refused key is still the current one, operators get the warning now.
         credential.confirm_refusal(self.stamp);
 
         let before_expiry = due_after_ms(

@@ -97,7 +97,8 @@ impl Tx<'_> {
         let mut refresh = self.new_refresh(command, credential.refresh.as_ref(), due);
         let epoch = refresh.epoch;
 
-        // The next value of the same source still belongs to the server that waits for it.
+        // Edits that move the credential to another server may be waiting for its next value. They
+        // still apply if that value comes from the same issuer or command.
         if self.state.has(Feature::StoredServers)
             && let Some(waiting) = credential.untested_edits()
             && let Some(old) = &credential.refresh

@@ -25,23 +25,32 @@ const TOO_MANY_HELD: &str =
     "later logins have replaced it, and its revocation could have ended the newest one";
 
 impl Tx<'_> {
-    /// Handles the change of a credential from `was` to `is`: prepares the revocation of a grant
-    /// that it replaces, or drops the held revocations if it deletes the refresh.
-    pub(crate) fn track_replaced(&mut self, was: Option<&Credential>, is: Option<&Credential>) {
-        let Some((was, old)) = was.and_then(|was| Some((was, was.refresh.as_ref()?))) else {
+    /// Handles the change of a credential: prepares the revocation of a grant that it replaces, or
+    /// drops the held revocations if it deletes the refresh. `None` means that the credential does
+    /// not exist `before` or `after` the change.
+    pub(crate) fn track_replaced(
+        &mut self,
+        before: Option<&Credential>,
+        after: Option<&Credential>,
+    ) {
+        let Some((before, old)) =
+            before.and_then(|before| Some((before, before.refresh.as_ref()?)))
+        else {
             return;
         };
-        match is.and_then(|is| is.refresh.as_ref()) {
+        match after.and_then(|after| after.refresh.as_ref()) {
             // The epoch changes only when the whole configuration is replaced, as by a new login.
             Some(new) if new.epoch == old.epoch => {}
             Some(new) => {
-                self.hold_replaced_grant(was, old, new);
-                self.hold_token_of(was, new);
-                self.pass_on_deferred(was, new);
+                self.hold_replaced_grant(before, old, new);
+                self.hold_token_of(before, new);
+                self.pass_on_deferred(before, new);
             }
             None => {
                 // A deletion with revocation has already taken these, and stores them again.
-                for held in [self.held_revocations(&was.id), self.released_by(was, None)].concat() {
+                let mut waiting = self.held_revocations(&before.id);
+                waiting.extend(self.released_by(before, None));
+                for held in waiting {
                     self.remove_revocation(&held.id);
                 }
             }
@@ -49,10 +58,10 @@ impl Tx<'_> {
     }
 
     /// Releases the revocations that waited for a grant that a login has replaced.
-    fn pass_on_deferred(&mut self, was: &Credential, new: &Refresh) {
-        for mut revocation in self.released_by(was, None) {
-            // The login may be for the same account. Its mint shows that before the first attempt
-            // checks again.
+    fn pass_on_deferred(&mut self, before: &Credential, new: &Refresh) {
+        for mut revocation in self.released_by(before, None) {
+            // The new login may be for the same account, which only its first mint shows. So the
+            // first attempt, which looks for other holders again, waits for that mint.
             if new.account().is_none()
                 && let Some(work) = revocation.work_mut()
             {
@@ -62,31 +71,32 @@ impl Tx<'_> {
         }
     }
 
-    /// Stores the revocation of the replaced grant `old`, and holds it back unless it cannot affect
-    /// `new`. Returns `None` if there is nothing to revoke.
+    /// Stores the revocation of the replaced grant `old`, the refresh of `before`, and holds it
+    /// back unless it cannot affect `new`. Returns an `Option` only to use `?`.
     fn hold_replaced_grant(
         &mut self,
-        was: &Credential,
+        before: &Credential,
         old: &Refresh,
         new: &Refresh,
     ) -> Option<()> {
-        if !(self.state.has(Feature::RevocationRetries)
-            && !was.is_derived()
-            && was.has_working_grant())
+        if !self.state.has(Feature::RevocationRetries)
+            || before.is_derived()
+            || !before.has_working_grant()
         {
             return None;
         }
 
-        let mut revocation = self.grant_revocation(was)?;
+        let mut revocation = self.grant_revocation(before)?;
         let work = revocation.work_mut()?;
         // An operator may use a provider's refresh token elsewhere, so only `--revoke` ends it.
-        let may_start = was.is_connection() && are_independent(old, new);
+        let may_start = before.is_connection() && are_independent(old, new);
         work.set_hold((!may_start).then_some(Hold::Replaced));
         (work.awaits, work.lacks_token) = (None, false);
         self.put_revocation(revocation);
 
+        // Keep only the newest `HELD_MAX` held revocations.
         for oldest in self
-            .held_revocations(&was.id)
+            .held_revocations(&before.id)
             .into_iter()
             .rev()
             .skip(HELD_MAX)
@@ -113,8 +123,8 @@ impl Tx<'_> {
     /// revoked: its own held ones, and the deferred ones of other credentials. They are changed so
     /// that they are due immediately, and the caller stores them.
     pub(crate) fn replaced_grant_revocations(&self, credential: &Credential) -> Vec<Revocation> {
-        let mut all = self.held_revocations(&credential.id);
-        for revocation in &mut all {
+        let mut released = self.held_revocations(&credential.id);
+        for revocation in &mut released {
             revocation.resumed = Some(self.stamp.position);
             if let Some(provider) = self.state.providers.get(&credential.id.provider) {
                 revocation.provider = provider.name.clone();
@@ -132,7 +142,8 @@ impl Tx<'_> {
                 continue;
             }
 
-            // The client may have got another secret.
+            // The client may have got another secret since. Use the current material with the old
+            // refresh token.
             let is_same_place = refresh.config.has_client_of(&work.config)
                 && refresh.config.revoke_url == work.config.revoke_url;
             if is_same_place && let Some(token) = work.material.remove_entry(REFRESH_TOKEN) {
@@ -142,8 +153,8 @@ impl Tx<'_> {
             }
         }
 
-        all.extend(self.released_by(credential, Some(&credential.id)));
-        all
+        released.extend(self.released_by(credential, Some(&credential.id)));
+        released
     }
 }
 

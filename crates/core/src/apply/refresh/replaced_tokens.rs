@@ -21,25 +21,24 @@ use crate::revocation::{HELD_MAX, Hold, Revocation, RevocationId, Target, Work};
 use crate::version::Feature;
 
 impl Tx<'_> {
-    /// Stores a held revocation for the token of `was`, whose configuration is being replaced by
+    /// Stores a held revocation for the token of `before`, whose configuration is being replaced by
     /// `new`. Returns `None` if there is no token that could be revoked later.
-    pub(super) fn hold_token_of(&mut self, was: &Credential, new: &Refresh) -> Option<()> {
-        let old = was.refresh.as_ref()?;
+    pub(super) fn hold_token_of(&mut self, before: &Credential, new: &Refresh) -> Option<()> {
+        let old = before.refresh.as_ref()?;
         let is_revocable =
             !(old.config.revoke_url.is_empty() || old.config.strategy.has_long_lived_grant());
-        if !(self.state.has(Feature::ReplacedTokens)
+        let can_hold = self.state.has(Feature::ReplacedTokens)
             && is_revocable
-            && can_revoke_for(new, &old.config))
-            || was.is_derived()
-        {
+            && can_revoke_for(new, &old.config);
+        if !can_hold || before.is_derived() {
             return None;
         }
 
-        let value = minted_value(was).filter(|value| !value.is_expired(self.stamp.at))?;
+        let value = minted_value(before).filter(|value| !value.is_expired(self.stamp.at))?;
         let mut work = Work {
-            tokens: vec![value.outputs.get(&was.id.key)?.clone()],
+            tokens: vec![value.outputs.get(&before.id.key)?.clone()],
             needless_from: value.expires_at,
-            ..self.new_work(&was.id, old, self.stamp.at)
+            ..self.new_work(&before.id, old, self.stamp.at)
         };
         work.set_hold(Some(Hold::Replaced));
         // The old secret must not stay. The revocation gets the client's current one when it
@@ -48,11 +47,14 @@ impl Tx<'_> {
         work.pending_material.clear();
 
         let id = RevocationId {
-            credential: was.id.clone(),
+            credential: before.id.clone(),
             asked: self.stamp.position,
         };
-        self.put_revocation(self.new_revocation(id, was, Target::Value(value.generation), work)?);
-        for oldest in self.held_tokens(&was.id).iter().rev().skip(HELD_MAX) {
+        let revocation = self.new_revocation(id, before, Target::Value(value.generation), work)?;
+        self.put_revocation(revocation);
+
+        // Keep only the newest `HELD_MAX` held tokens.
+        for oldest in self.held_tokens(&before.id).iter().rev().skip(HELD_MAX) {
             self.remove_revocation(&oldest.id);
         }
         Some(())
@@ -117,6 +119,7 @@ impl Tx<'_> {
                 continue;
             }
 
+            // From now on, it is reported as part of the operator's request.
             held.resumed = Some(request.asked);
             held.asked_at = request.asked_at;
             if let Some(provider) = self.state.providers.get(&id.provider) {

@@ -36,7 +36,9 @@ impl Tx<'_> {
             return;
         }
 
-        let asked = || {
+        // The scopes of the child's token are those in the response, or else those that it
+        // requested.
+        let requested = || {
             self.state
                 .credentials
                 .get(child)?
@@ -47,7 +49,7 @@ impl Tx<'_> {
         };
         let Some(remaining) = response_scopes(mint)
             .cloned()
-            .or_else(|| asked().map(Scopes::from))
+            .or_else(|| requested().map(Scopes::from))
         else {
             return;
         };
@@ -92,14 +94,18 @@ impl Tx<'_> {
         match outcome {
             Ok(mint) => {
                 // A response that names no scopes has granted those of the request (RFC 6749 §5.1).
-                let is_missing =
-                    |scope: &str| response_scopes(mint).is_some_and(|has| !has.covers(scope));
+                let is_missing = |scope: &str| {
+                    response_scopes(mint).is_some_and(|granted| !granted.covers(scope))
+                };
 
                 // Once the loss has been reported, an operator can accept it by asking for only the
                 // remaining scopes. The first check always reports it.
-                let asked = Scopes::new(&refresh.config.scopes);
+                let requested = Scopes::new(&refresh.config.scopes);
                 let is_accepted = |scope: &str| {
-                    was_known_to_shrink && asked.as_ref().is_some_and(|asked| !asked.covers(scope))
+                    was_known_to_shrink
+                        && requested
+                            .as_ref()
+                            .is_some_and(|requested| !requested.covers(scope))
                 };
                 lost.retain(|scope| is_missing(scope) && !is_accepted(scope));
             }

@@ -1,4 +1,7 @@
 //! Records [superseded mints](crate::superseded), and stores their late responses.
+//!
+//! A mint in doubt is *superseded* when it is retried. The replica that ran it may still return
+//! with the response in its journal. That *late response* may hold the only valid refresh token.
 
 use super::drop_doubt;
 use crate::apply::Tx;
@@ -22,6 +25,8 @@ impl Tx<'_> {
             return;
         }
 
+        // A journal has one entry per credential, so forget an earlier ticket of the same replica,
+        // and those of removed replicas.
         let tickets = &mut refresh.superseded.get_or_insert_default().tickets;
         tickets.retain(|earlier| {
             earlier.owner != doubt.ticket.owner && self.state.replicas.contains_key(&earlier.owner)
@@ -57,6 +62,8 @@ impl Tx<'_> {
 
         refresh.material.extend(mint.new_material.clone());
         self.after_commit(refresh, ticket, mint);
+
+        // A mint with fewer scopes may have returned a refresh token with fewer scopes.
         if ticket.derived.is_some() {
             self.suspect_shrinking(refresh, &ticket.subject(&credential.id), mint);
         }

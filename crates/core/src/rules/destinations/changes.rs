@@ -1,4 +1,8 @@
-//! Compares the destinations before and after a change, so that an omission adds none.
+//! Compares where a provider's credentials may be sent before and after a change.
+//!
+//! The gateway reports the differences, and requires more permissions for new destinations. It also
+//! refuses a change that would move a credential only because a URL or a setting was omitted. The
+//! [parent module](super) explains the terms.
 
 use super::choice::Ownership;
 use super::{ProviderDestinations, has_host, server_setting, without_covered};
@@ -29,6 +33,8 @@ impl ProviderDestinations<'_> {
             let old = before.reach_of(key);
             let new = self.reach_of(key);
 
+            // A destination in use is compared with its path. A host that still lacks a route has
+            // no path yet, so only the host is compared.
             let in_use = self.for_key(key).all();
             let mut added = new.clone();
             added.retain(|binding| {
@@ -54,15 +60,17 @@ impl ProviderDestinations<'_> {
 
     /// The destinations of a credential, and the hosts of its server that still lack a route.
     fn reach_of(&self, key: &CredentialKey) -> Vec<Binding> {
-        let all = self.for_key(key).all();
+        let in_use = self.for_key(key).all();
         let mut unused = Vec::from_iter(self.server_of(key).hosts.iter().map(Binding::from));
-        unused.retain(|host| !has_host(&all, host));
-        without_covered(all.into_iter().chain(unused))
+        unused.retain(|host| !has_host(&in_use, host));
+        without_covered(in_use.into_iter().chain(unused))
     }
 
     /// Whether the base URL has an address that it did not have `before`. A route without a URL
     /// can then name that address for any credential.
     pub fn has_new_base_url(&self, before: &ProviderDestinations<'_>) -> bool {
+        // An address is not new if the old base URL covered it, or if every credential could
+        // already be sent there.
         let is_known = |address: &Binding| {
             let mut old = before.base_url.iter().flat_map(|api| &api.addresses);
             old.any(|old| old.covers(address))
@@ -81,9 +89,12 @@ impl ProviderDestinations<'_> {
         !self.for_key(key).withheld.is_empty()
     }
 
-    /// Whether a route that has no URL would, for that reason, take a credential or a gateway's calls
-    /// to another server, or lose its address. `is_guess` says that its credential is a
-    /// [doubtful](super::Choice::Doubtful) choice, of which the operator gets a warning instead.
+    /// Whether the route `new` has to be refused because it has no URL of its own. That is so if
+    /// the omission would take a credential or a gateway's calls to another server, or leave the
+    /// route without an address.
+    ///
+    /// `is_guess` says that its credential is a [doubtful](super::Choice::Doubtful) choice, of
+    /// which the operator gets a warning instead.
     pub fn needs_url(&self, new: &Route, is_guess: bool) -> bool {
         if new.upstream.url.is_some() {
             return false;
@@ -91,10 +102,12 @@ impl ProviderDestinations<'_> {
         let old = self.route(&new.name);
         let routed = self.routed(new, new.token(self.provider));
         let Some(api) = &routed.api else {
+            // The route has no address now. Refuse that only if it had a URL before.
             return old.is_some_and(|old| old.route.upstream.url.is_some());
         };
 
-        // Editing a withheld route does not say that the credential has moved.
+        // The route was already in conflict with the server of its credentials. Editing it does not
+        // say that they have moved.
         if old.is_some_and(|old| {
             old.conflict.is_some() && old.route.upstream.url.is_none() && old.keys == routed.keys
         }) {
@@ -112,6 +125,7 @@ impl ProviderDestinations<'_> {
             return true;
         }
 
+        // The token is known to belong elsewhere, and the provider has others to choose from.
         if let Some(token) = routed.keys.first()
             && !is_guess
             && self.ownership(token, new) == Ownership::Elsewhere
@@ -123,6 +137,9 @@ impl ProviderDestinations<'_> {
             return false;
         }
 
+        // The route leads to the vendor. Refuse that if it used to lead to a gateway, or if it
+        // sends a withheld key. A key without a route or a setting of its own may be meant for the
+        // resource that the settings name.
         let leaves_gateway = old
             .and_then(|old| old.api.as_ref())
             .is_some_and(|old| old.is_gateway);
@@ -134,8 +151,8 @@ impl ProviderDestinations<'_> {
                 .any(|key| self.withholds(key) && !is_for_resource(key))
     }
 
-    /// Whether [`ALLOW_VENDOR_HOSTS`](super::ALLOW_VENDOR_HOSTS) is a safe remedy. It is not if it would also release other
-    /// credentials, or open the hosts of other customers.
+    /// Whether [`ALLOW_VENDOR_HOSTS`](super::ALLOW_VENDOR_HOSTS) is a safe remedy. It is not if it
+    /// would also release other credentials, or open the hosts of other customers.
     pub fn can_suggest_vendor(&self) -> bool {
         self.provider.credentials.len() == 1 && self.rules.is_empty()
     }

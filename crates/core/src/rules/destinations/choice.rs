@@ -40,8 +40,11 @@ pub enum NoChoice {
 /// How the server of a credential relates to that of a route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Ownership {
+    /// The route leads to the credential's server.
     Here,
+    /// The credential belongs to another server.
     Elsewhere,
+    /// No server was named for the credential, or the route has no address.
     Unknown,
 }
 
@@ -117,9 +120,11 @@ impl<'a> ProviderDestinations<'a> {
         remaining: &'k [CredentialKey],
     ) -> Option<&'k CredentialKey> {
         let mut fitting = remaining.iter().filter(|key| {
-            // Anybody's key can be stored with a vendor's type, so only its name ties it to the vendor.
+            // Any key can be meant for a gateway or a resource. At the vendor's common API, it
+            // needs a name that the profile declares, because a provider of the vendor's type can
+            // hold anybody's key.
             let is_related = self.api_of(route, key).is_some_and(|api| {
-                self.is_customers(key, &api)
+                self.is_customer_specific(key, &api)
                     || (self.declaration(key).is_some() && !self.withholds(key))
             });
             is_related
@@ -130,7 +135,8 @@ impl<'a> ProviderDestinations<'a> {
         fitting.next().is_none().then_some(first)
     }
 
-    /// The credential that the profile prefers, or else a minted one, or else the first.
+    /// The credential that the profile prefers. Otherwise, a minted one if the route has its own
+    /// URL or headers, or else the first.
     fn default_credential(&self, route: &Route) -> Result<CredentialKey, NoChoice> {
         // A credential with a header of its own is the route's token only if there is no other.
         let mut candidates = self.provider.clone();
@@ -203,7 +209,7 @@ impl<'a> ProviderDestinations<'a> {
             Ownership::Here => true,
             Ownership::Elsewhere => false,
             Ownership::Unknown => {
-                self.declaration(other).is_none() || self.is_at_provider(other, &to)
+                self.declaration(other).is_none() || self.is_default_api(other, &to)
             }
         };
         let has_moved = from.is_gateway
@@ -215,11 +221,11 @@ impl<'a> ProviderDestinations<'a> {
     /// Whether `route` leads to a server that was named for `key`, by its routes or its setting.
     /// `Unknown` if none was named, or if the route has no address.
     pub(super) fn ownership(&self, key: &CredentialKey, route: &Route) -> Ownership {
-        let own = Vec::from_iter(self.own_apis(key).into_iter().flat_map(|api| api.addresses));
+        let named = Vec::from_iter(self.own_apis(key).into_iter().flat_map(|api| api.addresses));
         match self.api_of(route, key) {
             None => Ownership::Unknown,
-            Some(_) if own.is_empty() => Ownership::Unknown,
-            Some(api) if api.is_among(&own) || api.is_among(&self.for_key(key).endpoints) => {
+            Some(_) if named.is_empty() => Ownership::Unknown,
+            Some(api) if api.is_among(&named) || api.is_among(&self.for_key(key).endpoints) => {
                 Ownership::Here
             }
             Some(_) => Ownership::Elsewhere,
@@ -231,16 +237,18 @@ impl<'a> ProviderDestinations<'a> {
     fn is_expected_by_vendor(&self, key: &CredentialKey, route: &Route) -> bool {
         self.declaration(key).is_some()
             && self.api_of(route, key).is_none_or(|api| {
-                !api.is_gateway && (!self.is_customers(key, &api) || self.is_at_provider(key, &api))
+                !api.is_gateway
+                    && (!self.is_customer_specific(key, &api) || self.is_default_api(key, &api))
             })
     }
 
     /// Whether an API is a gateway or the customer's own host, and not common to all customers.
-    fn is_customers(&self, key: &CredentialKey, api: &ModelApi) -> bool {
+    fn is_customer_specific(&self, key: &CredentialKey, api: &ModelApi) -> bool {
         api.is_gateway || self.vendor.is_empty() || self.has_own_hosts(key, api.addresses.first())
     }
 
-    fn is_at_provider(&self, key: &CredentialKey, api: &ModelApi) -> bool {
+    /// Whether `api` is where a route without a URL would send the credential.
+    fn is_default_api(&self, key: &CredentialKey, api: &ModelApi) -> bool {
         self.provider_api(key)
             .is_some_and(|own| api.is_among(&own.addresses))
     }
@@ -254,6 +262,8 @@ impl<'a> ProviderDestinations<'a> {
             .collect()
     }
 
+    /// Whether a credential could be the main one of `route`. It cannot if a route sends it in a
+    /// header of its own, or if it only signs requests.
     fn can_be_token(&self, key: &CredentialKey, route: &Route) -> bool {
         // The first key of a route is its token, and any further ones are in its headers.
         let is_in_header = route.has_in_header(key)
@@ -263,6 +273,7 @@ impl<'a> ProviderDestinations<'a> {
         !is_in_header && !self.only_signs(key)
     }
 
+    /// The API to which `route` would lead with `token` as its credential.
     fn api_of(&self, route: &Route, token: &CredentialKey) -> Option<ModelApi> {
         self.routed(route, Some(token)).api
     }

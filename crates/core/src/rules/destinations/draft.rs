@@ -2,6 +2,11 @@
 //!
 //! One rule covers every kind of change: a credential keeps those hosts of its server that the
 //! inference still gives it, and gains only what the change names for it.
+//!
+//! The gateway applies each step of a change to a `Draft`, a copy of the provider and its routes,
+//! and then stores the servers that differ. The *inference* (`inference.rs`) derives a server from
+//! the settings and the routes alone, which are its *evidence*. The [parent module](super) explains
+//! the other terms.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,7 +30,8 @@ pub struct Draft<'a> {
     provider: Provider,
     refreshes: Refreshes<'a>,
     routes: Vec<Route>,
-    /// Without this, the provider has no stored servers, and each reader infers them.
+    /// False for a connector, and below feature level 9. The provider then has no stored servers,
+    /// and each reader infers them.
     stores_servers: bool,
 }
 
@@ -112,7 +118,8 @@ impl<'a> Draft<'a> {
         changes
     }
 
-    /// Whether readers would find other servers unless the `stored` ones are changed.
+    /// Whether the decided servers have to be written. They need not be if readers get the same
+    /// result from the `stored` ones, inferring those that are missing.
     pub fn differs_from(&self, stored: &KeyServers) -> bool {
         let mut unchanged = self.clone();
         unchanged.provider.servers = stored.clone();
@@ -129,7 +136,8 @@ impl<'a> Draft<'a> {
         (!servers.is_empty()).then_some(Command::SetServers(SetServers { provider, servers }))
     }
 
-    /// Gives the provider other settings, credentials and refreshes.
+    /// Replaces the provider's settings, credentials and refreshes with those after the change, and
+    /// decides the server of each credential again.
     pub fn change_provider(
         &mut self,
         config: &BTreeMap<String, String>,
@@ -154,15 +162,18 @@ impl<'a> Draft<'a> {
             }
         }
 
+        // Routes in conflict are no evidence. Neither are those with their own URL if the only key
+        // is exchanged for that of another server, because their URLs were meant for the old key.
         let mut ignored = before.withheld_routes();
         let returns_to_vendor = self.returns_only_key_to_vendor(&before, supplied);
         if returns_to_vendor || self.moves_only_key(&before, supplied) {
-            let own = self.routes.iter().filter(|r| r.upstream.url.is_some());
-            ignored.extend(own.map(|route| route.name.clone()));
+            let with_url = self.routes.iter().filter(|r| r.upstream.url.is_some());
+            ignored.extend(with_url.map(|route| route.name.clone()));
         }
         let old_evidence = before.evidence(|route| !ignored.contains(&route.name));
         let old_view = old_evidence.destinations();
         self.decide(&ignored, |view, key, old| {
+            // A new URL in `server.KEY` replaces the old server.
             let setting = server_setting(key);
             let url = config.get(&setting);
             if let Some(url) = url
@@ -174,21 +185,27 @@ impl<'a> Draft<'a> {
                 return view.server_with_routes(key, url, counts);
             }
 
+            // A new credential, or a key that returns to the vendor, gets the inferred server.
             let inferred = view.infer_server(key);
             let Some(old) = old.filter(|_| !returns_to_vendor) else {
                 return inferred;
             };
+
+            // Any other keeps the hosts that are still inferred. It gains those that are inferred
+            // only because of this change.
             let mut server = view.intersection(old, &inferred);
             if *config != before.provider.config || supplied.values.contains(key) {
                 let mut gained = difference(&inferred, &old_view.infer_server(key));
 
                 // The provider's address says nothing about a key that has its own.
                 if let Some(url) = url {
-                    let own = view.server_with_routes(key, url, |_| true);
-                    gained = view.intersection(&gained, &own);
+                    let own_server = view.server_with_routes(key, url, |_| true);
+                    gained = view.intersection(&gained, &own_server);
                 }
                 server.extend(gained);
             }
+
+            // Giving `server.KEY` again, even unchanged, adds all hosts that it stands for now.
             if let Some(url) = url.filter(|_| supplied.servers.contains(key)) {
                 server.extend(view.server_at_url(key, url));
             }
@@ -230,10 +247,11 @@ impl<'a> Draft<'a> {
         old.withholds(key) && !names_vendor(&old) && names_vendor(&self.destinations())
     }
 
-    /// Replaces the route `name` with `new`, which names its address for the credentials that it
-    /// sends. Without `new`, the route is deleted or goes to another provider.
+    /// Replaces the route `name` with `new`, whose credentials gain the route's address. Without
+    /// `new`, the route is deleted or goes to another provider.
     ///
-    /// Returns the settings that the provider gets with it.
+    /// Returns the settings that have to be stored with this change, so that an export keeps each
+    /// credential at its server (see `portable.rs`).
     pub fn change_route(
         &mut self,
         name: &Name,
@@ -251,7 +269,7 @@ impl<'a> Draft<'a> {
         self.routes.extend(new);
         withheld.remove(name);
         self.decide(&withheld, |view, key, old| {
-            let mut server = view.narrowed(key, old);
+            let mut server = view.remaining_server(key, old);
             let named = view.route(name).filter(|routed| routed.keys.contains(key));
             if let Some(api) = named.and_then(|routed| routed.api.as_ref()) {
                 server.extend(view.server_at_api(key, api));
@@ -261,23 +279,24 @@ impl<'a> Draft<'a> {
         settings
     }
 
-    /// Takes `key` from the servers that only other routes than the `declared` ones name for it.
-    /// Does nothing unless one of those sends it.
+    /// Decides the server of `key` again as if it had only the `declared` routes, those that are
+    /// part of the change. It loses the hosts that only its other routes name. Does nothing unless
+    /// a declared route sends it.
     pub fn limit_to_routes(&mut self, key: &CredentialKey, declared: &BTreeSet<Name>) {
         let mut ignored = self.withheld_routes();
         let view = self.destinations();
-        let (own, others): (Vec<_>, Vec<_>) = view
+        let (declared_routes, other_routes): (Vec<_>, Vec<_>) = view
             .routes_with(key)
             .map(|routed| routed.route.name.clone())
             .partition(|name| declared.contains(name));
-        if own.is_empty() {
+        if declared_routes.is_empty() {
             return;
         }
 
-        ignored.extend(others);
-        self.decide(&ignored, |view, other, old| match old {
-            Some(old) if other != key => old.clone(),
-            Some(_) | None => view.narrowed(other, old),
+        ignored.extend(other_routes);
+        self.decide(&ignored, |view, each_key, old| match old {
+            Some(old) if each_key != key => old.clone(),
+            Some(_) | None => view.remaining_server(each_key, old),
         });
     }
 
@@ -289,30 +308,36 @@ impl<'a> Draft<'a> {
         self.profile = Some(profile);
 
         self.decide(&before.withheld_routes(), |view, key, old| {
+            // Follow the inference, unless that would turn a list of hosts into the vendor.
             let inferred = view.infer_server(key);
             let Some(old) = old.filter(|old| inferred.is_vendor && !old.is_vendor) else {
                 return inferred;
             };
 
             // A key that had all endpoints of the profile, and still has them, also gets new ones.
-            let had = old_view.endpoints_of(old);
-            let has_grown = !had.is_empty()
-                && old_view
-                    .endpoints
-                    .iter()
-                    .all(|endpoint| had.contains(endpoint) && has_host(&view.endpoints, endpoint));
-            if has_grown { inferred } else { old.clone() }
+            let old_endpoints = old_view.endpoints_of(old);
+            let has_all_endpoints = !old_endpoints.is_empty()
+                && old_view.endpoints.iter().all(|endpoint| {
+                    old_endpoints.contains(endpoint) && has_host(&view.endpoints, endpoint)
+                });
+            if has_all_endpoints {
+                inferred
+            } else {
+                old.clone()
+            }
         });
     }
 
-    /// The routes that disagree with a stored server. They are no evidence for any other one.
+    /// The routes whose address is not the stored server of their credentials. The inference must
+    /// ignore them, or a later change could make them work again by accident.
     pub fn withheld_routes(&self) -> BTreeSet<Name> {
         let view = self.destinations();
         let withheld = view.routes.iter().filter(|r| r.conflict.is_some());
         withheld.map(|routed| routed.route.name.clone()).collect()
     }
 
-    /// A copy without stored servers, and with only some routes.
+    /// A copy on which to run the inference: it has no stored servers, and only the routes for
+    /// which `counts` is true.
     fn evidence(&self, counts: impl Fn(&Route) -> bool) -> Self {
         let mut copy = self.clone();
         copy.provider.servers = KeyServers::default();
@@ -320,8 +345,9 @@ impl<'a> Draft<'a> {
         copy
     }
 
-    /// Gives each credential the server that `rule` makes of its old one, and of the inference
-    /// without the `ignored` routes.
+    /// Sets the server of each credential to the result of `rule`. Its arguments are the
+    /// destinations as inferred without the `ignored` routes, the credential, and its server so
+    /// far.
     fn decide(
         &mut self,
         ignored: &BTreeSet<Name>,
@@ -357,8 +383,9 @@ impl ProviderDestinations<'_> {
         server
     }
 
-    /// What remains of the server `old` if nothing is named for its credential.
-    fn narrowed(&self, key: &CredentialKey, old: Option<&KeyServer>) -> KeyServer {
+    /// The part of the server `old` that is still inferred for the credential. Without `old`, the
+    /// whole inferred server.
+    fn remaining_server(&self, key: &CredentialKey, old: Option<&KeyServer>) -> KeyServer {
         let inferred = self.infer_server(key);
         match old {
             Some(old) => self.intersection(old, &inferred),

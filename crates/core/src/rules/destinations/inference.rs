@@ -4,6 +4,9 @@
 //! server is among the profile's endpoints, the credential is valid at those endpoints that the
 //! profile's [`servers`](crate::profile::servers) leave it. Any other server is a *gateway*, whose
 //! key must not reach the vendor that it imitates.
+//!
+//! The [parent module](super) explains the terms. An address is *entered* if the operator has put
+//! it into a setting, and *fixed* if the profile determines it.
 
 use super::{ModelApi, ProviderDestinations, has_host, server_setting};
 use crate::id::CredentialKey;
@@ -19,6 +22,8 @@ impl ProviderDestinations<'_> {
             None => self.server_with(key, self.inferred_endpoints(key)),
         };
 
+        // Add the hosts that are not among the profile's endpoints: those of the credential's
+        // routes, and a gateway at the base URL.
         for api in self.own_apis(key) {
             self.add_api(&mut server, &api);
         }
@@ -62,6 +67,8 @@ impl ProviderDestinations<'_> {
         server
     }
 
+    /// Adds the hosts of `api` to `server`. A vendor's host is left out if the server is the
+    /// vendor, or already includes that host.
     fn add_api(&self, server: &mut KeyServer, api: &ModelApi) {
         for address in &api.addresses {
             if api.is_gateway || !(server.is_vendor || self.includes(server, address)) {
@@ -70,13 +77,16 @@ impl ProviderDestinations<'_> {
         }
     }
 
-    /// The server that has these `endpoints` of the profile.
+    /// The server that has these `endpoints` of the profile. It is stored as "the vendor" if they
+    /// are exactly those that the profile gives to any credential, and otherwise as a list of
+    /// hosts.
     fn server_with(&self, key: &CredentialKey, endpoints: Vec<Binding>) -> KeyServer {
         let common = self.common_endpoints();
         let is_common = endpoints.iter().all(|own| common.contains(own))
             && common.iter().all(|other| endpoints.contains(other));
 
-        // The hosts of a token can still come from its login, so it follows the settings.
+        // If all endpoints depend on an entered host, a static key is tied to that host. A minted
+        // token is not, and follows the settings, because its hosts can still come from its login.
         let is_entered = !endpoints.is_empty()
             && !self.refreshes.contains_key(key)
             && self.fixed_endpoints().is_empty();
@@ -90,17 +100,20 @@ impl ProviderDestinations<'_> {
         }
     }
 
+    /// The profile's endpoints that do not depend on an entered host.
     fn fixed_endpoints(&self) -> Vec<Binding> {
         self.profile
             .map(|profile| profile.fixed_bindings(&self.provider.config))
             .unwrap_or_default()
     }
 
+    /// The profile's endpoints that get a credential, judging by the routes and the settings.
     fn inferred_endpoints(&self, key: &CredentialKey) -> Vec<Binding> {
         match self.addresses_at_vendor(key) {
             Some(addresses) if addresses.is_empty() => self.valid_endpoints(key, None),
             Some(addresses) => self.endpoints_at(key, &addresses),
             None => {
+                // The credential is not the vendor's, so only other endpoints remain.
                 let mut endpoints = self.valid_endpoints(key, None);
                 endpoints.retain(|endpoint| {
                     self.endpoints.contains(endpoint) && !self.vendor.contains(endpoint)
@@ -110,6 +123,7 @@ impl ProviderDestinations<'_> {
         }
     }
 
+    /// The profile's endpoints at which a credential for one of these `addresses` is valid.
     fn endpoints_at(&self, key: &CredentialKey, addresses: &[Binding]) -> Vec<Binding> {
         addresses
             .iter()
@@ -120,32 +134,36 @@ impl ProviderDestinations<'_> {
     /// The vendor's addresses to which a credential belongs. The list is empty if the settings alone
     /// have to tell, and `None` means that the credential is not the vendor's.
     fn addresses_at_vendor(&self, key: &CredentialKey) -> Option<Vec<Binding>> {
-        let own = self.own_apis(key);
-        if let Some(addresses) = at_vendor(&own) {
+        let named_apis = self.own_apis(key);
+        if let Some(addresses) = at_vendor(&named_apis) {
             return Some(addresses);
         }
 
         // A gateway may pass on the vendor's own credential, which then stays valid at the base URL.
-        let is_vendors = self.declaration(key).is_some() || self.refreshes.contains_key(key);
-        if self.base_url.is_some() && (own.is_empty() || is_vendors) {
+        let may_be_vendors = self.declaration(key).is_some() || self.refreshes.contains_key(key);
+        if self.base_url.is_some() && (named_apis.is_empty() || may_be_vendors) {
             return at_vendor(&self.base_url);
         }
-        if !own.is_empty() {
+        if !named_apis.is_empty() {
             return None;
         }
 
-        // Only the provider's settings and its other routes are left as evidence.
-        let others = Vec::from_iter(self.routes.iter().flat_map(|route| &route.api));
-        let followed = match self.allows_vendor {
+        // Nothing names a server for this credential. It follows the provider's other routes, or
+        // without any goes to the vendor, unless `allow_vendor_hosts=false` forbids both.
+        let other_apis = Vec::from_iter(self.routes.iter().flat_map(|route| &route.api));
+        let by_other_routes = match self.allows_vendor {
             Some(false) => None,
-            _ if others.is_empty() => Some(Vec::new()),
-            _ => at_vendor(others),
+            _ if other_apis.is_empty() => Some(Vec::new()),
+            _ => at_vendor(other_apis),
         };
+
+        // If the profile's rules tie the credential to a resource, the settings say which one, and
+        // not the addresses of the other routes.
         if !self.has_own_hosts(key, None) {
-            followed
-        } else if followed.is_some() {
+            by_other_routes
+        } else if by_other_routes.is_some() {
             Some(Vec::new())
-        } else if is_vendors {
+        } else if may_be_vendors {
             at_vendor(&self.provider_api(key))
         } else {
             None
@@ -177,11 +195,12 @@ impl ProviderDestinations<'_> {
 
     /// Whether a credential belongs to the customer's own hosts at the vendor.
     pub(super) fn has_own_hosts(&self, key: &CredentialKey, url: Option<&Binding>) -> bool {
-        self.server(key, url)
+        self.matching_rule(key, url)
             .is_some_and(|server| server.has_own_hosts())
     }
 }
 
+/// The server that consists of the hosts of `bindings`.
 pub(super) fn with_hosts<'b>(bindings: impl IntoIterator<Item = &'b Binding>) -> KeyServer {
     let mut hosts = Vec::from_iter(bindings.into_iter().map(ServerHost::from));
     hosts.sort();

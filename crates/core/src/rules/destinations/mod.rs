@@ -7,6 +7,16 @@
 //!
 //! A [`Draft`] decides the servers when a change is planned, with the rules in `inference`.
 //! `docs/internals/destinations.md` describes the design.
+//!
+//! Terms in this folder:
+//! - A `Binding` is a host with a port and a path. The profile's *endpoints* are the bindings at
+//!   which agents replace placeholders.
+//! - The *vendor* is the service that the profile describes, such as OpenAI. A *gateway* is a model
+//!   gateway that imitates it, such as LiteLLM. A gateway's key is *withheld* from the vendor.
+//! - A *resource* is one customer's own host at the vendor, as at Azure. The profile's `servers`
+//!   *rules* limit a credential to such a host, or to one national cloud.
+//! - A route's *token* is its main credential. It can send further ones in its headers.
+//! - The *base URL* is the one in the provider's settings, which routes without a URL use.
 
 mod changes;
 mod choice;
@@ -82,13 +92,16 @@ pub struct ProviderDestinations<'a> {
     rules: &'a [ServerRule],
     provider: &'a Provider,
     refreshes: Refreshes<'a>,
+    /// All endpoints of the profile. Without a profile, the base URL.
     endpoints: Vec<Binding>,
     /// The part of `endpoints` that belongs to the vendor, and can be withheld from a credential.
     vendor: Vec<Binding>,
+    /// The API at the base URL, if the operator has given one.
     base_url: Option<ModelApi>,
     /// The base URL, if programs may send requests there without a route.
     base_endpoint: Option<Binding>,
     routes: Vec<RoutedApi<'a>>,
+    /// The setting `allow_vendor_hosts`, if the provider has it.
     allows_vendor: Option<bool>,
 }
 
@@ -99,6 +112,7 @@ struct ModelApi {
     is_gateway: bool,
 }
 
+/// A route, with the credentials that it sends and the API to which it leads.
 struct RoutedApi<'a> {
     route: &'a Route,
     /// The credentials that the route sends: first its token, then those in its headers.
@@ -149,8 +163,8 @@ impl<'a> ProviderDestinations<'a> {
             ),
         };
 
-        let own_url = profile.and_then(|profile| profile.given_base_url(config));
-        let mut all = Self {
+        let given_url = profile.and_then(|profile| profile.given_base_url(config));
+        let mut destinations = Self {
             catalog,
             profile,
             rules: profile
@@ -158,11 +172,11 @@ impl<'a> ProviderDestinations<'a> {
                 .unwrap_or_default(),
             provider,
             refreshes,
-            base_endpoint: own_url
+            base_endpoint: given_url
                 .as_ref()
                 .and_then(|url| added_endpoint(profile, url, &endpoints)),
             endpoints,
-            base_url: own_url.map(|url| ModelApi::at(&[&url], true, &vendor)),
+            base_url: given_url.map(|url| ModelApi::at(&[&url], true, &vendor)),
             vendor,
             routes: Vec::new(),
             allows_vendor: config
@@ -172,10 +186,11 @@ impl<'a> ProviderDestinations<'a> {
         let routes = routes
             .into_iter()
             .filter(|route| route.provider == provider.id);
-        all.routes = routes
-            .map(|route| all.checked(all.routed(route, route.token(provider))))
+        destinations.routes = routes
+            .map(|route| destinations.routed(route, route.token(provider)))
+            .map(|routed| destinations.check_conflict(routed))
             .collect();
-        all
+        destinations
     }
 
     /// Where a route leads with `token` as its credential.
@@ -215,8 +230,9 @@ impl<'a> ProviderDestinations<'a> {
         }
     }
 
-    /// Takes the address from a route that disagrees with a stored server.
-    fn checked<'r>(&self, mut routed: RoutedApi<'r>) -> RoutedApi<'r> {
+    /// Compares the route's addresses with the stored servers of its credentials. If they disagree,
+    /// records the conflict and removes the addresses, so that the route sends nothing.
+    fn check_conflict<'r>(&self, mut routed: RoutedApi<'r>) -> RoutedApi<'r> {
         let Some(api) = &routed.api else {
             return routed;
         };
@@ -263,13 +279,16 @@ impl<'a> ProviderDestinations<'a> {
         self.resolve(&route.upstream, &route.model, route.token(self.provider))
     }
 
+    /// Resolves a route's own URL and headers with the profile, and applies the profile's rules for
+    /// national clouds: the profile's URL moves to the credential's cloud, and a URL in another
+    /// cloud is an error.
     fn resolve(
         &self,
-        own: &RouteUpstream,
+        route_upstream: &RouteUpstream,
         model: &str,
         token: Option<&CredentialKey>,
     ) -> Result<Upstream, NoUpstream> {
-        let mut upstream = own.resolve(self.profile, self.provider, model, token)?;
+        let mut upstream = route_upstream.resolve(self.profile, self.provider, model, token)?;
         let Some(token) = token else {
             return Ok(upstream);
         };
@@ -284,10 +303,10 @@ impl<'a> ProviderDestinations<'a> {
         }
 
         for url in [&mut upstream.base_url, &mut upstream.fallback_base_url] {
-            if !self.is_entered(own)
+            if !self.is_entered(route_upstream)
                 && let Some(moved) = keys
                     .iter()
-                    .find_map(|key| self.server(key, None)?.move_url(url))
+                    .find_map(|key| self.matching_rule(key, None)?.move_url(url))
             {
                 *url = moved;
             }
@@ -304,8 +323,8 @@ impl<'a> ProviderDestinations<'a> {
     }
 
     /// Whether a route's address is a URL of the operator, and not the profile's.
-    fn is_entered(&self, own: &RouteUpstream) -> bool {
-        own.url.is_some() || self.base_url.is_some()
+    fn is_entered(&self, route_upstream: &RouteUpstream) -> bool {
+        route_upstream.url.is_some() || self.base_url.is_some()
     }
 
     /// The destinations of the credential `key`. A narrowed token has those of its parent.
@@ -314,6 +333,8 @@ impl<'a> ProviderDestinations<'a> {
         let server = self.server_of(key);
         let mut endpoints = self.endpoints_of(&server);
 
+        // A type without models has no `vendor` endpoints. If `server.KEY` names a server for it,
+        // all endpoints of the profile count as the vendor's.
         let vendor = match self.named_server(key) {
             Some(_) => &self.endpoints,
             None => &self.vendor,
@@ -323,6 +344,7 @@ impl<'a> ProviderDestinations<'a> {
             withheld.clone_from(vendor);
         }
 
+        // The base URL and `server.KEY` can each add an endpoint, but only at the stored server.
         let base = self.base_endpoint.iter();
         let base = base.filter(|endpoint| self.is_for_base_url(key, endpoint));
         for endpoint in base.cloned().chain(self.named_endpoint(key)) {
@@ -411,7 +433,8 @@ impl<'a> ProviderDestinations<'a> {
         self.provider.config.get(&server_setting(key))
     }
 
-    /// The endpoint that such a setting adds, since no route leads to the server.
+    /// The endpoint that `server.KEY` adds for a type without models, which has no routes that
+    /// could lead to that server.
     fn named_endpoint(&self, key: &CredentialKey) -> Option<Binding> {
         let url = self.named_server(key).filter(|_| !self.only_signs(key))?;
         added_endpoint(self.profile, url, &self.endpoints)
@@ -422,8 +445,10 @@ impl<'a> ProviderDestinations<'a> {
             .is_some_and(|profile| !profile.inference.is_empty())
     }
 
-    /// Whether a credential is one that the server at the base URL expects. It is not if it only
-    /// signs requests, belongs elsewhere, or is sent only in a secret header.
+    /// Whether a credential is meant for the server at the base URL.
+    /// - One that only signs requests is not.
+    /// - One without routes is, unless its setting `server.KEY` names another host.
+    /// - One with routes is, if it is the token of a route that has no URL of its own.
     fn is_for_base_url(&self, key: &CredentialKey, base_url: &Binding) -> bool {
         if self.only_signs(key) {
             return false;
@@ -440,13 +465,15 @@ impl<'a> ProviderDestinations<'a> {
 
     /// The profile's endpoints at which a credential for the address `url` is valid.
     fn valid_endpoints(&self, key: &CredentialKey, url: Option<&Binding>) -> Vec<Binding> {
-        match self.server(key, url) {
+        match self.matching_rule(key, url) {
             Some(server) => server.narrow(&self.endpoints),
             None => self.endpoints.clone(),
         }
     }
 
-    fn server(&self, key: &CredentialKey, url: Option<&Binding>) -> Option<Server<'a>> {
+    /// The first of the profile's rules that applies to a credential. `url` is an address that the
+    /// operator has named for it.
+    fn matching_rule(&self, key: &CredentialKey, url: Option<&Binding>) -> Option<Server<'a>> {
         let facts = ServerFacts {
             profile: self.profile?,
             settings: &self.provider.config,
@@ -466,11 +493,14 @@ impl<'a> ProviderDestinations<'a> {
         }
     }
 
+    /// Whether the profile gives a credential no place in a request, as for a key that only signs
+    /// requests.
     fn only_signs(&self, key: &CredentialKey) -> bool {
         self.declaration(key)
             .is_some_and(|declared| declared.auth == Auth::Unspecified)
     }
 
+    /// The profile's entry for the credential with this name, if it has one.
     fn declaration(&self, key: &CredentialKey) -> Option<&'a ProfileCredential> {
         self.profile?.credential_for(key)
     }
@@ -569,6 +599,7 @@ pub fn server_setting(key: &CredentialKey) -> String {
     format!("{SERVER_PREFIX}{key}")
 }
 
+/// The profile of a provider: an imported one, or else the built-in one.
 fn profile_in<'a>(
     state: &'a State,
     catalog: &'a Catalog,

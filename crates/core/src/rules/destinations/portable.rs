@@ -1,7 +1,11 @@
-//! Writes down in settings what a route has shown about the servers of its credentials.
+//! Keeps credentials at their servers for programs that cannot read the stored ones.
 //!
 //! Stored servers do not leave the cluster. An export, a replica of 0.1.7 and that release's
-//! `evermint integrate` have only settings and routes, from which they infer the servers anew.
+//! `evermint integrate` have only settings and routes, from which they infer the servers anew. If
+//! the only route of a gateway's key were deleted, they could give that key to the vendor. So the
+//! change of a route also writes `server.KEY` or `allow_vendor_hosts=false` where that is needed.
+//!
+//! The [parent module](super) explains the terms.
 
 use std::collections::BTreeMap;
 
@@ -10,6 +14,7 @@ use crate::id::{CredentialKey, Name};
 use crate::provider::{Provider, Route};
 
 impl<'a> ProviderDestinations<'a> {
+    /// The destinations with the same profile and refreshes, but other settings and routes.
     fn with_routes<'b>(
         &'b self,
         provider: &'b Provider,
@@ -26,7 +31,7 @@ impl<'a> ProviderDestinations<'a> {
 
     /// The credentials that would have no destination left if the route `name` were replaced by `new`,
     /// or deleted, although the vendor gets them now.
-    fn withheld_by(&self, name: &Name, new: Option<&Route>) -> Vec<&'a CredentialKey> {
+    fn keys_stranded_by(&self, name: &Name, new: Option<&Route>) -> Vec<&'a CredentialKey> {
         let others = self
             .routes
             .iter()
@@ -61,7 +66,8 @@ impl<'a> ProviderDestinations<'a> {
         let mut unsent = Vec::from_iter(&self.provider.credentials);
         unsent.retain(|key| !still_sent.contains(key));
 
-        // The settings of a provider speak for its only credential, but not for each of several.
+        // Record the route's URL as the server of each key that it no longer sends. A provider with
+        // a single credential needs no such record, because its settings apply to that one.
         let mut settings = BTreeMap::new();
         if let Some(old) = old
             && let Some(url) = &old.route.upstream.url
@@ -72,12 +78,14 @@ impl<'a> ProviderDestinations<'a> {
                 .iter()
                 .filter(|key| was_sent(key) && !self.only_signs(key))
             {
-                // A route that only gets another key corrects a mistake, such as a guess.
+                // A route that keeps its URL and only gets another key corrects a mistake, such as
+                // a guess. The old key then belongs to its other routes.
                 let is_corrected = new.is_some_and(|new| new.upstream.url.as_ref() == Some(url));
                 if is_corrected && self.routes_with(key).count() > 1 {
                     continue;
                 }
 
+                // Keep a setting that already names a path at the same origin.
                 let named = self.provider.config.get(&server_setting(key));
                 if !named.is_some_and(|named| named.starts_with(&format!("{}/", url.origin))) {
                     settings.insert(server_setting(key), url.origin.clone());
@@ -92,7 +100,7 @@ impl<'a> ProviderDestinations<'a> {
             .and_then(|api| api.addresses.first())
         {
             for key in self
-                .withheld_by(name, new)
+                .keys_stranded_by(name, new)
                 .into_iter()
                 .filter(|key| was_sent(key) && self.declaration(key).is_some())
             {
@@ -101,6 +109,9 @@ impl<'a> ProviderDestinations<'a> {
                     .or_insert_with(|| format!("https://{}", address.host));
             }
         }
+
+        // If the vendor would still gain a key with these settings, turn off the fallback to the
+        // vendor, unless the provider already has that setting.
         let mut provider = self.provider.clone();
         if reads_servers {
             provider.config.extend(settings.clone());
@@ -125,8 +136,9 @@ impl<'a> ProviderDestinations<'a> {
 impl Destinations {
     /// Whether the vendor, or each of its customers, gets a credential that it did not get `before`.
     fn is_exposed_since(&self, before: &Self) -> bool {
-        let has_wildcard = |all: &Self| {
-            all.endpoints
+        let has_wildcard = |destinations: &Self| {
+            destinations
+                .endpoints
                 .iter()
                 .any(|endpoint| endpoint.host.contains('*'))
         };

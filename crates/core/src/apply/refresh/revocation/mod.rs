@@ -110,7 +110,9 @@ impl Tx<'_> {
 
         // A revoked value is not served, even if the issuer fails to revoke it.
         let mut credential = self.credential(id)?;
-        credential.value.take_if(|_| ends_value);
+        if ends_value {
+            credential.value = None;
+        }
         self.put_credential(credential);
         self.put_revocation(revocation);
         Ok(done)
@@ -172,9 +174,9 @@ impl Tx<'_> {
             return;
         };
 
+        // Only the value that the operator meant, and only if this refresh minted it, as in
+        // `minted_value`.
         let old =
-            // Only the value that the operator meant, and only if this refresh minted it, as in
-            // `minted_value`.
             old.filter(|v| v.generation == pending.generation && v.position.0 > refresh.epoch.0);
         self.release_tokens(
             &credential.id,

@@ -78,7 +78,9 @@ impl Tx<'_> {
         }
 
         // A user's id is not kept once their grant is revoked.
-        revocation.user.take_if(|_| end == End::Revoked);
+        if end == End::Revoked {
+            revocation.user = None;
+        }
         let group = self.result_group(&end);
         revocation.stage = Stage::Ended(Ended {
             at: self.stamp.at,
@@ -134,8 +136,8 @@ impl Tx<'_> {
         more: usize,
     ) -> Result<(), Refusal> {
         let provider = self.state.providers.get(&id.provider);
-        let own = provider.filter(|_| self.state.has(Feature::RevocationRetries));
-        let limit = own.map_or(OPEN_MAX, |_| RUNNING_MAX);
+        let limited_provider = provider.filter(|_| self.state.has(Feature::RevocationRetries));
+        let limit = limited_provider.map_or(OPEN_MAX, |_| RUNNING_MAX);
 
         // Avoids counting in the usual case.
         if self.state.revocations.len() + more <= limit {
@@ -145,7 +147,8 @@ impl Tx<'_> {
         let open = self.state.revocations.values().filter(|r| {
             r.is_running()
                 && !r.id.credential.key.is_derived()
-                && own.is_none_or(|own| (&own.workspace, &own.name) == (&r.workspace, &r.provider))
+                && limited_provider
+                    .is_none_or(|p| (&p.workspace, &p.name) == (&r.workspace, &r.provider))
         });
         crate::apply::provider::check_count("open revocations", open.count() + more, limit)
     }
