@@ -40,11 +40,13 @@ impl Deadline {
         self.left(limit.min(self.budget), now)
     }
 
+    /// What remains of `limit`, by the clock that has advanced most.
     fn left(&self, limit: Duration, now: Clocks) -> Duration {
         let by_wall = now.date().since(self.started.date());
         limit.saturating_sub(self.spent(now).max(by_wall))
     }
 
+    /// The time since the start, by the monotonic clock or by boot time, whichever is more.
     fn spent(&self, now: Clocks) -> Duration {
         let by_boot = now.boot.since(self.started.boot);
         now.mono.since(self.started.mono).max(by_boot)

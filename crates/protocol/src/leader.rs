@@ -145,12 +145,12 @@ impl Leader {
 
         // Check the placement immediately if the replica is new, has restarted, has changed its
         // eligibility, or had timed out.
-        let news = known.is_none_or(|m| {
+        let affects_placement = known.is_none_or(|m| {
             m.session != Some(session)
                 || m.eligible != eligible
                 || now.since(m.heartbeat) >= self.lost_after
         });
-        if news {
+        if affects_placement {
             leadership.wake = Some(now);
         }
     }

@@ -1,9 +1,10 @@
 //! The leader's record of read leases.
 //!
-//! Each confirmation that the leader sends is a lease: once its receiver has applied the position,
-//! it answers reads by itself until the confirmation is [`RECENT`](crate::reader::RECENT) old. A
-//! position is *stable* when each holder of a lease has applied it. A reader that gets only
-//! stable values never gets an older one from another replica.
+//! The leader regularly sends each replica a *confirmation*: a log position that includes
+//! everything that was committed at a certain time. Each confirmation is a lease: once its receiver
+//! has applied the position, it answers reads by itself until the confirmation is
+//! [`RECENT`](crate::reader::RECENT) old. A position is *stable* when each holder of a lease has
+//! applied it. A reader that gets only stable values never gets an older one from another replica.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -54,9 +55,11 @@ impl Leases {
         }
     }
 
-    /// Records a confirmation for `replica`. A quorum has confirmed the leader at `as_of`.
-    /// `position` contains everything that was committed then, and is at least each earlier result
-    /// of [`stable_position`](Self::stable_position).
+    /// Records a confirmation for `replica`, and returns what to send to it. A quorum has confirmed
+    /// the leader at `as_of`.
+    ///
+    /// The caller has to pass a `position` that contains everything that was committed then, and
+    /// that is not below any earlier result of [`stable_position`](Self::stable_position).
     pub fn grant(
         &mut self,
         replica: ReplicaId,

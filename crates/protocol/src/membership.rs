@@ -4,6 +4,9 @@
 //! A registered replica follows the log as a standby; [`voters`](crate::voters) decides which
 //! replicas vote. A replica whose disk was replaced joins under a new id, and the old id is removed
 //! once it is lost.
+//!
+//! In Raft's terms, a standby is a *learner*. While the voters change, Raft has a *joint
+//! configuration* with both the old and the new set.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -50,6 +53,7 @@ pub fn next_step(
     let registered = &state.replicas;
     let nodes = &membership.nodes;
 
+    // Start replicating to a newly registered replica.
     if let Some(replica) = registered.values().find(|r| !nodes.contains_key(&r.id)) {
         return Some(MembershipStep::AddLearner(
             replica.id,
@@ -57,6 +61,7 @@ pub fn next_step(
         ));
     }
 
+    // The voters are chosen automatically, unless an operator has listed them in the state.
     let next = if state.meta.voters.is_empty() {
         next_voters(leader, voters, health)
     } else {

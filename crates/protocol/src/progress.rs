@@ -45,13 +45,11 @@ pub enum Impairment {
     /// No mint can begin, because none can be recorded.
     #[error("it cannot write its mint journal")]
     JournalFails,
-    /// Its disk was damaged or set back. It does not vote until it has the data again.
+    /// Its disk was damaged, or restored from an older snapshot. It does not vote until it has the
+    /// data again.
     #[error(
         "its disk has lost data, and restoring the data requires a majority of the other replicas"
     )]
-
-    /// Its disk was damaged, or restored from an older snapshot. It does not vote until it has the
-    /// data again.
     LostData,
     /// Only a replica of release 0.1.3 reports this: its requests do not reach an issuer. It still
     /// counts for a majority.
@@ -80,8 +78,8 @@ impl Impairment {
     }
 }
 
-/// Whether a replica may own shards. One that is impaired, but has not failed, does only while no
-/// replica is healthy.
+/// Whether a replica may own shards. A healthy one may, and a failed one may not. One that is
+/// impaired but has not failed, such as one with a slow disk, may only while no replica is healthy.
 pub fn may_own_shards(impairment: Option<Impairment>, any_is_healthy: bool) -> bool {
     impairment.is_none_or(|impairment| !impairment.is_failure() && !any_is_healthy)
 }
@@ -93,7 +91,7 @@ pub struct DiskWatch {
     running: Option<MonoMs>,
     /// The start of the first of the slow syncs in a row.
     slow_since: Option<MonoMs>,
-    /// The verdict, and the number of fast syncs since then.
+    /// The impairment that was found, and the number of fast syncs since then.
     verdict: Option<(Impairment, u8)>,
 }
 
@@ -155,7 +153,7 @@ pub struct Follower {
     pub lag: u64,
 }
 
-/// The voter to which a leader should hand over: because it makes no progress itself, or because a
+/// The voter to which a leader should hand over: because of its `own` impairment, or because a
 /// majority cannot connect to it. `None` if it should stay, or if the others could not work without
 /// it.
 pub fn successor(

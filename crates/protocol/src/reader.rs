@@ -177,6 +177,7 @@ impl Freshness {
         stable.last().map_or(Position(0), |(_, position)| *position)
     }
 
+    /// Whether a contact at `last` is so recent that the replica still counts as connected.
     fn is_near(&self, last: MonoMs, now: MonoMs) -> bool {
         now.since(last) < self.lost_after
     }

@@ -5,6 +5,10 @@
 //! used. This holds only for the replica's own tickets (a replica id belongs to one disk), and only
 //! while no mint is running for them in this process. [`assumed_entry`] covers a journal that may
 //! have lost entries.
+//!
+//! A *session* is one run of the replica's process. A ticket is *open* while its mint is running or
+//! in doubt, and to *settle* it is to commit its outcome: a token, a failure, or that it was
+//! abandoned unused.
 
 use std::collections::BTreeMap;
 
@@ -157,7 +161,8 @@ pub(crate) fn ticket_outcome(
 
     let doubt = credential.doubt().filter(|d| d.ticket.id == ticket.id);
     match entry.filter(|entry| entry.ticket == ticket.id) {
-        // The mint of a trial has replaced the entry.
+        // The response is recorded as lost, for example because the test of a new grant has
+        // overwritten the entry. The missing entry then proves nothing.
         None if doubt.is_some_and(Doubt::is_lost) => None,
         // The entry is written before the request, so nothing was sent.
         None => Some(Command::AbandonTicket(AbandonTicket {

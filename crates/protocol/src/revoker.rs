@@ -90,8 +90,8 @@ impl RevocationFacts {
         }
     }
 
-    /// The data for the next attempt, unless the revocation has ended or is held until an operator
-    /// asks for it.
+    /// The data for the next attempt. `None` if the revocation has ended, or is *held* back because
+    /// it could also revoke a grant that is in use.
     fn work(&self) -> Option<&Work> {
         self.revocation
             .as_ref()?
@@ -189,11 +189,11 @@ impl Revoker {
 
         let stage = std::mem::replace(&mut self.stage, RevokerStage::Waiting);
         self.stage = match (stage, event) {
-            (RevokerStage::Claiming(this), RevokerEvent::Proposed(Ok(answer))) => {
+            (RevokerStage::Claiming(current), RevokerEvent::Proposed(Ok(answer))) => {
                 self.min_position = self.min_position.max(answer.position);
                 match answer.outcome {
-                    Ok(Done::Granted { attempt }) if attempt.0 == u64::from(this.number) => {
-                        self.start_claimed(this, now, facts, &mut out)
+                    Ok(Done::Granted { attempt }) if attempt.0 == u64::from(current.number) => {
+                        self.start_claimed(current, now, facts, &mut out)
                     }
                     // The revocation was given up or has ended.
                     Ok(_) => RevokerStage::Waiting,
@@ -205,28 +205,28 @@ impl Revoker {
                 RevokerEvent::Proposed(Err(ProposeError::Unavailable(_))),
             ) => self.back_off(mono, RevokerStage::Waiting),
             (
-                RevokerStage::Claiming(this),
+                RevokerStage::Claiming(current),
                 RevokerEvent::Proposed(Err(ProposeError::Unknown(_))),
-            ) => self.back_off(mono, RevokerStage::ClaimUnknown(this)),
-            (RevokerStage::ClaimUnknown(this), RevokerEvent::Changed | RevokerEvent::Woken) => {
+            ) => self.back_off(mono, RevokerStage::ClaimUnknown(current)),
+            (RevokerStage::ClaimUnknown(current), RevokerEvent::Changed | RevokerEvent::Woken) => {
                 let claim = facts.work().and_then(|w| w.claim.as_ref());
                 let is_mine = claim.is_some_and(|c| c.session == self.me.session);
-                if facts.is_current(this.number) && is_mine {
-                    self.start_claimed(this, now, facts, &mut out)
-                } else if this.deadline.passed(now.clocks) {
+                if facts.is_current(current.number) && is_mine {
+                    self.start_claimed(current, now, facts, &mut out)
+                } else if current.deadline.passed(now.clocks) {
                     RevokerStage::Waiting
                 } else {
-                    RevokerStage::ClaimUnknown(this)
+                    RevokerStage::ClaimUnknown(current)
                 }
             }
-            (RevokerStage::Revoking(this), RevokerEvent::Revoked(result)) => {
+            (RevokerStage::Revoking(current), RevokerEvent::Revoked(result)) => {
                 self.failures = 0;
                 let end = Command::SettleRevocation(SettleRevocation {
                     revocation: self.id.clone(),
-                    tries: this.number,
+                    tries: current.number,
                     failure: result.err(),
                 });
-                settle(this.number, end, &mut out)
+                settle(current.number, end, &mut out)
             }
             (RevokerStage::Settling(..), RevokerEvent::Proposed(Ok(answer))) => {
                 self.min_position = self.min_position.max(answer.position);
@@ -288,27 +288,27 @@ impl Revoker {
     /// Starts a claimed attempt, or waits until the facts show the claim.
     fn start_claimed(
         &mut self,
-        this: RevokeAttempt,
+        current: RevokeAttempt,
         now: Now,
         facts: &RevocationFacts,
         out: &mut Vec<RevokerAction>,
     ) -> RevokerStage {
         if facts.position < self.min_position {
-            return RevokerStage::ClaimUnknown(this);
+            return RevokerStage::ClaimUnknown(current);
         }
 
         let claimed = facts
             .revocation
             .as_ref()
-            .filter(|_| facts.is_current(this.number));
+            .filter(|_| facts.is_current(current.number));
         match claimed {
-            Some(revocation) if this.deadline.has_room(now.clocks) => {
+            Some(revocation) if current.deadline.has_room(now.clocks) => {
                 out.push(RevokerAction::Revoke(RevokeTask {
                     revocation: Arc::clone(revocation),
-                    tries: this.number,
-                    deadline: this.deadline,
+                    tries: current.number,
+                    deadline: current.deadline,
                 }));
-                RevokerStage::Revoking(this)
+                RevokerStage::Revoking(current)
             }
             Some(_) | None => RevokerStage::Waiting,
         }
@@ -340,8 +340,8 @@ impl Revoker {
                 .and(facts.work())
                 .map(|work| work.next_at().since(now.cluster))
                 .map(|left| self.retry_at.max(mono + left)),
-            RevokerStage::ClaimUnknown(this) => {
-                Some(mono + this.deadline.remaining(now.clocks).min(LAG_POLL))
+            RevokerStage::ClaimUnknown(current) => {
+                Some(mono + current.deadline.remaining(now.clocks).min(LAG_POLL))
             }
             RevokerStage::Unsettled(..) => Some(self.retry_at),
             RevokerStage::Claiming(_) | RevokerStage::Revoking(_) | RevokerStage::Settling(..) => {

@@ -1,9 +1,10 @@
 //! Measures the lifetime of tickets on a replica's monotonic clock.
 //!
 //! Every replica starts a timer when it applies the grant of a ticket. The owner's time budget
-//! began before that, so the timer cannot run out while the owner may still send (G2). A new leader
-//! continues with the timers that it started as a follower. Otherwise, an election would prolong
-//! every ticket, and a retry could miss the issuer's grace period.
+//! began before that, so the timer cannot run out while the owner may still send (guarantee G2 in
+//! `docs/internals/invariants.md`). A new leader continues with the timers that it started as a
+//! follower. Otherwise, an election would prolong every ticket, and a retry could miss the issuer's
+//! grace period.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

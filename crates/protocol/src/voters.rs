@@ -91,6 +91,8 @@ pub fn next_voters(
         .collect();
     candidates.sort_unstable();
 
+    // A valid set is odd, not too large, and has only registered replicas. It stays unless another
+    // one has a larger margin.
     let is_valid =
         voters.len() % 2 == 1 && voters.len() <= VOTERS_MAX && remaining.len() == voters.len();
     let mut best = is_valid.then(|| (margin(voters), voters.clone()));
@@ -273,6 +275,7 @@ impl Observer {
         contacts: &BTreeMap<ReplicaId, Contact>,
         now: MonoMs,
     ) -> RegisteredReplicas {
+        // Silence is counted only from `awake`, the end of this process's last pause.
         let unbroken = self
             .awake
             .filter(|(_, last)| now.since(*last) < self.silent_after);

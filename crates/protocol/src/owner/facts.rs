@@ -143,8 +143,9 @@ impl Facts {
             return;
         };
 
-        // Settling a mint that the restart interrupted gives an old token a new status, so the date
-        // of the status is not enough.
+        // The refresh token is new if both its status and all of the credential's mints date from
+        // after the resume. The status alone is not enough: settling a mint that the restart
+        // interrupted gives an old token a new status.
         let has_no_earlier_mint = match &credential.value {
             Some(value) => value.issued_at > resumed_at,
             None => credential.attempt.0 == 0,
@@ -196,6 +197,8 @@ impl Facts {
         }
     }
 
+    /// Whether `ticket` is that of the running mint. Unlike `is_open`, this excludes a mint in
+    /// doubt.
     pub(super) fn is_current(&self, ticket: TicketId) -> bool {
         let current = self.credential.as_ref().and_then(|c| c.ticket());
         current.is_some_and(|t| t.id == ticket)

@@ -14,20 +14,25 @@ use crate::deadline::Deadline;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Flight {
     pub(super) ticket: TicketId,
+    /// The number that the ticket will have.
     pub(super) attempt: Attempt,
+    /// Identifies the assignment of the shard to this process. It changes with each new assignment.
     pub(super) shard_epoch: ShardEpoch,
+    /// Identifies the refresh that mints. It changes when the refresh is replaced.
     pub(super) epoch: AuthorizationEpoch,
     pub(super) generation: Generation,
     pub(super) reason: Reason,
     /// The cluster clock of this replica at the start.
     pub(super) asked_at: UnixMs,
     pub(super) deadline: Deadline,
-    /// The derived credential that gets the token.
+    /// The derived credential that gets the token, if the mint uses this credential's refresh token
+    /// for a narrowed one.
     pub(super) borrower: Option<Arc<Credential>>,
 }
 
 impl Flight {
-    /// Starts an attempt if one is due. Its time budget starts now.
+    /// Starts an attempt if one is due. Its time budget starts now. `clock_lead` is how far this
+    /// replica's cluster clock may be ahead of the leader's.
     pub(super) fn due(
         now: Now,
         clock_lead: Duration,

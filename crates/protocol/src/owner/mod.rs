@@ -88,8 +88,8 @@ const UNAVAILABLE_BACKOFF_MAX: Duration = Duration::from_secs(4);
 /// owner may retry with the refresh token that is already used up.
 pub const COMMIT_BACKOFF_MAX: Duration = Duration::from_secs(2);
 
-/// How long a mint waits for a write of the journal. After a write that took longer, the next
-/// ticket waits for half of its budget, so a cluster in which each disk is slow still mints.
+/// How long a mint waits for a write of the journal. After a write that took longer, the next mint
+/// waits for up to half of its budget instead, so a cluster in which each disk is slow still mints.
 pub const JOURNAL_WAIT: Duration = Duration::from_secs(2);
 
 /// Interval between checks whether the applied state has caught up with a command's result.
@@ -149,8 +149,8 @@ pub struct MintTask {
     pub ticket: TicketId,
     /// Time limit of the connection. Check it again directly before sending the request.
     pub deadline: Deadline,
-    /// A position at which the state has the ticket.
-    /// The owner's own state may be behind it.
+    /// A log position at which the ticket is already granted. The owner's own state may be behind
+    /// it.
     pub granted_by: Position,
     /// The credential at the time of the grant, with configuration and sealed material.
     pub credential: Arc<Credential>,
@@ -674,6 +674,9 @@ impl Owner {
     /// the shard or no mint is scheduled.
     fn next_mint_at(&self, now: Now, facts: &Facts) -> Option<MonoMs> {
         let due = facts.owned.and(facts.due_at(now.cluster))?;
+
+        // Wait until the mint is due by the leader's clock too. That clock may catch up meanwhile,
+        // so check again soon after it is due by this replica's.
         let until_due_for_leader = (due + self.remaining_lead(facts)).since(now.cluster);
         let until_due = until_due_for_leader.min(due.since(now.cluster) + CLOCK_LEAD_POLL);
         let until_recovered = facts.recovery_grace.saturating_sub(now.contact_duration);
