@@ -32,8 +32,9 @@ impl Backlog {
             .insert((due_at, id));
     }
 
-    /// Takes the most overdue connection that may start. `is_running` tells whether an earlier one
-    /// still needs its place.
+    /// Takes the most overdue connection of the first connector that is below [`STARTED_MAX`]. A
+    /// connection that was returned earlier counts towards that limit while `is_running` is true
+    /// for it.
     pub(crate) fn pop(
         &mut self,
         is_running: impl Fn(&CredentialId) -> bool,

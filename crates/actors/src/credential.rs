@@ -182,6 +182,9 @@ impl CredentialState {
             return QueuePosition::None;
         };
         let (admit, admitted) = oneshot::channel();
+
+        // The mint may be for a narrowed token: this credential's own, or that of a derived
+        // credential that shares its refresh token and so *borrows* its ticket.
         let derivation = facts.derivation(credential, facts.next_borrower());
         let admission = mint::admission(&self.app, credential, derivation.as_ref());
 

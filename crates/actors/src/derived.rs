@@ -20,8 +20,9 @@ use crate::app::AppState;
 /// The name of the parent's token in the material of a token exchange.
 const SUBJECT_TOKEN: &str = "subject_token";
 
-/// Builds the configuration of the mint from the parent's. `secrets` is the parent's decrypted
-/// material. For a token exchange, the parent's access token replaces the refresh token in it.
+/// Builds the configuration of the child's mint: the parent's configuration with the child's
+/// narrowing. `secrets` is the parent's decrypted material. For a token exchange, the parent's
+/// access token replaces the refresh token in it.
 pub(crate) fn configure(
     app: &AppState,
     derivation: &Derivation,
@@ -38,9 +39,10 @@ pub(crate) fn configure(
 
     if refresh_and_narrowing.is_some_and(|(_, narrowing)| narrowing.by == NarrowBy::TokenExchange) {
         let now = app.view.now();
-        let live = parent.filter(|p| p.value.iter().all(|value| !value.is_expired(now)));
+        let unexpired_parent =
+            parent.filter(|p| p.value.iter().all(|value| !value.is_expired(now)));
         let cause = "the credential that it narrows has no live token to exchange";
-        let subject = live.and_then(|parent| current_token(app, parent));
+        let subject = unexpired_parent.and_then(|parent| current_token(app, parent));
         let subject = subject.ok_or_else(|| failure(FailureClass::Unsent, cause))?;
         secrets.remove(REFRESH_TOKEN);
         secrets.insert(SUBJECT_TOKEN.to_owned(), subject);
@@ -51,9 +53,9 @@ pub(crate) fn configure(
 /// Checks that the issuer has narrowed the token, and reduces the result to what a derived
 /// credential stores. The token's lifetime counts from `granted_at`, the time of the mint's ticket.
 ///
-/// A token with *excess* access is never served. The mint then fails, unless the child uses its
-/// parent's refresh token: that response may contain the parent's next refresh token, so it is
-/// returned with the excess recorded in it.
+/// A token with *excess* access, more than the narrowing asked for, is never served. The mint then
+/// fails, unless the child uses its parent's refresh token: that response may contain the parent's
+/// next refresh token, so it is returned with the excess recorded in it.
 pub(crate) fn check_result(
     app: &AppState,
     derivation: &Derivation,
@@ -67,6 +69,7 @@ pub(crate) fn check_result(
         minted.excess = Some(cause.to_owned());
     }
 
+    // The child has used its parent's refresh token, so the new material must reach the log.
     if derivation.child.borrows_tickets() {
         return Ok(minted);
     }
@@ -75,10 +78,10 @@ pub(crate) fn check_result(
     }
 
     let is_exchanged = derivation.child.narrowing().map(|n| n.by) == Some(NarrowBy::TokenExchange);
-    let end = parent.and_then(|p| p.value.as_ref()?.expires_at);
+    let parent_expiry = parent.and_then(|p| p.value.as_ref()?.expires_at);
     if is_exchanged && minted.lifetime.is_none() {
         // Google's downscoped tokens end with the token from which they come.
-        minted.lifetime = end.map(|end| end.since(granted_at));
+        minted.lifetime = parent_expiry.map(|end| end.since(granted_at));
     }
 
     // A derived credential stores no material.

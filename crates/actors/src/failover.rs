@@ -78,6 +78,8 @@ async fn offer(app: &AppState, id: &CredentialId) {
     };
     sleep(credential.movable_from().since(app.view.now())).await;
 
+    // The breaker is that of the next mint, which may be for a derived credential. `outage`
+    // completes when the breaker is open, with a text that describes the outage.
     let derivation = facts.derivation(credential, facts.next_borrower());
     let watch_breaker = || {
         mint::with_due_mint(app, credential, derivation.as_ref(), |due| {

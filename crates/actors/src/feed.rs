@@ -10,8 +10,8 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::app::AppState;
 
-/// Calls `deliver` with the whole state before it returns, and then with each change, until the
-/// result is dropped.
+/// Calls `deliver` once with the whole state, before this function returns. A task then calls it
+/// with each change, until the returned handle is dropped.
 pub(crate) fn start(
     app: &Arc<AppState>,
     deliver: impl Fn(&AppState, StateUpdate) + Send + Sync + 'static,
@@ -20,6 +20,8 @@ pub(crate) fn start(
     let mut first_subscription = Some(subscribe(&app, &deliver));
 
     AbortOnDropHandle::new(tokio::spawn(async move {
+        // A panic in `deliver` loses a change, so the next round subscribes again, which delivers
+        // the whole state.
         loop {
             let feed = async {
                 let mut changes = first_subscription
@@ -29,13 +31,15 @@ pub(crate) fn start(
                     deliver(&app, change);
                 }
             };
-            if catch_panic("changes for an actor", feed).await.is_some() {
+            let has_stream_ended = catch_panic("changes for an actor", feed).await.is_some();
+            if has_stream_ended {
                 return;
             }
         }
     }))
 }
 
+/// Subscribes to the changes, and then delivers the current state.
 fn subscribe(
     app: &AppState,
     deliver: &impl Fn(&AppState, StateUpdate),

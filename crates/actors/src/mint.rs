@@ -9,7 +9,8 @@
 //! - A connection has its own refresh token, and takes the OAuth client from its connector's
 //!   *template*.
 //! - A new grant (a *trial*) or a changed client (an *amendment*) is stored beside the working
-//!   material until a mint has tested it.
+//!   material until a mint has tested it. An *epoch* identifies one configuration, and so tells a
+//!   trial from the working one.
 //!
 //! The checks for a `Feature` keep fields out of the log that replicas of an earlier release could
 //! not read during an upgrade.
@@ -54,7 +55,8 @@ pub(crate) fn admission(
     credential: &Arc<Credential>,
     derivation: Option<&Derivation>,
 ) -> BoxFuture<'static, Admission> {
-    // If the material cannot be opened, the mint fails with that reason and sends nothing.
+    // If the material cannot be decrypted, the mint gets an empty admission without waiting. It
+    // then fails with that reason and sends nothing.
     with_due_mint(app, credential, derivation, |due| app.minter.admit(due))
         .unwrap_or_else(|| Box::pin(ready(Box::new(()) as Admission)))
 }
@@ -91,6 +93,10 @@ pub(crate) fn with_due_mint<T>(
         None => Arc::clone(credential),
     };
 
+    // A first mint does not wait for an issuer that is down, so that its failure tells the operator
+    // why there is no token. Nobody waits for a keep-alive.
+    let is_first = is_trial || (!is_keep_alive && is_untried(credential));
+
     let (config, secrets) = input(app, credential, None).ok()?;
     Some(inspect(DueMint {
         config: &config,
@@ -99,7 +105,7 @@ pub(crate) fn with_due_mint<T>(
         is_keep_alive,
         needed_by: credential.needed_by(),
         is_attended,
-        is_first: is_trial || (!is_keep_alive && is_untried(credential)),
+        is_first,
     }))
 }
 
@@ -155,7 +161,8 @@ pub(crate) fn span(task: &MintTask) -> Span {
 
 /// Runs `task` until it ends or `abort` fires. The connection is closed when this returns.
 ///
-/// A success is not logged here, because its response has to reach the journal first (G5).
+/// A success is not logged here, because its response has to reach the journal first (guarantee G5
+/// in `docs/internals/invariants.md`).
 pub(crate) async fn run(
     app: &AppState,
     task: MintTask,
@@ -224,7 +231,7 @@ async fn mint(
 
     // The refresh token belongs to the credential with the ticket, and the access token to its
     // `subject`, which may be a derived credential.
-    let tokens = fingerprints(app, &task.credential, &minted);
+    let refresh_token_hashes = fingerprints(app, &task.credential, &minted);
     let (subject, minted) = match &task.derivation {
         Some(derivation) => (
             &derivation.child,
@@ -233,6 +240,8 @@ async fn mint(
         None => (&task.credential, minted),
     };
 
+    // A key command usually prints the same key on every run. That is a success, and wakes no
+    // reader, unless the key has expired.
     let is_unchanged = subject.has_key_command() && is_repeated(app, subject, &minted);
     let minted = cap_repeated_token(app, subject, granted_at, minted);
     if is_unchanged && minted.lifetime.is_some_and(|left| left.is_zero()) {
@@ -243,7 +252,7 @@ async fn mint(
     let mut sealed = seal(app, subject, minted)?;
     sealed.is_unchanged = is_unchanged;
     if !sealed.new_material.is_empty()
-        && let Some((spent, unused)) = tokens
+        && let Some((spent, unused)) = refresh_token_hashes
     {
         sealed.spent = Some(spent);
         sealed.unused = unused;
@@ -336,9 +345,9 @@ fn fingerprints(
     Some((spent, unused))
 }
 
-/// The keyed hash of the token by which other credentials with the same grant are recognized, so
-/// that a revocation does not cut them off. `None` for a refresh token that rotates, because that
-/// cannot be shared.
+/// The keyed hash of the grant's token. Credentials with equal hashes share one grant, so revoking
+/// it for one of them would cut off the others. `None` for a refresh token that rotates, because
+/// that cannot be shared.
 fn grant_token(app: &AppState, credential: &Credential, minted: &Minted) -> Option<GrantToken> {
     let refresh = credential.refresh.as_ref()?;
     if !refresh.config.strategy.has_long_lived_grant()
@@ -361,19 +370,24 @@ fn grant_token(app: &AppState, credential: &Credential, minted: &Minted) -> Opti
             .map(GrantToken::Refresh);
     }
 
-    // Each login stores the same access token with its own expiry, so that is left out.
-    let timeless = LoginMaterial::AccessToken(LoginAccessToken {
+    // The login gave no refresh token, so its access token stands for the grant. Two logins can
+    // store the same token with different expiries, so the expiry is left out of the hash.
+    let without_expiry = LoginMaterial::AccessToken(LoginAccessToken {
         token: minted.token.clone(),
         expires_at: None,
     });
     app.keyring()
-        .fingerprint(None, &timeless.encode())
+        .fingerprint(None, &without_expiry.encode())
         .ok()
         .map(GrantToken::Access)
 }
 
+/// If the mint has returned the current token again, limits its lifetime to the time that the
+/// stored token has left at `granted_at`.
+///
 /// Some issuers return the same token until it expires. The repetition does not extend its
-/// lifetime, whatever the response says.
+/// lifetime, whatever the response says. Each early return is a case in which the stored expiry
+/// does not apply.
 fn cap_repeated_token(
     app: &AppState,
     credential: &Credential,
@@ -394,13 +408,19 @@ fn cap_repeated_token(
         return minted;
     }
 
-    // The expiry of the stored key may come from an earlier configuration.
+    // A command's key does not expire unless the key itself or the configuration limits its
+    // lifetime. If the stored key has an expiry anyway, that may come from an earlier
+    // configuration.
     let has_no_expiry = minted.lifetime.is_none()
         && credential
             .refresh
             .iter()
             .any(|r| r.config.is_key_command() && r.config.timing.max_lifetime_ms.is_none());
-    let Some(end) = value.expires_at.filter(|_| !has_no_expiry) else {
+    if has_no_expiry {
+        return minted;
+    }
+
+    let Some(stored_expiry) = value.expires_at else {
         return minted;
     };
     if !is_repeated(app, credential, &minted) || is_token_of_login(app, credential) {
@@ -409,7 +429,7 @@ fn cap_repeated_token(
 
     // Without a stated lifetime, the expiry was our own assumption. If the issuer still gives the
     // token after that, the assumption was wrong.
-    let left = end.since(granted_at);
+    let left = stored_expiry.since(granted_at);
     if left.is_zero() && minted.lifetime.is_none() && !credential.has_key_command() {
         return minted;
     }
@@ -506,29 +526,31 @@ fn direct_input(
 ) -> Result<(RefreshConfig, BTreeMap<String, Secret>), Failure> {
     // The ticket says whether this mint tests an amendment, which is stored wherever the client is.
     let amendment = credential.ticket().and_then(|ticket| ticket.amendment);
-    let (config, own) = amended_input(app, credential, amendment)?;
+    let (config, own_secrets) = amended_input(app, credential, amendment)?;
 
     // A connection uses the client of its connector. While it tests a change to the connector, it
     // has its own copy.
     if !credential.is_connection() || credential.waiting().is_some() {
-        return Ok((config, own));
+        return Ok((config, own_secrets));
     }
 
     // The app's secrets are read for each mint, so that new ones apply to all connections at once.
     let state = app.view.state();
     let template = state.template_of(credential).ok_or_else(deleted)?;
-    let (shared, mut secrets) = amended_input(app, template, amendment)?;
-    secrets.extend(own);
-    Ok((config.following(&shared), secrets))
+    let (template_config, mut secrets) = amended_input(app, template, amendment)?;
+    secrets.extend(own_secrets);
+    Ok((config.following(&template_config), secrets))
 }
 
-/// The configuration and the material that `stored` has, with the `amendment` if that is its own.
+/// The configuration and the decrypted material of `stored`. `amendment` identifies the pending
+/// change that this mint tests, by the log position of its request. It is applied if `stored` holds
+/// that change, and ignored otherwise: a connection's amendment is in its connector's template.
 fn amended_input(
     app: &AppState,
     stored: &Credential,
     amendment: Option<Position>,
 ) -> Result<(RefreshConfig, BTreeMap<String, Secret>), Failure> {
-    let amended = amendment.and_then(|asked| stored.amended(asked));
+    let amended = amendment.and_then(|position| stored.amended(position));
     let minting = amended.as_ref().unwrap_or(stored);
     let refresh = minting.refresh.as_ref().ok_or_else(deleted)?;
 

@@ -38,6 +38,8 @@ impl OfferPacer {
         let line = self.line(backlog);
         let mut refilled_at = line.lock().await;
 
+        // Each offer delays the refill by one interval. An offer has to wait only if the refill is
+        // then more than a whole burst away.
         let now = Instant::now();
         let next = (*refilled_at).max(now) + INTERVAL;
         let wait = (next - now).saturating_sub(INTERVAL * BURST);

@@ -52,7 +52,8 @@ pub(crate) struct PlacementState {
     shard_by_actor: HashMap<ActorId, ShardId>,
     /// The `Drain` requests of a shutdown that have not been answered yet.
     drain_waiters: Vec<oneshot::Sender<()>>,
-    /// The lowest [`clock_offset`] since all timers were set.
+    /// The lowest [`clock_offset`] since all timers were last set again. If the offset has grown
+    /// since then, timers can be late by up to the difference.
     timer_offset: i128,
     /// The tasks that send `Changed`, `CheckClock` and `WakeConnections`. They stop with the actor.
     _feed: AbortOnDropHandle<()>,
@@ -166,11 +167,11 @@ impl PlacementState {
             return self.check_credentials(myself, state, |_| true).await;
         };
 
-        let mut moved = BTreeSet::new();
+        let mut moved_shards = BTreeSet::new();
         for key in keys {
             match key {
                 Key::Shard(shard) => {
-                    moved.insert(shard);
+                    moved_shards.insert(shard);
                 }
                 Key::Credential(id) => {
                     let home = shard_of(&id, state.settings().shards);
@@ -179,11 +180,11 @@ impl PlacementState {
                 _ => {}
             }
         }
-        if moved.is_empty() {
+        if moved_shards.is_empty() {
             return Ok(());
         }
 
-        let gained = moved
+        let gained = moved_shards
             .iter()
             .filter(|shard| self.app.owns(state, **shard))
             .count();
@@ -191,7 +192,7 @@ impl PlacementState {
             tracing::info!(gained, "took over shards");
         }
         self.check_credentials(myself, state, |credential| {
-            moved.contains(&credential.shard)
+            moved_shards.contains(&credential.shard)
         })
         .await
     }

@@ -36,7 +36,7 @@ pub(crate) enum RecoveryMsg {
 
 pub(crate) struct RecoveryActorState {
     app: Arc<AppState>,
-    /// Credentials with a proposal that failed.
+    /// Credentials with a proposal that failed. The next `Check` includes them.
     unsettled: BTreeSet<CredentialId>,
     /// The timer after which `unsettled` is tried again.
     retry: Option<AbortOnDropHandle<()>>,
@@ -56,6 +56,7 @@ impl Actor for RecoveryActor {
     ) -> Result<RecoveryActorState, ActorProcessingErr> {
         let feed = feed::start(&app, move |app, change| {
             let ids = affected(app, &change);
+            // A check without credentials still removes the stored responses that are obsolete.
             if !ids.is_empty() || matches!(change.touched, Touched::Everything) {
                 drop(myself.cast(RecoveryMsg::Check(ids)));
             }
@@ -101,12 +102,13 @@ impl Actor for RecoveryActor {
 /// response.
 fn affected(app: &AppState, change: &StateUpdate) -> Vec<CredentialId> {
     let is_affected = |id: &&CredentialId| {
-        let earlier = change.state.credentials.get(*id).is_some_and(|credential| {
+        let has_earlier_ticket = change.state.credentials.get(*id).is_some_and(|credential| {
             let open = credential.open_ticket();
             open.is_some_and(|t| t.owner == app.me.replica && t.session != app.me.session)
         });
-        earlier || app.journal.has(id) || app.responses.get(id).is_some()
+        has_earlier_ticket || app.journal.has(id) || app.responses.get(id).is_some()
     };
+
     match &change.touched {
         Touched::Keys(keys) => {
             let changed = keys.iter().filter_map(|key| match key {
@@ -116,6 +118,7 @@ fn affected(app: &AppState, change: &StateUpdate) -> Vec<CredentialId> {
             changed.filter(is_affected).cloned().collect()
         }
         Touched::Everything => {
+            // The journal can also have entries of credentials that have been deleted.
             let journal = app.journal.entries().into_iter().map(|e| e.credential);
             let known = change.state.credentials.keys().filter(is_affected);
             known.cloned().chain(journal).collect()

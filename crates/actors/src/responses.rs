@@ -27,7 +27,7 @@ pub struct StoredResponse {
     pub credential: CredentialId,
     /// Identifies the mint.
     pub ticket: TicketId,
-    /// The configuration of the mint.
+    /// Identifies the refresh configuration with which the mint was made.
     pub epoch: AuthorizationEpoch,
     /// The version number of the credential's token before the mint.
     pub generation: Generation,
@@ -39,6 +39,8 @@ pub struct StoredResponse {
 }
 
 impl StoredResponse {
+    /// Whether the credential still has the token and the configuration that it had during the
+    /// mint. A state from before the mint cannot tell, so the response is kept then too.
     fn is_needed(&self, state: &State) -> bool {
         let credential = state.credentials.get(&self.credential);
         state.meta.position < self.position
@@ -58,8 +60,8 @@ pub struct Responses {
 }
 
 impl Responses {
-    /// Reads the directory, which may be missing. Files that cannot be read stay, for another
-    /// version.
+    /// Reads the directory, which may be missing. Files that cannot be decoded are left in place,
+    /// because another version of Evermint may have written them.
     ///
     /// # Errors
     /// The error of the file system.

@@ -48,7 +48,8 @@ pub(crate) struct RevocationState {
     _feed: AbortOnDropHandle<()>,
 }
 
-/// The revocations of one provider or connector. An issuer that hangs holds up no others.
+/// The revocations of one provider or connector. Each lane has its own limit, so that an issuer
+/// that hangs does not delay the revocations of other providers.
 #[derive(Default)]
 struct Lane {
     /// The revocations with a running attempt.
@@ -179,6 +180,8 @@ impl RevocationState {
             return;
         };
 
+        // The revocation's own attempt does not count against the limit. It is added again below if
+        // it is still running.
         let lane = self.lanes.entry(machine.lane.clone()).or_default();
         lane.busy.remove(id);
         let may_start = lane.busy.len() < ATTEMPTS_MAX;

@@ -1,5 +1,6 @@
 //! Runs one attempt to revoke a token or a grant: decrypts the secrets in its record, and calls the
-//! issuer. [`crate::revocation`] schedules the attempts.
+//! issuer. [`crate::revocation`] schedules the attempts. The record's `Work` holds the
+//! configuration, the material and the tokens, because the credential may already be deleted.
 //!
 //! One attempt can take several requests. If the issuer refuses the OAuth client, it is repeated
 //! with the secrets of each *amendment*, a change of the client that has not been tested yet. And
@@ -44,12 +45,12 @@ pub(crate) async fn run(app: &AppState, task: &RevokeTask) -> Result<(), Failure
     match &result {
         Ok(()) => tracing::info!({ trace::CREDENTIAL } = %id.credential, "revoked at the issuer"),
         Err(failure) => tracing::warn!(
-                { trace::CREDENTIAL } = %id.credential,
-                tries = task.tries,
-                class = ?failure.class,
-                cause = failure.cause,
-        "cannot revoke at the issuer"
-            ),
+            { trace::CREDENTIAL } = %id.credential,
+            tries = task.tries,
+            class = ?failure.class,
+            cause = failure.cause,
+            "cannot revoke at the issuer"
+        ),
     }
     result.map_err(|failure| mint::without_unsupported_fields(app, failure))
 }
@@ -66,7 +67,9 @@ async fn revoke(app: &AppState, task: &RevokeTask) -> Result<(), Failure> {
     })?;
     let mut result = attempt(app, task, work, None).await;
 
-    // The issuer may already expect a client secret that no mint has tested yet.
+    // The issuer may already expect a client secret that no mint has tested yet. A provider's
+    // untested secrets were copied into `pending_material`, while a connector's are still in the
+    // state.
     if is_client_refused(&result) && !work.pending_material.is_empty() {
         let mut amended = work.clone();
         amended.material.append(&mut amended.pending_material);
@@ -119,18 +122,20 @@ async fn attempt(
 
     // `awaits` names a mint whose outcome is unknown. That mint may have invalidated the stored
     // access token.
-    let is_live = work.awaits.is_none()
+    let has_live_token = work.awaits.is_none()
         && work
             .token_ends_at
             .is_some_and(|end| app.view.now() + LIFETIME_MIN < end);
-    let by_access_token = order.with_grant
+    let needs_access_token = order.with_grant
         && work.config.strategy.has_long_lived_grant()
         && work.config.revocation.token == Some(TokenKind::Access);
-    if !by_access_token || is_live {
+
+    // Try the stored tokens first, unless the issuer needs a live access token and there is none.
+    if !needs_access_token || has_live_token {
         match app.minter.revoke(order.clone()).await {
             // The token may have been invalidated early. A mint shows whether the grant is still
             // valid.
-            Err(failure) if by_access_token && failure.class.is_refusal() => {}
+            Err(failure) if needs_access_token && failure.class.is_refusal() => {}
             result => return result,
         }
     }
@@ -144,11 +149,14 @@ async fn attempt(
         secrets: order.secrets.clone(),
         deadline: Arc::clone(&order.deadline),
     };
+
     // A refusal proves that the grant is invalid only if no earlier mint can have used up the
-    // refresh token.
-    let is_unused = is_live || (task.tries == 1 && work.awaits.is_none());
+    // refresh token. There is then nothing left to revoke.
+    let is_refresh_token_unused = has_live_token || (task.tries == 1 && work.awaits.is_none());
     let minted = match app.minter.mint(mint).await {
-        Err(failure) if failure.class == FailureClass::GrantRefused && is_unused => return Ok(()),
+        Err(failure) if failure.class == FailureClass::GrantRefused && is_refresh_token_unused => {
+            return Ok(());
+        }
         minted => minted?,
     };
 
@@ -218,12 +226,14 @@ fn build_order(
             key: credential.key.clone(),
         })
     {
-        // A connector without connections can get another client or endpoint.
+        // A connector without connections can get another client or endpoint, whose secrets do not
+        // belong to this grant. That cannot have happened while this connection exists.
         let has_same_client = template.refresh.iter().any(|r| {
             r.config.has_client_of(&work.config) && r.config.revoke_url == work.config.revoke_url
         });
-        if has_same_client || state.credentials.contains_key(credential) {
-            let amended = amendment.and_then(|asked| template.amended(asked));
+        let connection_exists = state.credentials.contains_key(credential);
+        if has_same_client || connection_exists {
+            let amended = amendment.and_then(|position| template.amended(position));
             secrets.extend(mint::secrets(app, amended.as_ref().unwrap_or(template))?);
         }
     }

@@ -158,11 +158,15 @@ impl ShardState {
         myself: &ActorRef<ShardMsg>,
     ) -> Result<(), ActorProcessingErr> {
         loop {
+            // A keep-alive has finished once its next mint is in the future. While a mint is
+            // running, the credential has no due time.
             let is_running = |id: &CredentialId| {
                 let (state, now) = (self.app.view.state(), self.app.view.now());
-                let due = state.credentials.get(id).map(|credential| credential.due());
-                self.children.contains_key(id)
-                    && due.is_some_and(|due| due.is_none_or(|(at, _)| at <= now))
+                let is_unfinished = state
+                    .credentials
+                    .get(id)
+                    .is_some_and(|credential| credential.due().is_none_or(|(at, _)| at <= now));
+                self.children.contains_key(id) && is_unfinished
             };
             match self.backlog.pop(is_running) {
                 Some(id) => self.start(myself, id).await?,
@@ -181,12 +185,13 @@ impl ShardState {
         let wanted = !self.delayed.contains(&id)
             && !self.children.contains_key(&id)
             && state.credentials.get(&id).is_some_and(|credential| {
-                // A failed actor may have left an open ticket.
+                // A failed actor may have left an open ticket. Only this process can finish that
+                // mint, so it needs an actor even if the shard has moved.
                 let entry = self.app.journal.entry(&id);
                 recovery::can_settle(credential, entry.as_ref(), self.app.me)
-                    || self.app.owns(&state, credential.shard)
+                    || (self.app.owns(&state, credential.shard)
                         && needs_actor(credential)
-                        && !is_resting(credential, self.app.view.now())
+                        && !is_resting(credential, self.app.view.now()))
             });
 
         if wanted {
@@ -230,9 +235,9 @@ impl ShardState {
     }
 }
 
-/// Whether a credential has work for an actor of its own. A static one has none, unless a request
-/// of its deleted refresh configuration is still open. One that *borrows tickets* uses its parent's
-/// refresh token, so the parent's actor refreshes it.
+/// Whether a credential has work for an actor of its own. A static credential has none, unless it
+/// still has a ticket from a refresh that was deleted. A derived credential that *borrows tickets*
+/// uses its parent's refresh token, so the parent's actor mints for it.
 fn needs_actor(credential: &Credential) -> bool {
     (credential.refresh.is_some() && !credential.borrows_tickets()) || credential.ticket().is_some()
 }
